@@ -38,7 +38,13 @@ DRILLS = (
     "power-cycle",
     "stale-read",
 )
-ADDRESSES = 'for name in $(ip netns list | cut -d" " -f1); do ip -n "$name" -4 -o addr show; done'
+SENDS = """
+count() { ip netns exec hactl-v1 cat /sys/class/net/service/statistics/tx_packets; }
+before=$(count)
+ip netns exec hactl-v1 ping -b -c 1 -W 0.1 10.77.1.255 >/dev/null 2>&1 || true
+echo $(($(count) - before))
+"""
+"""How many packets pass the volume's gate when one is sent. The address tells nothing: it stays behind a shut gate."""
 LOOP = r"""
 import rtslib_fb as lio
 open("/var/tmp/spare", "wb").truncate(128 << 20)
@@ -129,9 +135,7 @@ def test_a_daemon_that_is_killed_while_its_disk_is_cut_off_shuts_what_it_no_long
 ) -> None:
     """The new hactld finds no disk, reports nothing held, and node watch still renews the address of the old one."""
     primary = lab.hosts[volume(nodes)["server"]]
-    assert lab.topology.volume is not None
-    served = lab.topology.volume.address.partition("/")[0]
-    assert served in primary.sh(ADDRESSES)
+    assert int(primary.sh(SENDS)) > 0
     inject("cut-storage", primary)
     inject("kill-controller", primary)
     others = [host for host in nodes if host is not primary]
@@ -140,7 +144,7 @@ def test_a_daemon_that_is_killed_while_its_disk_is_cut_off_shuts_what_it_no_long
         now = volume(others)
         if now["server"] in ("", None, primary.name):
             return False
-        assert served not in primary.sh(ADDRESSES), "two nodes have the address"
+        assert int(primary.sh(SENDS)) == 0, "two nodes have an open gate"
         return str(now["state"]) == "serving"
 
     wait_until(moved, "another node to serve")
