@@ -36,6 +36,9 @@ class BackgroundThread:
         self._loop.call_soon_threadsafe(remove)
         removed.wait()
 
+    def soon(self, callback: Callable[[], object]) -> None:
+        self._loop.call_soon_threadsafe(callback)
+
     def later(self, delay_ms: float, callback: Callable[[], object]) -> None:
         asked = self._cancelled
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping
+from functools import partial
 
 from fs._background import BackgroundThread
 from fs._tools import run
 from fs._units import Units
 from fs.address import peers
 from fs.address._namespace import Namespace
+from fs.address._notices import Notices
 from fs.address._peer_file import PeerFile, connected
 from fs.address._served import ServedAddress
 from fs.address.peers import NfsClient, Seen, TcpPeer
@@ -65,6 +67,7 @@ class VolumeService:
         self.snapshots = Snapshots(spec, self._assembly.stack)
         self._export = Export(path=str(self._mount.export), access=spec.access)
         self._responder = ExportResponder(spec.name, self._background)
+        self._notices = Notices(spec.name, self._background, self._export.admits)
         self._groups = GroupResponder(spec.name)
         self._tracker, self._peer_file = self._records(spec.records_apart)
         self._kerberos = Kerberos(spec.name, spec.clients)
@@ -76,6 +79,7 @@ class VolumeService:
         self._clients_before: Mapping[bytes, NfsClient] = {}
         """As the previous server recorded them last."""
         self._counted: tuple[Client, ...] = ()
+        self._counted_in_grace: bool | None = None
         self._count_again_s = 0.0
         self._grace_since_s = 0.0
         self._evicted: set[bytes] = set()
@@ -196,6 +200,7 @@ class VolumeService:
         elif running < self.spec.threads:  # left by `finish_requests`
             self._server.set_threads(self.spec.threads)
         self._server.listen()
+        self._notices.open(self._address.family)
 
     def _start_threads(self) -> None:
         """If the kernel does not find the tracker, it serves all the same, and records nothing: then starts nfsd again.
@@ -233,14 +238,13 @@ class VolumeService:
         When an address goes, if only for a moment, nfsd closes its connections, and the clients cannot know: one that
         waits for an answer would find out when it renews its lease."""
         self._namespace.enter()
-        woken = self._peers | self._peers_before
         self._address.set_default_route()
         self._address.announce()
         for delay_ms in _ANNOUNCE_AGAIN_MS:
             self._background.later(delay_ms, self._address.announce)
-        self._address.tickle(woken)
-        for delay_ms in _TICKLE_AGAIN_MS:
-            self._background.later(delay_ms, lambda: self._address.tickle(woken))
+        for at_ms, wave in peers.waves(self._peers | self._peers_before, self._clients_before.values()):
+            for again_ms in (0, *_TICKLE_AGAIN_MS):
+                self._background.later(at_ms + again_ms, partial(self._address.tickle, wave))
 
     def start_units(self) -> str:
         """Once the address is open. Returns what was done, "" if there was nothing to do."""
@@ -292,8 +296,8 @@ class VolumeService:
         if not in_grace:
             self._evicted.clear()
         now_s = time.monotonic()
-        if now_s >= self._count_again_s or self._evicted:
-            self._counted = self._server.clients()
+        if now_s >= self._count_again_s or self._evicted or in_grace != self._counted_in_grace:
+            self._counted, self._counted_in_grace = self._server.clients(), in_grace
             rest_s = (time.monotonic() - now_s) * _COUNT_REST
             if in_grace:
                 left_s = self._grace_since_s + self.spec.grace_s - now_s
@@ -302,6 +306,7 @@ class VolumeService:
         return self._counted
 
     def _status(self, in_grace: bool | None, found: tuple[Client, ...]) -> GraceStatus:
+        self._notices.tell(in_grace=bool(in_grace))
         recorded = self._tracker.read() if in_grace else None
         return clients.status(in_grace, recorded, found, self._clients_before, self._evicted)
 
@@ -355,6 +360,7 @@ class VolumeService:
             self._server.set_threads(0)
         self._responder.close()
         self._groups.close()
+        self._notices.close()
         _exportd.flush()
 
     def stop_tracking(self) -> None:
@@ -373,6 +379,7 @@ class VolumeService:
         """hactld ends: closes its descriptors; everything that serves stays. Any thread."""
         self._responder.close()
         self._groups.close()
+        self._notices.close()
         self._background.close()
         self._tracker.dismiss_helper()
         self._address.close()

@@ -41,6 +41,7 @@ from hactl.cluster.messages import (
 )
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.requests import Messenger
+from hactl.cluster.witness import Witness
 from hactl.config.changes import VERBS, Changes
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config
@@ -60,7 +61,6 @@ from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_check import StateCheck
 from hactl.volume.state_machine import SERVED, LeaseChanged, VolumeStep
 from hactl.volume.timeline import HostClock
-from hactl.witness import Witness
 from nodewatch._host import clock_ms
 from nodewatch.config.quorum import majority
 from nodewatch.ipc._client import NodeWatchClient

@@ -63,6 +63,13 @@ def test_the_product_does_not_import_test_tools() -> None:
     assert [path for path in importing if not path.is_relative_to(tools)] == []
 
 
+@pytest.mark.parametrize("name", ["clerk", "monitor"])
+def test_what_is_installed_on_clients_needs_nothing_else_of_hactl(name: str) -> None:
+    used = {each for path in (TOP / "hactl" / name).glob("*.py") for each in imported(path)}
+    ours = {each for each in used if each.partition(".")[0] in PACKAGES and not each.startswith(f"hactl.{name}")}
+    assert ours <= {"hactl", "hactl.__version__"}
+
+
 def test_no_modules_import_each_other_in_a_circle() -> None:
     """Imports for type checking count, too."""
     paths = [path for name in PACKAGES for path in (TOP / name).rglob("*.py")]

@@ -14,7 +14,7 @@ APTPL) still shows the newest claim.
 A claim that lost a device holds nothing there. One that lost most of them and won some leaves those as they
 are: their new epoch names its owner, and the others cannot expect it until that node has reported it.
 
-The functions block, each on one device; `hactl/witness.py` puts them on threads.
+The functions block, each on one device; `hactl/cluster/witness.py` puts them on threads.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class ServedAddress:
         self._ip: socket.socket | None = None
         self._arp: socket.socket | None = None
         self._background_netlink: NetlinkSocket | None = None
-        self._family = socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6
+        self.family = socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6
         self._addresses = tuple(each.ip for each in spec.interfaces)
         self._arp_addresses = tuple(each for each in self._addresses if isinstance(each, ipaddress.IPv4Address))
         self._gateways: dict[str, str] = {}
@@ -63,7 +63,7 @@ class ServedAddress:
             self._background_netlink = NetlinkSocket()
             # IPPROTO_RAW: `tickle` writes the IP header, so the address need not be there yet, and the socket receives
             # nothing (a TCP one would get a copy of every segment of the clients).
-            self._ip = socket.socket(self._family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_RAW)
+            self._ip = socket.socket(self.family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_RAW)
             self._packets = _packet_socket()
             self._arp = _packet_socket(_ETH_P_ARP if self._arp_addresses else 0)
             self._arp.setblocking(False)
@@ -106,7 +106,7 @@ class ServedAddress:
 
     def _message(self, index: int, interface: Interface, lifetime: int) -> Any:
         message = ifaddrmsg()
-        message["family"] = self._family
+        message["family"] = self.family
         message["prefixlen"] = interface.network.prefixlen
         message["index"] = index
         message["flags"] = IFA_F_NODAD if interface.version == 6 else 0
@@ -140,7 +140,7 @@ class ServedAddress:
         links = [link for link in self.namespace.links if link.name in self._gateways]
         for table, link in zip((_MAIN_TABLE, _SECOND_TABLE), links, strict=False):
             message = rtmsg()
-            message["family"] = self._family
+            message["family"] = self.family
             message["table"], message["proto"], message["type"] = table, _STATIC, _UNICAST
             message["attrs"] = [("RTA_GATEWAY", self._gateways[link.name]), ("RTA_OIF", link.index)]
             self.namespace.netlink.change(message, rtnl.RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
@@ -153,7 +153,7 @@ class ServedAddress:
         far: list[tuple[str, Any]] = [("FRA_TABLE", _SECOND_TABLE), ("FRA_SRC", str(interface.ip))]
         for priority, attributes in enumerate((near, far), start=1):
             old, new = fibmsg(), fibmsg()
-            old["family"] = new["family"] = self._family
+            old["family"] = new["family"] = self.family
             old["attrs"] = [("FRA_PRIORITY", priority)]
             with contextlib.suppress(FileNotFoundError):
                 self.namespace.netlink.change(old, rtnl.RTM_DELRULE)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 NFS_PORT = 2049
@@ -54,6 +54,22 @@ BYTES_MAX = 1 << 20
 _ROOM_BYTES = 250 << 10
 """Of one copy beside the label (`fs/_service.py`). NFS clients get what the connections leave, which is enough for some
 2,000. Those with the most locks come first; of the others nothing is known."""
+WAVE_HOSTS, WAVE_MS = 16, 100
+"""Recent kernels close connections if more than 64 have not yet sent a valid request."""
+WAVES_WITHIN_MS = 3000
+"""Waves become faster to keep this: the shortest grace is 10 s."""
+
+
+def waves(peers: Iterable[TcpPeer], clients: Iterable[NfsClient]) -> Iterator[tuple[int, frozenset[TcpPeer]]]:
+    """When to wake whom, in ms from now. Hosts with locks come first, then those with open files."""
+    rank = {each.address: (-each.locks, -each.opens) for each in clients}
+    by_host: dict[str, list[TcpPeer]] = {}
+    for peer in sorted(peers, key=lambda peer: (rank.get(peer.host, (0, 0)), peer)):
+        by_host.setdefault(peer.host, []).append(peer)
+    hosts = list(by_host.values())
+    for first in range(0, len(hosts), WAVE_HOSTS):
+        at_ms = min(first // WAVE_HOSTS * WAVE_MS, WAVES_WITHIN_MS * first // len(hosts))
+        yield at_ms, frozenset(peer for host in hosts[first : first + WAVE_HOSTS] for peer in host)
 
 
 def connected(table: str, addresses: Collection[str] = ()) -> frozenset[TcpPeer]:

@@ -22,6 +22,7 @@ T = TypeVar("T")
 _BUSY_WITHIN_S = 0.6
 _BUSY_POLL_S = 0.02
 _BLKRRPART = 0x125F
+_READS, _SECTORS_READ, _WRITES = 0, 2, 4
 
 
 def open_exclusive(device: str) -> FileIO:
@@ -85,12 +86,18 @@ def mapped(prefix: str) -> dict[str, bool]:
 
 def io_done(devices: Iterable[str]) -> int:
     """How many reads and writes of these partitions have ended, by the kernel's counters: no disk I/O."""
-    done = 0
-    for device in devices:
-        with contextlib.suppress(OSError):
-            counts = Path(f"/sys/dev/block/{device_number(device)}/stat").read_text().split()
-            done += int(counts[0]) + int(counts[4])
-    return done
+    return sum(_count(device, _READS) + _count(device, _WRITES) for device in devices)
+
+
+def bytes_read(device: str) -> int:
+    return _count(device, _SECTORS_READ) * 512
+
+
+def _count(device: str, field: int) -> int:
+    try:
+        return int(Path(f"/sys/dev/block/{device_number(device)}/stat").read_text().split()[field])
+    except OSError:
+        return 0
 
 
 def whole_disk(partition: str) -> str | None:

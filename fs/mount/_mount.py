@@ -110,7 +110,7 @@ class MountPoint:
         if kind is None:
             what = f"file system {self.spec.fstype!r} is not supported"
             raise NotPossible(self.spec.name, what, f"use {' or '.join(superblock.FILE_SYSTEMS)}")
-        note = self._check_device()
+        found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
         try:
             _libc.mount(self.spec.device, str(self.path), self.spec.fstype, FLAGS, kind.options)
@@ -118,9 +118,10 @@ class MountPoint:
             raise self._mount_failed(error) from error
         self._errors_note.parent.mkdir(parents=True, exist_ok=True)
         self._errors_note.write_text(str(self._errors()))
+        note = found.describe(_device.bytes_read(self.spec.device) - before)
         return "; ".join((note, *self._make_directories()))
 
-    def _check_device(self) -> str:
+    def _check_device(self) -> superblock.SuperBlock:
         """Nothing on this node may use it (an earlier mount of ours, say), and it must be what the label says."""
         device = self.spec.device
         _device.ensure_partition(device)
@@ -139,8 +140,7 @@ class MountPoint:
                 f"{device} has {seen}, not {self.spec.fstype}",
                 "check that it is the right disk; nothing was mounted",
             )
-        replay = {True: "journal replayed", False: "clean", None: "log checked"}[found.dirty]
-        return replay + ("; marked as damaged: plan `hactl volume check`" if found.had_errors else "")
+        return found
 
     def _mount_failed(self, error: OSError) -> FsError:
         what = f"mount of {self.spec.device} failed: {error.strerror}"

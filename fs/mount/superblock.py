@@ -66,18 +66,30 @@ class SuperBlock:
     fstype: str
     dirty: bool | None
     had_errors: bool
+    journal_bytes: int
+
+    def describe(self, read_bytes: int) -> str:
+        """What a mount did that read so much. hactl's forecast reads the amounts again."""
+        amounts = f"({min(read_bytes, self.journal_bytes) >> 10} of {self.journal_bytes >> 10} KiB)"
+        replay = {True: f"journal replayed {amounts}", False: "clean", None: f"log checked {amounts}"}[self.dirty]
+        return replay + ("; marked as damaged: plan `hactl volume check`" if self.had_errors else "")
 
 
 def parse(head: bytes) -> SuperBlock | None:
     """None: neither ext4 nor xfs. `head` is the first BYTES_NEEDED bytes of the partition."""
     if head[:4] == _XFS_MAGIC:
-        return SuperBlock(fstype="xfs", dirty=None, had_errors=False)
+        block_bytes, log_blocks = (int.from_bytes(head[at : at + 4]) for at in (4, 96))
+        return SuperBlock(fstype="xfs", dirty=None, had_errors=False, journal_bytes=block_bytes * log_blocks)
     if len(head) < 2048 or struct.unpack_from("<H", head, 1024 + 56)[0] != _EXT_MAGIC:
         return None
     state = struct.unpack_from("<H", head, 1024 + 58)[0]
     compat, incompat = struct.unpack_from("<II", head, 1024 + 92)
     if not compat & _EXT_HAS_JOURNAL:
         return None
+    high, low = struct.unpack_from("<II", head, 1024 + 328)  # the end of s_jnl_blocks
     return SuperBlock(
-        fstype="ext4", dirty=bool(incompat & _EXT_NEEDS_RECOVERY), had_errors=bool(state & _EXT_STATE_ERRORS)
+        fstype="ext4",
+        dirty=bool(incompat & _EXT_NEEDS_RECOVERY),
+        had_errors=bool(state & _EXT_STATE_ERRORS),
+        journal_bytes=high << 32 | low,
     )

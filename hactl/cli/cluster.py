@@ -68,9 +68,10 @@ def client_rows(volumes: list[dict[str, Any]], takeovers: list[dict[str, Any]]) 
             yield TimingRow(
                 phase=f"clients of {each['name']} are back",
                 best_ms=round(found.back_ms),
-                worst_ms=round(found.back_ms + each["lease_s"] * 1000 * 2 / 3),
+                worst_ms=round(found.back_ms + found.full_journal_ms + each["lease_s"] * 1000 * 2 / 3),
                 because=f"{nfs['known']} clients, {nfs['states']} opens and locks; from {found.takeovers} takeovers on "
-                "record. Worst: one of them is idle, and renews its lease after 2/3 of lease_s",
+                f"record. Worst: the journal is full ({found.full_journal_ms:.0f} ms), and an idle client without "
+                "hactl-clerk renews its lease after 2/3 of lease_s",
             )
 
 

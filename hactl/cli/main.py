@@ -24,6 +24,7 @@ COMMANDS = {
     "join": "hosts.join",
     "key": "node",
     "keys": "keys",
+    "lock": ".clerk.lock",
     "node": "node",
     "preflight": "preflight",
     "status": "show",
@@ -63,7 +64,8 @@ class Lazy(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        found: click.Command = getattr(import_module(f"hactl.cli.{COMMANDS[cmd_name]}"), cmd_name.replace("-", "_"))
+        module = import_module(f".{COMMANDS[cmd_name]}", "hactl.cli")
+        found: click.Command = getattr(module, cmd_name.replace("-", "_"))
         return found
 
 

@@ -13,8 +13,8 @@ from hactl.cli import render
 from hactl.cli.client import SOCKET, Exit, ask, fail
 from hactl.cli.disk import epochs, refuse_unfit
 from hactl.cli.options import DISK, config_option, json_option
+from hactl.cluster.witness import RECORD
 from hactl.config.settings import load
-from hactl.witness import RECORD
 
 WARNING = """\
 This node will take the witness over although another node claimed it last, and then serve. The disks stay fenced, so

@@ -2,7 +2,8 @@
 
 It has two parts. Until the address is open a takeover takes what the last ones took. Then the clients come back, which
 takes longer the more they are and the more they have open: `_effort`, in units that only compare two takeovers. The
-takeovers most like the one to come say what a unit takes on these hosts.
+takeovers most like the one to come say what a unit takes on these hosts. Nobody knows how full the journal will be, so
+the time for a full one is given apart, at the speed of the largest replay on record.
 """
 
 from __future__ import annotations
@@ -10,18 +11,19 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import log
+from math import log2
 from statistics import median
 from typing import Any
 
 from hactl.cluster.messages import ClientCounts
 
 ALIKE = 5
-"""Takeovers that count."""
+"""Takeovers that count at most: the newest of those within a factor of two of the most alike."""
 _PER_CLIENT, _PER_STATE = 10, 1
-"""Measured with 200 clients: docs/measurements.md."""
+"""Round trips: a client needs some ten for a new session, and one for each open or lock."""
 _AT_LEAST = 20
 _DETAIL = re.compile(r"(?P<back>\d+) of (?P<known>\d+) clients, (?P<states>\d+) opens and locks")
+_JOURNAL = re.compile(r"\((?P<read>[1-9]\d*) of (?P<size>\d+) KiB\)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +31,8 @@ class Forecast:
     opened_ms: float
     back_ms: float
     """Until the last client is back, from the failure on."""
+    full_journal_ms: float
+    """So much later if all of the journal has to be replayed; 0 = not known."""
     takeovers: int
     """On which it rests."""
 
@@ -43,31 +47,39 @@ def forecast(takeovers: Sequence[dict[str, Any]], volume: str, clients: int, sta
     """`takeovers` as `hactl history --json` has them. None: no failure of that volume's server is on record from which
     all clients came back."""
     wanted = _effort(clients, states)
+    served = [each for each in takeovers if each["volume"] == volume and each["verdict"] == "serving"]
     found = []
-    for each in takeovers:
+    for each in served:
         steps = {step["name"]: step for step in each["steps"]}
-        if (
-            each["volume"] != volume
-            or each["verdict"] != "serving"
-            or not {"detect", "address", "reclaim"} <= steps.keys()
-        ):
+        if each.get("stall_ms") is None or not {"detect", "address", "reclaim"} <= steps.keys():
             continue
         detail = _DETAIL.fullmatch(steps["reclaim"]["detail"])
         if detail is None or detail["back"] != detail["known"]:
             continue
         effort = _effort(int(detail["known"]), int(detail["states"]))
         took_ms = steps["reclaim"]["end_unix_ms"] - steps["address"]["end_unix_ms"]
-        opened_ms = steps["address"]["end_unix_ms"] - steps["detect"]["start_unix_ms"]
-        found.append((abs(log(effort / wanted)), opened_ms, took_ms / effort))
+        found.append((abs(log2(effort / wanted)), each["stall_ms"], took_ms / effort))
     if not found:
         return None
-    alike = sorted(found)[:ALIKE]
+    nearest = min(found)[0]
+    alike = [each for each in found if each[0] <= nearest + 1][-ALIKE:]
     opened_ms = median(opened for _, opened, _ in alike)
     return Forecast(
         opened_ms=opened_ms,
         back_ms=opened_ms + wanted * median(unit_ms for _, _, unit_ms in alike),
+        full_journal_ms=_full_journal_ms([step for each in served for step in each["steps"]]),
         takeovers=len(alike),
     )
+
+
+def _full_journal_ms(steps: Sequence[dict[str, Any]]) -> float:
+    replays = [
+        (int(found["read"]) / int(found["size"]), float(step["end_unix_ms"] - step["start_unix_ms"]))
+        for step in steps
+        if (found := _JOURNAL.search(step["detail"]))
+    ]
+    share, took_ms = max(replays, default=(1.0, 0.0))
+    return took_ms / share
 
 
 def _effort(clients: int, states: int) -> int:

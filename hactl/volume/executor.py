@@ -240,7 +240,10 @@ class Executor:
             return not service.grace_status().active
         if self._reclaiming is not None and self.clients is not None and self.clients.grace_left_s:
             # The kernel ended it, since all are done.
-            self.clients = replace(self.clients, back=self.clients.known, awaited=(), grace_left_s=0)
+            known = self.clients.known
+            self.clients = replace(self.clients, back=known, awaited=(), states=status.states, grace_left_s=0)
+        elif self.clients is None:  # before the first look
+            self.clients = ClientCounts(known=status.connected, back=status.connected, states=status.states)
         self._reclaiming = None
         return True
 

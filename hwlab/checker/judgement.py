@@ -82,3 +82,5 @@ class Judgement:
     witness_gap_ms: float | None = None
     phases: tuple[RecoveryPhase, ...] = ()
     timing: tuple[Compared, ...] = ()
+    clients_back_ms: tuple[float, float] | None = None
+    """As forecast, and as seen. A forecast is no promise: it changes no verdict."""

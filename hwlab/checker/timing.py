@@ -54,7 +54,7 @@ def compare(history: RunHistory) -> Iterator[Compared]:
 
 
 def judge_timing(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
-    judgement.timing = tuple(compare(history))
+    judgement.timing, judgement.clients_back_ms = tuple(compare(history)), clients_back(history)
     if fault_interval(history) is not None and history.timing is None:
         yield unknown("the cluster's timing table could not be read")
     for row in judgement.timing:
@@ -66,6 +66,15 @@ def judge_timing(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
         )
         broken = row.phase == LEASE and row.outside == "early" and opened_before(history, row.best_ms - row.error_ms)
         yield invalid(what) if broken else unknown(what)
+
+
+def clients_back(history: RunHistory) -> tuple[float, float] | None:
+    began, recovery = fault_interval(history), first_recovery(history)
+    if began is None or began[0] not in SILENT_FAULTS or recovery is None:
+        return None
+    forecast = (row.best_ms for row in history.timing or () if row.phase.startswith("clients of "))
+    seen = (step.end_ms - began[1] for step in recovery.steps if step.name == "reclaim")
+    return next(zip(forecast, seen, strict=False), None)
 
 
 def opened_before(history: RunHistory, after_ms: float) -> bool:

@@ -281,10 +281,10 @@ def mount(client: Host, volume: LabVolume) -> None:
     client.sh(f"mountpoint --quiet --nofollow {point} || {{ {mount}; }}")
 
 
-def wait_until(condition: Callable[[], bool], what: str, timeout_s: float = 60.0) -> None:
+def wait_until(condition: Callable[[], bool], what: str, timeout_s: float = 60.0, every_s: float = 0.2) -> None:
     """Poll a condition; LabError names what was waited for."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:
             raise LabError(f"waited {timeout_s:g} s for {what}")
-        time.sleep(0.2)
+        time.sleep(every_s)

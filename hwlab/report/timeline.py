@@ -68,6 +68,8 @@ def facts(history: RunHistory, judgement: Judgement) -> list[str]:
     lines.append(f"names: {judgement.name_operations} operations, {judgement.name_errors} wrong{more}")
     if len(judgement.stalls) > 1:
         lines.append("stalls: " + "; ".join(f"{each.cause} {each.stall_ms:.0f} ms" for each in judgement.stalls))
+    if judgement.clients_back_ms is not None:
+        lines.append("all clients back: forecast {:.0f} ms, seen {:.0f} ms".format(*judgement.clients_back_ms))
     return [*lines, *map(promise, judgement.timing)]
 
 

@@ -42,6 +42,7 @@ class DrillRun:
         self._lost: list[str] = []
         self._consoles: dict[str, int] = {}
         self._silent: set[str] = set()
+        self._timing: tuple[history.PromisedPhase, ...] | None = None
         self._fault_ms = 0.0
         self._acted_ms = 0.0
         self._epoch_first = 0
@@ -89,6 +90,8 @@ class DrillRun:
                 f"{status.server} serves, but the disk is held by {self._observers.holder_name() or 'nobody'}"
             )
         self._epoch_first = self._epoch_acted = self._observers.holder_epoch()
+        # Before the fault: its forecast must not know the result.
+        self._timing = self._poll(lambda: cluster.read_timing(self._stage, self._answering()), lambda _: True, 0.0)
         self._log("the client writes, the other client is refused the lock, the target is watched")
 
     def _healthy(self) -> history.ClusterStatus:
@@ -321,7 +324,7 @@ class DrillRun:
             must_be_ready=self._hosts(*self._drill.end.ready),
             writes=gather.logged(history.RecordWrite, log("writer"), clock),
             found=tuple(found["numbers"]) if found else None,
-            timing=self._poll(lambda: cluster.read_timing(stage, self._answering()), lambda _: True, 0.0),
+            timing=self._timing,
             rate_error=max(abs(observers.clocks[node].before.rate - 1) for node in stage.nodes.values()),
             names=gather.logged(history.NameOperation, log("names"), clock),
             answers=gather.arp_log(log("arp_watch"), clock),

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -80,6 +80,34 @@ def power_cycle(host: Host) -> None:
     host.power.off()
     host.power.on()
     host.command.wait_reachable(120)
+
+
+def server(lab: Lab) -> Host:
+    return lab.hosts[status(lab.with_role(HostRole.NODE))["volumes"][0]["server"]]
+
+
+class Failover(NamedTuple):
+    steps: dict[str, Any]
+    back_ms: float
+    """From the failure until the last client was back."""
+
+
+def fail_over(lab: Lab) -> Failover:
+    """The server loses its power, another one takes over, and the old one is a backup again."""
+    old, nodes = server(lab), lab.with_role(HostRole.NODE)
+    other = next(node for node in nodes if node is not old)
+
+    def last() -> Any:
+        return [each for each in json.loads(other.sh("hactl history --json")) if each["kind"] == "takeover"][-1]
+
+    before = last()["epoch"]
+    old.power.off()
+    wait_until(lambda: last()["epoch"] > before, "another node to have all clients back", 120, every_s=3)
+    taken = last()
+    old.power.on()
+    wait_until_serving(lab.topology.volume, nodes)
+    steps = {step["name"]: step for step in taken["steps"]}
+    return Failover(steps, taken["stall_ms"] + steps["reclaim"]["end_unix_ms"] - steps["address"]["end_unix_ms"])
 
 
 def locks(node: Host, volume: str = "v1") -> int:

@@ -80,6 +80,7 @@ def live(number: int, out: int, settings: dict[str, object]) -> None:
             result = {"number": number, "stall_ms": client.longest_ns // 10**6, "back_ns": client.back_ns}
             result |= {"errors": client.errors, "stolen": client.neighbours_locks()}
             os.write(out, json.dumps(result).encode() + b"\n")
+            client.longest_ns = 0
         time.sleep(PAUSE_S)
 
 

@@ -6,15 +6,16 @@ import json
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 import pytest
 
-from hwlab.cluster.setup import mount, status, wait_until, wait_until_serving
-from hwlab.machines.protocols import Host, Lab
+from hwlab.cluster.setup import mount, status, wait_until
+from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import BOOT, Feed, program, wait
-from tests.lab.labs import served_lab
+from tests.lab.labs import fail_over, served_lab, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -98,10 +99,6 @@ class Clients:
         mount(self.host, volume)
 
 
-def server(lab: Lab) -> Host:
-    return lab.hosts[status(lab.with_role(HostRole.NODE))["volumes"][0]["server"]]
-
-
 def clients(lab: Lab) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = json.loads(server(lab).sh("hactl client list v1 --json"))
     return rows
@@ -122,44 +119,21 @@ def test_a_client_that_died_keeps_neither_its_locks_nor_the_others_waiting(lab: 
     wait_until(lambda: (status(nodes)["volumes"][0]["nfs"] or {}).get("awaited") == ["many3 (10.77.1.55)"], "many3")
     print(nodes[0].sh("hactl status; hactl client evict v1 10.77.1.55 --yes 2>&1"))
     assert many.lock(0, "3.0").startswith("locked")
-    [reclaim] = [
-        step for step in json.loads(nodes[0].sh("hactl history --json"))[-1]["steps"] if step["name"] == "reclaim"
-    ]
-    print(reclaim)
     assert many.lock(0, "1.0").startswith("refused")
     old.power.on()
     many.end(lab)
 
 
-def fail_over(lab: Lab) -> dict[str, Any]:
-    """The server loses its power, another one takes over, and the old one is a backup again. Returns the steps."""
-    old, nodes, volume = server(lab), lab.with_role(HostRole.NODE), lab.topology.volume
-    assert volume is not None
-    left = [node for node in nodes if node is not old]
-
-    def taken() -> bool:
-        now = status(left)["volumes"][0]
-        return now["state"] == "serving" and now["server"] not in (None, old.name)
-
-    old.power.off()
-    wait_until(taken, "another node to have all clients back", 120)
-    steps = json.loads(left[0].sh("hactl history --json"))[-1]["steps"]
-    old.power.on()
-    wait_until_serving(volume, nodes)
-    return {step["name"]: step for step in steps}
-
-
 def test_two_hundred_clients_keep_their_locks_and_are_back_when_the_forecast_says(lab: Lab) -> None:
-    many, expected_ms = Clients(lab, count=200, opens=50, locks=2), 0
-    for _ in range(2):
-        steps, rows = fail_over(lab), many.check()
-        seen_ms = steps["reclaim"]["end_unix_ms"] - steps["detect"]["start_unix_ms"]
+    many, expected_ms, errors = Clients(lab, count=200, opens=50, locks=2), 0, []
+    for _ in range(6):
+        taken, rows = fail_over(lab), many.check()
         stalls = sorted(row["stall_ms"] for row in rows)
-        print(f"all back after {seen_ms:.0f} ms, forecast {expected_ms} ms; {steps['reclaim']}")
-        print(f"longest write of each client so far: median {stalls[100]} ms, most {stalls[-1]} ms")
-        assert steps["reclaim"]["detail"] == "200 of 200 clients, 10400 opens and locks"
+        print(f"all back after {taken.back_ms:.0f} ms, forecast {expected_ms} ms; {taken.steps['reclaim']}")
+        print(f"longest write of each client: median {stalls[100]} ms, most {stalls[-1]} ms")
+        assert taken.steps["reclaim"]["detail"] == "200 of 200 clients, 10400 opens and locks"
         assert sum(row["errors"] + row["stolen"] for row in rows) == 0
-        # Other labs may take processors away meanwhile; docs/measurements.md has what was seen without them.
-        assert not expected_ms or 0.4 < seen_ms / expected_ms < 2.5
+        errors += [abs(expected_ms / taken.back_ms - 1)] if expected_ms else []
         timing = json.loads(server(lab).sh("hactl timing --json"))
         [expected_ms] = [row["best_ms"] for row in timing if row["phase"] == "clients of v1 are back"]
+    assert median(errors) <= 0.25

@@ -35,7 +35,7 @@ def witness(new_cluster, label):
 
 
 def claim(node, unit: FakeLogicalUnit, expected: int | None, *, forced: bool = False, luns=None) -> Standing | int:
-    """What `hactl/witness.py` does with one LUN: the epoch won, or the standing that forbade it."""
+    """What `hactl/cluster/witness.py` does with one LUN: the epoch won, or the standing that forbade it."""
     (lun,) = luns or node.luns()
     standing = survey(lun, node.identity, NUMBERS)
     if not may_take(standing, expected, node.number, forced=forced):

@@ -126,3 +126,13 @@ def test_of_too_many_clients_those_with_the_most_locks_are_recorded() -> None:
     found = peers.decode(peers.encode(Seen(ONE, many))).clients
     assert 100 < len(found) < 1000
     assert min(client.locks for client in found.values()) == 1000 - len(found)
+
+
+def test_hosts_are_woken_in_waves_and_those_with_locks_first() -> None:
+    ends = [peers.TcpPeer(f"10.0.{host // 200}.{host % 200}", port) for host in range(2000) for port in (700, 701)]
+    found = list(peers.waves(ends, [peers.NfsClient("10.0.9.99", 1, 1), peers.NfsClient("10.0.9.98", 5, 0)]))
+    assert sorted(end for _, wave in found for end in wave) == sorted(ends)
+    assert {len(wave) for _, wave in found} == {2 * peers.WAVE_HOSTS}
+    assert found[0][0] == 0 and {"10.0.9.99", "10.0.9.98"} <= {end.host for end in found[0][1]}
+    assert found[-1][0] < peers.WAVES_WITHIN_MS
+    assert [at_ms for at_ms, _ in peers.waves(ends[:80], [])] == [0, peers.WAVE_MS, 2 * peers.WAVE_MS]

@@ -32,13 +32,13 @@ def test_ext4_that_was_not_unmounted_needs_its_journal(tmp_path: Path) -> None:
     struct.pack_into("<I", head, 1024 + 96, incompatible | 4)
     found = superblock.parse(bytes(head))
     assert found is not None
-    assert found.dirty is True
+    assert found.describe(8192) == "journal replayed (8 of 1024 KiB)"
 
 
 def test_fresh_xfs_is_known_but_its_log_is_not(tmp_path: Path) -> None:
     found = superblock.parse(make(tmp_path / "disk", "xfs", 320))
     assert found is not None
-    assert (found.fstype, found.dirty) == ("xfs", None)
+    assert (found.fstype, found.dirty, found.journal_bytes) == ("xfs", None, 64 << 20)
 
 
 @pytest.mark.parametrize("head", [b"", b"\0" * 4096, b"XFS", b"\xff" * 4096])

@@ -145,3 +145,11 @@ def test_power_that_was_off_later_than_its_agent_may_take_is_unknown(history: Hi
     judgement = judge(history(recoveries=(replace(told, steps=(*steps, late), fenced="power"),), timing=timing))
     assert judgement.verdict is RunVerdict.UNKNOWN
     assert any(reason.what.startswith(POWER) for reason in judgement.reasons)
+
+
+def test_the_forecast_is_shown_beside_the_result_and_changes_no_verdict(history: Histories) -> None:
+    run = changed(history, "reclaim", FAULT_MS + 2500)
+    assert judge(run).clients_back_ms is None
+    row = PromisedPhase(phase="clients of v1 are back", best_ms=900, worst_ms=1000)
+    found = judge(replace(run, timing=(*run.timing, row)))
+    assert (found.clients_back_ms, found.verdict) == ((900, 2500), RunVerdict.VALID)

@@ -14,12 +14,12 @@ from fencing.acquisition.witness import WITNESS_FS
 from fencing.label import Label
 from fencing.port import Lun
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
-from hactl import witness as module
 from hactl.background import Background
 from hactl.cli import render
+from hactl.cluster import witness as module
+from hactl.cluster.witness import RECORD, Witness
 from hactl.config.settings import Config
 from hactl.volume.record import Records
-from hactl.witness import RECORD, Witness
 from nodewatch._host import clock_ms
 from nodewatch.config.parser import parse_config
 
