@@ -78,6 +78,8 @@ class Messenger:
                 while not waiting.done():
                     self.send(node, request)
                     await asyncio.wait({waiting}, timeout=RESEND_S)
+                    if not waiting.done() and self._lost(node):
+                        raise NoAnswer(f"{node} became unreachable before it answered; whether it acted is unknown")
         except TimeoutError:
             raise NoAnswer(
                 f"hactld of {node} did not answer within {timeout_s:g} s; whether it acted is unknown"
@@ -88,6 +90,10 @@ class Messenger:
         if reply.error:
             raise RequestRefused(reply.error)
         return reply.result
+
+    def _lost(self, node: str) -> bool:
+        view = self.nodewatch.view
+        return view is not None and node in view.nodes and view.nodes[node].state != "alive"
 
     async def _reply(self, sender: str, request: NodeRequest) -> None:
         if request.ident not in self._replies:

@@ -28,7 +28,7 @@ class Net:
         self.nodes = {name: self._node(name) for name in ("n1", "n2")}
 
     def _node(self, name: str) -> Messenger:
-        nodewatch: Any = SimpleNamespace(send=lambda to, body: self._send(name, to, body))
+        nodewatch: Any = SimpleNamespace(view=None, send=lambda to, body: self._send(name, to, body))
         return Messenger(
             me=name,
             nodewatch=nodewatch,
@@ -96,3 +96,11 @@ def test_other_messages_are_passed_on_and_what_is_not_understood_is_logged() -> 
         assert "message from n1 dropped" in net.log[0]
 
     play(scene)
+
+
+def test_nobody_waits_long_for_a_node_that_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "RESEND_S", 0.01)
+    asking = Net(lost=10**6).nodes["n1"]
+    asking.nodewatch.view = SimpleNamespace(nodes={"n2": SimpleNamespace(state="overdue")})
+    with pytest.raises(NoAnswer, match="n2 became unreachable"):
+        asyncio.run(asking.request("n2", LeaderRequest(ident="a", verb="move", args={}), 5))
