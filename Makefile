@@ -56,6 +56,7 @@ check: setup-dev
 sim: setup-dev
 	$(PY) -m pytest -m sim -vv -n 2
 	$(PY) -m tests.sim --seeds $(SEEDS)
+	$(PY) -m tests.sim.mirror $(SEEDS)
 
 soak: setup-dev
 	$(PY) -m tests.sim --soak $(HOURS)

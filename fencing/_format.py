@@ -19,19 +19,34 @@ from typing import Protocol
 
 from fencing.acquisition import set_change
 from fencing.acquisition._threads import Threads
-from fencing.acquisition.acquire import Intent, fence, offer, stamp
+from fencing.acquisition.acquire import Intent, Settle, fence, offer, stamp
 from fencing.acquisition.handle import Handle, label_of, must_be_good, read_labels, update_label
 from fencing.acquisition.ownership import foreign_keys
 from fencing.acquisition.timing import Stopwatch
 from fencing.acquisition.witness import WITNESS_FS
 from fencing.devices._disk import LABEL_AREA_END, MIB, DiskLabels, label_on, open_lun, size_bytes
-from fencing.devices._partitions import blank, contents, missing_tool, partition, partition_disk, run_tool, wipe
+from fencing.devices._partitions import (
+    blank,
+    bytes_for,
+    contents,
+    data_bytes,
+    missing_tool,
+    partition,
+    partition_disk,
+    run_tool,
+    sector_bytes,
+    wipe,
+)
 from fencing.errors import FencingError, FormatFailed, FormatRefused, some
 from fencing.foreign import describe_key
-from fencing.label import COPIES, MEMBERS_MAX, NO_MEMBER, Label, VolumeSettings, common_label, newest_label
+from fencing.label import COPIES, MEMBERS_MAX, MIRROR, NO_MEMBER, Label, VolumeSettings, common_label, newest_label
+from fencing.mirror import members
+from fencing.mirror.members import MirrorMember
 from fencing.model import Identity, Key
 from fencing.port import Lun
 
+FORCED_EPOCHS = 1 << 16
+"""More owners than the rest of a mirror can have had without one leg: if that returns, its labels are older."""
 SMALL_BYTES = 64 << 30
 """Up to here mkfs.ext4 writes all metadata itself, and leaves nothing to the first mount, which may be a takeover."""
 
@@ -82,10 +97,12 @@ def format_volume(
     floor: int,
     intent: Intent,
     join: Join | None = None,
+    witness: str = "",
     force: bool = False,
     say: Callable[[str], None] = lambda line: None,
 ) -> Label:
     """Destroy what is on whole disks and make them one volume; returns its label. `join`: for `new.stack`.
+    `witness`: which of them is that of a mirror.
 
     FormatRefused, DeviceBusy, ForeignOwner: nothing was changed on any of them. `force` is for disks that are not empty
     or that somebody outside this cluster has reserved; a volume that a node serves is refused in any case. `floor` and
@@ -95,19 +112,31 @@ def format_volume(
     with _opened(devices) as opened, closing(Threads()) as spread:
         disks = _in_order(opened, new)
         luns = [lun for _, lun in disks]
-        old_epochs = [_check(device, lun, new, identity, force) for device, lun in disks]
+        old_epochs = [
+            _check(device, lun, replace(new, fstype=WITNESS_FS) if device == witness else new, identity, force)
+            for device, lun in disks
+        ]
+        legs = sorted(set(devices) - {witness}, key=lambda device: (size_bytes(device), device)) if witness else []
+        if legs:
+            refuse_other_sectors(*legs)
+            refuse_full(witness, dict(disks)[witness], bytes_for(MIB), force=force)
         for lun in luns if force else ():
             for key in foreign_keys(lun.port.read().keys, identity.tag):
                 say(f"preempting a key of another owner on {lun.wwid}, as forced: {describe_key(key)}")
         highest = max(floor, *old_epochs)
         handle = fence(luns, identity, floor=highest, intent=intent, stopwatch=stopwatch, spread=spread, force=force)
         say(f"fenced {some([lun.wwid for lun in luns])} with key {handle.key}")
-        label = _first_label(new, identity, luns, handle.epoch)
+        label = _first_label(replace(new, stack="") if legs else new, identity, luns, handle.epoch)
         try:
             for device, lun in disks:
                 erase_labels(lun)
                 partition_disk(device, with_data=new.fstype != WITNESS_FS)
-            if new.fstype != WITNESS_FS:
+            if legs:  # its first owner makes the copy
+                _mkfs(new, partition(legs[0], 2), say)
+                states = {legs[0]: members.COMPLETE, legs[1]: members.BLANK, witness: members.WITNESS}
+                all_of = {lun.wwid: MirrorMember(lun.size_bytes(), states[device]) for device, lun in disks}
+                label = members.with_members(label, all_of, data_bytes=data_bytes(legs[0]))
+            elif new.fstype != WITNESS_FS:
                 _make_file_system(devices=[device for device, _ in disks], new=new, label=label, join=join, say=say)
             # nobody takes a volume that is stopped, while only some of the labels are written
             stamp(handle, replace(label, wanted="stopped"), stopwatch=stopwatch)
@@ -154,7 +183,10 @@ def stopped_volume(
     stopwatch = Stopwatch(time.monotonic)
     with _opened(devices) as disks, closing(Threads()) as spread:
         luns = [lun for _, lun in disks]
-        label = (common_label if whole else newest_label)(read_labels(luns, spread, stopwatch), identity)
+        found = read_labels(luns, spread, stopwatch)
+        label = (common_label if whole else newest_label)(found, identity)
+        if label.stack == MIRROR:
+            label, _ = members.newest({wwid: each.label for wwid, each in found.items() if each})
         if label.wanted != "stopped":
             raise _refused(devices[0], f"volume {label.volume} is not stopped", f"hactl volume stop {label.volume}")
         floor = max(floor, label.epoch)
@@ -202,6 +234,31 @@ def replace_lost(
         )
         for _ in range(COPIES):
             update_label(handle, extend)
+
+
+def force_leg(device: str, agreed: Label, identity: Identity, *, floor: int, intent: Intent, settle: Settle) -> None:
+    """Make one leg of a mirror the whole volume, whatever it lacks. `agreed`: its label when that was decided."""
+    stopwatch = Stopwatch(time.monotonic)
+    with closing(open_lun(device)) as lun:
+
+        def refuse_changed() -> None:
+            if label_on(lun.labels)[0] != agreed:
+                raise _refused(device, f"a node uses volume {agreed.volume}", "see `hactl status`")
+
+        refuse_changed()
+        floor = max(floor, agreed.epoch) + FORCED_EPOCHS
+        handle = fence(
+            [lun], identity, floor=floor, intent=intent, stopwatch=stopwatch, settle=settle, served=agreed.epoch
+        )
+        refuse_changed()
+        label = replace(members.plain(agreed, lun.wwid), epoch=handle.epoch, seq=agreed.seq + 1, wanted="stopped")
+        stamp(handle, label, stopwatch=stopwatch)
+
+
+def refuse_other_sectors(device: str, other: str) -> None:
+    if sector_bytes(device) != sector_bytes(other):
+        what = f"its sectors have {sector_bytes(device)} bytes, those of {other} {sector_bytes(other)}"
+        raise _refused(device, what, "use legs with one size of sectors")
 
 
 def remove_volume(handle: Handle, devices: Sequence[str], *, with_data: bool) -> None:

@@ -10,8 +10,8 @@ found out before anything is written to any of them.
 Format 1 has no `member`, `sizes`, `stack` and `risk`. Before format 3 there are `clients`, all of them networks without
 options, and one address. Before format 4 there are no `records_apart` and `first_name`. Before format 5 there are no
 `weight`, `threads`, `snapshots`, `joining`, `leaving` and `loose`, two addresses are in one network, and no client
-needs TLS. A label is written in the lowest format that holds it, so that an older hactl on another node can still read
-it.
+needs TLS. Format 6 is that of mirrors. A label is written in the lowest format that holds it, so that an older hactl on
+another node can still read it.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import json
 import struct
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
+from enum import StrEnum
 from ipaddress import ip_interface
 from typing import Any, NoReturn
 
@@ -33,7 +34,7 @@ LABEL_BYTES_MAX = 16384
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
-FORMAT = 5
+FORMAT = 6
 
 # magic, format version, bytes of JSON, reserved; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
@@ -45,6 +46,7 @@ PAYLOAD_BYTES_MAX = {
     3: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
     4: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
     5: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
+    6: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
 }
 SINCE = {
     "member": 2,
@@ -59,11 +61,33 @@ SINCE = {
     "weight": 5,
     "threads": 5,
     "snapshots": 5,
+    "states": 6,
+    "seen": 6,
+    "sites": 6,
+    "data_bytes": 6,
+    "copy_mb_s": 6,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
 THREADS = 8
 """Of each volume, before format 5."""
+MIRROR = "mirror"
+"""The stack whose owner needs a majority of its LUNs, not all of them."""
+COPY_MB_S = 100
+
+
+class MemberState(StrEnum):
+    """Of a mirror's LUN."""
+
+    COMPLETE = "complete"
+    """It has every acknowledged write."""
+    COPYING = "copying"
+    """It has begun to catch up, and is a mixture of old and new."""
+    STALE = "stale"
+    """It has the volume as it was when it failed; the bitmaps have what it lacks."""
+    BLANK = "blank"
+    """It needs a full copy."""
+    WITNESS = "witness"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,6 +126,8 @@ class Label(VolumeSettings):
     `snapshots`: it has some. An older hactl could take it, and not release it again.
     While LUNs are added or replaced (`acquisition/set_change.py`): `joining` are those of `wwids` that get data,
     `leaving` those that give theirs away, `loose` others that still have to be made ordinary disks.
+    Of each LUN of a mirror: `states`, `seen` (a `seq` that it is known to have had) and `sites`. `data_bytes` is the
+    room for its file system, `copy_mb_s` how fast a leg may catch up.
     """
 
     cluster_uuid: str
@@ -118,6 +144,11 @@ class Label(VolumeSettings):
     joining: tuple[str, ...] = ()
     leaving: tuple[str, ...] = ()
     loose: tuple[str, ...] = ()
+    states: tuple[str, ...] = ()
+    seen: tuple[int, ...] = ()
+    sites: tuple[str, ...] = ()
+    data_bytes: int = 0
+    copy_mb_s: int = COPY_MB_S
 
     def __post_init__(self) -> None:
         if not 0 <= self.epoch <= EPOCH_MAX:
@@ -137,10 +168,16 @@ class Label(VolumeSettings):
         members, moving = set(self.wwids), (*self.joining, *self.leaving)
         if not set(moving) <= members or len(set(moving)) < len(moving) or members & set(self.loose):
             raise ValueError("a LUN joins the volume, or leaves it, or is no part of it")
+        if self.stack == MIRROR:
+            counts = set(map(len, (self.wwids, self.sizes, self.states, self.seen, self.sites)))
+            if len(counts) > 1 or not set(self.states) <= set(MemberState) or min(self.data_bytes, self.copy_mb_s) < 1:
+                raise ValueError("a mirror needs a size, a speed, and the state of each LUN")
 
     @property
     def format(self) -> int:
         """The lowest version that can hold all of this."""
+        if self.stack == MIRROR:
+            return 6
         least = format_of(self.address, self.clients)
         changing = self.joining or self.leaving or self.loose
         if (self.weight, self.threads) != (1, THREADS) or self.snapshots or changing or least == 5:
@@ -365,7 +402,8 @@ def disagreement(label: Label, other: Label) -> str:
     """Why two LUNs with these labels cannot be of one volume; "" if they can."""
     if label.volume_uuid != other.volume_uuid:
         return f"it belongs to volume {label.volume}, another of these LUNs to {other.volume}"
-    if label.stack != other.stack or (age(label) == age(other) and label.wwids != other.wwids):
+    converted = {label.stack, other.stack} == {"", MIRROR}
+    if (label.stack != other.stack and not converted) or (age(label) == age(other) and label.wwids != other.wwids):
         return f"its label and another one describe volume {label.volume} differently (stale disk or snapshot?)"
     return ""
 

@@ -45,11 +45,16 @@ class Units:
                 return f"stopped {', '.join(units)}"
             except FsError as failed:
                 wrong = str(failed)
-        # First this, or systemd would start again what is killed.
-        self._systemctl("stop", "--no-block", self.target, *units)
-        self._systemctl("kill", "--signal=KILL", *units)
+        self.kill()
         self._systemctl("stop", *units)
         return f"killed {', '.join(units)}: {wrong}"
+
+    def kill(self) -> None:
+        """Does not wait for processes that hang in the kernel: they never return from there."""
+        if units := self.wanted():
+            # First this, or systemd would start again what is killed.
+            self._systemctl("stop", "--no-block", self.target, *units)
+            self._systemctl("kill", "--signal=KILL", *units)
 
     def failed(self) -> str:
         """Those that systemd gave up, or why that is unknown; "" if none."""

@@ -47,6 +47,12 @@ KINDS = {
     "lvm": StackKind(about="an LVM volume, one LUN after the other", members_min=1, tools=_LVM, modules=_DM),
     "lvm-stripe": StackKind(about="an LVM volume, striped", members_min=2, tools=_LVM, modules=_DM),
     "md": StackKind(about="an md mirror (RAID 1)", members_min=2, tools=("mdadm",), modules=("raid1",), copies=True),
+    # Not assembled here: `mount/_mirror.py`.
+    "mirror": StackKind(
+        about="a mirror over two arrays, with --witness",
+        members_min=2,
+        modules=("raid1", "dm_mirror", "dm_delay", "dm_zero"),
+    ),
 }
 
 

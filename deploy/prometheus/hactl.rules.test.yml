@@ -226,7 +226,7 @@ tests:
           - exp_labels: {severity: warning, volume: v2}
             exp_annotations:
               summary: "The mirror of volume v2 lacks a disk"
-              action: "Run `cat /proc/mdstat` on the node that serves it: is the disk being brought up to date, or is it gone?"
+              action: "Run `hactl status`: is the disk being brought up to date, or is it gone?"
       - eval_time: 2m
         alertname: HactlWitnessLost
         exp_alerts:

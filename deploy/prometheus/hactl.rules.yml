@@ -54,7 +54,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The mirror of volume {{ $labels.volume }} lacks a disk"
-          action: "Run `cat /proc/mdstat` on the node that serves it: is the disk being brought up to date, or is it gone?"
+          action: "Run `hactl status`: is the disk being brought up to date, or is it gone?"
       - alert: HactlWitnessLost
         expr: min by (cluster) (hactl_witness_reachable) == 0
         for: 1m

@@ -38,11 +38,10 @@ def partition_disk(device: str, *, with_data: bool) -> None:
     path = os.path.realpath(device)
     name = os.path.basename(path)
     wipe(path)
-    sector = int((Path("/sys/class/block") / name / "queue/logical_block_size").read_text())
     table = _LABEL_PARTITION + (_DATA_PARTITION if with_data else "")
     mapped = _device_mapper.is_multipath(name)
     quiet = ["--no-reread", "--no-tell-kernel"] if mapped else []
-    run_tool([*_SFDISK, *quiet, path], stdin=table.format(first=MIB // sector))
+    run_tool([*_SFDISK, *quiet, path], stdin=table.format(first=MIB // sector_bytes(path)))
     if mapped:
         _map_partitions(name)
     if with_data:
@@ -50,6 +49,20 @@ def partition_disk(device: str, *, with_data: bool) -> None:
         _wait_for(data)
         # an earlier volume's file system began at the same place
         wipe(data)
+
+
+def sector_bytes(device: str) -> int:
+    return int(_device_mapper.attribute(os.path.basename(os.path.realpath(device)), "queue/logical_block_size"))
+
+
+def data_bytes(device: str) -> int:
+    """Of its data partition, in whole blocks of a file system."""
+    return size_bytes(partition(device, 2)) & -4096
+
+
+def bytes_for(data: int) -> int:
+    """How large a disk must be for so much data. sfdisk may end a partition at a whole MiB."""
+    return LABEL_AREA_END + (data // MIB + 1) * MIB
 
 
 def grow_data(device: str) -> None:

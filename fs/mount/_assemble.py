@@ -42,7 +42,7 @@ class Assembly:
             raise NotPossible(volume, f"its disks need {missing[0]}, which is not installed", "install lvm2 or mdadm")
         if self.stack.lvm:
             _check_lvm(volume)
-        elif stacks.assembles_by_itself(_mdadm_conf()):
+        elif kind.copies and stacks.assembles_by_itself(_mdadm_conf()):
             raise NotPossible(
                 volume,
                 "mdadm.conf on this node lets udev assemble any mirror that it sees, even one that another node uses",

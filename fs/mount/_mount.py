@@ -224,7 +224,7 @@ class MountPoint:
         except OSError as error:
             if error.errno == errno.EBUSY:
                 raise _device.busy(self.spec.name, self.spec.device, self.path, users) from error
-            if not force:
+            if not force and error.errno != errno.ENOENT:  # a mirror that is not assembled
                 raise NotConfirmed(
                     self.spec.name,
                     f"{self.spec.device} cannot be opened to prove that it is free: {error.strerror}",

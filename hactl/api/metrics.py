@@ -84,6 +84,13 @@ def _volumes(volumes: list[dict[str, Any]], me: str) -> Iterator[Family]:
     aged = [([volume["name"]], volume["snapshot_age_s"]) for volume in volumes if volume["snapshot_age_s"] is not None]
     yield _gauges("hactl_volume_snapshot_age_seconds", "Age of the volume's newest snapshot", ["volume"], aged)
     yield each("hactl_volume_problems", "Problems listed for the volume", lambda v: len(v["problems"]))
+    for key, name, text in (
+        ("left_bytes", "hactl_volume_copy_left_bytes", "What a leg of the mirror that catches up still lacks"),
+        ("bytes_per_s", "hactl_volume_copy_bytes_per_second", "How fast it catches up"),
+        ("left_s", "hactl_volume_copy_left_seconds", "How long that will take"),
+    ):
+        values = [([volume["name"]], volume["copy"][key]) for volume in volumes if volume.get("copy")]
+        yield _gauges(name, text, ["volume"], [each for each in values if each[1] is not None])
     yield from _clients({volume["name"]: volume["nfs"] for volume in volumes if volume["nfs"]})
 
 

@@ -144,6 +144,8 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, 
         "owner": label.owner or None,
         "snapshot_age_s": _age_s(report, facts) if report is not None else None,
         "nfs": asdict(report.nfs) if report is not None and report.nfs is not None else None,
+        "mirror": dict(report.mirror) if report is not None else {},
+        "copy": asdict(report.copy) if report is not None and report.copy is not None else None,
         "devices": {node: each.device for node, each in reports if each.device},
         "change": _change(report, facts.reports_of(volume), fit),
         "phases": {node: each.phase for node, each in reports},
@@ -183,5 +185,5 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
         if report.phase in ("stuck", "suspended") or (report.why and (failed or name == server or not report.ready)):
             problems.append(f"{name}: {report.why or report.phase}")
         if report.degraded:
-            problems.append(f"{name}: {report.degraded}")
+            problems.append(f"{name}: {report.degraded}" + (f" ({report.copy})" if report.copy else ""))
     return problems

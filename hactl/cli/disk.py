@@ -23,7 +23,8 @@ from fencing.devices._discover import disks, look_at
 from fencing.devices._disk import open_lun
 from fencing.devices._disk import wwid as wwid_of
 from fencing.devices._partitions import partition
-from fencing.label import Label, VolumeSettings
+from fencing.label import MIRROR, SINCE, Label, VolumeSettings
+from fencing.mirror import members
 from fencing.model import PROBE_EPOCH
 from fencing.preflight.device_check import CheckResult, check_device
 from fencing.preflight.promises import Verdict, promise_of
@@ -123,6 +124,7 @@ def known_risks(device: str, accepted: bool) -> list[str]:
 @click.argument("name")
 @click.argument("devices", metavar="DISKS...", nargs=-1, required=True, type=DISK)
 @click.option("--stack", type=click.Choice([kind for kind in KINDS if kind]), help="Joins several disks to one volume.")
+@click.option("--witness", type=DISK, help="With --stack mirror: a small disk on a third array.")
 @click.option("--address", required=True, help="The address that clients mount, with its prefix: 192.0.2.50/24.")
 @clients_option
 @click.option(
@@ -148,6 +150,7 @@ def volume_add(
     name: str,
     devices: tuple[str, ...],
     stack: str | None,
+    witness: str | None,
     export: str,
     fstype: str,
     snapshot_percent: int | None,
@@ -180,6 +183,11 @@ def volume_add(
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
     _check_stack(new, devices)
+    if (stack == MIRROR) != bool(witness) or (witness and len(devices) != 2):
+        fail("--stack mirror takes two disks and a --witness, and nothing else takes one", Exit.USAGE)
+    if witness:
+        refuse_older_nodes()
+        devices = (*devices, witness)
     kept_percent = snapshot_percent or 0
     if kept_percent and not new.stack.startswith("lvm"):
         fail("--snapshot-space is for a volume on LVM: add --stack lvm", Exit.USAGE)
@@ -199,6 +207,7 @@ def volume_add(
         join=(lambda uuid, parts: Assembly(Stack.of(new.stack, name, uuid, parts), kept_percent))
         if new.stack
         else None,
+        witness=witness or "",
         force=force,
         say=lambda line: click.echo(f"  {line}"),
     )
@@ -225,8 +234,11 @@ def volume_check(name: str, repair: bool, planning: bool, config: Path) -> None:
     tool = kind.repair if repair else kind.check
     steps = (f"this node takes {luns.describe()} for itself, and runs `{' '.join(tool)}` on its file system",)
     Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
-    with _owned(luns, cluster) as (label, _):
-        joined = Assembly(Stack.of(label.stack, name, label.volume_uuid, parts))
+    with _owned(luns, cluster) as (label, handle):
+        stack = label.stack
+        if stack == MIRROR:
+            stack, parts = "", (partition(luns.devices[_leg_to_check(label, handle, repair)], 2),)
+        joined = Assembly(Stack.of(stack, name, label.volume_uuid, parts))
         try:
             joined.assemble()
             status = subprocess.run([*tool, joined.stack.device], check=False).returncode
@@ -237,6 +249,22 @@ def volume_check(name: str, repair: bool, planning: bool, config: Path) -> None:
     if status not in (kind.repaired if repair else (0,)):
         fail(f"{tool[0]} failed with status {status}: see above. Volume {name} may be damaged", Exit.DEGRADED)
     click.echo(f"volume {name} is in order; `hactl volume start {name}` serves it again")
+
+
+def _leg_to_check(label: Label, handle: Handle, repair: bool) -> str:
+    """After a repair the other one gets a full copy."""
+    if why := members.missing(label, label.wwids):
+        fail(f"volume {label.volume}: {why}", Exit.REFUSED)
+    leg = min(members.having(label, members.COMPLETE))
+    label = members.forgetting(label, members.legs(label) - {leg} if repair else ())
+    stamp(handle, replace(label, epoch=handle.epoch, seq=label.seq + 1), stopwatch=Stopwatch(time.monotonic))
+    return leg
+
+
+def refuse_older_nodes() -> None:
+    nodes = [node for node in ask("status")["nodes"] if not node["votes_only"]]
+    if behind := [node["name"] for node in nodes if node["label_format"] < SINCE["states"]]:
+        fail(f"{', '.join(behind)}: unreachable, or of a release without mirrors. Nothing was changed", Exit.REFUSED)
 
 
 @volume.command("remove")

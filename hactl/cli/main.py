@@ -31,7 +31,7 @@ COMMANDS = {
     "timing": "cluster",
     "unfence": "cluster",
     "upgrade": "hosts.upgrade",
-    "volume": "volumes.luns",
+    "volume": "volumes.mirror",
     "watch": "show",
     "witness": "witness",
 }

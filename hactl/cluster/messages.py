@@ -12,6 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, get_args
 
+from fs.mount.mirror import CopyProgress
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
 REPEAT_S = 1.0
@@ -89,7 +90,7 @@ class VolumeReport(FromAnyRelease):
     seq: int = 0
     """Of the label: with the epoch it tells which of two is newer."""
     luns: int = 0
-    """How many LUNs it took, or would take."""
+    """How many LUNs it took, or would take; 0 for a mirror with a witness, which needs no certain number."""
     luns_next: int = 0
     """How many the next owner has to take, by the label."""
     change: str = ""
@@ -106,6 +107,9 @@ class VolumeReport(FromAnyRelease):
     """Which paths or disks of a mirror are lost; it is served all the same."""
     weight: int = 1
     threads: int = 8
+    mirror: dict[str, str] = field(default_factory=dict)
+    """The state of each LUN of a mirror with a witness; only the owner knows."""
+    copy: CopyProgress | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -286,7 +290,11 @@ class VolumeChange(FromAnyRelease):
     joins: tuple[str, ...] = ()
     """WWIDs of LUNs that it gets."""
     leaves: str = ""
-    """That of a LUN whose data they take over."""
+    """That of a LUN whose data they take over, or of a leg that a mirror gives up."""
+    witness: str = ""
+    """With `joins`: the volume becomes a mirror."""
+    sites: dict[str, str] = field(default_factory=dict)
+    copy_mb_s: int = 0
 
     def settings(self) -> dict[str, Any]:
         """Those that change, under the names that they have in the label."""
@@ -345,6 +353,7 @@ Message = (
 )
 _ADDED = {
     "asked",
+    "copy_mb_s",
     "grow",
     "history",
     "joins",
@@ -352,6 +361,8 @@ _ADDED = {
     "lease_s",
     "leaves",
     "removed",
+    "sites",
+    "witness",
     "snapshot_percent",
     "threads",
     "version",

@@ -16,6 +16,7 @@ from typing import TypeVar, assert_never
 
 from fencing.errors import is_shortage
 from fs._service import VolumeService
+from fs._units import Units
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.nfs.grace import Reclaiming
 from hactl.cluster.messages import ClientCounts
@@ -113,7 +114,10 @@ class Executor:
                 await self._timed(run.step, lambda service: service.start_nfsd())
             case VolumeStep.OPEN:
                 with self.timeline.time("address"):
-                    await self._gate.open(self._volume, await self.on_service(lambda service: service.gate()))
+                    gate = await self.on_service(lambda service: service.gate())
+                    if self.disk.handle is not None and self.disk.handle.lost:  # see `silence`
+                        raise HandleLost(self.disk.handle.lost.reason)
+                    await self._gate.open(self._volume, gate)
                 await self._timed("wake", lambda service: service.wake_clients())
                 await self._units(lambda service: service.start_units())
             case VolumeStep.SHUT:
@@ -132,6 +136,7 @@ class Executor:
                 await self._timed(run.step, lambda service: service.stop_tracking())
             case VolumeStep.UNMOUNT:
                 await self._timed(run.step, lambda service: service.unmount(force=run.forced or service.damaged()))
+                await self.on_service(lambda _: self.disk.disassemble())
             case VolumeStep.RELEASE:
                 await self.on_disk(self.disk.release)
             case VolumeStep.FORGET:
@@ -182,6 +187,11 @@ class Executor:
                 self._service.close()
                 self._service = None
         return self._made()
+
+    async def silence(self) -> None:
+        """After the handle was lost: nothing is acknowledged to anybody any more, whatever step hangs."""
+        await self._gate.shut(self._volume)
+        await asyncio.to_thread(Units(self._volume).kill)
 
     def close(self) -> None:
         """Close descriptors; what is served goes on being served."""
@@ -283,6 +293,7 @@ class Executor:
         prepared_s = self._now_s()
         if prepared_s - start_s > 0.001:
             self.timeline.add("prepare", start_s)
+        self.disk.assemble()
         note = service.mount()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)
 

@@ -87,26 +87,32 @@ class FencedDisk:
         assert handle.label is not None, "acquire writes the labels"
         if handle.label.wanted != "started":
             handles.update_label(handle, lambda label: replace(label, wanted="started"))
+        self._hold(handle)
+        self.handle = handle
+        with suppress(OSError):  # the mount finds that a partition is too small
+            for lun in self.luns():
+                follow_growth(lun.port.device, handle.label.size_of(lun.wwid))
+        return handle.timings
+
+    def _hold(self, handle: Handle) -> None:
         machine = self.machine()
         held = Held(
             key=handle.key.value,
             epoch=handle.epoch,
             order=machine.order,
-            label=handle.label,
+            label=handles.label_of(handle),
             wait_until_ms=machine.wait_until_ms,
         )
         self.records.hold(self.volume, held)
-        self.handle = handle
-        with suppress(OSError):  # the mount finds that a partition is too small
-            for lun in self.luns():
-                follow_growth(lun.port.device, held.label.size_of(lun.wwid))
-        return handle.timings
+
+    def _floor(self) -> int:
+        return max(self.records.floor(self.volume), self.machine().epoch_above)
 
     def _acquire(self) -> Handle:
         return acquiring.acquire(
             self.luns(),
             self.identity,
-            floor=max(self.records.floor(self.volume), self.machine().epoch_above),
+            floor=self._floor(),
             intent=self._intend,
             clock=self._answered,
             settle=self._settle,
@@ -160,10 +166,14 @@ class FencedDisk:
                 "and could write the disk (a command that arrived late?): removed"
             )
 
-    def _adopt(self) -> None:
+    def _held(self) -> Held:
         held = self.records.held().get(self.volume)
         if held is None:
             raise HandleLost(f"volume {self.volume}: no handle is on record for this boot")
+        return held
+
+    def _adopt(self) -> None:
+        held = self._held()
         try:
             self.handle = handles.adopt(self.luns(), self.identity, Key.parse(held.key), self._spread)
         except LostRace as lost:
@@ -171,9 +181,13 @@ class FencedDisk:
 
     def release(self) -> None:
         """Mark the volume as stopped. The reservation stays: a stopped volume is still nobody else's to write."""
-        if self.handle is None:
-            raise HandleLost(f"volume {self.volume}: there is no handle to mark it as stopped with")
-        handles.update_label(self.handle, lambda label: replace(label, wanted="stopped"))
+        self.change({"wanted": "stopped"})
+
+    def assemble(self) -> None:
+        """Before the mount, on its thread. Only a mirror is joined by what owns its LUNs (`luns/mirrored.py`)."""
+
+    def disassemble(self) -> None:
+        """After the unmount."""
 
     def change(self, settings: Mapping[str, Any]) -> Label:
         """What the label says of the volume; nobody but the owner can write it."""
@@ -222,19 +236,24 @@ class FencedDisk:
         return common_label({wwid: found[wwid] for wwid in sizes}, self.identity, sizes)
 
     def _check_one(self, lun: Lun, found: dict[str, FoundLabel | None], wrong: dict[str, Exception]) -> None:
-        own_key = self.identity.key(PROBE_EPOCH)
         try:
-            if busy := lun.in_use():
-                raise HaError(f"still in use on this node: {busy}")
             found[lun.wwid] = lun.labels.read()
-            probe = probe_pr_out(lun.port, own_key)
-            refuse_shared(lun, lun.port.read(), own_key)
-            if not probe.ok:
-                raise HaError(f"{lun.port.device}: {probe.name}: {probe.detail}")
-        except SharedNexus as twin:
-            self._twin = wrong[lun.wwid] = twin
+            self._probe(lun)
         except (FencingError, HaError) as error:
             wrong[lun.wwid] = error
+
+    def _probe(self, lun: Lun) -> None:
+        own_key = self.identity.key(PROBE_EPOCH)
+        if busy := lun.in_use():
+            raise HaError(f"still in use on this node: {busy}")
+        probe = probe_pr_out(lun.port, own_key)
+        try:
+            refuse_shared(lun, lun.port.read(), own_key)
+        except SharedNexus as twin:
+            self._twin = twin
+            raise
+        if not probe.ok:
+            raise HaError(f"{lun.port.device}: {probe.name}: {probe.detail}")
 
     def close(self) -> None:
         self._spread.close()

@@ -11,16 +11,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET, open_lun, path_states
 from fencing.devices._partitions import grow_data, partition
 from fencing.devices._scsi_paths import bring_back
 from fencing.errors import FencingError, some
-from fencing.label import SINCE, Disk, Label
+from fencing.label import MIRROR, SINCE, Disk, Label, MemberState, age
 from fencing.port import Lun
 from fs._service import VolumeService
 from fs.errors import FsError
@@ -41,6 +42,7 @@ from hactl.volume.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.gate import GateKeeper
 from hactl.volume.luns import sets as lun_sets
 from hactl.volume.luns.change import LunChange
+from hactl.volume.luns.mirrored import MirroredDisk, device_of
 from hactl.volume.luns.sets import LunSet
 from hactl.volume.record import Records
 from hactl.volume.redundancy import PathCount, PathCounter
@@ -86,13 +88,25 @@ class LocalVolume:
     paths: PathCount = field(default_factory=PathCount)
     usage: Usage | None = None
     """Of its file system, when it was last served here."""
+    keeping: asyncio.Task[None] | None = None
+    """Of a mirror."""
+
+    @property
+    def mirror(self) -> dict[str, str]:
+        """The state of each LUN of a mirror with a witness, while this node owns it."""
+        return self.disk.states() if isinstance(self.disk, MirroredDisk) else {}
+
+    @property
+    def lacking(self) -> list[str]:
+        well = (MemberState.COMPLETE, MemberState.WITNESS)
+        return [f"{wwid} of its mirror is {state}" for wwid, state in self.mirror.items() if state not in well]
 
     @property
     def degraded(self) -> str:
         """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
         in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
         mirror = f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
-        return "; ".join(filter(None, (self.paths.trouble, mirror)))
+        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking)))
 
     def key_and_epoch(self) -> tuple[int, int]:
         """Of this node's handle; without one, 0 and the label's epoch."""
@@ -146,7 +160,7 @@ class Inventory:
         for name, held in self.records.held().items():
             label = replace(held.label, volume=name)
             luns = LunSet(label=label, devices=lun_sets.devices_of(label, listed))
-            if luns.gone:
+            if luns.gone and label.stack != MIRROR:
                 self.log(f"volume={name} was held by this node, and is not adopted: {luns.gone}")
                 continue
             for disk in listed:
@@ -207,6 +221,13 @@ class Inventory:
 
     def _is_new(self, luns: LunSet, known: LocalVolume | None) -> bool:
         """A whole set, not known yet, or not in use and known by other devices or another name."""
+        mirror = luns.label.stack == MIRROR
+        if known is not None and mirror != isinstance(known.disk, MirroredDisk):
+            return not known.runtime.machine.holding and age(luns.label) >= age(known.label)
+        if mirror:  # it finds its devices by itself, and says which it lacks
+            which = luns.label.volume_uuid, luns.label.volume
+            same = known is not None and (known.label.volume_uuid, known.runtime.name) == which
+            return known is None or not (same or known.runtime.machine.holding)
         if luns.gone or known is None:
             return not luns.gone
         before = known.luns.devices, known.runtime.name
@@ -231,6 +252,8 @@ class Inventory:
         """Update a known volume from what was read of the disks."""
         each.change.left = frozenset(luns.left if luns is not None else ())
         each.gone = luns.gone if luns is not None else LunSet(label=each.label, devices={}).gone
+        if luns is not None and isinstance(each.disk, MirroredDisk):
+            each.luns = luns
         claims = {each.label.volume_uuid: each.luns.identify()}
         claims |= {rival.label.volume_uuid: rival.identify() for rival in rivals}
         label = luns.label if luns is not None and luns.label.epoch >= each.label.epoch else each.label
@@ -252,6 +275,8 @@ class Inventory:
     def _drop(self, each: LocalVolume) -> None:
         """Its thread may be waiting for a disk that is no more: it closes what it opened when that is over."""
         del self.seen[each.label.volume]
+        if each.keeping is not None:
+            each.keeping.cancel()
         self.background.start(each.runtime.executor.on_disk(each.disk.close))
         each.runtime.executor.close()
 
@@ -284,6 +309,8 @@ class Inventory:
             for run in runs:
                 each.runtime.launch(run)
         self.background.start(self._tend(each))
+        if isinstance(each.disk, MirroredDisk):
+            each.keeping = asyncio.create_task(each.disk.keep(each.runtime.executor, self.background))
         self.found(label.volume, each.runtime)
 
     def _make(self, luns: LunSet, order: OrderNumber) -> LocalVolume:
@@ -294,9 +321,30 @@ class Inventory:
             handle = each.disk.handle
             return handle.label if handle is not None and handle.label is not None else each.label
 
-        disk = FencedDisk(
+        make_disk: Callable[..., FencedDisk] = FencedDisk
+        mirror = device_of(label)
+        mirrored = label.stack == MIRROR or mirror.assembled()  # its last leg is served so until the volume moves
+        if mirrored:
+            make_disk = partial(
+                MirroredDisk,
+                device=mirror,
+                known=lambda: each.label,
+                listed=lambda: self.devices,
+                open=_opened,
+                site=self.config.domains.get(self.config.me, ""),
+            )
+
+        def service() -> VolumeService:
+            now = replace(newest(), volume=label.volume)
+            if mirrored:
+                stack = Stack.of("", label.volume, label.volume_uuid, (mirror.data,))
+                return VolumeService(self._spec(now, stack, Room((mirror.records,), 0, _ROOM[1])))
+            labels = tuple(partition(device, 1) for device in luns.devices.values())
+            return VolumeService(self._spec(now, stack_of(now, luns), Room(labels, *_ROOM)))
+
+        disk = make_disk(
             volume=label.volume,
-            find=lambda: _opened(luns),
+            find=lambda: _opened(luns.devices),
             identity=self.config.identity,
             records=self.records,
             machine=lambda: each.runtime.machine,
@@ -311,7 +359,7 @@ class Inventory:
             ),
             executor=Executor(
                 disk=disk,
-                make_service=lambda: VolumeService(self._spec(luns, replace(newest(), volume=label.volume))),
+                make_service=service,
                 settings=lambda: _served_by(newest()),
                 move_records=lambda: self._move_records(newest()),
                 gate=self.gate,
@@ -326,13 +374,13 @@ class Inventory:
         )
         claims = {label.volume_uuid: luns.identify()}
         change = LunChange(
-            taken=frozenset(luns.devices),
+            taken=frozenset(() if mirrored else luns.devices),
             disk=disk,
             executor=runtime.executor,
             identity=self.config.identity,
             listed=lambda: self.devices,
         )
-        each = LocalVolume(
+        each: LocalVolume = LocalVolume(
             label=label,
             luns=luns,
             runtime=runtime,
@@ -356,10 +404,8 @@ class Inventory:
         apart = self.all_read_labels(SINCE["records_apart"])
         return None if apart == label.records_apart else apart
 
-    def _spec(self, luns: LunSet, label: Label) -> VolumeSpec:
+    def _spec(self, label: Label, stack: Stack, room: Room) -> VolumeSpec:
         lease_s, grace_s = self._times(label)
-        stack = stack_of(label, luns)
-        labels = tuple(partition(device, 1) for device in luns.devices.values())
         return VolumeSpec(
             name=label.volume,
             device=stack.device,
@@ -372,7 +418,7 @@ class Inventory:
             gate_lifetime_s=self.config.cluster.timing.gate_lifetime_s,
             stack=stack,
             first_name=label.first_name,
-            room=Room(labels, *_ROOM),
+            room=room,
             records_apart=label.records_apart,
         )
 
@@ -430,13 +476,15 @@ class Inventory:
             may_serve=each.runtime.may_serve,
             progress=each.runtime.progress(),
             epoch_meant=each.disk.epoch_meant,
-            luns=len(each.luns.devices),
-            luns_next=len(label.wwids),
+            luns=0 if isinstance(each.disk, MirroredDisk) else len(each.luns.devices),
+            luns_next=0 if label.stack == MIRROR else len(label.wwids),
             change=each.change.describe(),
             shut_ms=each.runtime.executor.timeline.shut_ms,
             left=each.runtime.executor.timeline.left,
             nfs=each.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=each.degraded,
+            mirror=each.mirror,
+            copy=each.disk.copy if isinstance(each.disk, MirroredDisk) else None,
         )
 
     def _unready(self, each: LocalVolume) -> str:
@@ -471,6 +519,8 @@ class Inventory:
         for name, each in sorted(self.seen.items()):
             served = each.runtime.machine.phase in SERVED
             usage = asdict(each.usage) if each.usage is not None and served else None
+            if usage and each.mirror:
+                usage["mirror"] = len(each.mirror) - len(each.lacking), len(each.lacking)
             found[name] = {"paths": (each.paths.working, each.paths.lost), "usage": usage}
         return found
 
@@ -528,7 +578,13 @@ class Inventory:
         each = self.served(wanted.volume)
         result = {}
         try:
-            if wanted.joins:
+            if wanted.witness or (isinstance(each.disk, MirroredDisk) and (wanted.joins or wanted.leaves)):
+                if not self.all_read_labels(SINCE["states"]):
+                    raise RequestRefused("not every node is known to have a release that can do this")
+                self._relabel(each, await each.change.begin_mirror(wanted))
+            elif wanted.sites or wanted.copy_mb_s:
+                await each.change.tune_mirror(wanted)
+            elif wanted.joins:
                 if not self.all_read_labels(SINCE["joining"]):
                     raise RequestRefused("not every node is known to have a release that can do this")
                 await each.change.begin(wanted.joins, wanted.leaves)
@@ -604,6 +660,8 @@ class Inventory:
 
     async def _grow(self, each: LocalVolume, wanted: VolumeChange) -> dict[str, Any]:
         executor = each.runtime.executor
+        if isinstance(each.disk, MirroredDisk) or each.label.stack == MIRROR:
+            raise RequestRefused("a mirror cannot grow: `hactl volume remove-leg`, `grow`, then `add-leg`")
         await executor.on_snapshots(lambda own: own.refuse_growth(wanted.snapshot_percent))
         await executor.on_disk(each.disk.verify)  # a disk that is silent now would not report its new size
         for device in each.luns.devices.values():
@@ -628,15 +686,16 @@ def stack_of(label: Label, luns: LunSet) -> Stack:
     """What joins these LUNs. ValueError if that is not known here. May wait for a path."""
     parts = {wwid: partition(device, 2) for wwid, device in luns.devices.items()}
     joining, leaving = (tuple(parts[wwid] for wwid in some if wwid in parts) for some in (label.joining, label.leaving))
-    stack = Stack.of(label.stack, label.volume, label.volume_uuid, tuple(parts.values()))
+    kind = "" if label.stack == MIRROR else label.stack  # it is one from the next owner on
+    stack = Stack.of(kind, label.volume, label.volume_uuid, tuple(parts.values()))
     return replace(stack, joining=joining, leaving=leaving)
 
 
-def _opened(luns: LunSet) -> tuple[Lun, ...]:
+def _opened(devices: Mapping[str, str]) -> tuple[Lun, ...]:
     """All of them, each still the one that was seen; or none. OSError if one cannot be opened."""
     with contextlib.ExitStack() as opened:
         found = []
-        for wwid, device in luns.devices.items():
+        for wwid, device in devices.items():
             lun = open_lun(device)
             opened.callback(lun.close)
             if lun.wwid != wwid:

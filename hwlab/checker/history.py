@@ -263,9 +263,10 @@ class ClusterStatus:
     ready: tuple[str, ...]
     following: str = ""
     leader: str = ""
+    degraded: bool = False
 
 
-DrillRole = Literal["primary", "backup", "third", "server", "leader", "client", "target", "nodes"]
+DrillRole = Literal["primary", "backup", "third", "server", "leader", "client", "target", "nodes", "array-a", "array-b"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

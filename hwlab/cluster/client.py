@@ -48,6 +48,11 @@ def _ask(stage: Stage, hosts: Iterable[str], argv: list[str]) -> Any:
     raise LabLost(f"no node answered `{' '.join(argv)}`: {'; '.join(problems)}")
 
 
+def degraded(volume: dict[str, Any]) -> bool:
+    """Does its mirror lack a leg or its witness?"""
+    return not set(volume.get("mirror", {}).values()) <= {"complete", "witness"}
+
+
 def parse_status(table: dict[str, Any], volume: str) -> ClusterStatus:
     """Pick what the drills need out of `hactl status --json`."""
     nodes = table.get("nodes", [])
@@ -57,5 +62,6 @@ def parse_status(table: dict[str, Any], volume: str) -> ClusterStatus:
         leader=table.get("leader") or "",
         server=(mine.get("server") or "") if serving else "",
         following=mine.get("next") or "",
+        degraded=degraded(mine),
         ready=tuple(node["name"] for node in nodes if node.get("ready")),
     )

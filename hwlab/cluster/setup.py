@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from hwlab.cluster import host_faults
+from hwlab.cluster.client import degraded
 from hwlab.cluster.faults import DAEMON, NODEWATCH
 from hwlab.errors import LabError
 from hwlab.image.package import MODULES_DIR, ensure_package
@@ -235,6 +236,8 @@ def once(nodes: Sequence[Host], what: str, argv: Sequence[str], log: LogFunction
 def add_volume(lab: Lab, volume: LabVolume, nodes: Sequence[Host], log: LogFunction) -> None:
     """Format the disk and make it a volume."""
     argv = ["hactl", "volume", "add", volume.name, *(lab.disks[lun].device for lun in volume.luns)]
+    if volume.stack == "mirror":
+        argv.insert(-1, "--witness")
     argv += ["--stack", volume.stack] if volume.stack else []
     argv += ["--snapshot-space", str(volume.snapshot_percent)] if volume.snapshot_percent else []
     argv += ["--fs", volume.fs, "--address", volume.address]
@@ -255,7 +258,8 @@ def wait_until_serving(volume: LabVolume, nodes: Sequence[Host]) -> None:
         if mine and mine[0].get("wanted") == "stopped":
             nodes[0].command.run(["hactl", "volume", "start", volume.name], timeout_s=90, check=False)
             return False
-        return bool(mine) and mine[0]["state"] == "serving" and all(node["ready"] for node in now["nodes"])
+        ready = bool(mine) and all(node["ready"] for node in now["nodes"])
+        return ready and mine[0]["state"] == "serving" and not degraded(mine[0])
 
     try:
         wait_until(well, f"volume {volume.name} to be served and all nodes to be ready", SERVING_TIMEOUT_S)

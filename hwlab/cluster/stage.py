@@ -66,7 +66,8 @@ def _share(topology: Topology, client: str) -> Share:
     contender, reader, arp_watch, *_ = (f"{each}/{topology.networks[LAN].prefixlen}" for each in free)
     return Share(
         volume=volume.name,
-        luns=tuple(topology.luns[name].wwid for name in volume.luns),
+        luns=tuple(lun.wwid for lun in topology.luns_of(_first(topology, HostRole.TARGET)) if lun.name in volume.luns),
+        arrays=tuple(host.name for host in topology.with_role(HostRole.TARGET)[1:]),
         mount_point=volume.mount_point,
         source=f"{served}:/",
         options="vers=4.2",

@@ -2,15 +2,14 @@
 # Log in to the lab's target and keep trying: the target may boot later than the node.
 # After the first login iscsid itself reconnects for as long as the session exists.
 #
-#   hwlab.target=IQN,PORTAL[,PORTAL]     one session through each portal
+#   hwlab.target=IQN,PORTAL[,PORTAL]     one session through each portal; once for each target
 set -u
 
-target=
+targets=
 read -r cmdline </proc/cmdline
 for item in $cmdline; do
-    case $item in hwlab.target=*) target=${item#*=} ;; esac
+    case $item in hwlab.target=*) targets="$targets ${item#*=}" ;; esac
 done
-iqn=${target%%,*}
 
 # The node database lies in /run (a link in the image): a record that a power loss left empty would stop every
 # login from then on. So it is made at each boot.
@@ -27,8 +26,11 @@ login() {
     done
 }
 
-IFS=,
-for portal in ${target#*,}; do
-    login "$portal:3260" &
+for target in $targets; do
+    iqn=${target%%,*}
+    IFS=,
+    for portal in ${target#*,}; do
+        login "$portal:3260" &
+    done
 done
 wait

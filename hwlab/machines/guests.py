@@ -31,8 +31,8 @@ class Guest:
 
     @property
     def luns(self) -> tuple[LunSpec, ...]:
-        """The logical units that it exports: all of them if it is the target."""
-        return tuple(self.topology.luns.values()) if self.spec.role is HostRole.TARGET else ()
+        """The logical units that it exports."""
+        return self.topology.luns_of(self.spec.name)
 
 
 def host_dir(lab: str, host: str) -> Path:
@@ -103,9 +103,9 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         # With "nompath" the udev rules of multipath-tools leave every disk alone.
         "hwlab.multipath" if topology.multipath and spec.role is HostRole.NODE else "nompath",
     ]
-    for target in topology.with_role(HostRole.TARGET):
+    for target in [spec] if spec.role is HostRole.TARGET else topology.with_role(HostRole.TARGET):
         prefix = NQN_PREFIX if topology.transport == NVME else IQN_PREFIX
-        arguments.append(f"hwlab.target={','.join([f'{prefix}:{target.name}', *topology.portals()])}")
+        arguments.append(f"hwlab.target={','.join([f'{prefix}:{target.name}', *topology.portals(target.name)])}")
     if topology.transport == NVME:
         arguments += [f"hwlab.hostid={identity}", f"hwlab.keepalive={topology.keep_alive_s}"]
     else:

@@ -134,6 +134,8 @@ class Share:
     arp_watch_address: str = ""
     luns: tuple[str, ...] = ()
     """WWIDs of the volume's LUNs."""
+    arrays: tuple[str, ...] = ()
+    """The targets with a mirror's legs. The one that is observed has its witness."""
 
 
 class Stage(Protocol):

@@ -74,6 +74,8 @@ class LunSpec:
     size_mb: int = 0
     serial: str = ""
     wwid: str = ""
+    target: str = ""
+    """The host that has it, if that is not the first target."""
 
     @property
     def uuid(self) -> uuid.UUID:
@@ -92,6 +94,7 @@ class LabVolume:
     """The volume that a lab serves, and how the client mounts it. `address`: with prefix length.
 
     `stack` joins its logical units to one volume, where there are several. `snapshot_percent` of it is for snapshots.
+    The last one of a mirror is its witness.
     """
 
     name: str
@@ -156,9 +159,13 @@ class Topology:
         """The storage networks, those whose names begin with `san`: the target has a portal on each that it is on."""
         return tuple(network for network in self.networks if network.startswith(SAN))
 
-    def portals(self) -> tuple[str, ...]:
-        """The target's addresses on the storage networks."""
+    def luns_of(self, host: str) -> tuple[LunSpec, ...]:
         targets = self.with_role(HostRole.TARGET)
+        return tuple(lun for lun in self.luns.values() if (lun.target or targets[0].name) == host)
+
+    def portals(self, target: str = "") -> tuple[str, ...]:
+        """The addresses of a target, or of all, on the storage networks."""
+        targets = [self.hosts[target]] if target else self.with_role(HostRole.TARGET)
         return tuple(host.addresses[san] for host in targets for san in self.sans if san in host.addresses)
 
     def with_role(self, role: HostRole) -> tuple[HostSpec, ...]:
@@ -265,8 +272,9 @@ def _check(topology: Topology, where: str) -> None:
         if name not in nodes:
             raise TopologyError(f"{where}: spare {name!r} is no host with role node")
     _check_drivers(topology, where)
-    if topology.luns and len(topology.with_role(HostRole.TARGET)) != 1:
-        raise TopologyError(f"{where}: logical units need exactly one host with role target")
+    targets = [host.name for host in topology.with_role(HostRole.TARGET)]
+    if any(not targets or lun.target not in ("", *targets) for lun in topology.luns.values()):
+        raise TopologyError(f"{where}: each logical unit needs exactly one host with role target")
     if topology.timing and topology.engine:
         raise TopologyError(f"{where}: [timing] with an engine: `hactl init --engine` writes that section itself")
     used = [*(topology.volume.luns if topology.volume else ()), *topology.witness]

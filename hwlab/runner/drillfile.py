@@ -17,8 +17,9 @@ from nodewatch.decode import CONVERTER, DecodeError, structure
 
 FOLDER = PACKAGE_DIR / "drills"
 ConditionName = Literal[
-    "new-holder", "no-new-holder", "writes", "ready", "no-answer", "reads", "held-in-target", "held-in-socket"
-]
+    "new-holder", "no-new-holder", "writes", "ready", "no-answer", "reads", "held-in-target", "held-in-socket",
+    "degraded", "mirrored",
+]  # fmt: skip
 
 
 class DrillError(PreconditionError):

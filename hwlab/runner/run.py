@@ -73,6 +73,7 @@ class DrillRun:
             "leader": status.leader,
             "client": client,
             "target": target,
+            **dict(zip(("array-a", "array-b"), self._stage.share.arrays, strict=False)),
         }
         self._log(f"{status.server} serves {self._stage.share.volume}, {status.following} would be next")
         # What earlier runs left: the last run's stays for whoever wants to look at it.
@@ -242,9 +243,14 @@ class DrillRun:
         what, met = self._meaning(step)
         began_ms = clocks.now_ms()
         self._log(f"waiting: {what}")
-        if step.expect == "ready":
-            status = self._poll(self._status, lambda status: not self._missing(status, step.on), step.deadline_s)
-            came = status is not None and not self._missing(status, step.on)
+        by_status: dict[str, Callable[[history.ClusterStatus], bool]] = {
+            "ready": lambda status: not self._missing(status, step.on),
+            "degraded": lambda status: status.degraded,
+            "mirrored": lambda status: bool(status.server) and not status.degraded,
+        }
+        if shows := by_status.get(step.expect):
+            status = self._poll(self._status, shows, step.deadline_s)
+            came = status is not None and shows(status)
         else:
             came = wait(met, step.deadline_s)
         if step.expect == "no-new-holder":
@@ -282,6 +288,8 @@ class DrillRun:
                 return f"writes of {who} wait in its block layer and in its socket", watch.held_in_socket
             case "reads":
                 return "the reader is answered again", lambda: watch.reads_since(since_ms)
+            case "degraded" | "mirrored":
+                return f"the volume is {step.expect}", lambda: False
             case _:
                 return f"{who} ready", lambda: False
 

@@ -79,11 +79,15 @@ def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool,
     For volumes that were made with --stack. Afterwards OLD is empty. The copy goes on when the command is interrupted;
     repeat the command for the rest.
 
-    If OLD, the WWID of a mirror's disk, is gone for good, the volume is not served. NEW takes its place then, and the
-    volume is served again while data are copied there.
+    If OLD is gone for good, name it by its WWID. A volume with --stack md is not served then; NEW takes the place of
+    OLD, and it is served again while data are copied there.
     """
     one = look(name)[1]
-    if is_served(one):
+    if one.get("mirror"):
+        steps = (f"{one['server']} copies to {new} what {old} has or should have, and then gives {old} up",)
+        Plan(volume=one, steps=steps, stall=NO_STALL, backups=one["ready"]).agree(planning=planning)
+        change_mirror(one, config, new=new, old=old)
+    elif is_served(one):
         _change_luns(name, (new,), old, planning=planning, config=config)
     else:
         _replace_lost(one, old, new, yes=yes, planning=planning, config=config)
@@ -94,7 +98,7 @@ def _change_luns(name: str, disks: tuple[str, ...], old: str, *, planning: bool,
     """Have the server write down which LUNs the next owner takes, then move the volume as often as that takes."""
     state, before = look(name)
     server = able_server(state, before)
-    joins, leaves = [named_wwid(disk) for disk in disks], named_wwid(old) if "/" in old else old
+    joins, leaves = [named_wwid(disk) for disk in disks], wwid_or_name(old)
     able = backups(state, before, server, label_format=SINCE["joining"])
     if not able:
         why = f"no other node of this release is ready to take {name}, and this change takes a move"
@@ -115,6 +119,24 @@ def _change_luns(name: str, disks: tuple[str, ...], old: str, *, planning: bool,
         _refuse_unseen(joins, able)
     change = json.dumps({"volume": name, "joins": joins, "leaves": leaves})
     ask("set-volume", GROW_S, node=server, change=change)
+    ask("rescan")
+    _carry_on(name)
+
+
+def wwid_or_name(disk: str) -> str:
+    """Of a disk that may be gone."""
+    return named_wwid(disk) if "/" in disk else disk
+
+
+def change_mirror(one: dict[str, Any], config: Path, *, new: str = "", witness: str = "", old: str = "") -> None:
+    """Returns when the volume has the LUNs that it is to have."""
+    name, disks = one["name"], {disk: named_wwid(disk) for disk in (new, witness) if disk}
+    if one["change"] is None:
+        for disk in disks:
+            _refuse_risks(disk, one["risk"], config)
+        _refuse_unseen(list(disks.values()), one["ready"])
+    change = {"joins": [disks[new]] if new else [], "witness": disks.get(witness, ""), "leaves": wwid_or_name(old)}
+    ask("set-volume", GROW_S, node=able_server(*look(name)), change=json.dumps({"volume": name, **change}))
     ask("rescan")
     _carry_on(name)
 
@@ -159,7 +181,7 @@ def _is_served_after(epoch: int, one: dict[str, Any]) -> bool:
 def _replace_lost(one: dict[str, Any], lost: str, new: str, *, yes: bool, planning: bool, config: Path) -> None:
     """This node fences what is left of a mirror that nobody can serve, and gives it another disk."""
     name, cluster = one["name"], load(config)
-    _refuse_servable(one)
+    refuse_servable(one)
     luns, _ = seen_luns(name, cluster)
     if luns.label.stack != "md" or set(luns.label.wwids) - set(luns.devices) != {lost}:
         fail(f"volume {name} is no mirror that lacks {lost} and nothing else; nothing was changed", Exit.REFUSED)
@@ -174,14 +196,14 @@ def _replace_lost(one: dict[str, Any], lost: str, new: str, *, yes: bool, planni
         if not click.confirm(question):
             fail("nothing was changed", Exit.REFUSED)
     _refuse_risks(new, one["risk"], config)
-    _refuse_servable(look(name)[1])  # the question may have waited for long
+    refuse_servable(look(name)[1])  # the question may have waited for long
     replace_lost(left, lost, new, cluster.identity, **epochs(name))
     ask("rescan")
     if one["wanted"] == "started":
         _carry_on(name)
 
 
-def _refuse_servable(one: dict[str, Any]) -> None:
+def refuse_servable(one: dict[str, Any]) -> None:
     """A node that has the volume, or could take it, reaches the disk: it would go on writing there alone when the rest
     of the mirror is fenced."""
     if one["ready"] or one["state"] == "starting" or is_served(one):

@@ -12,19 +12,23 @@ from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from fencing._format import erase_labels, refuse_full
+from fencing._format import erase_labels, refuse_full, refuse_other_sectors
 from fencing.acquisition import set_change
-from fencing.acquisition.handle import Handle
+from fencing.acquisition.handle import Handle, label_of
 from fencing.devices._disk import LABEL_AREA_END, MIB, open_lun
-from fencing.devices._partitions import blank, partition_disk
+from fencing.devices._partitions import blank, bytes_for, data_bytes, partition_disk
 from fencing.errors import FencingError, some
-from fencing.label import Label
+from fencing.label import MIRROR, Label
+from fencing.mirror import members
+from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.model import Identity
 from fs.errors import FsError
 from fs.stack import KINDS
+from hactl.cluster.messages import VolumeChange
 from hactl.errors import HaError, RequestRefused
 from hactl.volume.executor import Executor
 from hactl.volume.fenced_disk import FencedDisk, HandleLost
+from hactl.volume.luns.mirrored import MirroredDisk
 
 LUN_BYTES_MIN = LABEL_AREA_END + 16 * MIB
 
@@ -52,13 +56,16 @@ class LunChange:
     def waits(self) -> bool:
         """The next step is the next owner's."""
         label = self._label
+        if isinstance(self.disk, MirroredDisk):
+            return label is not None and label.stack != MIRROR
         return label is not None and set(label.wwids) != self.taken
 
     def describe(self) -> str:
         """What is under way, "" for nothing."""
         label = self._label
         if label is None or not (label.joining or label.leaving or label.loose):
-            return ""
+            last_leg = isinstance(self.disk, MirroredDisk) and label is not None and len(label.wwids) == 1
+            return "its last leg becomes a plain volume when it moves" if last_leg else ""
         said = [f"{some(label.joining)} joins"] if label.joining else []
         said += [f"{some(label.leaving)} leaves"] if label.leaving else []
         said += [f"{some(label.loose)} becomes an ordinary disk"] if label.loose else []
@@ -87,6 +94,41 @@ class LunChange:
                 await asyncio.to_thread(self._prepare, device, extend(label), asyncio.get_running_loop())
             await self._update(extend)
 
+    async def begin_mirror(self, wanted: VolumeChange) -> Label:
+        """Names the LUNs that join or leave a mirror. Its keeper does the rest (`keeper.py`)."""
+        async with self._one_at_a_time:
+            label, old = label_of(self._handle()), wanted.leaves
+            joins = [*wanted.joins, *filter(None, [wanted.witness])]
+            if set(joins) <= set(label.wwids) - {old} and old not in set(label.wwids) - set(label.leaving):
+                return label  # it was begun before, or is done
+            if self.waits():
+                raise RequestRefused(f"an earlier change goes on when it moves: `hactl volume move {label.volume}`")
+            _refuse_mirror(label, joins, old)
+            source = min(members.having(label, COMPLETE))
+            if unseen := [wwid for wwid in (source, *joins) if wwid not in self.listed()]:
+                raise RequestRefused(f"{self.identity.node_name} does not see {some(unseen)}. Nothing was changed")
+            first, witnesses, new = self.listed()[source], members.having(label, WITNESS), {}
+            room = label.data_bytes or await asyncio.to_thread(data_bytes, first)
+            for wwid in joins:
+                device, leg = self.listed()[wwid], wwid != wanted.witness and old not in witnesses
+                if leg:
+                    refuse_other_sectors(device, first)
+                size = await asyncio.to_thread(_size_if_empty, device, bytes_for(room if leg else MIB))
+                new[wwid] = MirrorMember(size, BLANK if leg else WITNESS)
+            leaving = {old, *(() if joins else witnesses)} - {""}
+            await self._update(lambda label: members.planned(label, new, leaving, room))
+            return label_of(self._handle())
+
+    async def tune_mirror(self, wanted: VolumeChange) -> None:
+        def tuned(label: Label) -> Label:
+            if label.stack != MIRROR or not wanted.sites.keys() <= members.legs(label):
+                raise RequestRefused(f"that is no leg of a mirror: see `hactl volume show {label.volume}`")
+            for wwid, site in wanted.sites.items():
+                label = members.changed(label, [wwid], site=site)
+            return replace(label, copy_mb_s=wanted.copy_mb_s or label.copy_mb_s)
+
+        await self._update(tuned)
+
     async def go_on(self) -> None:
         """Does the next step of what is under way, if it is this node's. Called every few seconds."""
         if self._label is None or self._one_at_a_time.locked():
@@ -113,7 +155,7 @@ class LunChange:
         return ""
 
     async def _settle(self, label: Label) -> str:
-        if not (label.joining or label.leaving) or self.waits():
+        if not (label.joining or label.leaving) or self.waits() or label.stack == MIRROR:
             return ""
         self._copied = await self.executor.on_service(lambda service: service.settle())
         if not self._copied:
@@ -161,6 +203,21 @@ def _refuse(label: Label, new: Sequence[str], old: str) -> None:
         raise RequestRefused(f"volume {name} is on {some(label.wwids)}, not on {old}")
     if known := [wwid for wwid in new if wwid in label.wwids]:
         raise RequestRefused(f"{some(known)} belongs to volume {name} already")
+
+
+def _refuse_mirror(label: Label, new: Sequence[str], old: str) -> None:
+    name, complete = label.volume, members.having(label, COMPLETE)
+    if not old and (label.stack or len(set(new)) != 2):
+        raise RequestRefused("only a volume on one LUN can become a mirror, with two more: a leg and a witness")
+    if old and old not in (label.wwids if new else members.legs(label)):
+        raise RequestRefused(f"{old} is no {'LUN' if new else 'leg'} of volume {name}: see `hactl volume show {name}`")
+    if known := [wwid for wwid in new if wwid in (*label.wwids, *label.loose)]:
+        raise RequestRefused(f"{some(known)} belongs to volume {name} already")
+    # A change that is stuck, since a LUN fails, goes on when that is replaced or removed.
+    if (label.joining or label.leaving) and (old in complete or old in label.leaving):
+        raise RequestRefused(f"another change of the LUNs of volume {name} is under way; see `hactl status`")
+    if not new and not complete - {old, *label.leaving}:
+        raise RequestRefused(f"no other leg of volume {name} is complete. Nothing was changed")
 
 
 def _size_if_empty(device: str, needed: int) -> int:

@@ -2,7 +2,7 @@
 
 A label names all LUNs of its volume, and the newest one counts. A volume can be used if every one of them is seen, is
 the one that its label was written for, has not shrunk, and has a label that agrees with the others. Any other disk is
-reported and not touched.
+reported and not touched. A mirror needs a majority of its LUNs, with a complete leg among them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 
 from fencing.acquisition.witness import is_witness
 from fencing.errors import FencingError, some
-from fencing.label import Disk, Label, age, check_member, disagreement
+from fencing.label import MIRROR, Disk, Label, age, check_member, disagreement
+from fencing.mirror.members import missing as missing_of_mirror
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,7 +27,9 @@ class LunSet:
 
     @property
     def gone(self) -> str:
-        """What is missing, as text; "" when the set is complete."""
+        """What is missing, as text; "" when the volume can be served."""
+        if self.label.stack == MIRROR:
+            return missing_of_mirror(self.label, self.devices)
         missing = tuple(wwid for wwid in sorted(self.label.wwids) if wwid not in self.devices)
         if not missing:
             return ""

@@ -72,6 +72,9 @@ class Ports:
     def prepare(self) -> None:
         pass
 
+    assemble = disassemble = prepare
+    handle = None
+
     def mount(self) -> str:
         self._call("mount")
         return "journal replayed"

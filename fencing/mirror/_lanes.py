@@ -1,0 +1,60 @@
+"""Asks the members of a mirror, each on threads of its own: one that hangs delays no other."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from typing import Any, TypeVar
+
+from fencing.mirror.quorum import Lane
+from fencing.port import Lun
+
+T = TypeVar("T")
+LINGER_S = 0.3
+"""For the rest, once enough have answered. A leg that misses a takeover by that catches up afterwards."""
+GIVE_UP_S = 10.0
+
+
+class Lanes:
+    """A `quorum.Ask`. `lun` gives the open LUN of a WWID, and may hang or raise."""
+
+    def __init__(self, lun: Callable[[str], Lun]) -> None:
+        self._lun = lun
+        self._threads: dict[tuple[Lane, str], ThreadPoolExecutor] = {}
+        self._last: dict[tuple[Lane, str], Future[Any]] = {}
+
+    def __call__(
+        self, lane: Lane, wwids: Iterable[str], task: Callable[[Lun], T], enough: Callable[[Mapping[str, T]], bool]
+    ) -> tuple[dict[str, T], dict[str, Exception]]:
+        answers: dict[str, T] = {}
+        errors: dict[str, Exception] = {}
+        unasked, running = set(wwids), dict[Future[T], str]()
+        deadline_s = time.monotonic() + GIVE_UP_S
+        while True:
+            # Nothing is queued behind a task that hangs, and that is waited for only if its member is needed.
+            busy = {wwid: last for wwid in unasked if (last := self._last.get((lane, wwid))) and not last.done()}
+            running |= {self._start(lane, wwid, task): wwid for wwid in unasked - busy.keys()}
+            unasked = set(busy)
+            if enough(answers):
+                busy, deadline_s = {}, min(deadline_s, time.monotonic() + LINGER_S)
+            awaited = [*running, *busy.values()]
+            done = wait(awaited, max(0, deadline_s - time.monotonic()), FIRST_COMPLETED).done if awaited else set()
+            if not done:
+                return answers, errors
+            for each in done.intersection(running):
+                wwid = running.pop(each)
+                try:
+                    answers[wwid] = each.result()
+                except Exception as error:
+                    errors[wwid] = error
+
+    def _start(self, lane: Lane, wwid: str, task: Callable[[Lun], T]) -> Future[T]:
+        if (lane, wwid) not in self._threads:
+            self._threads[lane, wwid] = ThreadPoolExecutor(1, lane.value)
+        started = self._last[lane, wwid] = self._threads[lane, wwid].submit(lambda: task(self._lun(wwid)))
+        return started
+
+    def close(self) -> None:
+        for each in self._threads.values():
+            each.shutdown(wait=False)

@@ -1,0 +1,261 @@
+"""The right to write a mirror: one key on a majority of its members. Pure.
+
+Promise: every leg that the next owner finds marked `complete` has every write that was ever acknowledged.
+
+Rules:
+  Q1. A taker fences a majority with a new epoch, each member as `acquisition/ownership.py` says, and reads their labels
+      only when the writes of earlier owners are over there. The newest label counts, by epoch and then `seq`. It needs
+      a majority by that label, with a complete leg among them.
+  Q2. A label is *committed* when a majority has it, read back. The taker commits one of its own epoch before it uses
+      anything. In it, the legs that it has not fenced are no longer complete.
+  Q3. A write is acknowledged only when it is on every leg that is complete in the last committed label, or in any
+      proposed after that. The kernel holds back a write that fails on one leg (`fs/mount/_mirror.py`), and it is
+      released only when a label without that leg is committed (`hactl/volume/luns/keeper.py`).
+  Q4. A leg is proposed as complete only while it gets every write, and has all earlier ones on its medium.
+  Q5. One vote is added or removed at a time, and only after the label before it is committed.
+  Q6. Each proposal is made from the one before, and recorded for this boot first: a restarted hactld goes on from it.
+  Q7. The handle is lost as soon as any member shows a newer owner, or has forgotten the key.
+
+Proof. Any two majorities share a member, also across one change of votes (Q5). So once a taker has fenced a majority,
+the old owner can commit nothing more, and the taker reads its last committed label or a later proposal (Q1, Q6). By Q3
+and Q4 the complete legs of either have all that was acknowledged until then. The taker has fenced one of them, so each
+further write of the old owner fails there, and is never released. A taker that failed in between passed on no more
+complete legs than it found, and by Q2 the same holds for the next one.
+
+This is Paxos, with the reservation as the acceptor's promise. It assumes that a member keeps what it acknowledged. One
+that was restored to an earlier state is found by its label (`members.went_back`), which is written every few seconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from typing import Protocol, TypeVar
+
+from fencing.acquisition import handle as handles
+from fencing.acquisition.acquire import Contest, Intent, Settle, survey_state
+from fencing.acquisition.handle import Handle
+from fencing.acquisition.ownership import Lost, next_epoch
+from fencing.acquisition.timing import Clock, Stopwatch
+from fencing.errors import FencingError, LabelError, LabelProblem, LostRace
+from fencing.label import COPIES, MIRROR, Label, check_member
+from fencing.mirror import members
+from fencing.mirror.members import COMPLETE, STALE
+from fencing.model import Identity
+from fencing.port import Lun
+
+T = TypeVar("T")
+
+
+class NoMajority(FencingError):
+    """Too few members of a mirror can be used, or not the right ones."""
+
+    DEFAULT_ACTION = "bring its storage back; if that is gone for good, see docs/mirrors.md"
+
+
+class Lane(Enum):
+    """A member runs one task of each kind at a time, in order: a write that waits for a path delays no check."""
+
+    KEYS = "keys"
+    LABELS = "labels"
+
+
+class Ask(Protocol):
+    def __call__(
+        self, lane: Lane, wwids: Iterable[str], task: Callable[[Lun], T], enough: Callable[[Mapping[str, T]], bool]
+    ) -> tuple[dict[str, T], dict[str, Exception]]:
+        """Runs a task for each member. Returns results and errors soon after there are `enough` results, or gives up.
+        A member in neither is silent: its task may still be carried out."""
+
+
+def read_label(lun: Lun, known: Label) -> Label | None:
+    """None: the LUN is joining, and has none yet. LabelError if it has no label that was written for it."""
+    found = lun.labels.read()
+    if found is None and lun.wwid in known.joining:
+        return None
+    if found is None or found.label.volume_uuid != known.volume_uuid:
+        raise LabelError(f"it has no label of volume {known.volume}", device=lun.wwid, problem=LabelProblem.WRONG_SET)
+    check_member(found.label, lun.wwid, lun.size_bytes())
+    return found.label
+
+
+def read_majority(ask: Ask, known: Label, wwids: Iterable[str]) -> tuple[Label, set[str]]:
+    """As `members.newest`. NoMajority if the volume cannot be served from those that answer."""
+
+    def judge(answers: Mapping[str, Label | None]) -> tuple[Label, set[str]]:
+        found = {wwid: label for wwid, label in answers.items() if label}
+        return members.newest(found) if found else (known, set())
+
+    answers, errors = ask(
+        Lane.LABELS, wwids, lambda lun: read_label(lun, known), lambda some: not members.missing(*judge(some))
+    )
+    label, counted = judge(answers)
+    _require(label, counted, errors)
+    if label.stack != MIRROR:
+        raise LostRace("it is no mirror any more", device=label.volume)
+    return label, counted
+
+
+def ask_majority(ask: Ask, label: Label, wwids: Iterable[str], task: Callable[[Lun], T]) -> dict[str, T]:
+    """Reservation commands. NoMajority if the volume cannot be served from those where they succeed."""
+    answers, errors = ask(Lane.KEYS, wwids, task, lambda some: not members.missing(label, some))
+    _require(label, answers, errors)
+    return answers
+
+
+def _require(label: Label, wwids: Iterable[str], errors: Mapping[str, Exception]) -> None:
+    if why := members.missing(label, set(wwids)):
+        causes = "".join(f"; {wwid}: {getattr(error, 'what', error)}" for wwid, error in sorted(errors.items()))
+        raise NoMajority(why + causes, device=label.volume)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirrorPorts:
+    """`record`: Q6. `prepare` makes the partitions of a LUN that joins. `settle_s`: see `acquisition/in_flight.py`."""
+
+    identity: Identity
+    ask: Ask
+    clock: Clock
+    record: Callable[[Label], None]
+    prepare: Callable[[Lun], None]
+    settle_s: float
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class MirrorHandle(Handle):
+    """`label` is the last committed one. One thread may `verify` while another one commits."""
+
+    luns: tuple[Lun, ...] = ()
+    label: Label | None = None
+    ports: MirrorPorts
+    proposed: Label
+    current: frozenset[str] = frozenset()
+    """Who has the last proposal."""
+    answering: frozenset[str] = frozenset()
+    failing: frozenset[str] = frozenset()
+    """Who answered the last `verify`: well, or with an error."""
+    _fenced: dict[str, float] = field(default_factory=dict)
+    """From when on no write of an earlier owner can land there."""
+    _restored: frozenset[str] = frozenset()
+
+    @classmethod
+    def acquire(cls, known: Label, ports: MirrorPorts, *, floor: int, intent: Intent, settle: Settle) -> MirrorHandle:
+        """Q1 and Q2. `known`: a recent label. The other arguments are those of `acquisition.acquire`."""
+        ask, identity = ports.ask, ports.identity
+        label, there = read_majority(ask, known, known.wwids)
+        states = ask_majority(ask, label, there.intersection(label.wwids), lambda lun: survey_state(lun, identity))
+        keys = [key for state in states.values() for key in state.keys]
+        epoch = next_epoch(keys, cluster_tag=identity.tag, floor=max(floor, label.epoch))
+        intent(epoch)
+        handle = cls(key=identity.key(epoch), ports=ports, proposed=label)
+        ask_majority(ask, label, states, handle._fence)
+        if members.missing(label, handle._usable()):
+            settle()
+        label, there = read_majority(ask, label, handle._usable())
+        if label.epoch >= epoch:
+            raise LostRace(f"the label has epoch {label.epoch} already, mine is {epoch}", device=label.volume)
+        label = members.changed(label, members.having(label, COMPLETE) - there, state=STALE)
+        handle.commit(replace(label, epoch=epoch, owner=identity.node_name, wanted="started"))
+        return handle
+
+    def adopt(self) -> None:
+        """After a restart of hactld, with the recorded proposal."""
+
+        def find(lun: Lun) -> None:
+            own = read_label(lun, self.proposed)
+            if own and own.epoch >= self.epoch:
+                self._fenced[lun.wwid] = 0.0
+
+        ask_majority(self.ports.ask, self.proposed, self.proposed.wwids, find)
+        self.verify()
+        self.commit(self.proposed)
+
+    def verify(self) -> None:
+        """LostRace, or NoMajority while too few answer. Members that have returned or join are fenced."""
+        label, ask = self.proposed, self.ports.ask
+        fenced = {wwid for wwid in label.wwids if wwid in self._fenced}
+        good, errors = ask(Lane.KEYS, fenced, self._look, lambda some: not members.missing(label, some))
+        self.answering, self.failing = frozenset(good), frozenset(errors)
+        self._end_if_lost(errors)
+        _require(label, good, errors)
+        self._end_if_lost(ask(Lane.KEYS, set(label.wwids) - fenced, self._fence, lambda _: True)[1])
+
+    def commit(self, label: Label) -> Label:
+        """`label` is made from `proposed`. NoMajority: it stays proposed, and the next owner may find it."""
+        self._end_if_lost({})
+        label = members.changed(label, self.current, seen=self.proposed.seq)
+        label = replace(members.forgetting(label, self._restored), seq=self.proposed.seq + 1)
+        self.ports.record(label)
+        for wwid in set(self.proposed.wwids) - set(label.wwids):
+            self._fenced.pop(wwid, None)
+        self.proposed, self.current = label, frozenset()
+
+        def have(answers: Mapping[str, bool]) -> frozenset[str]:
+            return frozenset(wwid for wwid, written in answers.items() if written)
+
+        answers, errors = self.ports.ask(
+            Lane.LABELS,
+            self._usable(),
+            lambda lun: self._write(lun, label),
+            lambda some: members.is_majority(label, have(some)),
+        )
+        self.current, self._restored = have(answers), frozenset(answers) - have(answers)
+        self._end_if_lost(errors)
+        if not members.is_majority(label, self.current):
+            _require(label, self.current, errors)
+        self.label = label
+        return label
+
+    def behind(self) -> bool:
+        """Could a member be given the label that does not have it?"""
+        return bool(self._usable() & self.answering - self.current)
+
+    def _usable(self) -> set[str]:
+        now_s = self.ports.clock()
+        return {wwid for wwid in self.proposed.wwids if self._fenced.get(wwid, now_s + 1) <= now_s}
+
+    def _end_if_lost(self, errors: Mapping[str, Exception]) -> None:
+        for wwid, error in errors.items():
+            if isinstance(error, LostRace) and wwid in self.proposed.wwids:
+                self.lost = self.lost or Lost(rival=None, reason=error.what, device=wwid)
+        if self.lost:
+            raise LostRace(self.lost.reason, device=self.lost.device)
+
+    def _fence(self, lun: Lun) -> None:
+        if lun.wwid in self._fenced:  # by a task that was given up
+            return
+        own = read_label(lun, self.proposed)
+        if own and own.epoch >= self.epoch:
+            # This key was here before, or a newer one: it must not be registered again.
+            self._look(lun)
+            self._fenced[lun.wwid] = 0.0
+            return
+        begun = self.key.value in survey_state(lun, self.ports.identity).keys
+        stopwatch = Stopwatch(self.ports.clock)
+        contest = Contest(lun, self, stopwatch, force=False, served=own.epoch if own else None)
+        contest.run()
+        self.timings += stopwatch.timings
+        if own is None:
+            self.ports.prepare(lun)
+        over = contest.earlier.over and not begun
+        self._fenced[lun.wwid] = 0.0 if over else self.ports.clock() + self.ports.settle_s
+
+    def _look(self, lun: Lun) -> None:
+        one = Handle(key=self.key, luns=(lun,), label=None)
+        verdict = handles.verify(one)
+        if isinstance(verdict, Lost):
+            raise LostRace(verdict.reason, device=lun.wwid)
+        if verdict.strangers:
+            handles.expel(one)
+
+    def _write(self, lun: Lun, label: Label) -> bool:
+        """False: the member went back. Its label shows that until a committed one does."""
+        own = read_label(lun, label)
+        if own and own.epoch > self.epoch:
+            raise LostRace(f"its label has epoch {own.epoch}", device=lun.wwid)
+        if own and any(members.went_back(each, lun.wwid, own) for each in (label, self.label or label)):
+            return False
+        for slot in range(COPIES):
+            handles.write_copy(lun, label, slot)
+        return True

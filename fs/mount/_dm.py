@@ -1,0 +1,72 @@
+"""Device-mapper by its ioctls (linux/dm-ioctl.h). A mirror has nine devices, and two are looked at ten times a second:
+too much for a process of dmsetup each. Without a cookie, udev's rules leave these devices alone."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import struct
+
+# version, bytes, where data start, targets, open count, flags, event, padding, device, name, UUID
+_HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
+_TARGET = struct.Struct("=QQiI16s")
+_BUFFER_BYTES = 2048
+_CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS = 3, 4, 6, 9, 12
+_SUSPENDED, _SKIP_LOCKFS, _NO_FLUSH = 1 << 1, 1 << 10, 1 << 11
+
+
+def _call(command: int, name: str, flags: int = 0, target: bytes = b"") -> bytearray:
+    header = _HEADER.pack(4, 0, 0, _BUFFER_BYTES, _HEADER.size, bool(target), 0, flags, 0, 0, 0, name.encode(), b"")
+    buffer = bytearray((header + target).ljust(_BUFFER_BYTES, b"\0"))
+    with open("/dev/mapper/control", "r+b", buffering=0) as control:
+        try:
+            fcntl.ioctl(control, 0xC000FD00 | _HEADER.size << 16 | command, buffer)
+        except OSError as error:
+            error.filename = name
+            raise
+    return buffer
+
+
+def create(name: str, sectors: int, table: str) -> str:
+    """A device with one target, as in `linear /dev/sda 0`. Returns its path."""
+    if status(name) is None:  # else a process was killed here
+        _call(_CREATE, name)
+    try:
+        return load(name, sectors, table)
+    except OSError:
+        remove(name)
+        raise
+
+
+def load(name: str, sectors: int, table: str) -> str:
+    """Replaces the table, and resumes the device."""
+    kind, _, arguments = table.encode().partition(b" ")
+    _call(_LOAD, name, target=_TARGET.pack(0, sectors, 0, 0, kind) + arguments)
+    return _path(_call(_SUSPEND, name))
+
+
+def suspend(name: str) -> None:
+    """What the target holds back is kept for the next table."""
+    _call(_SUSPEND, name, _SUSPENDED | _SKIP_LOCKFS | _NO_FLUSH)
+
+
+def remove(name: str) -> None:
+    _call(_REMOVE, name)
+
+
+def status(name: str) -> tuple[str, int, str] | None:
+    """(path, sectors, its target's kind and status; "" while it is suspended or has none). None: no such device."""
+    try:
+        answer = _call(_STATUS, name, _NO_FLUSH)
+    except OSError as error:
+        if error.errno == errno.ENXIO:
+            return None
+        raise
+    _, sectors, _, _, kind = _TARGET.unpack_from(answer, _HEADER.size)
+    words = (each.partition(b"\0")[0].decode() for each in (kind, answer[_HEADER.size + _TARGET.size :]))
+    return _path(answer), sectors, "" if _HEADER.unpack_from(answer)[7] & _SUSPENDED else " ".join(words).strip()
+
+
+def _path(answer: bytearray) -> str:
+    return f"/dev/dm-{os.minor(_HEADER.unpack_from(answer)[10])}"

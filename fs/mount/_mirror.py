@@ -1,0 +1,323 @@
+"""A mirror in the kernel that acknowledges no write which one leg lacks, until it is told to.
+
+    records, data       linear: what clients' records and the file system are on
+    md raid1            no superblock: the volume's label alone says which legs have the data
+    leg                 delay 0: reads go to the disk, writes and flushes to its guard
+    guard               dm mirror of the disk and a void: it holds every write from the first that fails
+
+md alone acknowledges some writes while it waits for user space, and ignores a flush that fails: hence the guard. The
+guard alone would let md drop a leg for errors of reads: hence external metadata, with which md waits then.
+
+Catching up. md sets a chunk's bit on all legs before it writes there, and keeps it while a leg is missing. The leg that
+was missing has bits of its own, for what was under way or in its cache when it failed. What either bitmap has is
+copied. A new leg gets all bits, so the next owner goes on with its copy.
+
+`legs`, `cut`, `unblock` and `resume` wait for no guard. All else may, and belongs on another thread.
+Sources: Linux Documentation/admin-guide/md.rst, drivers/md/dm-raid1.c.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import hashlib
+import mmap
+import os
+import struct
+import threading
+import time
+from collections.abc import Collection, Iterator, Mapping
+from functools import partial
+from io import FileIO
+from pathlib import Path
+
+from fs.mount import _dm
+from fs.mount._device import device_number, mapped, retry_busy
+from fs.mount.mirror import BITMAP_BYTES, Bitmap, CopyProgress, LegCondition, progress, ranges
+
+_BITMAP_AT = 4096
+_DATA_AT = _BITMAP_AT + BITMAP_BYTES
+"""On a leg, in bytes."""
+_CLEAR_S = 5
+"""How often md clears the bits of chunks that are no longer written."""
+_SET_ARRAY_INFO = 0x40480923
+_VERSION_1_NOT_PERSISTENT = struct.pack("=i32xi32x", 1, 1)
+"""With version 0, which external metadata have at first, md refuses to be told where its bitmap is."""
+
+
+class MirrorDevice:
+    """Legs are known by their WWIDs. On each disk the mirror begins at `records_at`, and the file system at `data_at`;
+    its bitmap lies just before it. Failure raises OSError."""
+
+    def __init__(self, uuid: str, records_at: int, data_at: int) -> None:
+        self._name = f"hactl_{uuid.replace('-', '')[:16]}"
+        arrays = Path("/sys/block").glob(f"md_{self._name}_*")
+        self._number = max((int(each.name.rpartition("_")[2]) for each in arrays), default=0)
+        """Each assembly takes a new md device: Linux 7 keeps a stopped one, with flags that make its writes fail."""
+        self._leg_at = records_at - _DATA_AT
+        self._records_bytes = data_at - records_at
+        self.records, self.data = (f"/dev/hactl/{uuid}-{part}" for part in ("records", "data"))
+        self._changing = threading.Lock()
+        self._synced: set[str] = set()
+        self._copy_began: tuple[float, int] | None = None
+
+    def assembled(self) -> bool:
+        return os.path.exists(self.data)
+
+    def assemble(self, disks: Mapping[str, str], slots: int, data_bytes: int) -> None:
+        """From the complete legs, which the caller has fenced. Where they differ after a crash, md makes them equal."""
+        if self.assembled():
+            return
+        self.disassemble()
+        bitmap = Bitmap(self._records_bytes + data_bytes)
+        self._number += 1
+        sectors, array = (_DATA_AT + bitmap.size) >> 9, f"/dev/{self._md.parent.name}"
+        with self._changing:
+            error, zero = (_dm.create(f"{self._name}-{kind}", sectors, kind) for kind in ("error", "zero"))
+            _dm.create(f"{self._name}-void", sectors, f"delay {error} 0 0 {zero} 0 0")
+            legs = [self._make_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
+            dirty = 0
+            for leg in legs:
+                dirty |= bitmap.decode(_read_bitmap(leg))
+            for leg in legs:
+                _write_bitmap(leg, bitmap.encode(dirty))
+            Path("/sys/module/md_mod/parameters/new_array").write_text(self._md.parent.name)
+            self._set("metadata_version", "external:hactl")
+            with open(array, "rb", buffering=0) as opened:
+                fcntl.ioctl(opened, _SET_ARRAY_INFO, _VERSION_1_NOT_PERSISTENT)
+            self._set("level", "raid1")
+            self._set("raid_disks", slots)
+            self._set("component_size", bitmap.size >> 10)
+            for slot, leg in enumerate(legs):
+                self._add(leg, slot)
+            self._set("resync_start", "none")
+            for _ in range(2):  # with the module's start_ro, the first one starts it read-only
+                self._set("array_state", "active")
+            self._set("safe_mode_delay", 0)
+            self._set("bitmap/location", _BITMAP_AT >> 9)  # Linux 7 takes it only from an array that runs, and is idle
+            self._dirty(dirty)  # md would clear the bits that it has read, without a copy
+            self._set("bitmap/time_base", _CLEAR_S)
+            self._set("sync_action", "idle")
+            self._set("array_state", "active")
+            os.makedirs(os.path.dirname(self.data), exist_ok=True)
+            split = self._records_bytes >> 9
+            os.symlink(_dm.create(f"{self._name}-records", split, f"linear {array} 0"), self.records)
+            os.symlink(_dm.create(f"{self._name}-data", data_bytes >> 9, f"linear {array} {split}"), self.data)
+
+    def disassemble(self) -> None:
+        """Whatever there is of it."""
+        with self._changing:
+            for link, part in ((self.data, "data"), (self.records, "records")):
+                self._remove(part)
+                Path(link).unlink(missing_ok=True)
+            if self._get("array_state") not in ("", "clear"):
+                self._set("array_state", "clear")
+            for part in ("leg", "guard", "void", "zero", "error"):
+                self._remove(part)
+            self._synced.clear()
+            self._copy_began = None
+
+    # -- failures -------------------------------------------------------------------------------------------------
+
+    def legs(self, wwids: Collection[str]) -> dict[str, LegCondition]:
+        """Of those that are attached."""
+        with contextlib.ExitStack() as held:
+            if still := self._changing.acquire(blocking=False):
+                held.callback(self._changing.release)
+            found = {wwid: self._condition(wwid, still and self.assembled()) for wwid in wwids}
+        return {wwid: condition for wwid, condition in found.items() if condition}
+
+    def _condition(self, wwid: str, settled: bool) -> LegCondition | None:
+        guard = _dm.status(f"{self._name}-{_part('guard', wwid)}")
+        if guard is None or not (guard[2] or settled):
+            return None
+        if guard[2] == "error":
+            return LegCondition.CUT
+        member = self._member(wwid)
+        state = self._get(f"{member}/state")
+        if " AA " not in guard[2] or "faulty" in state:
+            return LegCondition.FAILED
+        if wwid in self._synced:
+            return LegCondition.SYNCED
+        unplaced = self._get(f"{member}/offset") != str(_DATA_AT >> 9)
+        if settled and (unplaced or ("in_sync" in state and self._get(f"{member}/slot") == "none")):
+            return LegCondition.FAILED  # `attach` was interrupted
+        return LegCondition.WORKING
+
+    def cut(self, wwids: Collection[str]) -> None:
+        """These legs get no more writes, and WHAT THEY HELD BACK IS ACKNOWLEDGED if another leg has it. All stop before
+        any is released."""
+        names = (f"{self._name}-{_part('guard', wwid)}" for wwid in wwids)
+        guards = {name: found[1] for name in names if (found := _dm.status(name))}
+        for name in guards:
+            _dm.suspend(name)
+        for name, sectors in guards.items():
+            _dm.load(name, sectors or 1, "error")
+
+    def unblock(self, wwid: str) -> None:
+        """Lets md go on without a leg that is cut. Not on this thread: md's lock may be held by a write that waits."""
+        member = self._member(wwid)
+        state = self._get(f"{member}/state")
+
+        def drop(file: FileIO) -> None:
+            with file:
+                for word in (b"faulty", b"-blocked"):
+                    with contextlib.suppress(OSError):  # it is md's last leg, or gone
+                        file.write(word)
+
+        if state and ("faulty" not in state or "blocked" in state):
+            # Opened here: by the time that the thread runs, the name may be that of another leg.
+            dropping = threading.Thread(target=drop, args=[FileIO(self._md / member / "state", "w")], daemon=True)
+            dropping.start()
+            dropping.join(1)
+
+    def resume(self) -> None:
+        """md also waits for its metadata after each change of a leg, and after each copy."""
+        if self._get("array_state") == "write-pending":
+            self._set("array_state", "active")
+
+    # -- catching up ----------------------------------------------------------------------------------------------
+
+    def detach(self, wwid: str) -> None:
+        """A leg that is cut."""
+        with self._changing:
+            if self._get(state := f"{self._member(wwid)}/state"):
+                self._set(state, "remove")
+            self._synced.discard(wwid)
+            for kind in ("leg", "guard"):
+                self._remove(_part(kind, wwid))
+
+    def resize(self, slots: int) -> None:
+        """md keeps its bits while a slot is empty."""
+        if self._get("raid_disks") != str(slots):
+            with self._frozen():
+                self._set("raid_disks", slots)
+
+    def dirty_all(self) -> None:
+        """On the disks when this returns."""
+        self._dirty(self._bitmap.everything)
+
+    def attach(self, wwid: str, disk: str) -> None:
+        """It gets every write from now on, and a copy of what it may have missed."""
+        with self._changing, self._frozen():
+            leg = self._make_leg(wwid, disk)
+            self._dirty(self._bitmap.decode(_read_bitmap(leg)))
+            taken = {each.read_text().strip() for each in self._md.glob("dev-*/slot")}
+            self._add(leg, min(slot for slot in range(len(taken) + 1) if str(slot) not in taken))
+            self._copy_began = None
+
+    def confirm(self, wwid: str) -> None:
+        """A working leg becomes SYNCED if md has copied all to it."""
+        if "in_sync" in self._get(f"{self._member(wwid)}/state"):
+            with open(self._leg(wwid), "rb", buffering=0) as leg:
+                os.fsync(leg)
+            self._synced.add(wwid)
+
+    def tune(self, copy_mb_s: int, far: Mapping[str, bool]) -> None:
+        """`far` legs are read only if no other one has the data."""
+        self._set("sync_speed_max", copy_mb_s * 10**6 >> 10)
+        if self._get("sync_action") == "frozen":  # by a change that was interrupted
+            self._set("sync_action", "idle")
+        for wwid, avoided in far.items():
+            state = f"{self._member(wwid)}/state"
+            if avoided != ("write_mostly" in self._get(state)):
+                self._set(state, "writemostly" if avoided else "-writemostly")
+
+    def copied(self, source: str) -> CopyProgress:
+        """By the bitmap of a complete leg: md's own figures count what it skips."""
+        bitmap, position = self._bitmap, self._get("sync_completed").partition(" ")[0]
+        passed = (int(position) << 9) // bitmap.chunk_bytes if position.isdecimal() else 0
+        left = (bitmap.decode(_read_bitmap(self._leg(source))) >> passed).bit_count() * bitmap.chunk_bytes
+        now_s = time.monotonic()
+        began_s, first = self._copy_began = self._copy_began or (now_s, left)
+        return progress(first, left, now_s - began_s)
+
+    # -- devices --------------------------------------------------------------------------------------------------
+
+    def _make_leg(self, wwid: str, disk: str) -> str:
+        void, sectors, _ = _dm.status(f"{self._name}-void") or ("", 0, "")
+        place, region = f"{disk} {self._leg_at >> 9}", 1 << min(sectors.bit_length() - 1, 21)
+        table = f"mirror core 2 {region} nosync 2 {place} {void} 0 1 handle_errors"
+        guard = _dm.create(f"{self._name}-{_part('guard', wwid)}", sectors, table)
+        return _dm.create(f"{self._name}-{_part('leg', wwid)}", sectors, f"delay {place} 0 {guard} 0 0")
+
+    def _add(self, leg: str, slot: int) -> None:
+        member = f"dev-{os.path.basename(leg)}"
+        self._set("new_dev", device_number(leg))
+        self._set(f"{member}/state", "insync")  # in a running array: but for what the bitmap has
+        self._set(f"{member}/offset", _DATA_AT >> 9)
+        self._set(f"{member}/size", self._get("component_size"))
+        self._set(f"{member}/slot", slot)
+
+    def _dirty(self, chunks: int) -> None:
+        for text in ranges(chunks):
+            self._set("bitmap_set_bits", text)
+
+    @contextlib.contextmanager
+    def _frozen(self) -> Iterator[None]:
+        """After a failure it stays so: md would use a leg that is half attached."""
+        self._set("sync_action", "frozen")
+        yield
+        self._set("sync_action", "idle")
+
+    def _remove(self, part: str) -> None:
+        for name in mapped(f"{self._name}-{part}"):
+            retry_busy(partial(_dm.remove, name))
+
+    @property
+    def _md(self) -> Path:
+        return Path(f"/sys/block/md_{self._name}_{self._number}/md")
+
+    @property
+    def _bitmap(self) -> Bitmap:
+        return Bitmap(int(self._get("component_size")) << 10)
+
+    def _leg(self, wwid: str) -> str:
+        found = _dm.status(f"{self._name}-{_part('leg', wwid)}")
+        return found[0] if found else ""
+
+    def _member(self, wwid: str) -> str:
+        return f"dev-{os.path.basename(self._leg(wwid))}"
+
+    def _get(self, name: str) -> str:
+        try:
+            return (self._md / name).read_text().strip()
+        except OSError as error:
+            if error.errno in (errno.ENOENT, errno.ENODEV, errno.EBUSY):  # it is not there, or is being removed
+                return ""
+            raise
+
+    def _set(self, name: str, value: object) -> None:
+        try:
+            retry_busy(lambda: (self._md / name).write_text(str(value)))
+        except OSError as error:
+            error.filename = f"{self._md / name} = {value}"
+            raise
+
+
+def _part(kind: str, wwid: str) -> str:
+    """A WWID may be too long for a name, or have spaces."""
+    return f"{kind}-{hashlib.sha256(wwid.encode()).hexdigest()[:12]}"
+
+
+@contextlib.contextmanager
+def _direct(leg: str, flags: int) -> Iterator[tuple[int, mmap.mmap]]:
+    descriptor = os.open(leg, flags | os.O_DIRECT)
+    try:
+        with mmap.mmap(-1, BITMAP_BYTES) as buffer:
+            yield descriptor, buffer
+    finally:
+        os.close(descriptor)
+
+
+def _read_bitmap(leg: str) -> bytes:
+    with _direct(leg, os.O_RDONLY) as (descriptor, buffer):
+        os.preadv(descriptor, [buffer], _BITMAP_AT)
+        return buffer[:]
+
+
+def _write_bitmap(leg: str, block: bytes) -> None:
+    with _direct(leg, os.O_WRONLY | os.O_DSYNC) as (descriptor, buffer):
+        buffer[:] = block
+        os.pwrite(descriptor, buffer, _BITMAP_AT)

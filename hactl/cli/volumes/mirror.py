@@ -1,0 +1,115 @@
+"""The verbs of `hactl volume` for mirrors with a witness (docs/mirrors.md)."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+
+from fencing._format import force_leg
+from fencing.devices._discover import look_at
+from fencing.label import MIRROR, Label
+from fencing.mirror import members
+from hactl.cli.client import Exit, ask, fail
+from hactl.cli.disk import epochs, refuse_older_nodes, seen_luns, volume
+from hactl.cli.options import DISK, VOLUME, config_option
+from hactl.cli.plan import Plan, backups, plan_option, planned_move, stall_of_move
+from hactl.cli.volume import NO_STALL, able_server, look
+from hactl.cli.volumes.luns import change_mirror, refuse_servable, wwid_or_name
+from hactl.config.settings import load
+from hactl.volume.fenced_disk import SETTLE_S
+
+LOSS: dict[str, str] = {
+    members.COMPLETE: "if the volume was served without this leg after it failed, ALL WRITES SINCE THEN ARE LOST",
+    members.STALE: "the volume was served without this leg: ALL WRITES SINCE IT FAILED ARE LOST",
+    members.COPYING: "this leg was catching up: it is a mixture of old and new, and ANY FILE MAY BE LOST OR DAMAGED",
+    members.BLANK: "this leg is new, or was restored to an earlier state: ALL DATA MAY BE LOST",
+}
+
+
+@volume.command("add-leg")
+@click.argument("name", type=VOLUME)
+@click.argument("disk", type=DISK)
+@click.option("--witness", type=DISK, required=True, help="A small, empty disk on a third array.")
+@plan_option
+@config_option
+def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: Path) -> None:
+    """Make a volume on one LUN a mirror, with the empty DISK as its second leg, while clients use it."""
+    refuse_older_nodes()
+    one = _plan_with_move(name, f"{disk} becomes a leg and gets a full copy, {witness} the witness", planning)
+    change_mirror(one, config, new=disk, witness=witness)
+    click.echo(f"volume {name} is a mirror; `hactl status` shows the copy until {disk} is complete")
+
+
+@volume.command("remove-leg")
+@click.argument("name", type=VOLUME)
+@click.argument("disk")
+@plan_option
+@config_option
+def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> None:
+    """Make a mirror a volume on its other leg, while clients use it. DISK and the witness are empty afterwards."""
+    before = look(name)[1]
+    if wwid_or_name(disk) not in before["mirror"] and not before["change"]:
+        fail(f"volume {name} is no served mirror with {disk}; see `hactl volume show {name}`", Exit.REFUSED)
+    one = _plan_with_move(name, f"{disk} and the witness are emptied: the data are on ONE array then", planning)
+    change_mirror(one, config, old=disk)
+    click.echo(f"volume {name} is on one LUN")
+
+
+def _plan_with_move(name: str, step: str, planning: bool) -> dict[str, Any]:
+    state, one = look(name)
+    able_server(state, one)
+    if not one["next"]:
+        fail(f"no other node is ready to take {name}, and this change takes a move; nothing was changed", Exit.REFUSED)
+    steps, able = (step, *planned_move(one, one["next"])), backups(state, one, one["next"])
+    Plan(volume=one, steps=steps, stall=lambda: stall_of_move(name), backups=able).agree(planning=planning)
+    return one
+
+
+@volume.command("set-mirror")
+@click.argument("name", type=VOLUME)
+@click.option("--site", "sites", nargs=2, multiple=True, metavar="DISK DOMAIN", help="Its nodes read from this leg.")
+@click.option("--copy-mb-s", type=click.IntRange(1, 100_000), help="How fast a leg may catch up; 100 at first.")
+@plan_option
+def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: int | None, planning: bool) -> None:
+    """Say where a mirror's legs are, or how fast they are copied. It is in force at once."""
+    state, one = look(name)
+    server = able_server(state, one)
+    if not one["mirror"] or not (sites or copy_mb_s):
+        fail("this takes a volume with --stack mirror, and --site or --copy-mb-s", Exit.USAGE)
+    steps = (f"{server} writes that to the volume's label",)
+    Plan(volume=one, steps=steps, stall=NO_STALL, backups=one["ready"]).agree(planning=planning)
+    change = {"sites": {wwid_or_name(disk): site for disk, site in sites}, "copy_mb_s": copy_mb_s or 0}
+    ask("set-volume", node=server, change=json.dumps({"volume": name, **change}))
+    click.echo(f"volume {name} is changed")
+
+
+@volume.command("force")
+@click.argument("name", type=VOLUME)
+@click.option("--leg", type=DISK, required=True, help="The one that is left.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@plan_option
+@config_option
+def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -> None:
+    """Make one leg the whole volume, when the other one is gone for good. ACKNOWLEDGED WRITES MAY BE LOST."""
+    cluster, one = load(config), look(name)[1]
+    refuse_servable(one)
+    newest, disk = seen_luns(name, cluster)[0].label, look_at(leg)
+    if newest.stack != MIRROR or disk.wwid not in members.legs(newest) or not isinstance(disk.label, Label):
+        fail(f"{leg} is no readable leg of volume {name}. Nothing was changed", Exit.REFUSED)
+    restored = members.went_back(newest, disk.wwid, disk.label)
+    loss = LOSS[members.BLANK if restored else members.of(newest)[disk.wwid].state]
+    steps = (f"this node makes {leg} the only LUN of volume {name}, and stops the volume", loss)
+    Plan(volume=one, steps=steps, stall="no node can serve it now").agree(planning=planning)
+    click.echo(f"{loss}. It was last used in epoch {disk.label.epoch}: `hactl history --volume {name}` tells when.")
+    if not yes and not click.confirm("The other leg must never be mapped to these nodes again. Go on?"):
+        fail("nothing was changed", Exit.REFUSED)
+    refuse_servable(look(name)[1])  # the question may have waited for long
+    ask("stop", volume=name)
+    force_leg(leg, disk.label, cluster.identity, **epochs(name), settle=lambda: time.sleep(SETTLE_S))
+    ask("rescan", volume=name, after="volume force")
+    click.echo(f"volume {name} is on {leg} alone. Unmount it on all clients, whose caches may be newer; then run")
+    click.echo(f"`hactl volume check {name} --repair` and `hactl volume start {name}`")

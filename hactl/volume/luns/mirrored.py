@@ -1,0 +1,209 @@
+"""The disks of a volume with `--stack mirror`: owned by majority, and joined by `fs/mount/_mirror.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import threading
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from fencing.acquisition.ownership import Lost
+from fencing.acquisition.timing import StepTime
+from fencing.devices._disk import LABEL_AREA_END, RECORDS_OFFSET
+from fencing.devices._partitions import partition_disk
+from fencing.errors import LostRace
+from fencing.label import COPIES, MIRROR, Label, MemberState
+from fencing.mirror import members
+from fencing.mirror._lanes import Lanes
+from fencing.mirror.quorum import MirrorHandle, MirrorPorts, ask_majority, read_majority
+from fencing.model import Key
+from fencing.port import Lun
+from fs._tools import load_modules
+from fs.mount._mirror import MirrorDevice
+from fs.mount.mirror import CopyProgress
+from fs.stack import KINDS
+from hactl.background import Background
+from hactl.journal import NOTICE
+from hactl.volume.executor import Executor
+from hactl.volume.fenced_disk import SETTLE_S, FencedDisk, HandleLost
+from hactl.volume.luns.keeper import MirrorKeeper
+
+GUARD_EVERY_S = 0.1
+TEND_EVERY_S = 0.5
+
+
+def device_of(label: Label) -> MirrorDevice:
+    return MirrorDevice(label.volume_uuid, RECORDS_OFFSET, LABEL_AREA_END)
+
+
+@dataclass(kw_only=True)
+class MirroredDisk(FencedDisk):
+    """`known`: the newest label that this node has seen. `listed`: WWID -> device. `site`: this node's domain."""
+
+    device: MirrorDevice
+    known: Callable[[], Label]
+    listed: Callable[[], Mapping[str, str]]
+    open: Callable[[Mapping[str, str]], tuple[Lun, ...]]
+    site: str
+    copy: CopyProgress | None = None
+    _keeper: MirrorKeeper | None = None
+    _owning: asyncio.Event = field(default_factory=asyncio.Event)
+    _luns: dict[tuple[str, int], Lun] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._lanes = Lanes(self._lun)
+        self._ports = MirrorPorts(
+            identity=self.identity,
+            ask=self._lanes,
+            clock=self._answered,
+            record=self._record,
+            prepare=lambda lun: partition_disk(self._disk(lun.wwid), with_data=True),
+            settle_s=SETTLE_S,
+        )
+
+    def _disk(self, wwid: str) -> str:
+        if wwid not in self.listed():
+            raise OSError(errno.ENODEV, "not seen on this node")
+        return self.listed()[wwid]
+
+    def _lun(self, wwid: str) -> Lun:
+        """A LUN that returns may be a new device, also under its old name."""
+        device = self._disk(wwid)
+        which = wwid, os.stat(device).st_ino
+        if which not in self._luns:
+            [self._luns[which]] = self.open({wwid: device})
+        return self._luns[which]
+
+    def _fenced_disk(self, wwid: str) -> str:
+        """Its device, which has that WWID now."""
+        return self._disk(self._lun(wwid).wwid)
+
+    def _record(self, label: Label) -> None:
+        held = self.records.held().get(self.volume)
+        if held is not None and held.epoch == label.epoch:
+            self.records.hold(self.volume, replace(held, label=label))
+            for wwid, member in members.of(label).items():
+                if wwid not in members.having(held.label, MemberState(member.state)):
+                    self.log(f"{NOTICE}volume={self.volume} mirror: {wwid} is {member.state}")
+
+    def _own(self, handle: MirrorHandle) -> None:
+        self.handle = handle
+        self._keeper = MirrorKeeper(
+            handle=handle, device=self.device, disk=self._fenced_disk, proposing=threading.Lock(), site=self.site
+        )
+        self._loop.call_soon_threadsafe(self._owning.set)
+
+    @property
+    def keeper(self) -> MirrorKeeper:
+        if self._keeper is None:
+            raise HandleLost(f"volume {self.volume}: this node does not own it")
+        return self._keeper
+
+    def acquire(self) -> Sequence[StepTime]:
+        if self._twin is not None:
+            raise self._twin
+        handle = MirrorHandle.acquire(
+            self.known(), self._ports, floor=self._floor(), intent=self._intend, settle=self._settle
+        )
+        self._hold(handle)
+        self._own(handle)
+        return handle.timings
+
+    def verify(self) -> None:
+        try:
+            if self._keeper is not None:
+                self._keeper.handle.verify()
+            else:
+                self._adopt()
+        except LostRace as lost:
+            raise HandleLost(f"{lost.device}: {lost.what}") from lost
+
+    def _adopt(self) -> None:
+        """If it fails, the keeper has writes to end that may be held back."""
+        held = self._held()
+        handle = MirrorHandle(key=Key.parse(held.key), ports=self._ports, proposed=held.label)
+        try:
+            handle.adopt()
+        except Exception as error:
+            handle.lost = handle.lost or Lost(rival=None, reason=str(error), device=self.volume)
+            raise LostRace(handle.lost.reason, device=handle.lost.device) from error
+        finally:
+            self._own(handle)
+
+    def update(self, change: Callable[[Label], Label], *, copies: int = COPIES) -> Label:
+        return self.keeper.update(change)
+
+    def note(self, **settings: Any) -> Label:
+        return self.change(settings)
+
+    def assemble(self) -> None:
+        self.keeper.assemble()
+
+    def disassemble(self) -> None:
+        self.device.disassemble()
+
+    def forget(self) -> None:
+        keeper, self._keeper, self.copy = self._keeper, None, None
+        if keeper is not None:
+            keeper.close()
+        super().forget()
+
+    def check(self) -> Label:
+        if self._twin is not None:
+            raise self._twin
+        load_modules(self.volume, KINDS[MIRROR].modules)
+        label, there = read_majority(self._lanes, self.known(), self.known().wwids)
+        ask_majority(self._lanes, label, there, self._probe)
+        return label
+
+    def close(self) -> None:
+        self._lanes.close()
+        for lun in self._luns.values():
+            lun.close()
+
+    def states(self) -> dict[str, str]:
+        """Of each member, while this node owns the volume."""
+        keeper = self._keeper
+        if keeper is None:
+            return {}
+        handle = keeper.handle
+        return {
+            wwid: each.state + ("" if wwid in handle.answering else ", unreachable")
+            for wwid, each in members.of(handle.proposed).items()
+        }
+
+    async def keep(self, executor: Executor, background: Background) -> None:
+        """Runs the keeper whenever this node owns the volume, until it is cancelled."""
+        thread = ThreadPoolExecutor(1, f"guard-{self.volume}")
+        if self.volume in self.records.held():  # also if the volume is only to be left
+            with suppress(Exception):
+                await executor.on_disk(self.verify)
+
+        async def guard(keeper: MirrorKeeper) -> None:
+            try:
+                await self._loop.run_in_executor(thread, keeper.guard)
+            except LostRace:
+                if self._keeper is keeper:
+                    await executor.silence()
+                    await self._loop.run_in_executor(thread, keeper.abandon)
+
+        async def tend(keeper: MirrorKeeper) -> None:
+            self.copy = await executor.on_service(lambda _: keeper.tend())
+
+        async def repeat(what: str, work: Callable[[MirrorKeeper], Awaitable[None]], every_s: float) -> None:
+            while True:
+                with background.attempt(f"{what} the mirror of volume {self.volume}"):
+                    if self._keeper is not None:
+                        await work(self._keeper)
+                    else:
+                        self._owning.clear()
+                await self._owning.wait()
+                await asyncio.sleep(every_s)
+
+        await asyncio.gather(repeat("guarding", guard, GUARD_EVERY_S), repeat("repairing", tend, TEND_EVERY_S))
