@@ -192,9 +192,9 @@ class Stack:
         form = ("--noheadings", "--nosuffix", "--units", "b", "--separator", "/")
         return self._lvm("lvs", *form, "--options", options, self.name)
 
-    def extend(self, percent: int) -> CommandLine:
-        """By so much of the free extents."""
-        return self._lvm("lvextend", "--extents", f"+{percent}%FREE", f"{self.name}/data")
+    def extend(self, extents: int | None) -> CommandLine:
+        """None: by all that its stripes can use."""
+        return self._lvm("lvextend", "--extents", f"+{extents or '100%FREE'}", f"{self.name}/data")
 
     def keep_free(self, percent: int, before: int = 0) -> CommandLine:
         """From now on, for snapshots."""

@@ -106,8 +106,8 @@ class Assembly:
         if kept_percent not in (None, group.kept_percent):
             run(self.stack.volume, *self.stack.keep_free(kept_percent, group.kept_percent))
             group = self._group()
-        if group.percent_to_extend:
-            run(self.stack.volume, *self.stack.extend(group.percent_to_extend))
+        if group.extents_to_take:
+            run(self.stack.volume, *self.stack.extend(group.extents_to_take if group.kept_percent else None))
 
     def _group(self) -> Group:
         return snapshots.parse(run(self.stack.volume, *self.stack.list_volumes()))

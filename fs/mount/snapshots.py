@@ -43,10 +43,10 @@ class Group:
     snapshots: tuple[Snapshot, ...]
 
     @property
-    def percent_to_extend(self) -> int:
+    def extents_to_take(self) -> int:
         """How much of the free space the volume can take, so that some is kept for snapshots."""
         kept_bytes = self.size_bytes * self.kept_percent // 100
-        return max(0, self.free_bytes - kept_bytes) * 100 // (self.free_bytes or 1)
+        return max(0, self.free_bytes - kept_bytes) // self.extent_bytes
 
     @property
     def spare_bytes(self) -> int:

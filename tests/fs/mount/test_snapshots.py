@@ -55,11 +55,11 @@ def test_there_is_none_without_space() -> None:
 
 
 def test_a_volume_that_grows_leaves_the_space_for_snapshots() -> None:
-    assert group().percent_to_extend == 0
+    assert group().extents_to_take == 0
     grown = replace(group(), size_bytes=2000 * MIB, free_bytes=1200 * MIB)
-    assert grown.percent_to_extend == 66
-    assert replace(grown, kept_percent=0).percent_to_extend == 100
-    assert group(data_mib=1000, kept=0).percent_to_extend == 0
+    assert grown.extents_to_take * grown.extent_bytes == 800 * MIB
+    assert replace(grown, kept_percent=0).extents_to_take * grown.extent_bytes == 1200 * MIB
+    assert group(data_mib=1000, kept=0).extents_to_take == 0
 
 
 def test_a_name_is_the_time_when_it_was_made() -> None:
