@@ -39,10 +39,10 @@ def is_free(device: str) -> bool | None:
         return False if error.errno == errno.EBUSY else None
 
 
-def retry_busy(action: Callable[[], T]) -> T:
+def retry_busy(action: Callable[[], T], within_s: float = _BUSY_WITHIN_S) -> T:
     """Tries again for a moment on EBUSY: the kernel drops its last references (of nfsd's file cache, of a process that
     just ended) a little after the call that caused it returned."""
-    deadline = time.monotonic() + _BUSY_WITHIN_S
+    deadline = time.monotonic() + within_s
     while True:
         try:
             return action()

@@ -41,6 +41,8 @@ _DATA_AT = _BITMAP_AT + BITMAP_BYTES
 """On a leg, in bytes."""
 _CLEAR_S = 5
 """How often md clears the bits of chunks that are no longer written."""
+_BUSY_S = 3.0
+"""md refuses changes until its own thread has seen the last one, which takes time on a busy host."""
 _SET_ARRAY_INFO = 0x40480923
 _VERSION_1_NOT_PERSISTENT = struct.pack("=i32xi32x", 1, 1)
 """With version 0, which external metadata have at first, md refuses to be told where its bitmap is."""
@@ -95,7 +97,9 @@ class MirrorDevice:
             for _ in range(2):  # with the module's start_ro, the first one starts it read-only
                 self._set("array_state", "active")
             self._set("safe_mode_delay", 0)
-            self._set("bitmap/location", _BITMAP_AT >> 9)  # Linux 7 takes it only from an array that runs, and is idle
+            # Linux 7 takes a bitmap only from an array that runs and is idle, and each refusal makes it busy again.
+            retry_busy(self._require_idle, _BUSY_S)
+            self._set("bitmap/location", _BITMAP_AT >> 9)
             self._dirty(dirty)  # md would clear the bits that it has read, without a copy
             self._set("bitmap/time_base", _CLEAR_S)
             self._set("sync_action", "idle")
@@ -250,6 +254,10 @@ class MirrorDevice:
         self._set(f"{member}/size", self._get("component_size"))
         self._set(f"{member}/slot", slot)
 
+    def _require_idle(self) -> None:
+        if self._get("sync_action") != "idle":
+            raise OSError(errno.EBUSY, "md does not become idle", str(self._md))
+
     def _dirty(self, chunks: int) -> None:
         for text in ranges(chunks):
             self._set("bitmap_set_bits", text)
@@ -290,7 +298,7 @@ class MirrorDevice:
 
     def _set(self, name: str, value: object) -> None:
         try:
-            retry_busy(lambda: (self._md / name).write_text(str(value)))
+            retry_busy(lambda: (self._md / name).write_text(str(value)), _BUSY_S)
         except OSError as error:
             error.filename = f"{self._md / name} = {value}"
             raise

@@ -26,6 +26,7 @@ from fencing.port import Lun
 from fs._service import VolumeService
 from fs.errors import FsError
 from fs.model import Usage, VolumeSpec, interfaces
+from fs.mount._mirror import MirrorDevice
 from fs.mount.record import Room
 from fs.nfs import grace
 from fs.stack import Stack
@@ -335,12 +336,7 @@ class Inventory:
             )
 
         def service() -> VolumeService:
-            now = replace(newest(), volume=label.volume)
-            if mirrored:
-                stack = Stack.of("", label.volume, label.volume_uuid, (mirror.data,))
-                return VolumeService(self._spec(now, stack, Room((mirror.records,), 0, _ROOM[1])))
-            labels = tuple(partition(device, 1) for device in luns.devices.values())
-            return VolumeService(self._spec(now, stack_of(now, luns), Room(labels, *_ROOM)))
+            return VolumeService(self._spec(mirror if mirrored else luns, replace(newest(), volume=label.volume)))
 
         disk = make_disk(
             volume=label.volume,
@@ -404,7 +400,11 @@ class Inventory:
         apart = self.all_read_labels(SINCE["records_apart"])
         return None if apart == label.records_apart else apart
 
-    def _spec(self, label: Label, stack: Stack, room: Room) -> VolumeSpec:
+    def _spec(self, on: LunSet | MirrorDevice, label: Label) -> VolumeSpec:
+        if isinstance(on, MirrorDevice):
+            stack, room = Stack.of("", label.volume, label.volume_uuid, (on.data,)), Room((on.records,), 0, _ROOM[1])
+        else:
+            stack, room = stack_of(label, on), Room(tuple(partition(each, 1) for each in on.devices.values()), *_ROOM)
         lease_s, grace_s = self._times(label)
         return VolumeSpec(
             name=label.volume,

@@ -149,7 +149,9 @@ def test_a_leg_that_was_restored_from_a_snapshot_gets_a_full_copy_that_outlasts_
 @long
 def test_reads_go_to_the_leg_of_the_servers_site(lab: Lab) -> None:
     node = server(lab)
-    node.sh(f"""sed -i '/^name = "{node.name}"/a domain = "here"' {CONFIG}; systemctl restart hactld""")
+    for each in lab.with_role(HostRole.NODE):
+        each.sh(f"""sed -i '/^name = "{node.name}"/a domain = "here"' {CONFIG}; sync""")
+    node.sh("systemctl restart hactld")
     serve(lab, print)
     for near, far in ("ab", "ba"):
         sites = f"--site {lab.disks[near].wwid} here --site {lab.disks[far].wwid} there"

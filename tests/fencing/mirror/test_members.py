@@ -31,7 +31,12 @@ def carried_out(label: Label, current: str) -> Label:
 
 @pytest.mark.parametrize(
     ("seen", "why"),
-    [("aw", "the newest data are on b alone"), ("b", "its mirror has no majority without a, w"), ("ab", ""), ("bw", "")],
+    [
+        ("aw", "the newest data are on b alone"),
+        ("b", "its mirror has no majority without a, w"),
+        ("ab", ""),
+        ("bw", ""),
+    ],
 )
 def test_it_takes_a_majority_with_a_complete_leg(seen: str, why: str) -> None:
     assert members.missing(mirror(a=STALE, b=COMPLETE), seen) == why

@@ -21,7 +21,7 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
         made.append(name)
         return SimpleNamespace(prepare=lambda: None, mount=lambda: "clean", close=lambda: closed.append(name))
 
-    disk: Any = SimpleNamespace(volume="v1")
+    disk: Any = SimpleNamespace(assemble=lambda: None, volume="v1")
     executor = Executor(
         disk=disk,
         make_service=make,

@@ -31,6 +31,10 @@ GOOD: dict[str, Any] = {
 
 def test_all_drills_that_ship_can_be_read() -> None:
     assert names() == [
+        "array-and-node",
+        "array-loss",
+        "array-replace",
+        "array-return",
         "cut-all",
         "cut-one-way",
         "cut-one-way-out",
@@ -60,6 +64,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "power-fence",
         "restart-all",
         "rolling-upgrade",
+        "stale-leg",
         "stale-read",
         "starved",
         "stop-node",
