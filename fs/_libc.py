@@ -39,3 +39,7 @@ def setns(fd: int, kind: int) -> None:
 def unshare(flags: int) -> None:
     """Gives the calling *thread* new namespaces."""
     _check(_libc.unshare(flags))
+
+
+def syncfs(fd: int) -> None:
+    _check(_libc.syncfs(fd))

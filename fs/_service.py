@@ -204,15 +204,13 @@ class VolumeService:
 
     def _start_threads(self) -> None:
         """If the kernel does not find the tracker, it serves all the same, and records nothing: then starts nfsd again.
-        That does no harm before the address is there. The first attempt need not wait for the tracker, since the kernel
-        itself looks for it every 100 ms for a second."""
+        That does no harm before the address is there."""
         self._evicted, self._count_again_s, self._grace_since_s = set(), 0.0, time.monotonic()
-        for attempt in range(_START_ATTEMPTS):
-            if attempt:
-                self._tracker.wait_ready()
+        for _ in range(_START_ATTEMPTS):
             self._server.configure()
             self._server.listen()
-            self._server.set_threads(self.spec.threads)
+            with self._tracker.first_in_line():
+                self._server.set_threads(self.spec.threads)
             if self._tracker.state() is Tracking.ATTACHED:
                 return
             self._server.set_threads(0)
@@ -341,6 +339,10 @@ class VolumeService:
         self._namespace.enter()
         if self._server.in_grace():
             self._server.end_grace()
+
+    def flush(self) -> None:
+        """While clients are still served, so that the unmount has little left to write."""
+        self._mount.flush()
 
     def finish_requests(self, within_s: float) -> None:
         """Before the address is removed: accepts no more requests, and returns when all replies have left. `prepare`

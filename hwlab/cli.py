@@ -191,14 +191,13 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path) -> No
 
 
 @cli.command()
-@click.option("--runs", default=5, show_default=True, type=click.IntRange(min=1))
+@click.option("--runs", default=9, show_default=True, type=click.IntRange(min=1))
 @click.pass_obj
 def bench(context: Context, runs: int) -> None:
-    """Measure client stalls and what an idle cluster costs."""
+    """Measure client stalls and what an idle cluster costs, beside the last release."""
     from hwlab.bench import takeover
-    from hwlab.cluster.stage import LabStage
 
-    figures = takeover.run(LabStage(open_lab(context.lab)), BENCH_DIR, context.log, runs=runs)
+    figures = takeover.compare(open_lab(context.lab), BENCH_DIR, context.log, runs=runs)
     context.show_figures("bench", figures, takeover.PROMISED)
 
 

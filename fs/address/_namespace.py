@@ -133,7 +133,7 @@ class Namespace:
 
     def present(self) -> dict[str, int]:
         """The index of each link that is there, if only from an earlier hactld."""
-        return {name: int(link["index"]) for name, link in self._present().items()}
+        return {name: index for index, name in socket.if_nameindex() if name.startswith(LINK)}
 
     def _link(self, name: str, interfaces: tuple[Interface, ...]) -> Link:
         found = self._get_link(name)
@@ -143,11 +143,9 @@ class Namespace:
         return Link(name=name, index=int(found["index"]), mac=mac, interfaces=interfaces)
 
     def set_up(self, name: str, up: bool = True) -> None:
-        link = self._get_link(name)
-        if link is None or bool(link["flags"] & _IFF_UP) is up:
-            return
+        """Without a look at it first: decoding a link takes pyroute2 longer than the kernel needs to do nothing."""
         message = ifinfmsg()
-        message["index"] = link["index"]
+        message["index"] = socket.if_nametoindex(name)
         message["flags"] = _IFF_UP if up else 0
         message["change"] = _IFF_UP
         self.netlink.change(message, rtnl.RTM_NEWLINK)

@@ -183,6 +183,11 @@ class MountPoint:
                 f"mount the volume manually, find the original directory, and rename it to {self.export.name}",
             )
 
+    def flush(self) -> None:
+        if self.mounted() is Mounted.OURS:
+            with _private.directory(self.path) as top:
+                _libc.syncfs(top)
+
     def unmount(self, force: bool) -> None:
         """Afterwards nothing on this node uses the device.
 

@@ -7,6 +7,7 @@ of hactld. Every node has one for each volume, so it loads little: 6 MB of its o
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import select
 import signal
@@ -35,11 +36,15 @@ def main() -> None:
         name.write(NAME)
     _hold(record)
     recorded = clients.decode(record.read())
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGIO})
+    folder = os.open(f"{pipefs}/nfsd", os.O_RDONLY)
+    with suppress(OSError):  # a kernel without dnotify
+        fcntl.fcntl(folder, fcntl.F_NOTIFY, fcntl.DN_CREATE | fcntl.DN_MULTISHOT)
     while True:
         try:
             pipe = os.open(f"{pipefs}/nfsd/cld", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         except FileNotFoundError:
-            time.sleep(_POLL_S)
+            signal.sigtimedwait({signal.SIGIO}, _POLL_S)
             continue
         recorded = serve(pipe, record, recorded)
         os.close(pipe)

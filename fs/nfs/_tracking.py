@@ -15,6 +15,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from io import FileIO
 from pathlib import Path
 from typing import ClassVar
@@ -134,6 +135,25 @@ class Tracker:
                 raise NotConfirmed(self.volume, f"{self.name} is not ready in time", f"see {self.log}")
             time.sleep(_POLL_S)
 
+    @contextlib.contextmanager
+    def first_in_line(self) -> Iterator[None]:
+        """For the start of nfsd. The kernel makes its pipe, looks at once whether somebody has it open, and sleeps for
+        100 ms if not. A real-time process on the same processor gets its turn in between."""
+        self.wait_ready()
+        pid, allowed = self.pid() or -1, os.sched_getaffinity(0)
+
+        def schedule(processors: set[int], policy: int) -> None:
+            with contextlib.suppress(OSError):  # that costs only the time
+                for each in (0, pid):
+                    os.sched_setaffinity(each, processors)
+                os.sched_setscheduler(pid, policy, os.sched_param(os.sched_get_priority_min(policy)))
+
+        schedule({min(allowed)}, os.SCHED_FIFO)
+        try:
+            yield
+        finally:
+            schedule(allowed, os.SCHED_OTHER)
+
     def stop(self) -> None:
         """Returns when it has ended: until then it keeps the disk busy."""
         pid = self.pid()
@@ -193,7 +213,7 @@ class Recorder(Tracker):
             self._record.write(clients.encode(recorded))
 
     def looks_for_pipe(self, pid: int, files: dict[str, str]) -> bool:
-        return os.path.realpath(self._room.partitions[0]) in files.values()
+        return str(self.pipefs / "nfsd") in files.values()
 
 
 def _running(name: str) -> list[int]:

@@ -28,12 +28,11 @@ from hactl.config.files import ConfigFile
 from hactl.config.settings import Config
 from hactl.errors import ConfigFileError, RequestRefused
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
-from nodewatch.config.keyring import BadKeys, key_id, parse
+from nodewatch.config.keyring import KEY_BYTES, BadKeys, key_id, parse
 from nodewatch.config.quorum import majority
 from nodewatch.consensus.membership import Change, ChangeRefused, change_from, next_keys
 from nodewatch.ipc._client import NodeWatchClient
 from nodewatch.ipc.view import ConfigView, View
-from nodewatch.wire.frames import KEY_BYTES
 
 VERBS = frozenset({"node-add", "node-remove", "key-rotate"})
 _CANNOT = (ChangeRefused, ConfigFileError, BadKeys, OSError)

@@ -32,6 +32,7 @@ SHORTAGE_RETRY_S = 0.1
 FINISH_S = 2.0
 """How long the address waits for running requests of clients. They take milliseconds, unless the disk is slow or does
 not answer; all clients wait meanwhile."""
+FLUSH_LOOK_S = 1.0
 AWAITED_NAMED = 5
 """How many of the clients that are not back are named in reports."""
 UNITS_S = 30.0
@@ -123,6 +124,7 @@ class Executor:
             case VolumeStep.SHUT:
                 if not run.forced:
                     await self._units(self._stop_units)
+                    await self._flush()
                     await self._finish_requests()
                 with self.timeline.time(run.step):
                     await self._gate.shut(self._volume)
@@ -311,6 +313,15 @@ class Executor:
             await self.on_disk(lambda: self.disk.note(records_apart=apart))
             await self.on_service(self._mount)
             self.timeline.add("records", start_s, f"moved {'off' if apart else 'back to'} the file system")
+
+    async def _flush(self) -> None:
+        """Waited for as long as the disk makes progress. What fails here fails again in the unmount."""
+        flushing = asyncio.gather(self._timed("flush", lambda service: service.flush()), return_exceptions=True)
+        before = None
+        while not flushing.done() and before != (before := self.progress(VolumeStep.UNMOUNT)):
+            self._busy_until_s = self._now_s() + FLUSH_LOOK_S
+            await asyncio.wait([flushing], timeout=FLUSH_LOOK_S)
+        self._busy_until_s = 0.0
 
     async def _finish_requests(self) -> None:
         """The address goes next, whatever goes wrong here. The time is limited here too: the thread may hang in a

@@ -7,25 +7,30 @@ from collections.abc import Mapping, Sequence
 Figures = Mapping[str, Mapping[str, Sequence[float]]]
 """What was measured -> unit or quantity -> all values."""
 
-# Runs on a host: memory and CPU time of the main processes of systemd units, and packets sent, over some seconds.
+# Runs on a host: memory and CPU time of all processes of systemd units, and packets sent, over some seconds. Memory
+# that processes share is divided between them (PSS), so that the figures can be added.
 METER = """
 import glob, json, subprocess, sys, time
 interface, window_s, *units = sys.argv[1:]
 def sent():
     return int(open(f"/sys/class/net/{interface}/statistics/tx_packets").read())
-def main_pid(unit):
+def processes(unit):
     argv = ["systemctl", "show", "--property=MainPID", "--value", unit]
-    return int(subprocess.run(argv, capture_output=True, text=True, check=True).stdout)
-def cpu_s(pid):
-    return sum(int(open(path).read().split()[0]) for path in glob.glob(f"/proc/{pid}/task/*/schedstat")) / 1e9
-def resident_mb(pid):
-    return next(int(line.split()[1]) for line in open(f"/proc/{pid}/status") if line.startswith("VmRSS")) / 1000
-pids = {unit: main_pid(unit) for unit in units}
-before, packets, began_s = {unit: cpu_s(pid) for unit, pid in pids.items()}, sent(), time.monotonic()
+    main = subprocess.run(argv, capture_output=True, text=True, check=True).stdout.strip()
+    groups = glob.glob(f"/sys/fs/cgroup/system.slice/{unit.removesuffix('.service')}.service/cgroup.procs")
+    return {main, *(pid for path in groups for pid in open(path).read().split())}
+def lines(pids, name):
+    return [line.split() for pid in pids for path in glob.glob(f"/proc/{pid}/{name}") for line in open(path)]
+def cpu_s(pids):
+    return sum(int(words[0]) for words in lines(pids, "task/*/schedstat")) / 1e9
+def resident_mb(pids):
+    return sum(int(words[1]) for words in lines(pids, "smaps_rollup") if words[0] == "Pss:") / 1000
+pids = {unit: processes(unit) for unit in units}
+before, packets, began_s = {unit: cpu_s(each) for unit, each in pids.items()}, sent(), time.monotonic()
 time.sleep(float(window_s))
 passed_s = time.monotonic() - began_s
-print(json.dumps({unit: {"CPU, %": 100 * (cpu_s(pid) - before[unit]) / passed_s, "resident, MB": resident_mb(pid),
-                         "packets/s": (sent() - packets) / passed_s} for unit, pid in pids.items()}))
+print(json.dumps({unit: {"CPU, %": 100 * (cpu_s(each) - before[unit]) / passed_s, "resident, MB": resident_mb(each),
+                         "packets/s": (sent() - packets) / passed_s} for unit, each in pids.items()}))
 """
 
 
@@ -34,13 +39,16 @@ def meter(interface: str, window_s: float, *units: str) -> list[str]:
     return ["python3", "-c", METER, interface, f"{window_s:g}", *units]
 
 
-def as_json(figures: Figures) -> str:
-    """The medians, and all values that they were taken of."""
-    medians = {
-        name: {quantity: statistics.median(values) for quantity, values in row.items() if values}
+def medians(figures: Figures) -> dict[str, dict[str, float]]:
+    return {
+        name: {quantity: round(statistics.median(values), 2) for quantity, values in row.items() if values}
         for name, row in figures.items()
     }
-    return json.dumps({"medians": medians, "values": figures}, indent=1)
+
+
+def as_json(figures: Figures) -> str:
+    """The medians, and all values that they were taken of."""
+    return json.dumps({"medians": medians(figures), "values": figures}, indent=1)
 
 
 def as_text(figures: Figures) -> str:

@@ -3,19 +3,44 @@
 import contextlib
 import json
 import sys
+from datetime import date
 from pathlib import Path
 
-from hwlab.bench.figures import Figures, meter
+from hwlab.bench.figures import Figures, medians, meter
+from hwlab.cluster.client import read_status
+from hwlab.cluster.setup import wait_for_leader
+from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
-from hwlab.machines.protocols import Stage
-from hwlab.paths import LogFunction
+from hwlab.image.package import ensure_previous
+from hwlab.machines.protocols import Lab, Stage
+from hwlab.machines.topology import HostRole
+from hwlab.paths import PROJECT_DIR, LogFunction
+from hwlab.report.ledger import commit
 from hwlab.runner.drillfile import load_drill
 from hwlab.runner.series import DrillExit, run_drill
 
-DRILLS = ("kill-primary", "planned-move")
-UNITS = ("hactld", "hactl-nodewatch")
-IDLE_S = 30
-PROMISED = "promised: stalls of 3000 and 1000 ms; hactld below 60 MB and 2 %"
+DRILLS = ("kill-primary", "planned-move", "hang-daemon")
+UNITS = ("hactld", "hactl-nodewatch", "hactl-metrics")
+IDLE_S = 20
+PROMISED = "goals: stalls of 1000, 250 and 1500 ms; an idle node 80 MB and 2 %"
+RECORD = PROJECT_DIR / "docs" / "bench.jsonl"
+
+
+def compare(lab: Lab, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
+    """This build, then the last release on the same hosts. The medians are appended to the record."""
+    stage, made = LabStage(lab), commit()
+    figures = {f"{name}: this build": row for name, row in run(stage, out_dir, log, runs=runs).items()}
+    # The last release can take the volume once that was mounted anew beside it (the drill rolling-upgrade).
+    stage.heal(log)
+    now = read_status(stage, stage.nodes.values())
+    stage.fault("previous-release", min(set(stage.nodes.values()) - {now.server, now.following}))
+    wait_for_leader(lab.with_role(HostRole.NODE))
+    lab.hosts[now.server].command.run(["hactl", "volume", "move", stage.share.volume, now.following], timeout_s=90)
+    before = run(LabStage(lab, ensure_previous), out_dir / "previous", log, runs=runs)
+    figures |= {f"{name}: last release": row for name, row in before.items()}
+    with RECORD.open("a") as record:
+        print(json.dumps({"date": str(date.today()), "commit": made, "medians": medians(figures)}), file=record)
+    return dict(sorted(figures.items()))
 
 
 def run(stage: Stage, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
@@ -35,11 +60,13 @@ def run(stage: Stage, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
 
 def idle(stage: Stage, log: LogFunction) -> dict[str, dict[str, list[float]]]:
     """One node after another: measuring costs CPU itself, and the lab's machine is shared."""
-    figures: dict[str, dict[str, list[float]]] = {unit: {} for unit in UNITS}
+    figures: dict[str, dict[str, list[float]]] = {unit: {} for unit in (*UNITS, "idle node")}
     for node in stage.nodes.values():
         log(f"{node}: idle cost of the daemons, {IDLE_S} s")
         done = stage.exec(node, meter("lan", IDLE_S, *UNITS), timeout_s=IDLE_S + 60)
-        for unit, row in json.loads(done.stdout).items():
+        rows = json.loads(done.stdout)
+        rows["idle node"] = {name: sum(row[name] for row in rows.values()) for name in ("CPU, %", "resident, MB")}
+        for unit, row in rows.items():
             for quantity, value in row.items():
                 figures[unit].setdefault(quantity, []).append(value)
     return figures

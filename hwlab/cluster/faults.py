@@ -7,10 +7,9 @@ from dataclasses import dataclass
 
 from hwlab.cluster import host_faults
 from hwlab.errors import LabError
-from hwlab.image.package import Package, ensure_package, ensure_previous
+from hwlab.image.package import Release, ensure_package, ensure_previous
 from hwlab.machines.protocols import Host, Link
 from hwlab.machines.topology import LAN, SAN, HostRole
-from hwlab.paths import LogFunction
 
 DAEMON = "hactld.service"
 NODEWATCH = "hactl-nodewatch.service"
@@ -36,7 +35,7 @@ def _run(*argv: str) -> Callable[[Host], object]:
     return lambda host: host.command.run(argv, timeout_s=60)
 
 
-def _install(package: Callable[[LogFunction], Package]) -> Callable[[Host], object]:
+def _install(package: Release) -> Callable[[Host], object]:
     def unheard(text: str) -> None:
         """The drill itself tells what it does."""
 

@@ -16,7 +16,7 @@ from hwlab.cluster import host_faults
 from hwlab.cluster.client import degraded
 from hwlab.cluster.faults import DAEMON, NODEWATCH
 from hwlab.errors import LabError
-from hwlab.image.package import MODULES_DIR, ensure_package
+from hwlab.image.package import MODULES_DIR, Release, ensure_package
 from hwlab.machines import bmc
 from hwlab.machines.protocols import Host, Lab, LinkStatus, PowerState
 from hwlab.machines.ssh import in_parallel
@@ -40,7 +40,7 @@ SERVING_TIMEOUT_S = 120.0
 STATUS_TIMEOUT_S = 120.0
 
 
-def serve(lab: Lab, log: LogFunction) -> None:
+def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None:
     """Undo all faults, then do every step that is not done yet.
 
     LabError (LabLost where a host does not answer) names the step that failed, and what it saw.
@@ -50,7 +50,7 @@ def serve(lab: Lab, log: LogFunction) -> None:
         raise LabError(f"topology {lab.topology.name} has no [volume] or no nodes: nothing to serve")
     started = time.monotonic()
     undo_faults(lab, log)
-    nodes = start_cluster(lab, log)
+    nodes = start_cluster(lab, log, release)
     for name in lab.topology.witness:
         once(nodes, f"witness-{name}", ["hactl", "witness", "add", lab.disks[name].device], log)
     add_volume(lab, volume, nodes, log)
@@ -59,13 +59,13 @@ def serve(lab: Lab, log: LogFunction) -> None:
     log(f"cluster: volume {volume.name} is served and mounted [{time.monotonic() - started:.1f} s]")
 
 
-def start_cluster(lab: Lab, log: LogFunction) -> list[Host]:
+def start_cluster(lab: Lab, log: LogFunction, release: Release = ensure_package) -> list[Host]:
     """All hosts up, hactl installed and configured, its daemons started. Returns the cluster's nodes."""
     installed, voters = lab.with_role(HostRole.NODE), lab.with_role(HostRole.VOTER)
     nodes = [host for host in installed if host.name not in lab.topology.spare]
     lab.up(log)
     undo_commands(lab)
-    install([*installed, *voters], log)
+    install([*installed, *voters], log, release)
     wait_for_disks(lab, installed)
     configure(lab, [*nodes, *voters], log)
     if lab.topology.engine == COROSYNC:
@@ -99,9 +99,9 @@ def undo_commands(lab: Lab) -> None:
         target.sh(host_faults.ANSWER_FOREIGN_LUN)
 
 
-def install(nodes: Sequence[Host], log: LogFunction) -> None:
+def install(nodes: Sequence[Host], log: LogFunction, release: Release = ensure_package) -> None:
     """Bring hactl's package on every node up to date; it restarts running daemons."""
-    package = ensure_package(log)
+    package = release(log)
     in_parallel(lambda host: package.install(host, log), nodes)
 
 

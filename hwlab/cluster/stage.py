@@ -5,6 +5,7 @@ import subprocess
 
 from hwlab.cluster import faults, setup
 from hwlab.errors import LabError, LabLost, TopologyError
+from hwlab.image.package import Release, ensure_package
 from hwlab.machines.protocols import Lab, Share
 from hwlab.machines.ssh import SSH_FAILED, Completed
 from hwlab.machines.topology import LAN, HostRole, Topology
@@ -14,8 +15,8 @@ from hwlab.paths import LogFunction
 class LabStage:
     """`Stage` on any lab that has a target, nodes, a client and a volume."""
 
-    def __init__(self, lab: Lab) -> None:
-        self._lab = lab
+    def __init__(self, lab: Lab, release: Release = ensure_package) -> None:
+        self._lab, self._release = lab, release
         self.driver: str = lab.topology.driver
         self.transport: str = lab.topology.transport
         self.target = _first(lab.topology, HostRole.TARGET)
@@ -44,7 +45,7 @@ class LabStage:
         faults.inject(kind, self._lab.hosts[host])
 
     def heal(self, log: LogFunction) -> None:
-        setup.serve(self._lab, log)
+        setup.serve(self._lab, log, self._release)
 
 
 def _first(topology: Topology, role: HostRole) -> str:

@@ -42,6 +42,10 @@ class Package:
         host.command.run(["sh", "-c", script], input=self.file.read_bytes(), timeout_s=INSTALL_S)
 
 
+Release = Callable[[LogFunction], Package]
+"""`ensure_package` or `ensure_previous`."""
+
+
 def ensure_package(log: LogFunction) -> Package:
     """The package of today's sources, built if the cache has none; that takes some ten seconds."""
     return _ensure(f"+lab.{_digest()}", lambda work: PROJECT_DIR, log)

@@ -6,7 +6,9 @@ processor is a tenth to a hundredth as fast as a real one, so a topology has onl
 
 from __future__ import annotations
 
+import json
 import os
+import socket
 from pathlib import Path
 
 from hwlab.errors import LabError
@@ -15,6 +17,7 @@ from hwlab.image.debian_kernel import cached_debian_kernel
 from hwlab.image.tsc import counter_khz
 from hwlab.machines import netns
 from hwlab.machines.guests import Guest, common_arguments, image_below, lun_file, mac_address, recorded
+from hwlab.paths import runtime_dir
 
 # The image is read by User-Mode Linux guests as well, whose locks QEMU would take for a writer's.
 _NO_LOCKS = "file.locking=off,backing.file.locking=off"
@@ -57,7 +60,24 @@ def command(guest: Guest) -> list[str]:
     if kernel is None:
         raise LabError(f"kernel {version} of lab {guest.lab} is gone: run `hwlab --lab {guest.lab} down`, then up")
     ensure_disk(root_disk(guest), image_below(guest) / "root.img")
+    runtime_dir(guest.lab).mkdir(parents=True, exist_ok=True)
     return ["qemu-system-x86_64", *arguments(guest, kernel)]
+
+
+def command_monitor(lab: str, host: str, name: str) -> None:
+    """`stop` pauses a host with its clocks, as a hypervisor does; `cont` lets it go on."""
+    with socket.socket(socket.AF_UNIX) as link, link.makefile("r") as answers:
+        link.settimeout(30)
+        link.connect(str(_monitor(lab, host)))
+        for each in ("qmp_capabilities", name):
+            link.sendall(json.dumps({"execute": each}).encode())
+            answer = next(found for found in map(json.loads, answers) if found.keys() & {"return", "error"})
+            if "error" in answer:
+                raise LabError(f"QEMU of {host} refuses {each}: {answer['error']}")
+
+
+def _monitor(lab: str, host: str) -> Path:
+    return runtime_dir(lab) / f"qmp-{host}"
 
 
 def root_disk(guest: Guest) -> Path:
@@ -88,6 +108,7 @@ def arguments(guest: Guest, kernel: Path) -> list[str]:
         "-display", "none",
         "-chardev", "stdio,id=console,signal=off",
         "-serial", "chardev:console",
+        "-qmp", f"unix:{_monitor(guest.lab, spec.name)},server=on,wait=off",
         "-kernel", str(kernel / "vmlinuz"),
         "-initrd", str(kernel / "initrd"),
         "-append", " ".join(kernel_arguments(guest)),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 
-from nodewatch.wire.frames import KEY_BYTES
+KEY_BYTES = 32
 
 KEYS_MAX = 2
 

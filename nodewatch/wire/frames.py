@@ -37,10 +37,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from nodewatch.config.keyring import KEY_BYTES
+
 MAGIC = b"hN"
 OLDEST_FORMAT = 2
 NEWEST_FORMAT = 2
-KEY_BYTES = 32
 _HEADER = struct.Struct(">2sBBHQQ")
 _NONCE_BYTES = 12
 HEADER_BYTES = _HEADER.size + _NONCE_BYTES

@@ -233,6 +233,9 @@ class SimVolumeService:
     def stop_units(self, within_s: float) -> str:
         return ""
 
+    def flush(self) -> None:
+        pass
+
     def failed_units(self) -> str:
         return ""
 

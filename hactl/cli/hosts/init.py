@@ -18,9 +18,9 @@ from hactl.config.files import node_table
 from hactl.errors import HaError
 from nodewatch.config import keyring
 from nodewatch.config.cluster import BUILTIN, COROSYNC, ENGINES, ConfigError, NodeConfig
+from nodewatch.config.keyring import KEY_BYTES
 from nodewatch.config.parser import parse_config
 from nodewatch.engines import corosync
-from nodewatch.wire.frames import KEY_BYTES
 
 EVEN = (
     "Warning: {} nodes have no majority when half of them fail, and then serve nothing. Add a witness LUN (--witness) "

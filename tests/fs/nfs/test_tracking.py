@@ -19,6 +19,7 @@ SOME = Recorded(done={b"a": b""}, before={b"b": b""})
 def room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Room:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[3]))
     (tmp_path / "sda1").write_bytes(bytes(1 << 20))
+    (tmp_path / "pipefs/nfsd").mkdir(parents=True)
     return Room((str(tmp_path / "sda1"),), 0, 1 << 20)
 
 

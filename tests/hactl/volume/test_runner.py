@@ -97,6 +97,9 @@ class Ports:
         self._call("stop-units" if within_s else "kill-units")
         return ""
 
+    def flush(self) -> None:
+        self._call("flush")
+
     def start_tracking(self) -> None:
         self._call("track")
 
@@ -284,9 +287,10 @@ def test_a_planned_move_answers_running_requests_before_the_address_goes() -> No
         rig.assign(2, mine=False)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
         calls = [call for call in rig.ports.calls if call != "verify"]
-        assert calls[:6] == [
+        assert calls[:7] == [
             "withdraw",
             "stop-units",
+            "flush",
             "finish-requests",
             "gate-shut",
             "remove-address",
@@ -346,7 +350,7 @@ def test_the_address_goes_though_an_operation_of_a_client_hangs(monkeypatch: pyt
         await rig.until(lambda: "gate-shut" in rig.ports.calls)
         disk_answers.set()
         assert await left == StepDone(step=VolumeStep.SHUT)
-        assert "NOT ALL ANSWERED" in rig.runtime.executor.timeline.steps[0].detail
+        assert "NOT ALL ANSWERED" in rig.runtime.executor.timeline.steps[1].detail
 
     asyncio.run(go())
 

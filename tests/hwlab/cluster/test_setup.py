@@ -144,11 +144,11 @@ def test_waiting_ends_at_its_deadline_and_says_for_what() -> None:
         setup.wait_until(lambda: False, "a miracle", 0)
 
 
-def test_installing_the_same_code_twice_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_installing_the_same_code_twice_does_nothing() -> None:
     calls: list[str] = []
     present = Package(file=Path("/none"), version="1.0+lab.abc")
-    monkeypatch.setattr(setup, "ensure_package", lambda log: present)
-    setup.install([fake_host(calls, answers={"dpkg-query": (0, b"installed 1.0+lab.abc")})], quiet)
+    host = fake_host(calls, answers={"dpkg-query": (0, b"installed 1.0+lab.abc")})
+    setup.install([host], quiet, lambda log: present)
     assert len(calls) == 1
 
 
