@@ -113,8 +113,8 @@ class MirrorDevice:
         """Whatever there is of it."""
         with self._changing:
             for link, part in ((self.data, "data"), (self.records, "records")):
-                self._remove(part)
                 Path(link).unlink(missing_ok=True)
+                self._remove(part)
             if self._get("array_state") not in ("", "clear"):
                 self._set("array_state", "clear")
             for part in ("leg", "guard", "void", "zero", "error"):

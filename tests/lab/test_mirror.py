@@ -98,6 +98,8 @@ def test_no_write_is_acknowledged_before_the_loss_of_a_leg_is_recorded(lab: Lab)
 def test_a_server_that_fails_otherwise_loses_nothing_and_becomes_ready_again(lab: Lab, fault: str) -> None:
     client, node, epoch = lab.hosts["c1"], server(lab), volume(lab)["epoch"]
     others, writer = [each for each in lab.with_role(HostRole.NODE) if each is not node], WritingClient(client)
+    node.command.put({"/etc/systemd/system/beside.service": b"[Service]\nExecStart=sleep infinity\n"})
+    node.sh("systemctl add-wants hactl-volume@v1.target beside.service && systemctl start beside.service")
     inject(fault, node)
     if fault != "kill-controller":
         wait_until(lambda: status(others)["volumes"][0]["epoch"] > epoch, "a takeover")
