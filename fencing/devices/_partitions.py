@@ -195,6 +195,9 @@ def _wait_for(path: str) -> None:
 
 
 def _signatures(path: str) -> list[str]:
+    """On the disk: this node may have cached what it read before another one changed it."""
+    if Path(path).is_block_device():
+        run_tool(["blockdev", "--flushbufs", path])
     output = run_tool(["wipefs", "--no-act", "--json", path])
     kinds: dict[str, None] = {}
     for each in json.loads(output)["signatures"] if output.strip() else []:

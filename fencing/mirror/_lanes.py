@@ -55,6 +55,9 @@ class Lanes:
         started = self._last[lane, wwid] = self._threads[lane, wwid].submit(lambda: task(self._lun(wwid)))
         return started
 
+    def idle(self, wwid: str) -> bool:
+        return all(self._last[lane, wwid].done() for lane in Lane if (lane, wwid) in self._last)
+
     def close(self) -> None:
         for each in self._threads.values():
             each.shutdown(wait=False)

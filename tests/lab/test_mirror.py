@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import time
 from collections.abc import Iterator
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import CONFIG, serve, status, wait_until
+from hwlab.cluster.setup import CONFIG, METRICS_PORT, serve, status, wait_until
 from hwlab.machines.guests import lun_file
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
@@ -22,6 +23,7 @@ pytestmark = pytest.mark.lab
 long = pytest.mark.long
 MIB = 1 << 20
 LONG_DRILLS = ("array-loss", "array-return", "array-replace", "stale-leg")
+SCRAPE = "python3 -c 'import sys, urllib.request as web; print(web.urlopen(sys.argv[1]).read().decode())' $1"
 WRITERS = """
 for n in 1 2 3 4 5 6 7 8; do
     (while dd if=/dev/urandom of=/srv/v1/local$n bs=4k count=1 conv=notrunc,fsync; do echo >>/run/acknowledged; done) &
@@ -143,6 +145,8 @@ def test_a_leg_that_was_restored_from_a_snapshot_gets_a_full_copy_that_outlasts_
     wait_until(lambda: (volume(lab)["copy"] or {}).get("percent", 0) > 30, "a third of the copy")
     print(node.sh("hactl status"))
     assert 0 < volume(lab)["copy"]["bytes_per_s"] < 15e6
+    page = node.sh(SCRAPE, f"http://{node.addresses['lan']}:{METRICS_PORT}/metrics")
+    assert "hactl_volume_copy_left_seconds{" in page and re.search(r'mirror_disks{.*state="lost".*} 1', page)
     inject("kill", node)
     assert_legs_equal(lab)
     server(lab).sh("hactl volume set-mirror v1 --copy-mb-s 100")

@@ -347,12 +347,16 @@ class World:
         random, owners = self.random, [node for node in self.nodes if node.owns]
         node = random.choice(owners or self.nodes)
         wwid, until_s = random.choice(list(self.arrays)), self.now_s + random.expovariate(1 / 4)
-        kinds = ("array", "array", "path", "path", "crash", "freeze", "restart", "take", "restore", "replace")
+        kinds = ("array", "array", "path", "split", "crash", "freeze", "restart", "take", "restore", "replace")
         kind = random.choice(kinds) if owners else "take"
         self.counts[kind] += 1
         match kind:
             case "array" | "path":
                 self.down[node if kind == "path" else None, wwid] = until_s
+            case "split":  # the owner keeps one LUN, and a node of the other site takes the rest
+                other = random.choice([each for each in self.nodes if each is not node])
+                self.down |= {(other if each == wwid else node, each): until_s + 4 for each in self.arrays}
+                other.take()
             case "crash":
                 node.crash()
             case "freeze":

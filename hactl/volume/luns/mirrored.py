@@ -80,6 +80,11 @@ class MirroredDisk(FencedDisk):
             [self._luns[which]] = self.open({wwid: device})
         return self._luns[which]
 
+    def _close_departed(self, label: Label) -> None:
+        for wwid, inode in list(self._luns):
+            if wwid not in label.wwids and self._lanes.idle(wwid):
+                self._luns.pop((wwid, inode)).close()
+
     def _fenced_disk(self, wwid: str) -> str:
         """Its device, which has that WWID now."""
         return self._disk(self._lun(wwid).wwid)
@@ -119,6 +124,7 @@ class MirroredDisk(FencedDisk):
         try:
             if self._keeper is not None:
                 self._keeper.handle.verify()
+                self._close_departed(self._keeper.handle.proposed)
             else:
                 self._adopt()
         except LostRace as lost:
@@ -160,6 +166,7 @@ class MirroredDisk(FencedDisk):
         load_modules(self.volume, KINDS[MIRROR].modules)
         label, there = read_majority(self._lanes, self.known(), self.known().wwids)
         ask_majority(self._lanes, label, there, self._probe)
+        self._close_departed(label)
         return label
 
     def close(self) -> None:
