@@ -23,7 +23,8 @@ further write of the old owner fails there, and is never released. A taker that 
 complete legs than it found, and by Q2 the same holds for the next one.
 
 This is Paxos, with the reservation as the acceptor's promise. It assumes that a member keeps what it acknowledged. One
-that was restored to an earlier state is found by its label (`members.went_back`), which is written every few seconds.
+that was restored to an earlier state is found by its label (`members.went_back`), which is written every few seconds;
+but only beside a member that was written since.
 """
 
 from __future__ import annotations
@@ -155,6 +156,7 @@ class MirrorHandle(Handle):
         label, there = read_majority(ask, label, handle._usable())
         if label.epoch >= epoch:
             raise LostRace(f"the label has epoch {label.epoch} already, mine is {epoch}", device=label.volume)
+        handle.proposed = label  # the old owner went on until it was fenced
         label = members.changed(label, members.having(label, COMPLETE) - there, state=STALE)
         handle.commit(replace(label, epoch=epoch, owner=identity.node_name, wanted="started"))
         return handle

@@ -372,7 +372,8 @@ class World:
                 self.start(node, node.daemon, partial(self._replace, node, wwid))
 
     def _restore(self, handle: MirrorHandle, wwid: str) -> None:
-        """An array fails, and its leg comes back from a snapshot. The other members know that it is out."""
+        """An array fails, and its leg comes back from a snapshot. The other members know that it is out, and so do
+        those of the snapshot's time: a whole majority from the past cannot be told from the present."""
         array = self.arrays[wwid]
         old = copy.deepcopy(array)
         self.run(12)
@@ -380,6 +381,7 @@ class World:
         self.run(5)
         label = handle.proposed
         known = all(self.arrays[each].label == label.on(each) for each in label.wwids if each != wwid)
+        known &= old.label is not None and set(old.label.wwids) <= set(label.wwids)
         if known and wwid in members.having(label, STALE) and old.label and members.went_back(label, wwid, old.label):
             array.chunks, array.bits, array.unit.blocks = old.chunks, old.bits, old.unit.blocks
             self.counts["legs restored"] += 1

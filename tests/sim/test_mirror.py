@@ -1,4 +1,4 @@
-"""The simulation of mirrors catches each planted fault."""
+"""The simulation of mirrors catches each planted fault; and what it once found."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from fencing.mirror import members
 from hactl.volume.luns.keeper import FAILED, MirrorKeeper
 
-from .mirror import Kernel, run_seed
+from .mirror import STEP_S, Kernel, World, run_seed
 
 GUARD, ASSEMBLE = MirrorKeeper.guard, Kernel.assemble
 
@@ -39,3 +39,19 @@ def test_a_planted_fault_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -
         for seed in range(300):
             run_seed(seed)
     print(caught.value)
+
+
+def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced() -> None:
+    """With a lower `seq` than that, every member would look as if it had been restored from a snapshot."""
+    world = World(0)
+    old, new, _ = world.nodes
+    world.writing = False
+    old.take()
+    world.run(10)
+    new.take()
+    while not new.floor:
+        world.run(STEP_S)
+    new.frozen_s = world.now_s + 2
+    world.start(old, old.daemon, lambda: [old.keeper.update(lambda label: label) for _ in range(3)])
+    world.run(4)
+    assert new.owns and new.keeper.handle.label.seq > old.keeper.handle.label.seq

@@ -17,7 +17,7 @@ from hactl.cli.client import Exit, ask, fail
 from hactl.cli.disk import epochs, refuse_older_nodes, seen_luns, volume
 from hactl.cli.options import DISK, VOLUME, config_option
 from hactl.cli.plan import Plan, backups, plan_option, planned_move, stall_of_move
-from hactl.cli.volume import NO_STALL, able_server, look
+from hactl.cli.volume import NO_STALL, able_server, is_served, look
 from hactl.cli.volumes.luns import change_mirror, refuse_servable, wwid_or_name
 from hactl.config.settings import load
 from hactl.volume.fenced_disk import SETTLE_S
@@ -52,6 +52,9 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
 def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> None:
     """Make a mirror a volume on its other leg, while clients use it. DISK and the witness are empty afterwards."""
     before = look(name)[1]
+    if is_served(before) and not before["mirror"] and not before["change"]:  # the command is repeated
+        click.echo(f"volume {name} is no mirror with a witness: there is nothing to remove")
+        return
     if wwid_or_name(disk) not in before["mirror"] and not before["change"]:
         fail(f"volume {name} is no served mirror with {disk}; see `hactl volume show {name}`", Exit.REFUSED)
     one = _plan_with_move(name, f"{disk} and the witness are emptied: the data are on ONE array then", planning)
