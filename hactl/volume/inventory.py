@@ -224,7 +224,8 @@ class Inventory:
         """A whole set, not known yet, or not in use and known by other devices or another name."""
         mirror = luns.label.stack == MIRROR
         if known is not None and mirror != isinstance(known.disk, MirroredDisk):
-            return not known.runtime.machine.holding and age(luns.label) >= age(known.label)
+            outdated = luns.label.volume_uuid == known.label.volume_uuid and age(luns.label) < age(known.label)
+            return not (known.runtime.machine.holding or outdated or luns.gone)
         if mirror:  # it finds its devices by itself, and says which it lacks
             which = luns.label.volume_uuid, luns.label.volume
             same = known is not None and (known.label.volume_uuid, known.runtime.name) == which

@@ -14,6 +14,7 @@ import pytest
 
 from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET
 from fencing.label import Disk, Label
+from fencing.mirror import members
 from fencing.model import Identity
 from fencing.port import Lun
 from fencing.testing.fake import FakeLogicalUnit, fake_lun
@@ -435,3 +436,14 @@ def test_a_volume_gets_snapshots_only_when_every_node_could_release_it(node: Inv
                 await node.note_snapshots(each, True)
 
     run(note)
+
+
+@pytest.mark.parametrize(("uuid", "new"), [(LABEL.volume_uuid, False), ("another", True)])
+def test_a_mirror_with_an_older_label_replaces_a_plain_volume_only_if_it_is_another_one(
+    node: Inventory, uuid: str, new: bool
+) -> None:
+    """A name that is used again begins with low epochs."""
+    idle = SimpleNamespace(name=LABEL.volume, machine=SimpleNamespace(holding=False))
+    known = SimpleNamespace(label=replace(LABEL, epoch=LABEL.epoch + 9), disk=None, runtime=idle)
+    label = members.with_members(LABEL, members.of(LABEL), volume_uuid=uuid, data_bytes=1)
+    assert node._is_new(LunSet(label=label, devices=dict.fromkeys(label.wwids, "/dev/sda")), known) is new
