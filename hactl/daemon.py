@@ -6,6 +6,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import itertools
 import os
 import signal
 import stat
@@ -30,6 +31,8 @@ from nodewatch._host import notify_systemd, write_log
 from nodewatch.ipc._client import NodeWatchUnreachable
 
 BEAT_S = 0.5
+BEATS_PER_NOTICE = 6
+"""To systemd, which waits ten times as long (WatchdogSec)."""
 CHECK_AGENTS_S = 600.0
 EXCHANGE_S = 2.0
 COUNT_PATHS_S = 10.0
@@ -105,8 +108,9 @@ class Hactld:
         return work
 
     async def _beat(self) -> None:
-        while True:
-            notify_systemd("WATCHDOG=1")
+        for count in itertools.count():
+            if count % BEATS_PER_NOTICE == 0:
+                notify_systemd("WATCHDOG=1")
             self.node.beat()
             for runtime in self.node.volumes.running():
                 runtime.tick()
@@ -136,7 +140,7 @@ def main() -> None:
     except HaError as wrong:
         print(f"hactld: {wrong}", file=sys.stderr)
         raise SystemExit(2) from wrong
-    if config.me in config.voters:
+    if config.me in config.votes_only:
         print(f"hactld: {config.me} only votes (votes_only): it needs only hactl-nodewatch", file=sys.stderr)
         raise SystemExit(NOT_NEEDED)
     clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)

@@ -41,6 +41,7 @@ from hactl.cluster.messages import (
 )
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.requests import Messenger
+from hactl.cluster.updates import Updates, can_wait
 from hactl.cluster.witness import Witness
 from hactl.config.changes import VERBS, Changes
 from hactl.config.files import ConfigFile
@@ -68,6 +69,8 @@ from nodewatch.ipc.view import View
 
 COMMAND_S = 10.0
 """How long the leader may take to answer a command."""
+HOLD_S = 0.3
+"""How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -165,11 +168,13 @@ class Node:
                 standing_by=self.volumes.standing_by,
             )
         self.boot = uuid.uuid4().hex[:12]
+        self.updates = Updates(me=config.me, boot=self.boot, send=self.messenger.send, nodes=lambda: self.view.nodes)
         self.standby = False
         self.dirty = asyncio.Event()
         """Something changed, here or on another node: `react` is due."""
         self._assign: Assign | None = None
         self._reported: Report | None = None
+        self._held: asyncio.TimerHandle | None = None
         self._history = HistoryState()
         """As it was reported a second ago: an entry more must not cause a report."""
         self._asked = 0
@@ -227,11 +232,12 @@ class Node:
             self.fencer.observe(view.nodes, self._seen_ms)
         else:
             self.leader.step_down()
+            self.updates.step_down()
         self.changes.seen(view)
         self.dirty.set()
 
-    def _handle(self, sender: str, message: Message) -> None:
-        match message:
+    def _handle(self, sender: str, received: Message) -> None:
+        match message := self.updates.take(sender, received):
             case Report():
                 node = self.view.nodes.get(sender)
                 self.history.heard(message.history)
@@ -296,17 +302,27 @@ class Node:
             held += len(self.records.held().keys() - {runtime.name for runtime in self.volumes.running()})
         self.nodewatch.beat(held=held, lost=lost)
 
-    def react(self) -> None:
+    def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
         report = self._report()
         if report != self._reported:
-            self._reported = report
+            before, self._reported = self._reported, report
             self.members.add(self.config.me, 0, report)
-            self.messenger.send("*", report)
+            if before is None or not can_wait(before, report):
+                self._publish()
+            elif self._held is None:
+                self._held = asyncio.get_running_loop().call_later(HOLD_S, self._publish)
         if self.leads:
-            self._lead()
+            self._lead(repeat)
 
-    def _lead(self, repeat: bool = False) -> None:
+    def _publish(self) -> None:
+        if self._held is not None:
+            self._held.cancel()
+            self._held = None
+        if self._reported is not None:
+            self.updates.publish(self._reported)
+
+    def _lead(self, repeat: bool) -> None:
         facts = self.facts()
         self.leader.decide(facts, repeat=repeat)
         with self.background.attempt("noting in the history what happened to the nodes"):
@@ -314,12 +330,12 @@ class Node:
                 self.record(kind, change)
 
     def repeat(self) -> None:
-        """Send everything again: a lost message only costs time."""
+        """Once a second: for what only time changes, and for messages that were lost."""
         self._history = self.history.state()
-        self.messenger.send("*", self._report())
+        self.updates.repeat()
+        self.react(repeat=True)
         if self.leads:
-            self._lead(repeat=True)
-            for name in self.config.voters:
+            for name in self.config.votes_only:
                 # A node that only votes reports nothing, and has nothing to release.
                 node = self.view.nodes.get(name)
                 if node is not None and node.revoked and node.state == "alive":
@@ -338,10 +354,11 @@ class Node:
             version=__version__,
             label_format=label.FORMAT,
             history=self._history,
+            deltas=True,
         )
 
     def _send_assign(self, assign: Assign) -> None:
-        self.messenger.send("*", assign)
+        self.updates.publish(assign)
         self._handle(self.config.me, assign)
 
     def _finished(self, takeover: Takeover) -> None:
@@ -380,7 +397,7 @@ class Node:
         view = self.view
         term, base = self._resumed
         seen = self.members.facts(
-            {name: node for name, node in view.nodes.items() if name not in self.config.voters},
+            {name: node for name, node in view.nodes.items() if name not in self.config.votes_only},
             term=view.term,
             base=base if view.term == term else 0,
             seen_ms=self._seen_ms,
@@ -395,7 +412,7 @@ class Node:
         return dict(self._assign.fenced) if self._assign is not None and self.view.leader else {}
 
     def _all_read_labels(self, format: int) -> bool | None:
-        return self.members.read_labels(self.view.nodes.keys() - self.config.voters, format)
+        return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)
 
     def _forbid(self, volume: str, step: VolumeStep) -> str:
         """Why this node must not begin to write the volume now; "" = it may.
@@ -452,8 +469,9 @@ class Node:
         if unknown := lost - view.nodes.keys():
             raise RequestRefused(f"no node {min(unknown)!r}; there are {', '.join(sorted(view.nodes))}")
         plan = self.leader.plan or placement.begin(view.term, facts, self.leader.kept_out)
-        left = sum(node.state == "alive" for name, node in view.nodes.items() if name not in lost)
-        left += len(view.nodes) < votes  # the witness
+        uncounted = lost | self.config.cluster.non_voters
+        left = sum(node.state == "alive" for name, node in view.nodes.items() if name not in uncounted)
+        left += bool(self.config.cluster.witness)
         return {**explain(plan, facts, lost), "votes_left": left, "votes_needed": majority(votes)}
 
     def stand_by(self, wanted: bool) -> None:
@@ -469,6 +487,8 @@ class Node:
         self.messenger.send("*", Rescan(removed=removed))
 
     async def close(self) -> None:
+        if self._held is not None:
+            self._held.cancel()
         self.nodewatch.close()  # first: what follows may take time, and node watch waits for the next hactld
         await self.preflights.close()
         self.fencer.close()

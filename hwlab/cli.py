@@ -152,20 +152,25 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, out:
     """Play a drill and judge it: 0 valid, 1 invalid, 2 could not begin, 3 unknown. Starts the lab if need be."""
     from hwlab.bench import lun_race
     from hwlab.cluster.stage import LabStage
+    from hwlab.runner import scripted
     from hwlab.runner.drillfile import load_drill
-    from hwlab.runner.series import run_drill
+    from hwlab.runner.series import run_drill, say
 
     if name == lun_race.NAME:
         code, played = lun_race.play(open_lab(context.lab), context.log, out, runs=runs)
         context.show([lun_race.as_dict(each) for each in played], "\n".join(map(lun_race.as_text, played)))
         sys.exit(code)
-    chosen = load_drill(name, duration_s=duration_s)
+    chosen = scripted.SCRIPTED.get(name) or load_drill(name, duration_s=duration_s)
     wanted = chosen.topology
     there = open_lab(context.lab).exists()
     lab = open_lab(context.lab, None if there else wanted or None)
     if wanted and lab.topology.name != wanted:
         has = f"lab {context.lab} has {lab.topology.name}"
         raise LabError(f"drill {name} needs topology {wanted}, {has}: take another --lab")
+    if isinstance(chosen, scripted.ScriptedDrill):
+        verdict, report = scripted.play(name, lab, say, out, runs=runs, duration_s=duration_s)
+        context.show(report, f"{name}: {verdict.name.lower()}")
+        sys.exit(verdict)
     sys.exit(run_drill(chosen, runs=runs, stage=LabStage(lab), out_dir=out, as_json=context.as_json))
 
 
@@ -241,8 +246,9 @@ def list_(context: Context) -> None:
     """List labs, drills, topologies and kinds of faults."""
     from hwlab.bench import lun_race
     from hwlab.runner.drillfile import names
+    from hwlab.runner.scripted import SCRIPTED
 
-    drills = sorted([lun_race.NAME, *names()])
+    drills = sorted([lun_race.NAME, *SCRIPTED, *names()])
     value = {
         "labs": all_labs(),
         "drills": drills,

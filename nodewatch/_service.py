@@ -42,7 +42,7 @@ from nodewatch.witness.rules import RaceCall
 
 _BIND_PATIENCE_S = 10.0
 _UNSENT_EVERY_MS = 60_000
-_RECEIVE_EVERY_MS = 200
+_RECEIVE_EVERY_MS = 250
 
 
 def read_keys(path: str, wanted: tuple[str, ...]) -> tuple[bytes, ...]:
@@ -117,7 +117,7 @@ class Service:
         self._unsent = 0
         """Packets, since that was last logged."""
         self._unsent_logged_ms: int | None = None
-        self._receive_due_ms = 0
+        self._receive_due_ms = self._turn_ms = 0
         for warning in config.warnings():
             log(warning, serious=True)
         # Last: from here on the host is reset if this process does not go on.
@@ -142,7 +142,7 @@ class Service:
 
     def _screen(self, link: int, source: str, datagram: bytes) -> bool:
         """Is this datagram worth a step of the core? Much cheaper than one: there may be a flood."""
-        return self._watch.state.admission.screen(source, datagram, now_ms=clock_ms(), link=link)
+        return self._watch.state.admission.screen(source, datagram, now_ms=self._turn_ms, link=link)
 
     def run(self, *, realtime: bool) -> None:
         """Until SIGTERM or SIGINT."""
@@ -164,13 +164,12 @@ class Service:
     def _turn(self) -> None:
         """Wait for whatever comes first. A due tick comes before what is ready, so that a flood cannot starve it; a
         core that was not called for long knows that packets may be waiting."""
-        now = clock_ms()
+        now = self._turn_ms = clock_ms()
         wait_ms = self._watch.deadline_ms() - now
         if wait_ms <= 0:
             self._feed(ev.Tick(now_ms=now))
             return
         if now >= self._receive_due_ms:
-            self._receive_due_ms = now + _RECEIVE_EVERY_MS
             self._receive()
             return  # what came may have moved the deadline
         for key, mask in self._selector.select(wait_ms / 1000):
@@ -202,6 +201,7 @@ class Service:
             self._feed(ev.Persisted(now_ms=clock_ms(), stable=written))
 
     def _receive(self) -> None:
+        self._receive_due_ms = self._turn_ms + _RECEIVE_EVERY_MS
         for arrival in self._engine.receive():
             if isinstance(arrival, ev.Log):
                 log(arrival.text, arrival.serious)

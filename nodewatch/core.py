@@ -39,7 +39,7 @@ from nodewatch.lease.promises import Promises, RevocationTable
 from nodewatch.lease.watchdog import Watchdog
 from nodewatch.liveness import detector, pace, prober
 from nodewatch.liveness.daemon import DaemonWatch
-from nodewatch.state import FAR_MS, Peer, State
+from nodewatch.state import FAR_MS, State
 from nodewatch.wire import receiver, sender
 from nodewatch.wire.admission import Admission
 from nodewatch.wire.frames import Cipher
@@ -82,7 +82,7 @@ class NodeWatch:
             now_ms=now_ms,
             membership=Membership(config, me.number, stored.accepted),
             needed=needed,
-            peers={node.number: Peer(node, now_ms) for node in others},
+            peers={},
             admission=Admission(
                 keys=(key, *other_keys),
                 uuid=config.uuid,
@@ -101,6 +101,7 @@ class NodeWatch:
                 needed=needed,
                 retry_ms=timing.overdue_ms,
                 term=stored.term,
+                voter=me.voter,
                 voted_for=stored.voted_for,
                 wait_from_ms=now_ms + timing.overdue_ms,
             ),
@@ -115,7 +116,7 @@ class NodeWatch:
                 base=stored.witness,
                 start_ms=now_ms,
             ),
-            lease=OwnLease(needed=needed, lease_ms=timing.lease_ms),
+            lease=OwnLease(needed=needed + (not me.voter), lease_ms=timing.lease_ms),
             gates=Gates(timing),
             exact_gates=exact_gates,
             calm_from_ms=now_ms + timing.guard_ms,
@@ -126,6 +127,7 @@ class NodeWatch:
             watchdog=Watchdog(timing.watchdog_s * 1000, now_ms, left_armed=left_armed) if config.watchdog else None,
             cipher=Cipher(key, config.uuid, me.number, stored.generation),
         )
+        self.state.add_peers()
 
     def step(self, event: ev.Event) -> tuple[ev.Effect, ...]:
         """Take in what happened; give what is to be done about it, in order."""
@@ -144,13 +146,14 @@ class NodeWatch:
         if state.unsettled or time_matters or (state.arbitration.wwids and vote.busy(state)):
             _settle(state)
         serving.serve(state)
-        if state.urgent or now >= state.next_beat_ms:
+        if state.urgent:
+            state.next_beat_ms = min(state.next_beat_ms, state.last_beat_ms + state.spacing_ms)
+        if now >= state.next_beat_ms:
             sender.beat(state)
         for probe in prober.due(state):
             sender.send_probe(state, probe)
-        for peer in state.peers.values():
-            if peer.outbox.queue:
-                sender.send_messages(state, peer)
+        if state.sending:
+            sender.send_messages(state)
         _publish(state)
         if state.watchdog is not None:
             serving.pat(state, state.watchdog)
@@ -224,13 +227,14 @@ class NodeWatch:
         daemon_ms = state.daemon.deadline_ms(now)
         at_ms = min(
             state.next_beat_ms,
+            state.published_ms + state.spacing_ms if state.changed else FAR_MS,
             detector.deadline_ms(state),
             # What a datagram's step came too late to see is due at once: only a tick looks at hactld.
             (FAR_MS if daemon_ms is None else daemon_ms) if state.daemon.state(now) == state.daemon_status else now,
             serving.deadline_ms(state),
             vote.deadline_ms(state),
             prober.deadline_ms(state),
-            *[at for peer in state.peers.values() if (at := peer.outbox.deadline_ms()) is not None],
+            *[at for peer in state.sending.values() if (at := peer.outbox.deadline_ms()) is not None],
         )
         if not state.election.leader:
             elects_ms = state.election.deadline_ms(_observe(state))
@@ -267,7 +271,8 @@ def _look_at_daemon(state: State) -> None:
 def _publish(state: State) -> None:
     """hactld gets a view of what changed, and of the rest once a second."""
     gates = state.gates.states(state.now_ms) if state.gates.held else {}
-    if state.changed or gates != state.shown_gates or state.now_ms - state.published_ms >= PUBLISH_MS:
+    pause_ms = state.spacing_ms if state.changed else PUBLISH_MS
+    if gates != state.shown_gates or state.now_ms - state.published_ms >= pause_ms:
         state.shown_gates, state.published_ms, state.changed = gates, state.now_ms, False
         state.effects.append(ev.Publish())
 
@@ -311,7 +316,9 @@ def _observe(state: State) -> Observed:
     """What the election depends on."""
     heard = state.heard_peers()
     able = state.daemon_status in (DaemonStatus.OK, DaemonStatus.GONE)
-    votes = len(heard) + 1 + vote.votes(state, heard)
+    votes = len(heard) + state.me.voter + vote.votes(state, heard)
+    non_voters = (peer for peer in state.watched if not peer.config.voter)
+    heard += [peer for peer in non_voters if peer.claim and peer.claim.term > state.election.term and peer.takes_part]
     return Observed(
         now_ms=state.now_ms,
         claims={

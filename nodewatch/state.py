@@ -9,7 +9,6 @@ All times are milliseconds of this node's clock.
 
 from __future__ import annotations
 
-from collections import deque
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -27,9 +26,10 @@ from nodewatch.lease.promises import Promises, RevocationTable
 from nodewatch.lease.watchdog import Watchdog
 from nodewatch.liveness.daemon import DaemonWatch
 from nodewatch.wire.admission import Admission
+from nodewatch.wire.delta import ReceivedTable, SentTable
 from nodewatch.wire.frames import Cipher
 from nodewatch.wire.heartbeat import (
-    PULSE_BYTES,
+    PULSE,
     DaemonStatus,
     EntryFlag,
     HeartbeatFlag,
@@ -46,6 +46,8 @@ FAR_MS = 1 << 60
 """Never."""
 UNDELIVERED = "message to a peer's hactld not delivered"
 """Counted in `View.drops`."""
+SELDOM_MS = 5000
+"""Between the heartbeats of two non-voters: they need each other only for the messages of their hactlds."""
 COUNTED = 64
 """Loss is the share of a peer's last so many heartbeats that did not come on a link."""
 
@@ -60,16 +62,18 @@ class Route:
     heard_ms: int | None = None
     lag_ms: int = 0
     """How much later than on the fastest link the newest heartbeat came here."""
-    _came: deque[int] = field(default_factory=lambda: deque(maxlen=COUNTED))
-    """The numbers of the heartbeats that came here."""
+    _came: int = 0
+    """Bit k: heartbeat `_newest` - k came here."""
+    _newest: int = 0
     _first: int = 0
 
     def count(self, number: int) -> None:
         """A heartbeat came on this link; `number` counts those of its sender."""
-        if not self._came or number < max(self._came) - COUNTED:
-            self._came.clear()  # a new process counts from 1
-            self._first = number
-        self._came.append(number)
+        if not self._came or number < self._newest - COUNTED:
+            self._came, self._first, self._newest = 0, number, number  # a new process counts from 1
+        if number > self._newest:
+            self._came, self._newest = self._came << min(number - self._newest, COUNTED), number
+        self._came = (self._came | 1 << self._newest - number) & (1 << COUNTED) - 1
 
     def loss_percent(self, newest: int) -> int | None:
         """`newest` is the peer's newest heartbeat on any link. None while too few were sent to say."""
@@ -77,7 +81,8 @@ class Route:
         counted = newest - since + 1
         if not self._came or counted < COUNTED // 4:
             return None
-        return 100 - 100 * sum(number >= since for number in self._came) // counted
+        recent = self._came & (1 << min(max(0, self._newest - since + 1), COUNTED)) - 1
+        return max(0, 100 - 100 * recent.bit_count() // counted)
 
 
 @dataclass(slots=True, eq=False)
@@ -115,6 +120,9 @@ class Peer:
     config: NodeConfig
     since_ms: int
     """When this process began to listen for it."""
+    watched: bool = True
+    """It votes, or this node does: heartbeats go both ways all the time. Else every SELDOM_MS."""
+    seldom_due_ms: int = 0
     routes: tuple[Route, ...] = field(init=False)
     """One for each heartbeat link."""
     newest_number: int = 0
@@ -158,6 +166,7 @@ class Peer:
     went_back: bool = False
     """This process began with an older state than the one before had reported."""
     inbox: Inbox = field(default_factory=Inbox)
+    table: ReceivedTable = field(default_factory=ReceivedTable)
 
     def __post_init__(self) -> None:
         self.ref_ms = self.since_ms
@@ -170,6 +179,10 @@ class Peer:
     @property
     def alive(self) -> bool:
         return self.heard_ms is not None and not self.overdue
+
+    @property
+    def takes_part(self) -> bool:
+        return self.alive and not self.mismatch and self.stateless_ms is None
 
     @property
     def condition(self) -> NodeState:
@@ -199,9 +212,13 @@ class Peer:
             if number > self.newest_number or number < self.newest_number - COUNTED:
                 self.newest_number = number
 
-    def heard_on(self, now_ms: int, fresh_ms: int) -> int:
-        """Bit k: heard on link k less than `fresh_ms` ago."""
-        found = 0
+    def limit_ms(self, overdue_ms: int) -> int:
+        """How long it may be silent."""
+        return overdue_ms if self.watched else overdue_ms + 4 * SELDOM_MS
+
+    def heard_on(self, now_ms: int, overdue_ms: int) -> int:
+        """Bit k: heard on link k within that limit."""
+        found, fresh_ms = 0, self.limit_ms(overdue_ms)
         for link, route in enumerate(self.routes):
             if route.heard_ms is not None and now_ms - route.heard_ms < fresh_ms:
                 found |= 1 << link
@@ -216,12 +233,12 @@ class Peer:
         self.my_entry, self.my_place, self.claim = None, 0, None
         self.granted = self.went_back = False
         self.stateless_ms = None
-        self.inbox = Inbox()
+        self.inbox, self.table, self.seldom_due_ms = Inbox(), ReceivedTable(), 0
 
     def take_status(self, status_bytes: bytes, pulses: bytes, me: int, generation: int, now_ms: int) -> bool:
         """Read the half of a heartbeat that seldom changes. False if it did not. Raises Malformed."""
         if status_bytes == self.status_bytes:
-            if self.status is not None and len(pulses) != len(self.status.entries) * PULSE_BYTES:
+            if self.status is not None and len(pulses) != len(self.status.entries) * PULSE.size:
                 raise Malformed("not one pulse per entry")
             return False
         status = decode_status(status_bytes, pulses)
@@ -242,12 +259,13 @@ class Peer:
         """Its part in the election."""
         status, mine = self.status, self.my_entry
         assert status is not None
+        works = status.daemon in (DaemonStatus.OK, DaemonStatus.GONE)
         return Claim(
             term=status.term,
             role=status.role,
-            voted_for=status.voted_for,
+            voted_for=status.voted_for if self.config.voter else 0,
             supports=status.supports,
-            able=status.daemon in (DaemonStatus.OK, DaemonStatus.GONE) and not status.revocation_mark,
+            able=self.config.voter and works and not status.revocation_mark,
             hears_me=mine is not None and not mine.flags & EntryFlag.OVERDUE,
         )
 
@@ -279,6 +297,8 @@ class State:
     needed: int
     """Votes that make a majority."""
     peers: dict[int, Peer]
+    watched: list[Peer] = field(default_factory=list)
+    """Those of them that are."""
     admission: Admission
     overdue_ms: int
     """Silence that makes a node overdue: `liveness/pace.py`."""
@@ -340,6 +360,12 @@ class State:
 
     # Sending: `wire/sender.py`
     cipher: Cipher
+    sent_table: SentTable | None = None
+    """With non-voters in the cluster; else heartbeats are whole."""
+    told_seldom: tuple[int, ...] = ()
+    """What the peers that are not watched know of this node."""
+    sending: dict[int, Peer] = field(default_factory=dict)
+    """Peers whose outbox may have something."""
     seq: int = 0
     beat_seq: int = 0
     """The newest heartbeat sent."""
@@ -367,13 +393,35 @@ class State:
         """No heartbeat link of this host can work."""
         return len(self.down) == self.membership.config.links
 
+    @property
+    def lease_votes(self) -> int:
+        """How many nodes make a lease of this one, itself included: a non-voter adds nothing to the majority."""
+        return self.needed + (not self.me.voter)
+
+    @property
+    def spacing_ms(self) -> int:
+        """Between two heartbeats or views that news cause. In a large cluster each takes milliseconds to make, and the
+        same news come from every node."""
+        return 0 if self.sent_table is None else len(self.peers) // 3
+
+    def add_peers(self) -> None:
+        """For the configured nodes that have none."""
+        config = self.membership.config
+        for node in config.nodes:
+            if node.number != self.me.number and node.number not in self.peers:
+                self.peers[node.number] = Peer(node, self.now_ms, watched=node.voter or self.me.voter)
+        self.watched = [peer for peer in self.peers.values() if peer.watched]
+        if config.non_voters and self.sent_table is None:
+            self.sent_table = SentTable()
+
     def name(self, number: int) -> str:
         """ "" = no such node."""
-        return next((node.name for node in self.membership.config.nodes if node.number == number), "")
+        node = self.peers[number].config if number in self.peers else self.me
+        return node.name if node.number == number else ""
 
     def counts(self, peer: Peer) -> bool:
         """Is it heard, and part of majorities here?"""
-        return peer.alive and not peer.mismatch and peer.stateless_ms is None
+        return peer.config.voter and peer.takes_part
 
     def heard_peers(self) -> list[Peer]:
         """Those that count, and reported something already."""
@@ -397,3 +445,10 @@ class State:
         self.unsettled = self.urgent = self.changed = True
         if text:
             self.log(text, serious)
+
+    def announce_of(self, peer: Peer, text: str) -> None:
+        """Nobody waits for what one non-voter finds of another."""
+        self.changed = True
+        self.log(f"node={peer.config.name} {text}")
+        if peer.watched:
+            self.announce()

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 from collections.abc import Iterable
 from dataclasses import replace
@@ -24,11 +25,11 @@ _WHOLE_DISKS = re.compile(r"sd[a-z]+|dm-\d+|nvme\d+n\d+")
 def disks() -> list[Disk]:
     """Every whole disk that could carry a volume, by device name, as the kernel lists it; paths of a multipath device
     only as that device, also before it is there."""
-    devices = pyudev.Context().list_devices(subsystem="block", DEVTYPE="disk")
-    found = []
-    for name in sorted(device.sys_name for device in devices if _may_carry_a_volume(device)):
-        with contextlib.suppress(OSError):  # it is gone meanwhile
-            found.append(_listed(f"/dev/{name}"))
+    context, found = pyudev.Context(), []
+    for name in sorted(filter(_WHOLE_DISKS.fullmatch, os.listdir("/sys/block"))):  # udev's own list costs much more
+        with contextlib.suppress(OSError, pyudev.DeviceNotFoundError):  # it is gone meanwhile
+            if _may_carry_a_volume(pyudev.Devices.from_sys_path(context, f"/sys/block/{name}")):
+                found.append(_listed(f"/dev/{name}"))
     return [disk for disk in found if disk.size_bytes]
 
 
@@ -71,7 +72,7 @@ def look_at(device: str) -> Disk:
 
 def _may_carry_a_volume(device: pyudev.Device) -> bool:
     name = device.sys_name
-    if not _WHOLE_DISKS.fullmatch(name) or device.properties.get("DM_MULTIPATH_DEVICE_PATH") == "1":
+    if device.properties.get("DM_MULTIPATH_DEVICE_PATH") == "1":
         return False
     if name.startswith("dm-") and not _device_mapper.is_multipath(name):
         return False

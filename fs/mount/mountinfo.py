@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 
 from fs.nfs.export import unquote
 
@@ -17,6 +18,7 @@ class Mount:
     options: frozenset[str]
 
 
+@lru_cache(maxsize=1)  # it is read several times a second, and seldom changes
 def parse(text: str) -> tuple[Mount, ...]:
     """In the kernel's order: a later mount on the same path covers an earlier one."""
     return tuple(_parse_line(line) for line in text.split("\n") if " - " in line)

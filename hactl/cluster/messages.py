@@ -1,7 +1,7 @@
 """What the hactlds of a cluster send each other, as bodies of node watch's authenticated datagrams.
 
 Each message states everything that its sender knows of the matter, so a lost one costs time and nothing else. `Report`
-goes from every node to all, `Assign` from the leader to all, both on change and once a second.
+goes from every node to all, `Assign` from the leader to all, both as `updates.py` says.
 
 `decode` takes what an authenticated member sent, which may still be faulty or of another version: it returns a whole
 value or raises MessageError. Nodes of two releases understand each other: a field that is added later has a default.
@@ -16,7 +16,7 @@ from fs.mount.mirror import CopyProgress
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
 REPEAT_S = 1.0
-"""How often reports and assignments are sent again, and the leader decides again."""
+"""How often a node looks whether its report changed or must be sent again, and the leader decides again."""
 
 
 class MessageError(ValueError):
@@ -140,6 +140,8 @@ class Report(FromAnyRelease):
     label_format: int = 2
     """The newest format of labels that it can read."""
     history: HistoryState = HistoryState()
+    deltas: bool = False
+    """Its release reads an `Update`, and knows non-voters."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -192,6 +194,26 @@ class Assign(FromAnyRelease):
     volumes: dict[str, Assignment] = field(default_factory=dict)
     kept_out: tuple[str, ...] = ()
     fenced: dict[str, dict[str, str]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Update(FromAnyRelease):
+    """From one version of the sender's "Report" or "Assign" to another: that message with only the volumes that
+    changed, and the names of those that are gone. `before` = "": it is whole. With equal versions it has nothing."""
+
+    of: str
+    before: str
+    after: str
+    report: Report | None = None
+    assign: Assign | None = None
+    gone: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpdateWanted(FromAnyRelease):
+    """Asks for the whole."""
+
+    of: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -342,6 +364,8 @@ class NodeReply(FromAnyRelease):
 Message = (
     Report
     | Assign
+    | Update
+    | UpdateWanted
     | NodeRequest
     | NodeReply
     | Rescan
@@ -354,6 +378,7 @@ Message = (
 _ADDED = {
     "asked",
     "copy_mb_s",
+    "deltas",
     "grow",
     "history",
     "joins",

@@ -192,7 +192,7 @@ class Changes:
             secret=self.files.secret_for(change),
         )
         for name in view.nodes:
-            if name not in (view.me, *view.config.accepted_by):
+            if name not in (view.me, *view.config.accepted_by, *self.files.cluster.non_voters):
                 self.send(name, proposal)
 
     def _propose_again(self, node: str, digest: str, config: ConfigView) -> None:
@@ -234,7 +234,7 @@ class Changes:
         try:
             match verb:
                 case "node-add":
-                    change = self._addition(args, view, force)
+                    change = self._addition(args, view, facts, force)
                 case "node-remove":
                     change = self._removal(args.get("node", ""), view, facts, force)
                 case _:
@@ -246,14 +246,21 @@ class Changes:
         self.log(f"leader: configuration version={change.version} proposed: {what}")
         return {"version": str(change.version), "what": what}
 
-    def _addition(self, args: dict[str, str], view: View, force: bool) -> Change:
-        change = addition(self.files.cluster, args)
+    def _addition(self, args: dict[str, str], view: View, facts: ClusterFacts, force: bool) -> Change:
+        cluster = self.files.cluster
+        change = addition(cluster, args)
+        after = change.applied(cluster)
+        if after.non_voters and not cluster.non_voters:
+            older = [name for name, node in facts.nodes.items() if node.report is None or not node.report.deltas]
+            if older:
+                what = f"the new node would not vote, and {', '.join(older)} may have a release that knows no such node"
+                raise RequestRefused(f"{what}; see `hactl upgrade --check`")
         if force:
             return change
         if change.add is not None and change.add.number in {known.remove for known in self.files.changes.values()}:
             what = f"number {change.add.number} was another node's"
             raise RequestRefused(f"{what}: use a new one, or --force if this is the same host again")
-        alive, needed = len(_alive(view)), majority(self.files.cluster.votes + 1)
+        alive, needed = len(_alive(view) - cluster.non_voters), majority(after.votes)
         if alive < needed:
             what = f"only {alive} nodes are reachable, and {needed} are needed with the new one"
             raise RequestRefused(f"{what}: the cluster would stop until it starts. Use --force if it is ready")
@@ -274,8 +281,11 @@ class Changes:
             raise RequestRefused(f"{name} has {', '.join(held)}: move them first, with `hactl volume move VOLUME NODE`")
         if node.state != "alive" and not (node.confirmed and node.safe_in_ms == 0):
             raise RequestRefused(f"{name} is unreachable, and may still serve for a moment; try again")
-        left = len(_alive(view) - {name})
-        count, votes = len(view.nodes) - 1, self.files.cluster.votes - 1
+        cluster = self.files.cluster
+        if name in cluster.non_voters:
+            return Change(**self._successor(), remove=self.files.config.numbers[name])
+        left = len(_alive(view) - cluster.non_voters - {name})
+        count, votes = len(view.nodes) - len(cluster.non_voters) - 1, cluster.votes - 1
         if left < majority(votes):
             raise RequestRefused(f"of the other {count} nodes only {left} are reachable: the cluster would stop")
         if votes <= 2 and not force:
@@ -286,7 +296,7 @@ class Changes:
         if silent := view.nodes.keys() - _alive(view):
             names = ", ".join(sorted(silent))
             raise RequestRefused(f"{names} is unreachable, and a new key would lock it out: start it, or remove it")
-        if voters := self.files.config.voters:
+        if voters := self.files.config.votes_only:
             names = ", ".join(sorted(voters))
             raise RequestRefused(
                 f"{names} only votes, and cannot store a new key: remove it, and add it again afterwards"
@@ -310,6 +320,7 @@ def addition(cluster: ClusterConfig, args: dict[str, str]) -> Change:
         address=first,
         further=tuple(further),
         votes_only=args.get("votes_only") == "yes",
+        voter=args.get("votes_only") == "yes" or not cluster.has_all_voters,
         domain=args.get("domain", ""),
     )
     return Change(version=cluster.version + 1, previous=cluster.digest().hex(), add=new)

@@ -170,6 +170,8 @@ def node_table(node: NodeConfig) -> Table:
         table["address"] = node.address
     if node.votes_only:
         table["votes_only"] = True
+    if not node.voter:
+        table["voter"] = False
     if node.domain:
         table["domain"] = node.domain
     table.add(tomlkit.nl())

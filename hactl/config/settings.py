@@ -42,7 +42,7 @@ class Config:
         return {node.name: node.domain for node in self.cluster.nodes}
 
     @property
-    def voters(self) -> frozenset[str]:
+    def votes_only(self) -> frozenset[str]:
         """Nodes that only vote: they run node watch alone, and have no disks."""
         return frozenset(node.name for node in self.cluster.nodes if node.votes_only)
 

@@ -561,11 +561,15 @@ class Inventory:
             if found.volume != each.runtime.name:
                 self.rescan()
                 raise HaError(f"it is called {found.volume} now, and is not prepared under that name yet")
+            if (found.stack == MIRROR) != isinstance(each.disk, MirroredDisk):
+                self.rescan()
             each.awaits = "the preparation of its export has not ended"
             await executor.prepare()
             label = found
         except Exception as wrong:
             why = f"{wrong}"
+            if why != each.why:
+                self.rescan()  # its LUNs may be others now
         before = self._unready(each), each.label
         each.why, each.checked_s, each.awaits = why, began_s, ""
         if label is not None and not each.runtime.machine.holding:
@@ -580,7 +584,7 @@ class Inventory:
         result = {}
         try:
             if wanted.witness or (isinstance(each.disk, MirroredDisk) and (wanted.joins or wanted.leaves)):
-                if not self.all_read_labels(SINCE["states"]):
+                if each.label.stack != MIRROR and wanted.witness and not self.all_read_labels(SINCE["states"]):
                     raise RequestRefused("not every node is known to have a release that can do this")
                 self._relabel(each, await each.change.begin_mirror(wanted))
             elif wanted.sites or wanted.copy_mb_s:

@@ -159,6 +159,8 @@ def configure(lab: Lab, nodes: Sequence[Host], log: LogFunction) -> None:
         for host in nodes:
             if host.role is HostRole.VOTER:
                 nodes[0].command.run(["sed", "-i", f'/^name = "{host.name}"$/a votes_only = true', CONFIG])
+            if host.name in lab.topology.non_voters:
+                nodes[0].command.run(["sed", "-i", f'/^name = "{host.name}"$/a voter = false', CONFIG])
         found[0] = read(nodes[0])
     existing = {each for each in found if each is not None}
     if len(existing) != 1:

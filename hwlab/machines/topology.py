@@ -140,6 +140,7 @@ class Topology:
     """Of corosync, where it is the engine; 0 = what hactl recommends."""
     spare: tuple[str, ...] = ()
     """Nodes that have everything installed, and are in no cluster at first."""
+    non_voters: tuple[str, ...] = ()
     timing: Mapping[str, int] = field(default_factory=dict)
     """The section `[timing]` of hactl.toml; empty = hactl's own timing."""
     sections: str = ""
@@ -268,9 +269,9 @@ def _check(topology: Topology, where: str) -> None:
             if _address(where, host.name, address) not in topology.networks[network]:
                 raise TopologyError(f"{where}: {host.name}'s {address} is not in {topology.networks[network]}")
     nodes = [host.name for host in topology.with_role(HostRole.NODE)]
-    for name in topology.spare:
+    for name in (*topology.spare, *topology.non_voters):
         if name not in nodes:
-            raise TopologyError(f"{where}: spare {name!r} is no host with role node")
+            raise TopologyError(f"{where}: {name!r} is no host with role node")
     _check_drivers(topology, where)
     targets = [host.name for host in topology.with_role(HostRole.TARGET)]
     if any(not targets or lun.target not in ("", *targets) for lun in topology.luns.values()):

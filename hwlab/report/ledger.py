@@ -30,11 +30,12 @@ def entry_of(result: Table) -> Table:
         case {"drill": name, "runs": runs, "commit": commit}:
             marks = [run.get("marks", []) for run in runs]
             done = Counter(mark["what"].split(" ")[0] for each in marks for mark in each if mark["kind"] == "fault")
+            marked_ms = sum(each[-1]["at_ms"] - each[0]["at_ms"] for each in marks if each)
             return {
                 "what": DRILL,
                 "of": name,
                 "runs": len(runs),
-                "hours": sum(each[-1]["at_ms"] - each[0]["at_ms"] for each in marks if each) / MS_PER_HOUR,
+                "hours": marked_ms / MS_PER_HOUR + sum(run.get("hours", 0) for run in runs),
                 "faults": {kind: number for kind, number in sorted(done.items()) if kind not in REPAIRS},
                 "failures": sum(run["verdict"] == "invalid" for run in runs),
                 "commit": commit,

@@ -6,6 +6,7 @@ nodes whose digests differ do not count for each other.
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass, field, fields
 
 from nodewatch.config import options
@@ -13,6 +14,8 @@ from nodewatch.config.quorum import majority
 from nodewatch.config.timing import Timing
 
 BUILTIN, COROSYNC = ENGINES = ("builtin", "corosync")
+VOTERS = 7
+"""They survive the loss of three. More would add heartbeats, and little else."""
 
 
 class ConfigError(Exception):
@@ -44,6 +47,9 @@ class NodeConfig:
 
     votes_only: bool = False
     """Runs node watch alone: it votes, acknowledges and promises, and never has a volume."""
+
+    voter: bool = True
+    """False: it may serve, on a lease of the voters, but is part of no majority and never leads."""
 
     domain: str = ""
     """What fails as a whole, as a rack or a power circuit. Only placement asks for it: not part of the digest."""
@@ -82,8 +88,17 @@ class ClusterConfig:
         return options.WATCHDOG in self.fencing.levels
 
     @property
+    def non_voters(self) -> frozenset[str]:
+        return frozenset(node.name for node in self.nodes if not node.voter)
+
+    @property
     def votes(self) -> int:
-        return len(self.nodes) + bool(self.witness)
+        return len(self.nodes) - len(self.non_voters) + bool(self.witness)
+
+    @property
+    def has_all_voters(self) -> bool:
+        """A further node is a non-voter."""
+        return self.votes >= VOTERS and self.engine == BUILTIN and not self.witness
 
     def node(self, name: str) -> NodeConfig | None:
         return next((node for node in self.nodes if node.name == name), None)
@@ -105,17 +120,12 @@ class ClusterConfig:
 
     def digest(self) -> bytes:
         """8 bytes over everything that must be equal on all nodes: cluster, nodes, timing, port, engine, keys ..."""
-        # Imported here: hactld reads this file too and does not need the library for anything.
-        from cryptography.hazmat.primitives import hashes
-
         nodes = sorted((node.number, node.name, *node.addresses) for node in self.nodes)
         timing = [(entry.name, getattr(self.timing, entry.name)) for entry in fields(Timing)]
-        summary = hashes.Hash(hashes.SHA256())
         history = (self.version, self.previous, self.keys)
-        votes = (self.witness, sorted(node.number for node in self.nodes if node.votes_only))
+        votes = (self.witness, sorted(node.number for node in self.nodes if node.votes_only), *sorted(self.non_voters))
         parts = (self.name, self.uuid, nodes, timing, self.port, self.engine, history, votes, *self.fencing.essence)
-        summary.update(repr(parts).encode())
-        return summary.finalize()[:8]
+        return hashlib.sha256(repr(parts).encode()).digest()[:8]
 
     @property
     def silence_ms(self) -> int:
@@ -130,7 +140,7 @@ class ClusterConfig:
 
     def warnings(self) -> list[str]:
         """What is allowed but worth a sentence."""
-        count = len(self.nodes)
+        count = len(self.nodes) - len(self.non_voters)
         if self.witness and count % 2:
             return [
                 f"{count} nodes and a witness have {count + 1} votes, a majority of them is {majority(count + 1)}: "

@@ -7,13 +7,14 @@ import tomllib
 from collections.abc import Mapping
 from typing import Any
 
-from nodewatch.config.cluster import BUILTIN, ClusterConfig, ConfigError, NodeConfig
+from nodewatch.config.cluster import BUILTIN, VOTERS, ClusterConfig, ConfigError, NodeConfig
 from nodewatch.config.options import Agent, Exercise, Fencing, Wrong, agent_options, check_fencing
 from nodewatch.config.rules import SECTIONS, heading, read_table, read_tables
 from nodewatch.config.timing import PatientTiming, Timing
 
-NODES_MAX = 16
-"""Heartbeats describe every node in one datagram, which must fit one Ethernet frame."""
+NODES_MAX = 64
+VOTERS_MAX = 16
+"""Without non-voters, heartbeats describe every node in one datagram, which must fit one Ethernet frame."""
 WITNESS_LUNS_MAX = 5
 
 
@@ -28,6 +29,7 @@ def parse_config(text: str) -> ClusterConfig:
     try:
         config = _read(document)
         _check_nodes(config, document["node"], text)
+        _check_voters(config)
         _check_witness(config)
         _check_timing(config)
         serving = [node.name for node in config.nodes if not node.votes_only]
@@ -120,6 +122,17 @@ def _check_nodes(config: ClusterConfig, tables: list[dict[str, Any]], text: str)
             if (":" in mine) != (":" in other):
                 action = "use addresses of one family on a link"
                 raise Wrong("node", keys[index], "IPv4 and IPv6 are mixed", action, index=index)
+
+
+def _check_voters(config: ClusterConfig) -> None:
+    voters = [index for index, node in enumerate(config.nodes) if node.voter]
+    if not 0 < len(voters) <= VOTERS_MAX:
+        action = f"1 to {VOTERS_MAX} may, and {VOTERS} are enough; the others get `voter = false`"
+        raise Wrong("node", None, f"{len(voters)} nodes vote", action, index=max(voters, default=0))
+    for index, node in enumerate(config.nodes):
+        if not node.voter and (node.votes_only or config.witness or config.engine != BUILTIN):
+            other = "votes_only" if node.votes_only else "[witness]" if config.witness else f"engine {config.engine}"
+            raise Wrong("node", "voter", f"false does not go with {other}", "remove one of them", index=index)
 
 
 def _check_witness(config: ClusterConfig) -> None:

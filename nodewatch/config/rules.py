@@ -58,8 +58,8 @@ def number(low: int, high: int, default: Any = REQUIRED) -> Rule:
     return Rule(lambda value: _valid(value, type(value) is int and low <= value <= high), wanted, default)
 
 
-def flag() -> Rule:
-    return Rule(lambda value: _valid(value, isinstance(value, bool)), "true or false", False)
+def flag(default: bool = False) -> Rule:
+    return Rule(lambda value: _valid(value, isinstance(value, bool)), "true or false", default)
 
 
 def _valid(value: Any, good: object) -> Any:
@@ -126,6 +126,7 @@ SECTIONS: Mapping[str, Mapping[str, Rule]] = {
         "address": Rule(_address, _ADDRESS, None),
         "addresses": Rule(_addresses, f"a list of 1 to {LINKS_MAX}, one for each heartbeat link: {_ADDRESS}", None),
         "votes_only": flag(),
+        "voter": flag(True),
         "domain": text(_NAME, "letters, digits, - . _", ""),
     },
     "timing": {entry.name: number(0, 10_000_000, entry.default) for entry in fields(Timing)},

@@ -67,11 +67,11 @@ class Timing:
     def quick_heartbeat_ms(self) -> int:
         """Of nodes that are quick: `liveness/pace.py`. All releases must agree on these values, for R11 rests on what
         the others take for the length of a quick lease."""
-        return self.heartbeat_ms * 5 // 8
+        return self.heartbeat_ms * 21 // 40  # 105 of 200: fewer than ten a second
 
     @property
     def quick_overdue_ms(self) -> int:
-        return self.overdue_ms * 5 // 8
+        return self.overdue_ms // 2
 
     @property
     def quick_lease_ms(self) -> int:

@@ -7,7 +7,7 @@ from nodewatch.config.quorum import majority
 from nodewatch.consensus.membership import ChangeRefused
 from nodewatch.lease.revocation import UNHEARD_PATIENCE_MS
 from nodewatch.liveness import prober
-from nodewatch.state import Peer, State
+from nodewatch.state import State
 from nodewatch.wire.frames import Cipher
 from nodewatch.witness.rules import WITNESS
 
@@ -76,17 +76,16 @@ def make(state: State, event: ev.ChangeMade) -> None:
     for number in [number for number in peers if number not in members]:
         state.lose_messages(peers.pop(number).outbox.open(0))
         prober.forget(state, number)
-    for node in config.nodes:
-        if node.number != state.me.number and node.number not in peers:
-            peers[node.number] = Peer(node, now)
-            state.patience_ends_ms = now + UNHEARD_PATIENCE_MS
+    state.add_peers()
+    if event.change.add is not None:
+        state.patience_ends_ms = now + UNHEARD_PATIENCE_MS
     state.needed = majority(config.votes)
     state.cipher = Cipher(event.keys[0], config.uuid, state.me.number, state.generation)
     state.admission.configure(event.keys, [peer.config for peer in peers.values()])
     state.election = state.election.configure(state.needed, members, now)
     state.promises.held = {number: promise for number, promise in state.promises.held.items() if number in members}
     state.table.configure(state.needed, voters)
-    state.lease.configure(state.needed, voters)
+    state.lease.configure(state.lease_votes, voters)
     state.arbitration.needed = state.needed
     state.log(f"configuration version={config.version} nodes={','.join(node.name for node in config.nodes)}")
     state.effects.append(ev.Configured(config=config))

@@ -17,6 +17,7 @@ Rules
       term was heard the vote has done its work: when that leader falls silent nobody waits on its account.
   E6  Whose vote for itself is not on stable storage after a while does not ask again before it is. A node whose storage
       takes no writes can never win; it would end every other candidate's term before that one's vote is on the disk.
+  E7  A non-voter only follows. Nothing that it says counts but its term, or it could never follow again.
 
 `Election.step` is pure: it takes what is observed and returns what follows, as often as one likes.
 """
@@ -64,6 +65,7 @@ class Election:
     """Votes that make a majority."""
     retry_ms: int
     term: int
+    voter: bool = True
     voted_for: int = 0
     role: Role = Role.FOLLOWER
     leader: int = 0
@@ -105,7 +107,7 @@ class Election:
 
     def deadline_ms(self, seen: Observed) -> int | None:
         """When `step` may want to be called although nothing changed."""
-        if self.leader or not seen.quorum:
+        if self.leader or not seen.quorum or not self.voter:
             return None
         if self.role == Role.CANDIDATE:
             return self.wait_from_ms + self.retry_ms
@@ -124,7 +126,7 @@ class Election:
             return self._follow(seen, leader=min(leaders)) if self.leader not in leaders else self
         if self.leader:
             return self._follow(seen, leader=0)
-        if not seen.quorum:
+        if not seen.quorum or not self.voter:
             return self._follow(seen) if self.role != Role.FOLLOWER or self.supports else self
         if self.role == Role.CANDIDATE:
             return self._stand(seen)

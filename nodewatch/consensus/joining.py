@@ -38,7 +38,7 @@ def take_status(state: State, peer: Peer, before: NodeStatus | None) -> None:
 def declare_off(state: State, names: tuple[str, ...]) -> None:
     """Refused for a node that anybody hears."""
     peers = {peer.config.name: peer for peer in state.peers.values()}
-    heard = [name for name in names if name in peers and detector.heard_by(state, peers[name].number)]
+    heard = [name for name in names if name in peers and peers[name].number in detector.heard_by(state)]
     silent = all(name in peers and peers[name].status is None for name in names)
     if state.rejoin is None or heard or not silent:
         state.log(f"ignored that {', '.join(names)} are off: {', '.join(heard) or 'nobody waits for them'}", True)
@@ -50,12 +50,17 @@ def declare_off(state: State, names: tuple[str, ...]) -> None:
     state.announce()
 
 
+def awaited(state: State) -> list[int]:
+    """J2."""
+    return [peer.number for peer in state.watched]
+
+
 def try_to_join(state: State, rejoin: Rejoin) -> None:
     election = state.election
     leader = state.peers.get(election.leader)
     entry = None if leader is None else leader.my_entry
     vouched = entry is not None and bool(entry.flags & EntryFlag.VOUCHED)
-    joined = rejoin.consider(state.now_ms, state.peers, term=election.term, leader=election.leader, vouched=vouched)
+    joined = rejoin.consider(state.now_ms, awaited(state), term=election.term, leader=election.leader, vouched=vouched)
     if joined is not None:
         _join(state, joined)
 

@@ -8,6 +8,7 @@ for it, obeys it as leader) when it counts it and is not sealed against it (M4).
 
 Rules
   M1  C(v+1) adds one node to C(v), or removes one, or changes none. So a majority of C(v) and one of C(v+1) meet.
+      Majorities are those of the voters, and a node votes or does not for as long as it is configured.
   M2  Only the leader of a term proposes, one change per term, and only when, in that term,
         - a majority of C(v), itself included, is at v and has the term on stable storage;
         - it knows of no node at v+1, and proposes the change that was accepted in the highest term among those that
@@ -100,10 +101,12 @@ class Change(FromAnyRelease):
         return replace(following, keys=self.keys)
 
     def to_plain(self) -> dict[str, Any]:
-        """As JSON; `change_from` gives it back. Without `domain` if there is none: older releases do not know it."""
+        """As JSON; `change_from` gives it back. Without the defaults that older releases do not know."""
         plain = asdict(self)
         if self.add is not None and not self.add.domain:
             del plain["add"]["domain"]
+        if self.add is not None and self.add.voter:
+            del plain["add"]["voter"]
         return plain
 
 
@@ -141,8 +144,8 @@ def _without(nodes: tuple[NodeConfig, ...], number: int) -> tuple[NodeConfig, ..
     left = tuple(node for node in nodes if node.number != number)
     if len(left) == len(nodes):
         raise ChangeRefused(f"there is no node of number {number}")
-    if not left:
-        raise ChangeRefused("the last node cannot be removed")
+    if not any(node.voter for node in left):
+        raise ChangeRefused("the last node that votes cannot be removed")
     return left
 
 

@@ -11,6 +11,7 @@ Rules
       process, as far as nothing was confirmed or chosen with them.
   J2  It joins only when it heard every configured node since it started, each at its own configuration or the direct
       successor. An operator may say instead that a node is off, or was never installed; others take that over.
+      A non-voter never granted anything, and waits for the voters only.
   J3  Then it joins the leader L that *vouches* for it, if L's term is not older than any that it heard: a majority,
       which it does not belong to, acknowledged a heartbeat of L that left after L heard that it has no state, and no
       change of the configuration is chosen and not made. It takes L's term, gives L its vote of that term, and

@@ -61,14 +61,14 @@ class BuiltinEngine:
             self._take_reports(self._monitor)
         news, self._news = self._news, []
         yield from news
-        strays = time.monotonic() >= self._strays_due_s
-        self._strays_due_s = time.monotonic() + _STRAYS_EVERY_S if strays else self._strays_due_s
+        now_s = time.monotonic()
+        if strays := now_s >= self._strays_due_s:
+            self._strays_due_s = now_s + _STRAYS_EVERY_S
         for number, link in enumerate(self._links):
             if link is None:
                 continue
-            if link.fileno() in ready:
-                for data, source in link.receive():
-                    yield Datagram(now_ms=0, data=data, source=source, link=number)
+            for data, source in link.receive(ready):
+                yield Datagram(now_ms=0, data=data, source=source, link=number)
             stray = link.receive_stray() if strays else None
             if stray is not None:
                 yield Datagram(now_ms=0, data=stray[0], source=stray[1], link=number)
@@ -96,10 +96,9 @@ class BuiltinEngine:
         address, port = self._me.addresses[number], self._config.port
         try:
             worth = functools.partial(self._screen, number)
-            link = self._links[number] = UdpLink(address, port, self._peers(number), worth)
+            self._links[number] = UdpLink(address, port, self._peers(number), worth, self._ready)
         except OSError as error:
             return f"cannot listen on {address} port {port}: {error.strerror}"
-        self._ready.register(link, select.EPOLLIN)
         return ""
 
     def _watch_links(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import select
 import socket
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 
 from nodewatch.wire.frames import MAX_DATAGRAM
 
@@ -28,7 +28,8 @@ Worth = Callable[[str, bytes], bool]
 class UdpLink:
     """Raises OSError when the address is not this host's, or the port is taken."""
 
-    def __init__(self, address: str, port: int, peers: Mapping[int, str], worth: Worth) -> None:
+    def __init__(self, address: str, port: int, peers: Mapping[int, str], worth: Worth, ready: select.epoll) -> None:
+        """The sockets of the peers are registered with `ready`."""
         self._own = (address, port)
         self._port = port
         self._worth = worth
@@ -46,12 +47,9 @@ class UdpLink:
         except OSError:
             self._socket.close()
             raise
-        self._ready = select.epoll()
+        self._ready = ready
         self._from: dict[tuple[str, int], socket.socket] = {}
         self.configure(peers)
-
-    def fileno(self) -> int:
-        return self._ready.fileno()
 
     def configure(self, peers: Mapping[int, str]) -> None:
         """Where the peers listen, from now on. Call it again when there may be a new route to one."""
@@ -93,10 +91,9 @@ class UdpLink:
                 lost.append(f"to {self._peers[number][0]}: {error.strerror}")
         return lost
 
-    def receive(self) -> Iterator[tuple[bytes, str]]:
+    def receive(self, ready: Container[int]) -> Iterator[tuple[bytes, str]]:
         """At most one datagram of each peer that is worth it, with the sender's address. Each is read when it is asked
         for: the peers may change meanwhile."""
-        ready = {fd for fd, _ in self._ready.poll(0)}
         for each in list(self._from.values()):
             found = self._first(each, _BATCH) if each.fileno() in ready else None
             if found is not None:
@@ -107,7 +104,6 @@ class UdpLink:
         return self._first(self._socket, _STRANGERS)
 
     def close(self) -> None:
-        self._ready.close()
         for each in (self._socket, *self._from.values()):
             each.close()
 

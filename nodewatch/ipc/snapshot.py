@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, cast
 
+from nodewatch.consensus import joining
 from nodewatch.ipc.view import ConfigView, DaemonState, LinkState, LinkView, NodeView, ProbeView, RoleName, View
-from nodewatch.lease import serving
+from nodewatch.lease import revocation, serving
 from nodewatch.liveness import detector
 from nodewatch.state import Peer, State
 from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, Role
@@ -23,6 +24,7 @@ ROLE_NAMES: dict[int, RoleName] = {
 def show(state: State, *, quorum: bool) -> View:
     now, election = state.now_ms, state.election
     ordered = sorted(state.membership.config.nodes, key=lambda node: node.number)
+    heard_by = detector.heard_by(state)
     return View(
         me=state.me.name,
         generation=state.generation,
@@ -37,7 +39,7 @@ def show(state: State, *, quorum: bool) -> View:
         config_mismatch=tuple(peer.config.name for peer in state.peers.values() if peer.mismatch),
         conflict=state.admission.conflicts(now),
         nodes={
-            node.name: _me(state) if node.number == state.me.number else _peer(state, state.peers[node.number])
+            node.name: _me(state) if node.number == state.me.number else _peer(state, node.number, heard_by)
             for node in ordered
         },
         gates=state.gates.states(now),
@@ -45,7 +47,7 @@ def show(state: State, *, quorum: bool) -> View:
         config=_config(state),
         witness=_witness(state),
         watchdog=None if state.watchdog is None else state.watchdog.words(now),
-        waits_for=None if state.rejoin is None else _names(state, state.rejoin.missing(state.peers)),
+        waits_for=None if state.rejoin is None else _names(state, state.rejoin.missing(joining.awaited(state))),
         made_ms=now,
     )
 
@@ -99,7 +101,7 @@ def _witness(state: State) -> dict[str, Any]:
 def _revocation(state: State, number: int) -> tuple[bool, int | None, tuple[str, ...]]:
     """(revoked, safe_in_ms, promised_by): only the leader knows of the majority."""
     if state.election.role != Role.LEADER:
-        return number in state.promises.held, None, ()
+        return number in revocation.known_revoked(state), None, ()
     safe_at_ms = state.table.safe_at_ms(number)
     safe_in_ms = None if safe_at_ms is None else max(0, safe_at_ms - state.now_ms)
     return state.table.revoked(number) is not None, safe_in_ms, _names(state, state.table.promisers(number))
@@ -131,11 +133,11 @@ def _me(state: State) -> NodeView:
     )
 
 
-def _peer(state: State, peer: Peer) -> NodeView:
+def _peer(state: State, number: int, heard_by: dict[int, tuple[str, ...]]) -> NodeView:
+    peer, elsewhere = state.peers[number], heard_by.get(number, ())
     session, status, silence = state.admission.session(peer.number), peer.status, peer.silence
     revoked, safe_in_ms, promised_by = _revocation(state, peer.number)
     links = tuple(_link(state, peer, link, address) for link, address in enumerate(peer.config.addresses))
-    elsewhere = detector.heard_by(state, peer.number)
     return NodeView(
         state=peer.condition,
         generation=session.generation if session is not None else 0,
@@ -213,5 +215,5 @@ def _liveness(state: State, peer: Peer) -> str:
     if detector.absent(state, peer):
         return f"not in corosync's group, last heard {silence_ms} ms ago"
     if not peer.alive:
-        return f"silent for {silence_ms} ms, limit {state.overdue_ms} ms"
+        return f"silent for {silence_ms} ms, limit {peer.limit_ms(state.overdue_ms)} ms"
     return f"heard {silence_ms} ms ago"

@@ -64,6 +64,10 @@ Proof. Take a lease of A, resting on heartbeat s. The majority that acknowledged
   side by side, and the one who revokes need not know which kind A was.  []
   (A time that has passed already is taken for "now": the steps convert durations to come, not past ones.)
 
+Non-voters. Every majority here is one of the voters. A non-voter acknowledges and promises nothing, and is no part of
+  the majority for its own lease (R3). The proof needs no more than that two majorities of voters share one that is
+  not A, so it holds for both kinds of A.
+
 Changes of the configuration. A majority is one of the configuration that the node made durable last. Those of two
   configurations that differ by one node meet, and a lease and a revocation never rest on configurations further apart:
   `membership.py` has the rules and the argument. There "the same configuration digest" in R2 becomes "the same, or
@@ -193,3 +197,5 @@ class OwnLease:
             if known == seq and seq > self._floor:
                 self.proven_ms = max(self.proven_ms, at_ms)
                 self.end_ms = max(self.end_ms, end_ms)
+            if known <= seq:
+                return

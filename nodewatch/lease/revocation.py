@@ -73,7 +73,7 @@ def count_promises(state: State, peer: Peer, pulses: bytes) -> None:
     now, guard_ms = state.now_ms, state.guard_ms
     if peer.gave_up and state.table.accepted(peer.number, peer.status.revocation_mark, now):
         _report(state, peer.number, "revocation confirmed by=itself")
-    for place, entry in enumerate(peer.status.entries):
+    for place, entry in enumerate(peer.status.entries if peer.config.voter else ()):
         if entry.flags & EntryFlag.PROMISE:
             end_ms = now if entry.flags & EntryFlag.FREE else now + guard_ms - pulse_at(pulses, place).age_ms
             _count(state, entry.number, peer.number, entry.mark, end_ms)
@@ -96,7 +96,7 @@ def _inherit(state: State) -> None:
             continue
         if peer.status.revocation_mark:
             _inherit_one(state, peer.number, peer.status.revocation_mark)
-        for entry in peer.status.entries:
+        for entry in peer.status.entries if peer.config.voter else ():
             if entry.flags & EntryFlag.PROMISE:
                 _inherit_one(state, entry.number, entry.mark)
     if state.revocation_mark:
@@ -116,14 +116,13 @@ def _revoke_silent(state: State) -> None:
     a node that the others hear, would outlive its cut: the next leader inherits it and moves that node's volumes. So
     who falls silent is revoked once a majority was heard well after it."""
     state.postponed = False
-    doubtful = _hears_few(state)
     for number, peer in state.peers.items():
         standing = state.table.revoked(number)
         reported = peer.departed or detector.absent(state, peer)  # by itself or by the engine: no matter of silence
         if peer.alive:
             if standing is not None and state.table.withdraw(number):
                 _report(state, number, "revocation withdrawn cause=heard again, never confirmed")
-        elif standing is None and doubtful and not reported:
+        elif standing is None and not reported and _hears_few(state, peer):
             state.postponed = True
         elif standing is None and (peer.overdue or state.now_ms - peer.since_ms >= UNHEARD_PATIENCE_MS):
             cause = "goodbye" if peer.departed else peer.condition
@@ -131,10 +130,14 @@ def _revoke_silent(state: State) -> None:
             _report(state, number, f"revoked cause={cause}")
 
 
-def _hears_few(state: State) -> bool:
-    """A majority counts as alive, but was not heard for a heartbeat and a half."""
-    alive = [peer for peer in state.peers.values() if peer.alive]
-    fresh = [peer for peer in alive if (peer.silent_ms(state.now_ms) or 0) < state.overdue_ms * 3 // 8]
+def _hears_few(state: State, silent: Peer) -> bool:
+    """A majority counts as alive, but was not heard for a heartbeat and a half, or not since that peer was nearly
+    overdue."""
+    since_ms = state.now_ms - state.overdue_ms * 3 // 8
+    if silent.heard_ms is not None:
+        since_ms = max(since_ms, min(state.now_ms, silent.heard_ms + state.overdue_ms) - state.overdue_ms // 8)
+    alive = [peer for peer in state.peers.values() if peer.alive and peer.config.voter]
+    fresh = [peer for peer in alive if (peer.heard_ms or 0) > since_ms]
     return len(alive) + 1 >= state.needed > len(fresh) + 1
 
 
@@ -170,6 +173,9 @@ def _carry_out(state: State, order: RevocationOrder) -> None:
     peer = state.peers.get(order.number)
     if order.number == state.me.number:
         _apply_to_self(state, order)
+    elif peer is not None and not state.me.voter:
+        if order.kind == OrderKind.REVOKE and order.forced:
+            detector.follow_voters(state, peer)
     elif peer is not None:
         ref_ms = reference_ms(state, peer)
         if state.promises.obey(order, overdue=not peer.alive, ref_ms=ref_ms, free=peer.gave_up):
@@ -197,7 +203,7 @@ def _apply_to_self(state: State, order: RevocationOrder) -> None:
 def promise_all(state: State, numbers: Iterable[int], term: int) -> None:
     """J5 of `rejoin.py`: under a mark newer than all before `term`, and older than those of its leader."""
     mark = make_mark(term, 0)
-    for number in numbers:
+    for number in numbers if state.me.voter else ():
         state.promises.held[number] = Promise(first=mark, mark=mark, ref_ms=state.start_ms, free=False)
 
 
@@ -207,6 +213,14 @@ def promised_mark(state: State, number: int) -> int:
     if promise is None or (number, promise.first, promise.mark) not in state.durable.promises:
         return 0
     return promise.mark
+
+
+def known_revoked(state: State) -> set[int]:
+    """On a follower: against whom it holds a promise, or would if it voted."""
+    leader = state.peers.get(state.election.leader)
+    if state.me.voter or leader is None or leader.status is None:
+        return set(state.promises.held)
+    return {order.number for order in leader.status.orders if order.kind == OrderKind.REVOKE and order.forced}
 
 
 def unknown_revocations(state: State) -> list[int]:

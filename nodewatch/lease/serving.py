@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from nodewatch import events as ev
-from nodewatch.config.timing import ANSWER_MS
 from nodewatch.lease.watchdog import Condition, Watchdog
 from nodewatch.liveness import pace
 from nodewatch.state import FAR_MS, State
@@ -35,7 +34,7 @@ def serve(state: State) -> None:
     """Renew, refuse requests or close, as the lease and the rest demand now."""
     now, lease, gates = state.now_ms, state.lease, state.gates
     forbidden = must_not_serve(state)
-    if not must_stop(state) and (forbidden or (lease.end_ms and now >= _shut_by_ms(state) - ANSWER_MS)):
+    if not must_stop(state) and (forbidden or (lease.end_ms and now >= _shut_by_ms(state) - pace.answer_ms(state))):
         refusing = gates.refusing(now, _shut_by_ms(state))
         if refusing:
             state.effects.append(ev.RefuseRequests(volumes=refusing))
@@ -68,7 +67,7 @@ def deadline_ms(state: State) -> int:
     at_ms = FAR_MS if state.gates.closes_ms is None else state.gates.closes_ms
     if state.serving:
         shut_by_ms = _shut_by_ms(state)
-        steps = shut_by_ms - ANSWER_MS, shut_by_ms, state.lease.end_ms
+        steps = shut_by_ms - pace.answer_ms(state), shut_by_ms, state.lease.end_ms
         at_ms = min(at_ms, *(step_ms for step_ms in steps if state.now_ms < step_ms))
     return at_ms
 

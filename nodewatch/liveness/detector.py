@@ -7,7 +7,7 @@ What is found here moves work, it never makes anything safe: that is the lease's
 from __future__ import annotations
 
 from nodewatch import events as ev
-from nodewatch.state import FAR_MS, Peer, State
+from nodewatch.state import FAR_MS, SELDOM_MS, Peer, State
 from nodewatch.wire.heartbeat import EntryFlag
 
 
@@ -27,7 +27,7 @@ def hear_again(state: State, peer: Peer) -> None:
     """An authentic message of a peer that was not alive."""
     if not peer.departed and not absent(state, peer):
         before, peer.overdue = peer.condition, False
-        state.announce(f"node={peer.config.name} {before}->alive")
+        state.announce_of(peer, f"{before}->alive")
 
 
 def take_goodbye(state: State, peer: Peer) -> None:
@@ -57,22 +57,38 @@ def find_overdue(state: State) -> None:
         return
     for peer in state.peers.values():
         silence_ms = peer.silent_ms(now)
-        if silence_ms is not None and not peer.overdue and silence_ms >= state.overdue_ms:
+        if silence_ms is not None and not peer.overdue and silence_ms >= peer.limit_ms(state.overdue_ms):
             peer.overdue = True
-            state.announce(f"node={peer.config.name} alive->overdue cause=silence of {silence_ms} ms")
+            state.announce_of(peer, f"alive->overdue cause=silence of {silence_ms} ms")
 
 
-def heard_by(state: State, number: int) -> tuple[str, ...]:
-    """The peers whose newest heartbeat says that they hear that node."""
-    return tuple(
-        peer.config.name
-        for peer in state.peers.values()
-        if peer.number != number and peer.status is not None and peer.alive
-        if any(e.number == number and e.generation and not e.flags & EntryFlag.OVERDUE for e in peer.status.entries)
-    )
+def follow_voters(state: State, peer: Peer) -> None:
+    """The peer is revoked. If it is not watched here, and no voter hears it, its own silence is not waited for."""
+    if not peer.watched and peer.alive and peer.number not in heard_by(state):
+        peer.overdue = True
+        state.announce_of(peer, "alive->overdue cause=no voter hears it")
+
+
+def heard_by(state: State) -> dict[int, tuple[str, ...]]:
+    """By node, the voters whose newest heartbeat says that they hear it."""
+    found: dict[int, tuple[str, ...]] = {}
+    for peer in state.watched:
+        if peer.config.voter and peer.status is not None and peer.alive:
+            for entry in peer.status.entries:
+                if entry.number != peer.config.number and not entry.flags & EntryFlag.OVERDUE:
+                    found[entry.number] = (*found.get(entry.number, ()), peer.config.name)
+    return found
+
+
+def silent_since_ms(state: State) -> int:
+    """Of the watched peers that are alive, the one that was not heard for the longest time."""
+    return min([peer.heard_ms for peer in state.watched if peer.heard_ms is not None and not peer.overdue] or [FAR_MS])
 
 
 def deadline_ms(state: State) -> int:
     """When the next peer may become overdue."""
-    heard = [peer.heard_ms for peer in state.peers.values() if peer.heard_ms is not None and not peer.overdue]
-    return max(min(heard) + state.overdue_ms, state.excused_until_ms) if heard else FAR_MS
+    at_ms = silent_since_ms(state) + state.overdue_ms
+    for peer in () if state.me.voter else state.peers.values():
+        if peer.heard_ms is not None and not peer.overdue and peer.heard_ms + SELDOM_MS < at_ms:
+            at_ms = min(at_ms, peer.heard_ms + peer.limit_ms(state.overdue_ms))
+    return min(FAR_MS, max(at_ms, state.excused_until_ms))

@@ -14,6 +14,7 @@ again, and last longer.
 from __future__ import annotations
 
 from nodewatch.config.cluster import BUILTIN
+from nodewatch.config.timing import ANSWER_MS
 from nodewatch.state import State
 
 CALM_MS = 20_000
@@ -55,9 +56,14 @@ def late_ms(state: State) -> int:
     return state.lease.proven_ms + beat * 5 // 2
 
 
+def answer_ms(state: State) -> int:
+    """So long before its lease ends a node takes no more requests. A quick one has less to spare."""
+    return ANSWER_MS // 2 if state.lease.end_ms - state.lease.proven_ms < state.timing.lease_ms else ANSWER_MS
+
+
 def look(state: State, stall_ms: int) -> None:
     """Was this node nearly cut off? `stall_ms`: for so long it did not run itself."""
-    if state.lease.end_ms and state.now_ms >= late_ms(state):
+    if state.lease.end_ms and state.now_ms >= late_ms(state) + state.timing.quick_heartbeat_ms // 4:
         _disturb(state, "an acknowledgement is missing")
     elif stall_ms >= state.timing.overdue_ms // 2:
         _disturb(state, f"did not run for {stall_ms} ms")
@@ -74,7 +80,7 @@ def _disturb(state: State, why: str) -> None:
 
 def note(state: State) -> None:
     """A heartbeat is about to leave: what may it promise?"""
-    for peer in state.peers.values():
+    for peer in state.watched:
         loss = min(route.loss_percent(peer.newest_number) or 0 for route in peer.routes) if peer.alive else 0
         if loss >= LOSS_PERCENT:
             _disturb(state, f"{loss} % of the heartbeats of {peer.config.name} got lost")
@@ -88,6 +94,6 @@ def judge(state: State) -> None:
     """How long is silence too long, from now on?"""
     if state.membership.config.engine != BUILTIN:
         return
-    quick = state.quick and all(peer.quick for peer in state.peers.values() if peer.alive)
+    quick = state.quick and all(peer.quick for peer in state.watched if peer.alive)
     state.overdue_ms = state.timing.quick_overdue_ms if quick else state.timing.overdue_ms
     state.suspect_ms = state.overdue_ms // 2

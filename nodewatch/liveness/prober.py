@@ -15,7 +15,7 @@ Rules
       people ("n3 hears it") and changes nothing else: not who is overdue here, not who leads, no lease, no revocation.
       A revocation needs a majority that is itself without a sign of life, so a break between two nodes moves nothing.
   P3  A peer that said goodbye is not probed, nor one that was never heard.
-  P4  When a lease runs out for want of acknowledgements, and gates need it, everybody is probed as if silent.
+  P4  When a lease runs out for want of acknowledgements, and gates need it, every voter is probed as if silent.
 
 How often packet loss alone makes a healthy node overdue: docs/nodewatch.md computes it, and
 tests/nodewatch/liveness/test_prober.py computes it again and measures it in the simulation.
@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from nodewatch.liveness import detector
 from nodewatch.state import FAR_MS, Favour, Peer, Reminder, Silence, State
 from nodewatch.wire.heartbeat import Sighting, SightingRequest
 
@@ -110,7 +111,7 @@ def due(state: State) -> list[Probe]:
     """What is to be sent now."""
     now = state.now_ms
     found: list[Probe] = []
-    for peer in state.peers.values():
+    for peer in state.watched if now >= _suspects_ms(state) else ():
         if now >= _ping_at(state, peer):
             found += _ping(state, peer)
     for number, reminder in list(state.reminders.items()):
@@ -126,14 +127,23 @@ def due(state: State) -> list[Probe]:
 
 def deadline_ms(state: State) -> int:
     """When `due` will have something to send."""
-    pings = [_ping_at(state, peer) for peer in state.peers.values()]
-    return min([FAR_MS, *pings, *(reminder.next_ms for reminder in state.reminders.values())])
+    at_ms = _suspects_ms(state)
+    if at_ms <= state.now_ms:
+        at_ms = min([FAR_MS, *(_ping_at(state, peer) for peer in state.watched)])
+    for reminder in state.reminders.values():
+        at_ms = min(at_ms, reminder.next_ms)
+    return at_ms
+
+
+def _suspects_ms(state: State) -> int:
+    """Nobody is probed before."""
+    return min(detector.silent_since_ms(state) + state.suspect_ms, state.short_ms)
 
 
 def _ping_at(state: State, peer: Peer) -> int:
     if peer.heard_ms is None or peer.overdue:
         return FAR_MS
-    at = min(peer.heard_ms + state.suspect_ms, state.short_ms)
+    at = min(peer.heard_ms + state.suspect_ms, state.short_ms if peer.config.voter else FAR_MS)
     return at if peer.silence is None else max(at, peer.silence.asked_ms + _pause_ms(state))
 
 
@@ -146,7 +156,7 @@ def _ping(state: State, peer: Peer) -> list[Probe]:
     silence.times += 1
     found = [Probe(peer.number, ping=True)]
     silent_ms = peer.silent_ms(now)
-    if not silence.helpers and silent_ms is not None and silent_ms >= state.suspect_ms:
+    if state.me.voter and not silence.helpers and silent_ms is not None and silent_ms >= state.suspect_ms:
         silence.helpers = _choose_helpers(state, peer)
         found += [Probe(helper, SightingRequest(peer.number, silence.ident)) for helper in silence.helpers]
     return found
@@ -154,6 +164,6 @@ def _ping(state: State, peer: Peer) -> list[Probe]:
 
 def _choose_helpers(state: State, subject: Peer) -> tuple[int, ...]:
     """By rotation, so that many silences do not burden the same two."""
-    able = [peer.number for peer in state.peers.values() if peer is not subject and peer.alive]
+    able = [peer.number for peer in state.watched if peer is not subject and peer.alive and peer.config.voter]
     start = state.probes % len(able) if able else 0
     return tuple((able[start:] + able[:start])[:HELPERS])

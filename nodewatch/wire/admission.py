@@ -22,9 +22,10 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from nodewatch.config.cluster import NodeConfig
-from nodewatch.wire import frames
+from nodewatch.wire import delta, frames
 from nodewatch.wire.frames import Cipher, ReplayWindow, Stamp
 from nodewatch.wire.heartbeat import (
+    DELTAS,
     HEARTBEATS,
     SEGMENT,
     Malformed,
@@ -190,6 +191,10 @@ class Admission:
         peer = self._peers[number]
         return peer.pending or peer.present
 
+    def pending(self, number: int) -> bool:
+        """Is there a process of the peer that is not believed yet?"""
+        return self._peers[number].pending is not None
+
     def common_format(self) -> int:
         """The newest format that every node knows, as far as they were heard: who starts later is heard first."""
         sessions = (peer.pending or peer.present for peer in self._peers.values())
@@ -303,6 +308,10 @@ class Admission:
         """Does the message say that it heard a heartbeat of this very process, newer than `after_seq`?"""
         if kind_of(body) not in HEARTBEATS:
             return False
+        if kind_of(body) in DELTAS:
+            entry, pulse = delta.about_reader(body)
+            mine = (entry.number, entry.generation) == (self._me.number, self._generation)
+            return mine and after_seq < pulse.seq <= my_seq
         status, pulses = split_heartbeat(body)
         for place, entry in enumerate(decode_status(status, pulses).entries):
             if entry.number == self._me.number:

@@ -7,6 +7,7 @@ of the first half with those that it read before and, nearly always, needs to lo
 keeps an idle node cheap.
 
     heartbeat   kind 1 | length of status 2 | number 4 | status | pulses
+    delta       kind 1 | ...        the same in a large cluster: `delta.py`
     segment     kind 1 | ...        a piece of a message from one hactld to another: `streams.py`
     sighting    kind 1 | ...        "do you hear that node?", and the answer: `liveness/prober.py`
 """
@@ -23,9 +24,12 @@ HEARTBEAT = 1
 SEGMENT = 2
 PING = 3
 """A heartbeat whose sender wants one back at once."""
-HEARTBEATS: Final = (HEARTBEAT, PING)
 SIGHTING_REQUEST = 4
 SIGHTING = 5
+DELTA = 6
+DELTA_PING = 7
+DELTAS: Final = (DELTA, DELTA_PING)
+HEARTBEATS: Final = (HEARTBEAT, PING, *DELTAS)
 MAX_AGE_MS = 0xFFFFFFFF
 
 
@@ -63,9 +67,9 @@ class HeartbeatFlag:
     """W1 of `witness/rules.py`."""
     WITHOUT_STATE: Final = 16
     """I grant nothing, and may have forgotten what I granted: J1 of `rejoin.py`."""
-    QUICK: Final = 32
+    QUICK: Final = 64
     """I beat more often, and no lease or gate of mine lasts longer than `quick_lease_ms` (R11). The release before this
-    one ignores it."""
+    one ignores it. (32 promised a longer lease in builds between the two, and must not be used again.)"""
 
 
 class EntryFlag:
@@ -194,13 +198,12 @@ class Malformed(Exception):
     """An authentic body that does not parse: another version of the program, or a bug."""
 
 
-_START = struct.Struct(">BHI")
-_HEAD = struct.Struct(">BBB8sL8sQQ8sQHHHQLBBB")
-_ENTRY = struct.Struct(">HBQQQIIB")
+START = struct.Struct(">BHI")
+HEAD = struct.Struct(">BBB8sL8sQQ8sQHHHQLBBB")
+ENTRY = struct.Struct(">HBQQQIIB")
 _ORDER = struct.Struct(">HBBQ")
 _CLAIM = struct.Struct(">IH")
-PULSE_BYTES = 14
-_PULSE = struct.Struct(">QHI")
+PULSE = struct.Struct(">QHI")
 _SEGMENT = struct.Struct(">BQIIB")
 _SIGHTING_REQUEST = struct.Struct(">BHQ")
 _SIGHTING = struct.Struct(">BHQI")
@@ -209,18 +212,27 @@ MAX_CONTENT = 1200
 
 def encode_status(status: NodeStatus) -> bytes:
     *head, entries, orders, witness = status
-    parts = [_HEAD.pack(*head, len(entries), len(orders), len(witness))]
-    parts += [_ENTRY.pack(*entry) for entry in entries]
+    parts = [HEAD.pack(*head, len(entries), len(orders), len(witness))]
+    parts += [ENTRY.pack(*entry) for entry in entries]
     parts += [_ORDER.pack(*order) for order in orders]
     parts += [_CLAIM.pack(*claim) for claim in witness]
     return b"".join(parts)
 
 
+def with_entries(head: bytes, count: int) -> bytes:
+    """The head of a status, for so many entries. Raises Malformed."""
+    try:
+        *fields, _, orders, claims = HEAD.unpack(head)
+        return HEAD.pack(*fields, count, orders, claims)
+    except struct.error as error:
+        raise Malformed(f"a head of {len(head)} bytes for {count} entries") from error
+
+
 def encode_heartbeat(status: bytes, pulses: list[Pulse], *, number: int = 0, ping: bool = False) -> bytes:
     """A whole body, with one pulse for each entry of the status. `number` counts the heartbeats that go to everybody,
     so that a reader can tell how many it missed; 0 = an extra one, for one peer."""
-    start = _START.pack(PING if ping else HEARTBEAT, len(status), number & 0xFFFFFFFF)
-    return start + status + b"".join([_PULSE.pack(*pulse) for pulse in pulses])
+    start = START.pack(PING if ping else HEARTBEAT, len(status), number & 0xFFFFFFFF)
+    return start + status + b"".join([PULSE.pack(*pulse) for pulse in pulses])
 
 
 def encode_segment(segment: Segment) -> bytes:
@@ -234,8 +246,8 @@ def encode_sighting(message: SightingRequest | Sighting) -> bytes:
 
 
 def kind_of(body: bytes) -> int:
-    """HEARTBEAT, PING, SEGMENT, SIGHTING_REQUEST or SIGHTING. Raises Malformed."""
-    if body and HEARTBEAT <= body[0] <= SIGHTING:
+    """Raises Malformed."""
+    if body and HEARTBEAT <= body[0] <= DELTA_PING:
         return body[0]
     raise Malformed(f"no such kind of message: {body[:1].hex() or 'empty'}")
 
@@ -244,30 +256,30 @@ def number_of(body: bytes) -> int:
     """Of a heartbeat that went to everybody, see `encode_heartbeat`; 0 = it is none. Raises Malformed."""
     if kind_of(body) not in HEARTBEATS:
         return 0
-    if len(body) < _START.size:
+    if len(body) < START.size:
         raise Malformed(f"a heartbeat of {len(body)} bytes")
-    return int(_START.unpack_from(body)[2])
+    return int(START.unpack_from(body)[2])
 
 
 def split_heartbeat(body: bytes) -> tuple[bytes, bytes]:
     """The status and the pulses, both as bytes. Raises Malformed."""
-    if len(body) < _START.size:
+    if len(body) < START.size:
         raise Malformed(f"a heartbeat of {len(body)} bytes")
-    end = _START.size + _START.unpack_from(body)[1]
-    if len(body) < end or (len(body) - end) % _PULSE.size:
+    end = START.size + START.unpack_from(body)[1]
+    if len(body) < end or (len(body) - end) % PULSE.size:
         raise Malformed(f"a truncated heartbeat of {len(body)} bytes")
-    return body[_START.size : end], body[end:]
+    return body[START.size : end], body[end:]
 
 
 def decode_status(status: bytes, pulses: bytes) -> NodeStatus:
     """Raises Malformed, also when there is not one pulse per entry."""
-    if len(status) < _HEAD.size:
+    if len(status) < HEAD.size:
         raise Malformed(f"a status of only {len(status)} bytes")
-    *head, entries, orders, claims = _HEAD.unpack_from(status)
-    middle = _HEAD.size + entries * _ENTRY.size
+    *head, entries, orders, claims = HEAD.unpack_from(status)
+    middle = HEAD.size + entries * ENTRY.size
     tail = middle + orders * _ORDER.size
     end = tail + claims * _CLAIM.size
-    if len(status) != end or len(pulses) != entries * _PULSE.size:
+    if len(status) != end or len(pulses) != entries * PULSE.size:
         raise Malformed(f"{len(status)} + {len(pulses)} bytes for {entries} entries and {orders} orders")
     if head[1] > Role.LEADER or head[2] > DaemonStatus.OK:
         raise Malformed(f"no such role or daemon status: {head[1]}, {head[2]}")
@@ -275,7 +287,7 @@ def decode_status(status: bytes, pulses: bytes) -> NodeStatus:
     return NodeStatus._make(
         (
             *head,
-            tuple(map(PeerEntry._make, _ENTRY.iter_unpack(view[_HEAD.size : middle]))),
+            tuple(map(PeerEntry._make, ENTRY.iter_unpack(view[HEAD.size : middle]))),
             tuple(map(RevocationOrder._make, _ORDER.iter_unpack(view[middle:tail]))),
             tuple(map(LunClaim._make, _CLAIM.iter_unpack(view[tail:]))),
         )
@@ -284,7 +296,7 @@ def decode_status(status: bytes, pulses: bytes) -> NodeStatus:
 
 def pulse_at(pulses: bytes, place: int) -> Pulse:
     """The pulse that belongs to the entry at `place`."""
-    return Pulse(*_PULSE.unpack_from(pulses, place * _PULSE.size))
+    return Pulse(*PULSE.unpack_from(pulses, place * PULSE.size))
 
 
 def decode_segment(body: bytes) -> Segment:

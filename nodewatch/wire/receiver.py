@@ -11,6 +11,8 @@ from nodewatch.wire import sender
 from nodewatch.wire.admission import Admitted, Copy
 from nodewatch.wire.frames import MALFORMED
 from nodewatch.wire.heartbeat import (
+    DELTA_PING,
+    DELTAS,
     HEARTBEATS,
     PING,
     SEGMENT,
@@ -61,7 +63,7 @@ def _begin_process(state: State, peer: Peer) -> None:
     assert session is not None
     peer.begin_process()
     state.lose_messages(peer.outbox.open(session.generation))
-    state.announce(f"node={peer.config.name} heard generation={session.generation}")
+    state.announce_of(peer, f"heard generation={session.generation}")
 
 
 def _hear(state: State, peer: Peer) -> None:
@@ -76,7 +78,10 @@ def _hear(state: State, peer: Peer) -> None:
 
 def _take_heartbeat(state: State, peer: Peer, admitted: Admitted) -> None:
     now = state.now_ms
-    status_bytes, pulses = split_heartbeat(admitted.body)
+    if admitted.kind in DELTAS:
+        status_bytes, pulses = peer.table.read(admitted.body, state.me.number, state.generation)
+    else:
+        status_bytes, pulses = split_heartbeat(admitted.body)
     before = peer.status
     news = peer.take_status(status_bytes, pulses, state.me.number, state.generation, now)
     peer.beat_seq, peer.ref_ms = admitted.seq, now
@@ -84,9 +89,9 @@ def _take_heartbeat(state: State, peer: Peer, admitted: Admitted) -> None:
     if news:
         _take_news(state, peer, before, pulses)
     if not peer.mismatch and peer.my_entry is not None:
-        pulse, ping = pulse_at(pulses, peer.my_place), admitted.kind == PING
+        pulse, ping = pulse_at(pulses, peer.my_place), admitted.kind in (PING, DELTA_PING)
         take_acknowledgement(state, peer, pulse.seq, pulse.held_ms)
-        if ping or pulse.held_ms >= state.suspect_ms or state.reminders:
+        if peer.watched and (ping or pulse.held_ms >= state.suspect_ms or state.reminders):
             overdue = bool(peer.my_entry.flags & EntryFlag.OVERDUE)
             prober.take_complaint(state, peer, missed_ms=pulse.held_ms, overdue=overdue, ping=ping)
     if peer.number == state.election.leader and now - state.last_beat_ms >= pace.beat_ms(state) // 2:
@@ -99,7 +104,7 @@ def take_acknowledgement(state: State, peer: Peer, seq: int, held_ms: int) -> No
         joining.start_anew(state, f"{peer.config.name} received a heartbeat of this process that it has not sent yet")
         return
     assert peer.my_entry is not None
-    if peer.my_entry.flags & EntryFlag.ACK:
+    if peer.config.voter and peer.my_entry.flags & EntryFlag.ACK:
         state.lease.acked(peer.number, seq)
         if peer.my_entry.flags & EntryFlag.WITNESSED:
             state.lease.acked(WITNESS, seq)

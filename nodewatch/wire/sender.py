@@ -8,7 +8,7 @@ from nodewatch.consensus.membership import NO_DIGEST
 from nodewatch.lease import revocation, serving
 from nodewatch.liveness import pace
 from nodewatch.liveness.prober import Probe
-from nodewatch.state import Peer, State
+from nodewatch.state import SELDOM_MS, Peer, State
 from nodewatch.wire.heartbeat import (
     MAX_AGE_MS,
     EntryFlag,
@@ -29,13 +29,27 @@ def beat(state: State, *, goodbye: bool = False) -> None:
     """A heartbeat to everybody."""
     now = state.now_ms
     state.beats += 1
-    _send_heartbeat(state, tuple(state.peers), number=state.beats, goodbye=goodbye)
+    to = state.peers if state.me.voter or goodbye else _due_peers(state)
+    _send_heartbeat(state, tuple(to), number=state.beats, goodbye=goodbye)
     pace_ms = pace.beat_ms(state)
     state.last_beat_ms = now
     if state.election.leader not in (0, state.me.number):
         pace_ms += pace_ms // 8  # a follower answers the leader's heartbeat; its own timer is a little slower
     state.next_beat_ms = state.again_ms if now < state.again_ms else now + pace_ms
     state.urgent = False
+
+
+def _due_peers(state: State) -> list[int]:
+    """Of a non-voter: the voters, and those others that wait for an answer, lack news or had no heartbeat for long."""
+    now, news = state.now_ms, (state.daemon_status, state.revocation_mark, state.membership.config.version)
+    everybody, state.told_seldom = news != state.told_seldom, news
+    due = []
+    for number, peer in state.peers.items():
+        waits = peer.inbox.unreported or state.admission.pending(number)
+        if peer.watched or everybody or waits or now >= peer.seldom_due_ms:
+            peer.seldom_due_ms = now + SELDOM_MS
+            due.append(number)
+    return due
 
 
 def send_probe(state: State, probe: Probe) -> None:
@@ -45,18 +59,21 @@ def send_probe(state: State, probe: Probe) -> None:
         _send(state, probe.to, encode_sighting(probe.message))
 
 
-def send_messages(state: State, peer: Peer) -> None:
-    """What hactld has for that of the peer, new or not acknowledged in time."""
-    segments, lost = peer.outbox.due(state.now_ms)
-    state.lose_messages(lost)
-    for segment in segments:
-        _send(state, peer.number, encode_segment(segment), _best_link(state, peer))
+def send_messages(state: State) -> None:
+    """What hactld has for those of the peers, new or not acknowledged in time."""
+    state.sending = {number: peer for number, peer in state.sending.items() if peer.outbox.queue}
+    for peer in state.sending.values():
+        segments, lost = peer.outbox.due(state.now_ms)
+        state.lose_messages(lost)
+        for segment in segments:
+            _send(state, peer.number, encode_segment(segment), _best_link(state, peer))
 
 
 def take_message(state: State, event: ev.MessageWanted) -> None:
     """hactld has a message for others."""
     chosen = [peer for peer in state.peers.values() if event.to in ("*", peer.config.name)]
     for peer in chosen:
+        state.sending[peer.number] = peer
         if not peer.alive or not peer.outbox.put(event.message, event.now_ms):
             state.lose_messages(1)
     if not chosen:
@@ -101,9 +118,24 @@ def _send_heartbeat(
     pace.note(state)
     if gave_up:
         state.lease.give_up(state.seq)
-    status = encode_status(_make_status(state, gave_up=gave_up, goodbye=goodbye))
-    body = encode_heartbeat(status, _pulses(state), number=number, ping=ping)
-    state.effects.append(ev.Transmit(to=to, datagram=_seal(state, body)))
+    status = _make_status(state, gave_up=gave_up, goodbye=goodbye)
+    pulses = [*(_pulse(state, peer) for peer in state.watched), Pulse(0, 0, 0)]
+    for reader in to:
+        state.peers[reader].inbox.unreported = 0
+    if state.sent_table is None:
+        body = encode_heartbeat(encode_status(status), pulses, number=number, ping=ping)
+        state.effects.append(ev.Transmit(to=to, datagram=_seal(state, body)))
+        return
+    state.sent_table.update(status, pulses)
+    about = {entry.number: (entry, pulse) for entry, pulse in zip(status.entries, pulses, strict=True)}
+    form = state.admission.common_format()
+    for reader in to:
+        peer = state.peers[reader]
+        entry, pulse = about[reader] if peer.watched else (_entry(state, peer), _pulse(state, peer))
+        since, has = (0, 0) if state.admission.pending(reader) else (peer.table.peer_has, peer.table.version)
+        counted = number if peer.watched else 0
+        body = state.sent_table.encode(entry, pulse, since=since, has=has, number=counted, ping=ping)
+        state.effects.append(ev.Transmit(to=(reader,), datagram=state.cipher.seal(state.seq, body, form)))
 
 
 def _make_status(state: State, *, gave_up: bool, goodbye: bool) -> NodeStatus:
@@ -136,7 +168,7 @@ def _make_status(state: State, *, gave_up: bool, goodbye: bool) -> NodeStatus:
         supports=election.supports,
         revocation_mark=min(state.revocation_mark, durable.revoked),
         writes=durable.writes,
-        entries=(*(_entry(state, peer) for peer in state.peers.values()), own_entry),
+        entries=(*(_entry(state, peer) for peer in state.watched), own_entry),
         orders=state.table.orders() if state.leads and not goodbye else (),
         witness=tuple(state.arbitration.seen),
     )
@@ -156,7 +188,6 @@ def _entry(state: State, peer: Peer) -> PeerEntry:
     if mark:
         flags |= EntryFlag.PROMISE
         flags |= EntryFlag.FREE if state.promises.held[number].free else 0
-    peer.inbox.unreported = 0
     return PeerEntry(
         number,
         flags,
@@ -172,19 +203,15 @@ def _entry(state: State, peer: Peer) -> PeerEntry:
 def acknowledges(state: State, peer: Peer) -> bool:
     """R2."""
     fresh = state.now_ms - state.start_ms < state.guard_ms or not state.heard_leader
-    return state.has_state and not fresh and peer.granted and peer.number not in state.promises.held
+    return state.me.voter and state.has_state and not fresh and peer.granted and peer.number not in state.promises.held
 
 
-def _pulses(state: State) -> list[Pulse]:
-    now, pulses = state.now_ms, []
-    for number, peer in state.peers.items():
-        newest, promise = state.admission.newest(number), state.promises.held.get(number)
-        age_ms = 0 if promise is None else min(now - promise.ref_ms, MAX_AGE_MS)
-        if newest is None:
-            pulses.append(Pulse(0, 0, age_ms))
-        else:
-            # Acknowledged is what was *taken in*; a process that is not believed yet only learns that it was heard.
-            seq = peer.beat_seq if newest is state.admission.session(number) else newest.beat_seq
-            pulses.append(Pulse(seq, min(now - newest.beat_ms, 0xFFFF), age_ms))
-    pulses.append(Pulse(0, 0, 0))
-    return pulses
+def _pulse(state: State, peer: Peer) -> Pulse:
+    now, number = state.now_ms, peer.number
+    newest, promise = state.admission.newest(number), state.promises.held.get(number)
+    age_ms = 0 if promise is None else min(now - promise.ref_ms, MAX_AGE_MS)
+    if newest is None:
+        return Pulse(0, 0, age_ms)
+    # Acknowledged is what was *taken in*; a process that is not believed yet only learns that it was heard.
+    seq = peer.beat_seq if newest is state.admission.session(number) else newest.beat_seq
+    return Pulse(seq, min(now - newest.beat_ms, 0xFFFF), age_ms)

@@ -57,6 +57,7 @@ def test_a_node_asks_those_that_have_another_history_and_gets_what_it_lacks(tmp_
     def node(name: str) -> Any:
         return SimpleNamespace(
             history=known[name],
+            updates=SimpleNamespace(take=lambda sender, message: message),
             messenger=SimpleNamespace(send=lambda to, each: send(name, to, each)),
             _keep=lambda entry, ended_now: known[name].add(entry),
         )

@@ -44,7 +44,8 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
 
 @pytest.mark.parametrize(
     ("lab", "name"),
-    [pytest.param(load_drill(name).topology or "default", name, id=name) for name in NAMES],
+    [pytest.param(load_drill(name).topology or "default", name, id=name) for name in NAMES]
+    + [("nonvoters", name) for name in ("kill-primary", "stale-read", "planned-move")],
     indirect=["lab"],
 )
 def test_a_drill_is_valid(lab: Lab, name: str) -> None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import heapq
 import math
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -33,13 +33,16 @@ from tests.nodewatch.witness.sim_witness import SimLun, WitnessAgent
 UUID = "5b0c7a4e-3a55-4b7c-9a0e-5a5d3c1f0a11"
 KEY = bytes(range(32))
 VOLUME = "v1"
+EVERYBODY = range(4096)
 
 
 class Violation(AssertionError):
     """The cores broke a promise."""
 
 
-def cluster(count: int, timing: Timing | None = None, links: int = 1, witness: int = 0) -> ClusterConfig:
+def cluster(
+    count: int, timing: Timing | None = None, links: int = 1, witness: int = 0, voters: Container[int] = EVERYBODY
+) -> ClusterConfig:
     return ClusterConfig(
         name="sim",
         uuid=UUID,
@@ -51,6 +54,7 @@ def cluster(count: int, timing: Timing | None = None, links: int = 1, witness: i
                 number=number,
                 address=f"10.0.0.{number}",
                 further=tuple(f"10.0.{link}.{number}" for link in range(1, links)),
+                voter=number in voters,
             )
             for number in range(1, count + 1)
         ),
@@ -65,7 +69,7 @@ def promised_end(judges: Iterable[tuple[State, Callable[[float], float]]], numbe
     """True time when the gates of node `number` are shut by the word of a majority, if all `judges` (and how to convert
     their clocks) promised now to revoke it. To the millisecond, which no outcome shows: a takeover takes longer."""
     ends, needed = [], 1
-    for state, true_time in judges:
+    for state, true_time in (judge for judge in judges if judge[0].me.voter):
         promise, needed = state.promises.held.get(number), state.needed
         ref_ms = promise.ref_ms if promise is not None else revocation.reference_ms(state, state.peers[number])
         ends.append(true_time(ref_ms + state.guard_ms))
@@ -314,8 +318,15 @@ class SimNode:
         of_owner = view.nodes.get(owner.config.name)
         free = of_owner is None or (of_owner.confirmed and of_owner.safe_in_ms == 0)
         if owner is not self and free and not view.revoked:
-            self.sim.owner = self.number
             self.sim.takeovers += 1
+            heirs = [
+                name for name in sorted(self.cluster.non_voters & view.nodes.keys()) if not view.nodes[name].revoked
+            ]
+            if heirs and self.sim.random.random() < 0.7:
+                self.sim.owner = self.sim.number_of(self.sim.random.choice(heirs))
+                self.sim.note(self, f"gives the volume of {owner.config.name} to n{self.sim.owner}")
+                return
+            self.sim.owner = self.number
             self.sim.note(self, f"takes the volume over from {owner.config.name}")
             self.gate_given = True
             self.feed(ev.GateGiven(now_ms=self.clock(), volume=VOLUME, exact=self.exact))
@@ -343,11 +354,12 @@ class Simulation:
         witness: int = 0,
         agent: type[WitnessAgent] = WitnessAgent,
         exact_kernels: float = 0.8,
+        voters: Container[int] = EVERYBODY,
     ) -> None:
         self.random = random.Random(seed)
         self.make_core = core
         self.make_agent = agent
-        self.config = cluster(nodes, timing, links, witness)
+        self.config = cluster(nodes, timing, links, witness, voters)
         self.luns = [SimLun(wwid) for wwid in self.config.witness]
         self.now = 0.0
         self.network = Network()

@@ -23,8 +23,9 @@ from fencing.label import Label
 from fencing.model import Key
 from hactl.volume.record import Held
 from nodewatch.ipc.view import View
+from nodewatch.wire.delta import ReceivedTable, about_reader
 from nodewatch.wire.frames import HEADER_BYTES, TAG_BYTES
-from nodewatch.wire.heartbeat import HEARTBEATS, EntryFlag, Malformed, decode_status, split_heartbeat
+from nodewatch.wire.heartbeat import DELTAS, HEARTBEATS, EntryFlag, Malformed, decode_status, split_heartbeat
 from tests.nodewatch.cluster_sim import promised_end
 
 from .disk import unpack
@@ -73,6 +74,7 @@ class Checker:
         self._generations: dict[str, int] = {}
         self._lease_ends: dict[str, LeaseEnd] = {}
         self._votes: dict[tuple[str, int], int] = {}
+        self._tables: dict[tuple[str, int, int], ReceivedTable] = {}
         self._statuses: dict[str, bytes] = {}
         self._waiting: dict[str, list[Callable[[Host], None]]] = {}
         self._late = False
@@ -166,7 +168,12 @@ class Checker:
         if body[0] not in HEARTBEATS:
             return
         try:
-            status_bytes, pulses = split_heartbeat(body)
+            if body[0] in DELTAS:  # as a reader that loses none
+                reader = about_reader(body)[0].number
+                table = self._tables.setdefault((host.name, host.watch.life, reader), ReceivedTable())
+                status_bytes, pulses = table.read(body, reader, 0)
+            else:
+                status_bytes, pulses = split_heartbeat(body)
             if self._statuses.get(host.name) == status_bytes:
                 return
             status = decode_status(status_bytes, pulses)

@@ -41,8 +41,8 @@ UUID = "5b0c7a4e-3a55-4b7c-9a0e-5a5d3c1f0a11"
 FIRST_EPOCH = 3
 
 
-def cluster_config(count: int, timing: Timing | None = None, links: int = 1) -> ClusterConfig:
-    """Nodes n1, n2, ..., perhaps more than the parser allows."""
+def cluster_config(count: int, timing: Timing | None = None, links: int = 1, non_voters: int = 0) -> ClusterConfig:
+    """Nodes n1, n2, ..., of which the first ones do not vote."""
     return ClusterConfig(
         name="sim",
         uuid=UUID,
@@ -54,6 +54,7 @@ def cluster_config(count: int, timing: Timing | None = None, links: int = 1) -> 
                 number=number,
                 address=f"10.0.{number >> 8}.{number & 255}",
                 further=tuple(f"10.{link}.{number >> 8}.{number & 255}" for link in range(1, links)),
+                voter=number > non_voters,
             )
             for number in range(1, count + 1)
         ),
@@ -71,6 +72,7 @@ class Cluster:
         world: World,
         *,
         nodes: int = 3,
+        non_voters: int = 0,
         links: int = 1,
         volumes: int = 1,
         writers: int = 2,
@@ -79,7 +81,7 @@ class Cluster:
         make_watch: type[NodeWatch] = NodeWatch,
     ) -> None:
         self.world = world
-        self.config = cluster_config(nodes, timing, links)
+        self.config = cluster_config(nodes, timing, links, non_voters)
         self.make_watch = make_watch
         self.writers = writers
         self.volumes = [f"v{index}" for index in range(1, volumes + 1)]

@@ -35,16 +35,19 @@ class Setup:
     volumes: int
     persists: bool
     timing: Timing
+    non_voters: int
 
 
 def draw_setup(seed: int) -> Setup:
     dice = random.Random(f"setup {seed}")
+    nodes = dice.choice((3, 3, 3, 3, 3, 3, 3, 3, 4, 5))
     return Setup(
-        nodes=dice.choice((3, 3, 3, 3, 3, 3, 3, 3, 4, 5)),
+        nodes=nodes,
         links=dice.choice((1, 1, 1, 2)),
         volumes=dice.choice((1, 1, 2, 3)),
         persists=dice.random() < 0.85,
         timing=dice.choice(TIMINGS),
+        non_voters=dice.choice((0, nodes - 3)),
     )
 
 

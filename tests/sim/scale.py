@@ -1,10 +1,9 @@
 """How cost and times grow with nodes and volumes: `python -m tests.sim.scale` prints the tables of docs/scale.md.
 
 Three measurements, all of the shipped code. Node watch: whole clusters of real cores in virtual time, with the real
-seal, and with the limits on nodes and on the length of a frame restored (a frame is then as long as UDP allows).
+seal.
 Placement and messages: the leader's decision on made-up reports. Takeover: whole simulated clusters whose busiest node
 loses its power.
-Beyond what can be run here, a line through the measured points is continued, and marked so.
 """
 
 from __future__ import annotations
@@ -13,10 +12,11 @@ import argparse
 import json
 import random
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
+from statistics import mean
 from typing import TypeVar
-from unittest.mock import patch
 
 from hactl.cluster import fragments, messages, placement
 from hactl.cluster.members import ClusterFacts, MemberFacts
@@ -32,20 +32,18 @@ from .process import KEY
 from .world import World
 
 T = TypeVar("T")
-UDP_MAX = 65_507
 SETTLE_MS = 6000.0
 LETTER_MAX = 60_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchCost:
-    """One idle node, per second; and what happens when one of the others loses its power."""
+    """Idle nodes, per second, as (mean, busiest); and what happens when one of the others loses its power."""
 
-    nodes: int
-    packets: float
-    kilobytes: float
+    packets: tuple[float, float]
+    kilobytes: tuple[float, float]
     datagram: int
-    cpu_percent: float
+    cpu_percent: tuple[float, float]
     detect_ms: float
     confirmed_ms: float
 
@@ -53,12 +51,12 @@ class WatchCost:
 class Watches:
     """`count` cores and nothing else: no hactld but its beats, no disks, a network that delays by 0.5 ms."""
 
-    def __init__(self, count: int) -> None:
-        self.config = cluster_config(count)
+    def __init__(self, count: int, voters: int) -> None:
+        self.config = cluster_config(count, non_voters=count - voters)
         self.now = 0.0
         self.dead = 0
-        self.packets = self.sent_bytes = self.longest = 0
-        self.cpu_s = 0.0
+        self.longest = 0
+        self.packets, self.sent_bytes, self.cpu_s = (defaultdict[int, float](float) for _ in range(3))
         self._dice = random.Random(count)
         self.world = World(count)
         self.cores = {node.number: self._core(node.number) for node in self.config.nodes}
@@ -83,7 +81,7 @@ class Watches:
         effects = core.step(event)
         if any(isinstance(effect, ev.Publish) for effect in effects):
             core.view(event.now_ms)
-        self.cpu_s += time.process_time() - began
+        self.cpu_s[number] += time.process_time() - began
         for effect in effects:
             if isinstance(effect, ev.Transmit):
                 self._transmit(number, effect)
@@ -108,8 +106,8 @@ class Watches:
         self.world.at(due, ring)
 
     def _transmit(self, number: int, effect: ev.Transmit) -> None:
-        self.packets += len(effect.to)
-        self.sent_bytes += len(effect.to) * len(effect.datagram)
+        self.packets[number] += len(effect.to)
+        self.sent_bytes[number] += len(effect.to) * len(effect.datagram)
         self.longest = max(self.longest, len(effect.datagram))
         for to in effect.to:
             self.world.after(0.5, lambda to=to: self._arrive(number, to, effect.datagram))
@@ -119,34 +117,31 @@ class Watches:
         self._feed(to, ev.Datagram(now_ms=int(self.world.now), source=source, data=datagram))
 
 
-def watch_cost(count: int, *, idle_ms: float = 3000.0) -> WatchCost:
-    with patch("nodewatch.wire.frames.MAX_DATAGRAM", UDP_MAX):
-        watches = Watches(count)
-        world = watches.world
-        world.run_until(SETTLE_MS)
-        watches.packets = watches.sent_bytes = watches.longest = 0
-        watches.cpu_s = 0.0
-        world.run_until(SETTLE_MS + idle_ms)
-        seconds = count * idle_ms / 1000
-        idle = (watches.packets / seconds, watches.sent_bytes / seconds, watches.longest, watches.cpu_s / seconds)
-        detect_ms, confirmed_ms = _kill(watches)
+def watch_cost(count: int, voters: int, *, idle_ms: float = 5000.0) -> WatchCost:
+    watches = Watches(count, voters)
+    watches.world.run_until(SETTLE_MS)
+    counters = watches.packets, watches.sent_bytes, watches.cpu_s
+    for counter in counters:
+        counter.clear()
+    watches.world.run_until(SETTLE_MS + idle_ms)
+    packets, sent, cpu = ([each * 1000 / idle_ms for each in counter.values()] for counter in counters)
+    detect_ms, confirmed_ms = _kill(watches)
     return WatchCost(
-        nodes=count,
-        packets=idle[0],
-        kilobytes=idle[1] / 1000,
-        datagram=idle[2],
-        cpu_percent=idle[3] * 100,
+        packets=(mean(packets), max(packets)),
+        kilobytes=(mean(sent) / 1000, max(sent) / 1000),
+        datagram=watches.longest,
+        cpu_percent=(mean(cpu) * 100, max(cpu) * 100),
         detect_ms=detect_ms,
         confirmed_ms=confirmed_ms,
     )
 
 
 def _kill(watches: Watches) -> tuple[float, float]:
-    """Power off the node with the highest number: when is it overdue, and when is its revocation confirmed?"""
+    """Power off the node with the lowest number: when is it overdue, and when is its revocation confirmed?"""
     world = watches.world
     views = {number: core.view(int(world.now)) for number, core in watches.cores.items()}
     leader = next(number for number, view in views.items() if view.role == "leader")
-    victim = max(number for number in watches.cores if number != leader)
+    victim = min(number for number in watches.cores if number != leader)
     name, struck = f"n{victim}", world.now
     watches.dead = victim
     detect_ms = 0.0
@@ -311,35 +306,16 @@ def _served_by(cluster: Cluster, host: object) -> list[str]:
 # -- the tables --------------------------------------------------------------------------------------------------------
 
 
-def straight(points: list[tuple[float, float]]) -> Callable[[float], float]:
-    """The least-squares line through the points."""
-    count = len(points)
-    mean_x, mean_y = sum(x for x, _ in points) / count, sum(y for _, y in points) / count
-    slope = sum((x - mean_x) * (y - mean_y) for x, y in points) / sum((x - mean_x) ** 2 for x, _ in points)
-    return lambda x: mean_y + slope * (x - mean_x)
-
-
-def watch_table(counts: list[int], beyond: list[int]) -> str:
-    """Measured rows, and rows that continue them: the cost of one packet is a line in the number of nodes (each packet
-    describes all of them), the number of packets another."""
-    found = [watch_cost(count, idle_ms=2000.0) for count in counts]
-    per_packet = straight([(cost.nodes, cost.cpu_percent / cost.packets) for cost in found[-4:]])
-    packets = straight([(cost.nodes, cost.packets) for cost in found])
-    length = straight([(cost.nodes, float(cost.datagram)) for cost in found])
+def watch_table(sizes: list[tuple[int, int]]) -> str:
     rows = [
-        f"| {c.nodes} | {c.packets:.0f} | {c.kilobytes:.1f} | {c.datagram} | {c.cpu_percent:.2f} | {c.detect_ms:.0f} | "
-        f"{c.confirmed_ms:.0f} |"
-        for c in found
+        "| Nodes | Voters | Packets sent per s | kB sent per s | CPU of one core, % | Longest datagram, bytes | "
+        "Dead node overdue after, ms | Revoked after, ms |\n|---|---|---|---|---|---|---|---|"
     ]
-    for nodes in beyond:
-        sent, size = packets(nodes), length(nodes)
-        cpu = per_packet(nodes) * sent
-        rows.append(f"| {nodes} (continued) | {sent:.0f} | {sent * size / 1000:.0f} | {size:.0f} | {cpu:.0f} | | |")
-    heading = (
-        "| Nodes | Packets sent per s and node | kB sent per s and node | Longest datagram, bytes | "
-        "CPU of one core, % | Dead node overdue after, ms | Bar confirmed after, ms |\n|---|---|---|---|---|---|---|"
-    )
-    return "\n".join([heading, *rows])
+    for nodes, voters in sizes:
+        c = watch_cost(nodes, voters)
+        idle = "{:.0f} / {:.0f} | {:.0f} / {:.0f} | {:.2f} / {:.2f}".format(*c.packets, *c.kilobytes, *c.cpu_percent)
+        rows.append(f"| {nodes} | {voters} | {idle} | {c.datagram} | {c.detect_ms:.0f} | {c.confirmed_ms:.0f} |")
+    return "\n".join(rows)
 
 
 def placement_table(sizes: list[tuple[int, int]]) -> str:
@@ -374,7 +350,7 @@ def main() -> None:
     print(
         f"Limits: {NODES_MAX} nodes in a configuration, {MAX_DATAGRAM} bytes in a datagram, {LETTER_MAX} in a letter.\n"
     )
-    print(watch_table([3, 5, 8] if quick else [3, 5, 8, 16], [32, 64, 128, 256, 512]), "\n", flush=True)
+    print(watch_table([(3, 3), (7, 7), (16, 16), (16, 7), (32, 7), (64, 7)][: 2 if quick else None]), "\n", flush=True)
     sizes = [(3, 100), (3, 1000)] if quick else [(3, 100), (3, 1000), (3, 10_000), (16, 1000)]
     print(placement_table(sizes), "\n", flush=True)
     print(takeover_table([3, 10] if quick else [3, 10, 30, 100]), flush=True)

@@ -13,7 +13,7 @@ CAUGHT_BY = {
     "preempt_not_read_back": ("believes to own", "have handles that can write"),
     "epoch_reused": ("no recovery", "which was used before"),
     "gate_left_open": ("has the address of",),
-    "name_trusted": ("believes to own",),
+    "name_trusted": ("believes to own", "foreign lost its owner"),
 }
 SEEDS = 60
 

@@ -187,6 +187,8 @@ def _send(add: Add) -> Any:
 
     def send(self: SimClient, to: str, body: dict[str, Any]) -> None:
         message = messages.decode(body)
+        if isinstance(message, messages.Update):
+            message = message.assign
         if isinstance(message, Assign):
             for volume, assignment in message.volumes.items():
                 if last.get(volume) != assignment.order:

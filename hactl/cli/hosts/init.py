@@ -6,6 +6,7 @@ import json
 import os
 import secrets
 import uuid
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -17,7 +18,7 @@ from hactl.cli.options import config_option
 from hactl.config.files import node_table
 from hactl.errors import HaError
 from nodewatch.config import keyring
-from nodewatch.config.cluster import BUILTIN, COROSYNC, ENGINES, ConfigError, NodeConfig
+from nodewatch.config.cluster import BUILTIN, COROSYNC, ENGINES, VOTERS, ConfigError, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES
 from nodewatch.config.parser import parse_config
 from nodewatch.engines import corosync
@@ -93,6 +94,8 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     if by_itself:
         found = enumerate(over_ssh.look_at(remotes, package), start=1)
         members = [NodeConfig(name=each.name, number=number, address=each.address) for number, each in found]
+    if engine == BUILTIN and not witness:
+        members[VOTERS:] = [replace(each, voter=False) for each in members[VOTERS:]]
     text += "".join(f"\n[[node]]\n{node_table(each).as_string().rstrip()}\n" for each in members)
     if metrics_port is not None:
         text += f'\n[metrics]\n# An empty host means the node\'s own address.\nlisten = ":{metrics_port}"\n'
@@ -102,7 +105,7 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         parse_config(text)
     except ConfigError as wrong:
         fail(str(wrong), Exit.USAGE)
-    if len(members) % 2 == 0 and not witness:
+    if sum(each.voter for each in members) % 2 == 0 and not witness:
         click.echo(EVEN.format(len(members)), err=True)
     secret = secrets.token_bytes(KEY_BYTES).hex() + "\n"
     if by_itself:

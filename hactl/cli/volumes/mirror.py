@@ -38,7 +38,9 @@ LOSS: dict[str, str] = {
 @config_option
 def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: Path) -> None:
     """Make a volume on one LUN a mirror, with the empty DISK as its second leg, while clients use it."""
-    refuse_older_nodes()
+    before = look(name)[1]
+    if not before["mirror"] and not before["change"]:  # else the command is repeated, perhaps since a node failed
+        refuse_older_nodes()
     one = _plan_with_move(name, f"{disk} becomes a leg and gets a full copy, {witness} the witness", planning)
     change_mirror(one, config, new=disk, witness=witness)
     click.echo(f"volume {name} is a mirror; `hactl status` shows the copy until {disk} is complete")
@@ -65,6 +67,8 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
 def _plan_with_move(name: str, step: str, planning: bool) -> dict[str, Any]:
     state, one = look(name)
     able_server(state, one)
+    if one["change"] and not planning:  # it was begun, and goes on when a node is ready
+        return one
     if not one["next"]:
         fail(f"no other node is ready to take {name}, and this change takes a move; nothing was changed", Exit.REFUSED)
     steps, able = (step, *planned_move(one, one["next"])), backups(state, one, one["next"])

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodewatch.config.cluster import ConfigError
-from nodewatch.config.parser import NODES_MAX, parse_config
+from nodewatch.config.parser import VOTERS_MAX, parse_config
 from nodewatch.config.timing import Timing
-from nodewatch.wire.frames import MAX_BODY
+from nodewatch.wire.frames import HEADER_BYTES, TAG_BYTES
 from nodewatch.wire.heartbeat import NodeStatus, PeerEntry, Pulse, RevocationOrder, encode_heartbeat, encode_status
 from tests.nodewatch.examples import GOOD, refused
 
@@ -98,7 +98,7 @@ def test_timing_that_breaks_a_promise_is_refused_with_the_arithmetic() -> None:
 
 def test_no_nodes_or_too_many_are_refused() -> None:
     assert refused(GOOD[: GOOD.index("[[node]]")]).field == "[[node]]"
-    many = "".join(f'[[node]]\nname = "m{n}"\nnumber = {n}\naddress = "10.1.0.{n}"\n' for n in range(1, NODES_MAX + 2))
+    many = "".join(f'[[node]]\nname = "m{n}"\nnumber = {n}\naddress = "10.1.0.{n}"\n' for n in range(1, VOTERS_MAX + 2))
     assert "at most" in str(refused(GOOD[: GOOD.index("[[node]]")] + many))
 
 
@@ -145,15 +145,15 @@ def test_any_text_gives_a_config_or_a_config_error(text: str) -> None:
             assert error.action
 
 
-def test_the_largest_cluster_fits_a_datagram() -> None:
-    many = "".join(f'[[node]]\nname = "m{n}"\nnumber = {n}\naddress = "10.1.0.{n}"\n' for n in range(1, NODES_MAX + 1))
-    assert len(parse_config(GOOD[: GOOD.index("[[node]]")] + many).nodes) == NODES_MAX
-    entries = tuple(PeerEntry(number, 0, 0, 0, 0, 0, 0, 1) for number in range(NODES_MAX))
-    orders = tuple(RevocationOrder(number, 1, 0, 0) for number in range(NODES_MAX) for _ in range(2))
+def test_the_largest_cluster_of_voters_fits_an_ethernet_frame() -> None:
+    many = "".join(f'[[node]]\nname = "m{n}"\nnumber = {n}\naddress = "10.1.0.{n}"\n' for n in range(1, VOTERS_MAX + 1))
+    assert len(parse_config(GOOD[: GOOD.index("[[node]]")] + many).nodes) == VOTERS_MAX
+    entries = tuple(PeerEntry(number, 0, 0, 0, 0, 0, 0, 1) for number in range(VOTERS_MAX))
+    orders = tuple(RevocationOrder(number, 1, 0, 0) for number in range(VOTERS_MAX) for _ in range(2))
     status = encode_status(
         NodeStatus(0, 0, 0, bytes(8), 1, bytes(8), 0, 0, bytes(8), 0, 0, 0, 0, 0, 0, entries, orders)
     )
-    assert len(encode_heartbeat(status, [Pulse(0, 0, 0)] * NODES_MAX)) <= MAX_BODY
+    assert len(encode_heartbeat(status, [Pulse(0, 0, 0)] * VOTERS_MAX)) <= 1400 - HEADER_BYTES - TAG_BYTES
 
 
 def test_the_engine_is_one_line_and_an_unknown_one_is_refused() -> None:

@@ -12,7 +12,7 @@ configuration that a node moves to has an open gate.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import replace
 
 from nodewatch import events as ev
@@ -20,7 +20,7 @@ from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.consensus.membership import Accepted, Change, ChangeRefused
 from nodewatch.core import NodeWatch
 from nodewatch.ipc.view import View
-from tests.nodewatch.cluster_sim import KEY, SimNode, Simulation, misfortune
+from tests.nodewatch.cluster_sim import EVERYBODY, KEY, SimNode, Simulation, misfortune
 
 HOSTS = 6
 MEMBERS = 3
@@ -159,8 +159,9 @@ class ChangingSimulation(Simulation):
         hosts: int = HOSTS,
         members: int = MEMBERS,
         witness: int = 0,
+        voters: Container[int] = EVERYBODY,
     ) -> None:
-        super().__init__(seed, nodes=hosts, core=core, witness=witness)
+        super().__init__(seed, nodes=hosts, core=core, witness=witness, voters=voters)
         self.hosts: dict[int, ChangingNode] = dict(self.nodes)  # type: ignore[misc]
         first = tuple(node for node in self.config.nodes if node.number <= members)
         self.newest = replace(self.config, nodes=first)
@@ -183,7 +184,8 @@ class ChangingSimulation(Simulation):
         """Any change but one that leaves fewer than `smallest` nodes, or takes the leader out."""
         inside = [node.number for node in config.nodes]
         new = [host.config for host in self.hosts.values() if host.number not in inside and host.watch is None]
-        old = [number for number in inside if number != leader] if len(inside) > self.smallest else []
+        spare = len(inside) - len(config.non_voters) > self.smallest
+        old = [node.number for node in config.nodes if node.number != leader and (spare or not node.voter)]
         if not new and not old and not self.wanted:
             return None
         number = next(iter(self.wanted.values()), 0) or self.random.choice([*[node.number for node in new], *old])
@@ -245,6 +247,10 @@ def run_changing_seed(seed: int, core: type[NodeWatch] = NodeWatch, *, storms: i
     members, witness, smallest = ((3, 0, 3), (3, 0, 3), (4, 0, 3), (4, 1, 3), (5, 0, 3), (2, 0, 2), (2, 1, 2))[seed % 7]
     sim = ChangingSimulation(seed, core=core, members=members, witness=witness)
     sim.smallest = smallest
+    return run_changes(sim, storms)
+
+
+def run_changes(sim: ChangingSimulation, storms: int) -> ChangingSimulation:
     sim.wishes = [3000.0 + 1500.0 * count for count in range(storms * 5000 // 1500)]
     whole = misfortune(sim, storms=storms)
     sim.run_until(whole)

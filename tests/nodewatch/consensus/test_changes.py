@@ -269,6 +269,7 @@ def test_six_changes_and_no_lease_lapses() -> None:
 def server_is_removed_and_does_not_hear_of_it(core: type[NodeWatch]) -> ChangingSimulation:
     """n2 goes on hearing it, and grants it acknowledgements for as long as the rules allow."""
     sim = scene(core)
+    sim.slow_writes = 0.0  # one would outlast the lease
     sim.network.cuts.update({(1, 3), (3, 1)})
     sim.wish(remove=3)
     sim.run_until(12_000)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 from collections.abc import Iterator
 
@@ -11,6 +12,7 @@ from nodewatch.engines._udp import UdpLink
 
 PORT = 39748
 OWN, N2, N3, STRANGER = "127.0.78.1", "127.0.78.2", "127.0.78.3", "127.0.78.99"
+READY = select.epoll()
 FLOOD = 3000
 """More than any queue holds."""
 
@@ -21,9 +23,13 @@ def worth(source: str, datagram: bytes) -> bool:
 
 @pytest.fixture
 def link() -> Iterator[UdpLink]:
-    link = UdpLink(OWN, PORT, {2: N2, 3: N3}, worth)
+    link = UdpLink(OWN, PORT, {2: N2, 3: N3}, worth, READY)
     yield link
     link.close()
+
+
+def received(link: UdpLink) -> list[tuple[bytes, str]]:
+    return list(link.receive({fd for fd, _ in READY.poll(0)}))
 
 
 def send(address: str, *datagrams: bytes, port: int = PORT) -> None:
@@ -37,21 +43,21 @@ def send(address: str, *datagrams: bytes, port: int = PORT) -> None:
 def test_a_flood_from_one_address_does_not_delay_what_others_send(link: UdpLink, forged_as: str) -> None:
     send(forged_as, *[b"forged"] * FLOOD)
     send(N3, b"heartbeat")
-    assert list(link.receive()) == [(b"heartbeat", N3)]
+    assert received(link) == [(b"heartbeat", N3)]
 
 
 def test_a_turn_takes_one_datagram_of_each_peer(link: UdpLink) -> None:
     send(N2, b"a", b"b")
     send(N3, b"c")
-    assert sorted(link.receive()) == [(b"a", N2), (b"c", N3)]
-    assert list(link.receive()) == [(b"b", N2)]
-    assert list(link.receive()) == []
+    assert sorted(received(link)) == [(b"a", N2), (b"c", N3)]
+    assert received(link) == [(b"b", N2)]
+    assert received(link) == []
 
 
 def test_what_comes_from_no_peer_is_read_apart(link: UdpLink) -> None:
     send(STRANGER, b"forged", b"lost its way")
     send(N2, b"from another port", port=0)
-    assert list(link.receive()) == []
+    assert received(link) == []
     assert link.receive_stray() == (b"lost its way", STRANGER)
     assert link.receive_stray() == (b"from another port", N2)
 
@@ -60,10 +66,10 @@ def test_a_new_peer_is_heard_and_a_removed_one_is_a_stranger(link: UdpLink) -> N
     link.configure({2: N2, 4: STRANGER})
     send(N3, b"late")
     send(STRANGER, b"new")
-    assert list(link.receive()) == [(b"new", STRANGER)]
+    assert received(link) == [(b"new", STRANGER)]
     assert link.receive_stray() == (b"late", N3)
 
 
 def test_the_port_is_for_one_node_watch_only(link: UdpLink) -> None:
     with pytest.raises(OSError, match="in use"):
-        UdpLink(OWN, PORT, {}, worth)
+        UdpLink(OWN, PORT, {}, worth, READY)

@@ -70,7 +70,7 @@ def test_no_bit_of_a_frame_can_be_changed() -> None:
         (b"hN\x01", frames.TOO_SHORT),
         (b"GET / HTTP/1.0", frames.NOT_OURS),
         (bytes(100), frames.NOT_OURS),
-        (b"hN\x02\x00" + bytes(2000), frames.TOO_LONG),
+        (b"hN\x02\x00" + bytes(frames.MAX_DATAGRAM), frames.TOO_LONG),
     ],
 )
 def test_each_bad_header_has_its_reason(datagram: bytes, reason: str) -> None:
