@@ -132,7 +132,7 @@ class NodeWatch:
     def step(self, event: ev.Event) -> tuple[ev.Effect, ...]:
         """Take in what happened; give what is to be done about it, in order."""
         state, now = self.state, event.now_ms
-        stall_ms = now - state.now_ms - 2 * state.timing.heartbeat_ms
+        stall_ms = now - state.now_ms - 2 * pace.present_beat_ms(state)
         unseen_ms, state.now_ms = now - state.now_ms, now
         if stall_ms > 0:
             detector.excuse(state, stall_ms)

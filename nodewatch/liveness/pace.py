@@ -26,6 +26,11 @@ def beat_ms(state: State) -> int:
     return state.timing.quick_heartbeat_ms if _hurries(state) else state.timing.heartbeat_ms
 
 
+def present_beat_ms(state: State) -> int:
+    """What the newest heartbeat promised."""
+    return state.timing.quick_heartbeat_ms if state.quick else state.timing.heartbeat_ms
+
+
 def lease_ms(state: State) -> int:
     """Of a lease that rests on the heartbeat that leaves now."""
     return state.timing.quick_lease_ms if _hurries(state) else state.timing.lease_ms
@@ -52,8 +57,7 @@ def is_quick(state: State) -> bool:
 
 def late_ms(state: State) -> int:
     """When an acknowledgement is missing: it comes up to two heartbeats after what it acknowledges has left."""
-    beat = state.timing.quick_heartbeat_ms if state.quick else state.timing.heartbeat_ms
-    return state.lease.proven_ms + beat * 5 // 2
+    return state.lease.proven_ms + present_beat_ms(state) * 5 // 2
 
 
 def answer_ms(state: State) -> int:

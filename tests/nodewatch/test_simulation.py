@@ -140,6 +140,7 @@ def promiser_restarts_and_hears_only_the_old_server(core: type[NodeWatch]) -> Si
 def acknowledger_restarts_after_the_leader_lost_the_server(core: type[NodeWatch]) -> Simulation:
     """The server's lease rests on acknowledgements that their giver has forgotten."""
     sim = scene(core)
+    sim.slow_writes = 0.0  # one would outlast the lease
     cut(sim, (3, 1))
     sim.run_until(5600)
     cut(sim, (3, 2))

@@ -99,7 +99,7 @@ def test_timing_that_breaks_a_promise_is_refused_with_the_arithmetic() -> None:
 def test_no_nodes_or_too_many_are_refused() -> None:
     assert refused(GOOD[: GOOD.index("[[node]]")]).field == "[[node]]"
     many = "".join(f'[[node]]\nname = "m{n}"\nnumber = {n}\naddress = "10.1.0.{n}"\n' for n in range(1, VOTERS_MAX + 2))
-    assert "at most" in str(refused(GOOD[: GOOD.index("[[node]]")] + many))
+    assert "17 nodes vote" in str(refused(GOOD[: GOOD.index("[[node]]")] + many))
 
 
 def two_links() -> str:

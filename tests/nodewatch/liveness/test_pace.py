@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from nodewatch import events as ev
 from nodewatch.config.timing import Timing
 from nodewatch.liveness import pace
 from tests.nodewatch.cluster_sim import SimNode, Simulation, new_state
@@ -112,3 +113,16 @@ def test_a_process_disturbed_at_its_start_is_not_quick_sooner_than_the_last_one_
         sim.run_until(sim.now + 10)
         assert state.now_ms - state.start_ms < 60_000
     assert state.now_ms - state.start_ms >= state.guard_ms
+
+
+@pytest.mark.parametrize("pause_ms", [330, 370])
+def test_a_quick_node_that_stood_still_blames_nobody_for_the_silence(pause_ms: int) -> None:
+    for phase_ms in range(0, 100, 20):
+        sim = settled()
+        node = sim.nodes[3]
+        sim.run_until(sim.now + phase_ms)
+        node.run_daemon()
+        node.paused = True
+        sim.run_until(sim.now + pause_ms)
+        node.feed(ev.Tick(now_ms=node.clock()))  # before what waits in its sockets
+        assert all(peer.alive for peer in node.watch.state.peers.values())
