@@ -51,6 +51,7 @@ def cluster_status(
         "term": view.term,
         "quorum": view.quorum,
         "nodes": nodes,
+        "non_voters": sorted(config.cluster.non_voters),
         "volumes": [_volume(name, facts, plan) for name in facts.volumes()],
         "problems": problems,
     }

@@ -28,8 +28,11 @@ def node() -> None:
 @json_option
 def node_list(json_wanted: bool) -> None:
     """Every configured node: its state, and whether it could take over."""
-    each = ask("status")["nodes"]
+    state = ask("status")
+    each = state["nodes"]
     lines = [f"\n  {one['name']}: {line}" for one in each for line in (*one["reasons"], one["evidence"])]
+    if non_voters := state.get("non_voters"):
+        lines.append(f"\n  voters: {', '.join(one['name'] for one in each if one['name'] not in non_voters)}")
     render.show(each, render.nodes(each, details=True) + "".join(lines), json_wanted)
 
 
@@ -179,12 +182,15 @@ def node_replace(
     """Replace node OLD by NEW, which has a number of its own: one is added and the other removed.
 
     OLD is removed first if it is off, and last if it is alive: so the cluster survives most failures meanwhile.
+    One of seven voters is always removed first, so that NEW gets its vote.
     """
+    cluster = read_cluster(config)
     alive = find("node", old, ask("status")["nodes"])["state"] == "alive"
+    add_first = alive and (old in cluster.non_voters or not cluster.has_all_voters)
     args = {"node": new, "number": str(number), "addresses": ",".join(addresses)}
     prepared(config, args)
     removal: tuple[str, dict[str, str]] = ("node-remove", {"node": old, "force": "yes"})
-    steps = [("node-add", args), removal] if alive else [removal, ("node-add", args)]
+    steps = [("node-add", args), removal] if add_first else [removal, ("node-add", args)]
     began = time.monotonic()
     for verb, each in steps:
         result = change_members(verb, timeout_s, each)

@@ -22,6 +22,7 @@ from hactl.cluster import fragments, messages, placement
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import ORDER_NONE, Report, VolumeReport
 from nodewatch import events as ev
+from nodewatch.config.cluster import VOTERS
 from nodewatch.config.parser import NODES_MAX
 from nodewatch.consensus.stable import Stable
 from nodewatch.core import NodeWatch
@@ -261,7 +262,7 @@ def timed(work: Callable[[], T]) -> tuple[float, T]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TakeoverCost:
-    """Half of the volumes lose their server. Virtual time until clients of every one were answered again."""
+    """The busiest node loses its power. Virtual time until clients of every one were answered again."""
 
     volumes: int
     first_ms: float
@@ -270,10 +271,10 @@ class TakeoverCost:
     packets: int
 
 
-def takeover_cost(volumes: int) -> TakeoverCost:
+def takeover_cost(volumes: int, nodes: int = 3) -> TakeoverCost:
     world = World(volumes)
     with seams(world):
-        cluster = Cluster(world, nodes=3, volumes=volumes, writers=1)
+        cluster = Cluster(world, nodes=nodes, non_voters=max(0, nodes - VOTERS), volumes=volumes, writers=1)
         cluster.start()
         while any(cluster.server(volume) is None for volume in cluster.volumes):
             world.run_until(world.now + 100)
@@ -333,13 +334,15 @@ def placement_table(sizes: list[tuple[int, int]]) -> str:
     return "\n".join([heading, *rows])
 
 
-def takeover_table(sizes: list[int]) -> str:
+def takeover_table(sizes: list[tuple[int, int]]) -> str:
     heading = (
-        "| Volumes in the cluster | First of the lost ones back, ms | Last one back, ms | CPU of all three nodes "
-        "meanwhile, s | Packets meanwhile |\n|---|---|---|---|---|"
+        "| Nodes | Volumes | First of the lost ones back, ms | Last one back, ms | CPU of all nodes "
+        "meanwhile, s | Packets meanwhile |\n|---|---|---|---|---|---|"
     )
-    found = [takeover_cost(size) for size in sizes]
-    rows = [f"| {c.volumes} | {c.first_ms:.0f} | {c.last_ms:.0f} | {c.cpu_s:.1f} | {c.packets} |" for c in found]
+    found = [(nodes, takeover_cost(volumes, nodes)) for nodes, volumes in sizes]
+    rows = [
+        f"| {n} | {c.volumes} | {c.first_ms:.0f} | {c.last_ms:.0f} | {c.cpu_s:.1f} | {c.packets} |" for n, c in found
+    ]
     return "\n".join([heading, *rows])
 
 
@@ -353,7 +356,7 @@ def main() -> None:
     print(watch_table([(3, 3), (7, 7), (16, 16), (16, 7), (32, 7), (64, 7)][: 2 if quick else None]), "\n", flush=True)
     sizes = [(3, 100), (3, 1000)] if quick else [(3, 100), (3, 1000), (3, 10_000), (16, 1000)]
     print(placement_table(sizes), "\n", flush=True)
-    print(takeover_table([3, 10] if quick else [3, 10, 30, 100]), flush=True)
+    print(takeover_table([(3, 3), (3, 10), (3, 30), (NODES_MAX, 3)][: 2 if quick else None]), flush=True)
 
 
 if __name__ == "__main__":

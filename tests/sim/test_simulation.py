@@ -12,8 +12,13 @@ import sys
 
 import pytest
 
+from nodewatch.config.cluster import VOTERS
+from nodewatch.config.parser import NODES_MAX
+from nodewatch.config.timing import Timing
+
 from .faults import KINDS, draw_faults
 from .run import draw_setup, run_many, run_seed
+from .scale import watch_cost
 from .shrink import shrink
 
 SEEDS = int(os.environ.get("SIM_SEEDS", "8"))
@@ -70,3 +75,11 @@ def test_a_schedule_shrinks_to_the_faults_that_matter() -> None:
 def test_seeds_without_an_end_are_run_one_after_the_other() -> None:
     outcomes = iter(run_many(itertools.count(), storms=1))
     assert next(outcomes).seed == 0
+
+
+@pytest.mark.sim
+def test_the_largest_cluster_sends_less_than_sixteen_voters_and_revokes_as_soon() -> None:
+    largest, sixteen = watch_cost(NODES_MAX, VOTERS), watch_cost(16, 16)
+    assert max(largest.kilobytes) < min(sixteen.kilobytes)
+    assert largest.datagram < sixteen.datagram
+    assert largest.confirmed_ms < sixteen.confirmed_ms + Timing().heartbeat_ms

@@ -66,7 +66,8 @@ def obstacle(state: dict[str, Any], name: str) -> str:
     for volume in state["volumes"]:
         if volume["server"] == name and volume["next"] is None:
             return f"no other node could take {volume['name']}"
-    if state["witness"] is None and 2 * len(others) <= len(state["nodes"]):
+    voters = {node["name"] for node in state["nodes"]} - set(state.get("non_voters", ()))
+    if state["witness"] is None and 2 * len(voters - {name}) <= len(voters):
         return f"without {name} there is no majority: install the package there by hand, clients wait meanwhile"
     return "" if state["leader"] else "no leader"
 

@@ -76,7 +76,7 @@ def status(
         for name, node in nodes.items()
     }
     config: Any = SimpleNamespace(
-        cluster=SimpleNamespace(name="demo"), numbers={name: int(name[1:]) for name in nodes}, voters=frozenset()
+        cluster=SimpleNamespace(name="demo", non_voters=()), numbers={name: int(name[1:]) for name in nodes}
     )
     return cluster_status(
         config,

@@ -166,6 +166,21 @@ def test_a_node_comes_another_goes_and_the_volume_is_served_all_the_time(sim: Sh
     assert "systemctl disable" in sim.hosts[3].hactld.removed  # type: ignore[attr-defined]
 
 
+def test_a_node_beyond_the_voters_does_not_vote(sim: ShippedSimulation, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nodewatch.config.cluster.VOTERS", 3)
+    assert "n1 may have a release that knows no such node" in refused(sim, ADD_N4[0], **ADD_N4[1])
+    sim.facts = facts(n1=replace(node(), report=replace(node().report, deltas=True)))
+    sim.hosts[4].config = replace(sim.hosts[4].config, voter=False)
+    sim.requests = [ADD_N4]
+    sim.until_done(2)
+    assert (sim.newest.non_voters, sim.newest.votes) == ({"n4"}, 3)
+    sim.requests = [("key-rotate", {})]
+    sim.until_done(5)
+    sim.requests = [("node-remove", {"node": "n4"})]
+    sim.until_done(6)
+    assert sim.takeovers == 0 and not any("n1 lease lost" in line for line in sim.transcript)
+
+
 def test_a_new_key_comes_in_three_steps_and_the_old_one_goes(sim: ShippedSimulation) -> None:
     sim.requests = [("key-rotate", {})]
     sim.until_done(4)
