@@ -64,7 +64,7 @@ from hactl.volume.state_machine import SERVED, LeaseChanged, VolumeStep
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
 from nodewatch.config.quorum import majority
-from nodewatch.ipc._client import NodeWatchClient
+from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 from nodewatch.ipc.view import View
 
 COMMAND_S = 10.0
@@ -311,7 +311,7 @@ class Node:
             if before is None or not can_wait(before, report):
                 self._publish()
             elif self._held is None:
-                self._held = asyncio.get_running_loop().call_later(HOLD_S, self._publish)
+                self._held = asyncio.get_running_loop().call_later(HOLD_S, self._publish_held)
         if self.leads:
             self._lead(repeat)
 
@@ -321,6 +321,10 @@ class Node:
             self._held = None
         if self._reported is not None:
             self.updates.publish(self._reported)
+
+    def _publish_held(self) -> None:
+        with contextlib.suppress(NodeWatchUnreachable):  # hactld is about to end
+            self._publish()
 
     def _lead(self, repeat: bool) -> None:
         facts = self.facts()
@@ -487,8 +491,6 @@ class Node:
         self.messenger.send("*", Rescan(removed=removed))
 
     async def close(self) -> None:
-        if self._held is not None:
-            self._held.cancel()
         self.nodewatch.close()  # first: what follows may take time, and node watch waits for the next hactld
         await self.preflights.close()
         self.fencer.close()

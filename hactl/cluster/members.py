@@ -93,12 +93,15 @@ class ClusterFacts:
 
     def holder(self, volume: str) -> str:
         """Which node serves the volume or is about to: of several, the one that follows the newest order. "" = none."""
+        return next(iter(self.holders(volume)), "")
+
+    def holders(self, volume: str) -> list[str]:
         holders = [
             (report.order, name)
             for name, report in self.reports_of(volume).items()
             if report.holding and report.may_serve and report.phase not in ("leaving", "stuck")
         ]
-        return max(holders)[1] if holders else ""
+        return [name for _, name in sorted(holders, reverse=True)]
 
 
 def contested(reports: Mapping[str, Report]) -> dict[str, str]:

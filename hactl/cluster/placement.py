@@ -21,6 +21,8 @@ Rules
   P6  A node that does not come that far within the same time is revoked, like one whose daemon hangs.
   P7  Where every node needs longer than `PROGRESS_MS` for a step, none of them must lose the volume for ever: after as
       many withdrawals as there are nodes the time is doubled.
+  P8  A revoked node is restored only when it reports that it follows every order that names another node, or none. That
+      it holds nothing is not enough: an older order to take a volume may still wait for it.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ from typing import Any
 from hactl.cluster import levels
 from hactl.cluster.levels import FencingVerdict, Level
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import REPEAT_S, Assign, Assignment, OrderNumber, VolumeReport
+from hactl.cluster.messages import REPEAT_S, Assign, Assignment, OrderNumber, Report, VolumeReport
 from nodewatch.config.timing import TimingRow
 
 RETRY_MS = 5000
@@ -379,12 +381,12 @@ def _cause(before: Assignment | None, source: str, revoked: MemberFacts | None) 
 def _revoked_holder(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> str:
     """A revoked node that still holds the volume and could serve it, once restored: where no other node can take it, it
     need not release it. "" = there is none."""
-    holder = facts.holder(volume)
-    if not holder or holder in plan.kept_out:
-        return ""
-    node, report = facts.nodes[holder], facts.reports_of(volume)[holder]
-    usable = node.alive and node.revoked and node.daemon == "ok" and report.failed != report.order
-    return holder if usable else ""
+    for holder in facts.holders(volume):
+        node, report = facts.nodes[holder], facts.reports_of(volume)[holder]
+        usable = node.alive and node.revoked and node.daemon == "ok" and report.failed != report.order
+        if usable and holder not in plan.kept_out:
+            return holder
+    return ""
 
 
 # -- is it safe? -------------------------------------------------------------------------------------------------------
@@ -530,6 +532,15 @@ def _disk_silent(plan: PlacementPlan, name: str, node: MemberFacts) -> bool:
     )
 
 
+def _follows(plan: PlacementPlan, name: str, report: Report) -> bool:
+    """P8. An assignment to nobody is not followed for another volume of the same name."""
+    orders = ((plan.table[volume], each) for volume, each in report.volumes.items() if volume in plan.table)
+    return all(
+        current.node == name or each.order >= current.order or not (current.node or current.uuid in ("", each.uuid))
+        for current, each in orders
+    )
+
+
 def _restores(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]:
     """Revoked nodes that are back and released all that was assigned to others. Not one that would be revoked again at
     once, because its disk is silent and no other node could take its volume."""
@@ -539,6 +550,6 @@ def _restores(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]:
             return False
         held = [volume for volume, report in node.report.volumes.items() if report.holding]
         theirs = all(volume in plan.table and plan.table[volume].node == name for volume in held)
-        return theirs and not _disk_silent(plan, name, node)
+        return theirs and _follows(plan, name, node.report) and not _disk_silent(plan, name, node)
 
     return tuple(n for n, node in sorted(facts.nodes.items()) if n not in plan.kept_out and clean(n, node))

@@ -496,3 +496,23 @@ def test_a_revoked_node_keeps_what_nobody_else_could_take() -> None:
     unknown = {**nodes, "n3": MemberFacts(alive=True)}
     assert decide(facts(term=4, **unknown)).restores == (), "n3 may have it, too"
     assert decide(facts(term=4, **{**nodes, "n1": node()})).table["v1"].node == "n1"
+
+
+def test_a_former_owner_with_a_silent_disk_does_not_hide_the_revoked_node_that_could_go_on() -> None:
+    """Found by the simulation."""
+    has_it = replace(node(volume("waiting")), revoked=True, confirmed=True)
+    had_it = replace(node(volume("suspended", failed=volume().order)), revoked=True, confirmed=True)
+    decision = decide(facts(n1=has_it, n2=node(volume(ready=False)), n3=had_it))
+    assert (decision.table["v1"].node, decision.restores) == ("n1", ("n1",))
+
+
+def test_a_node_is_not_restored_while_an_older_order_may_wait_for_it() -> None:
+    """Found by the simulation: it took the volume under that order, and opened its address beside the next taker."""
+    plan = decide(facts(**SERVED))
+    paused = replace(node(volume(order=plan.table["v1"].order)), revoked=True, confirmed=True)
+    plan = decide(facts(n1=gone(), n2=node(), n3=node()), plan)
+    assert plan.table["v1"].node == "n2"
+    plan = decide(facts(n1=gone(), n2=gone(), n3=node()), plan)
+    assert decide(facts(n1=gone(), n2=paused, n3=node(volume("serving"))), plan).restores == ()
+    follows = replace(node(volume(order=plan.table["v1"].order)), revoked=True, confirmed=True)
+    assert decide(facts(n1=gone(), n2=follows, n3=node(volume("serving"))), plan).restores == ("n2",)
