@@ -111,7 +111,7 @@ class Node:
         )
         self.leader = Leader(
             revoke=self.nodewatch.revoke,
-            restore=self.nodewatch.restore,
+            restore=self._restore,
             send=self._send_assign,
             log=say,
             fencer=self.fencer,
@@ -178,6 +178,8 @@ class Node:
         self._history = HistoryState()
         """As it was reported a second ago: an entry more must not cause a report."""
         self._asked = 0
+        self._restoring: frozenset[str] = frozenset()
+        self._restores = 0
         self._resumed = (0, 0)
         """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
         self._seen_ms = 0
@@ -213,6 +215,8 @@ class Node:
     def _on_view(self, view: View) -> None:
         self._seen_ms = self.clock.now_ms()
         self.gate.note()
+        if view.restore_token in (None, f"{self.boot}.{self._restores}"):
+            self._restoring = frozenset()
         # Node watch opened a gate again by itself, after the lease lapsed for a moment: neighbours and clients must be
         # notified.
         opened = [name for name, state in view.gates.items() if state == "open" and self._gates.get(name) == "closed"]
@@ -343,7 +347,7 @@ class Node:
                 # A node that only votes reports nothing, and has nothing to release.
                 node = self.view.nodes.get(name)
                 if node is not None and node.revoked and node.state == "alive":
-                    self.nodewatch.restore(name)
+                    self._restore(name)
         self.changes.tend(self.view)
 
     def _report(self) -> Report:
@@ -360,6 +364,11 @@ class Node:
             history=self._history,
             deltas=True,
         )
+
+    def _restore(self, name: str) -> None:
+        self._restoring |= {name}
+        self._restores += 1
+        self.nodewatch.restore(name, f"{self.boot}.{self._restores}")
 
     def _send_assign(self, assign: Assign) -> None:
         self.updates.publish(assign)
@@ -408,7 +417,7 @@ class Node:
             now_ms=self.clock.now_ms(),
             now_unix_ms=int(self.clock.unix_ms()),
         )
-        return replace(self.fencer.add_proofs(seen), domains=self.config.domains)
+        return replace(self.fencer.add_proofs(seen), domains=self.config.domains, restoring=self._restoring)
 
     @property
     def fenced(self) -> dict[str, dict[str, str]]:

@@ -201,6 +201,7 @@ class NodeWatch:
             case ev.RevokeRequested():
                 revocation.revoke(state, event.node)
             case ev.RestoreRequested():
+                state.restore_token = event.token
                 revocation.restore(state, event.node)
             case ev.YieldWanted():
                 state.yielded = event.yielded

@@ -110,6 +110,7 @@ class RevokeRequested(Timed):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreRequested(Timed):
     node: str
+    token: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -348,6 +348,7 @@ class State:
     table: RevocationTable
     revocation_mark: int
     """The newest revocation of this node that it knows of; 0 = none. Its gates are latched for it."""
+    restore_token: str = ""
     heard_leader: bool = False
     """Since its start this process heard what a leader orders."""
     postponed: bool = False

@@ -56,6 +56,12 @@ class ClusterFacts:
     """Volumes whose storage is configured as not holding reservations."""
     contested: Mapping[str, str] = field(default_factory=dict)
     """Names that two volumes claim, each with an explanation."""
+    restoring: frozenset[str] = frozenset()
+    """Nodes that node watch was asked to restore, and has shown no view since."""
+
+    def stays_revoked(self, name: str) -> bool:
+        """It gets no new lease unless this leader asks for that later."""
+        return self.nodes[name].revoked and self.nodes[name].confirmed and name not in self.restoring
 
     def volumes(self) -> list[str]:
         """Every volume that any node reports, by name."""

@@ -22,7 +22,8 @@ Rules
   P7  Where every node needs longer than `PROGRESS_MS` for a step, none of them must lose the volume for ever: after as
       many withdrawals as there are nodes the time is doubled.
   P8  A revoked node is restored only when it reports that it follows every order that names another node, or none. That
-      it holds nothing is not enough: an older order to take a volume may still wait for it.
+      it holds nothing is not enough: an older order to take a volume may still wait for it. Once node watch was asked
+      to restore it, its revocation clears nothing until a view shows what came of that.
 """
 
 from __future__ import annotations
@@ -290,7 +291,7 @@ def _note_result(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> Place
 def _vacant(plan: PlacementPlan, volume: str, current: Assignment, facts: ClusterFacts) -> bool:
     """True when the assigned node cannot be expected to serve."""
     node = facts.nodes.get(current.node)
-    if node is None or (node.revoked and node.confirmed):
+    if node is None or facts.stays_revoked(current.node):
         return True
     if node.alive and node.report is not None and volume not in node.report.volumes:
         return True  # it does not see the disk any more
@@ -395,7 +396,7 @@ def _revoked_holder(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> st
 def _cleared(plan: PlacementPlan, name: str, volume: str, facts: ClusterFacts) -> bool:
     """Is it known that this node does not serve the volume, and will not without a newer order?"""
     node, current = facts.nodes[name], plan.table.get(volume)
-    if node.revoked and node.confirmed:
+    if facts.stays_revoked(name):
         return True
     if not node.alive or node.report is None:
         return False

@@ -117,10 +117,10 @@ class NodeWatchClient:
         """Leader only: revoke that node although it may be heard (`hactl fence`, a hung daemon)."""
         self._put({"t": "revoke", "node": node})
 
-    def restore(self, node: str) -> None:
+    def restore(self, node: str, token: str) -> None:
         """Leader only: end the revocation. Ignored until that node is heard again and reports that it shut its gates
-        for it."""
-        self._put({"t": "restore", "node": node})
+        for it. Views that are made afterwards have the token."""
+        self._put({"t": "restore", "node": node, "token": token})
 
     def nodes_off(self, nodes: Sequence[str]) -> None:
         """The operator says that these nodes, for which this one waits without state, are off."""

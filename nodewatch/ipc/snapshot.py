@@ -48,6 +48,7 @@ def show(state: State, *, quorum: bool) -> View:
         witness=_witness(state),
         watchdog=None if state.watchdog is None else state.watchdog.words(now),
         waits_for=None if state.rejoin is None else _names(state, state.rejoin.missing(joining.awaited(state))),
+        restore_token=state.restore_token,
         made_ms=now,
     )
 

@@ -148,6 +148,8 @@ class View(FromAnyRelease):
     waits_for: tuple[str, ...] | None = None
     """None: this node takes part. Else it has no state (`rejoin.py`) and waits until it heard these; () = until a
     leader vouches for it."""
+    restore_token: str | None = None
+    """Of the newest `restore` that was carried out or ignored. None: a node watch of an older release."""
     made_ms: int = 0
     """When it was made, on this host's clock since boot: a reader that was held up can tell how old it is."""
 

@@ -65,7 +65,6 @@ def restore(state: State, name: str) -> None:
     if known >= standing.order.mark and shut:
         state.table.restore(node.number)
         _report(state, node.number, "restored")
-        state.published_ms = 0  # at once: until then hactld takes it for unable to serve
 
 
 def count_promises(state: State, peer: Peer, pulses: bytes) -> None:

@@ -198,7 +198,7 @@ def test_a_killed_process_is_barred_confirmed_and_comes_back(play: Callable[[Sto
 
 
 def restore(leader: Node, node: Node) -> bool:
-    leader.client.restore(node.name)
+    leader.client.restore(node.name, "1")
     return not node.view.revoked
 
 

@@ -413,8 +413,8 @@ class SimClient:
     def revoke(self, node: str) -> None:
         self._order(lambda now: ev.RevokeRequested(now_ms=now, node=node))
 
-    def restore(self, node: str) -> None:
-        self._order(lambda now: ev.RestoreRequested(now_ms=now, node=node))
+    def restore(self, node: str, token: str) -> None:
+        self._order(lambda now: ev.RestoreRequested(now_ms=now, node=node, token=token))
 
     def propose(self, change: dict[str, Any], digest: str) -> None:
         self._order(lambda now: ev.ChangeProposed(now_ms=now, change=change_from(change), digest=digest))

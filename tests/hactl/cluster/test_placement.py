@@ -516,3 +516,11 @@ def test_a_node_is_not_restored_while_an_older_order_may_wait_for_it() -> None:
     assert decide(facts(n1=gone(), n2=paused, n3=node(volume("serving"))), plan).restores == ()
     follows = replace(node(volume(order=plan.table["v1"].order)), revoked=True, confirmed=True)
     assert decide(facts(n1=gone(), n2=follows, n3=node(volume("serving"))), plan).restores == ("n2",)
+
+
+def test_a_volume_is_not_taken_from_a_node_that_may_just_have_been_restored() -> None:
+    """Found by the simulation: the view that confirmed the revocation crossed the request to end it."""
+    plan = decide(facts(**SERVED))
+    seen = facts(n1=replace(node(volume("suspended")), revoked=True, confirmed=True), n2=node(), n3=node())
+    assert decide(replace(seen, restoring=frozenset({"n1"})), plan).table["v1"].node == "n1"
+    assert decide(seen, plan).table["v1"].node == "n2"
