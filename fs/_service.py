@@ -47,6 +47,8 @@ from fs.stack import Stack
 _ANNOUNCE_AGAIN_MS = (100, 400)
 _TICKLE_AGAIN_MS = (150, 500)
 _START_ATTEMPTS = 2
+_PREPARED_S = 0.2
+"""What was prepared just before the mount need not be looked at again for the address."""
 _COUNT_REST = 20
 """After the clients were counted, for so many times as long as it took nobody counts them again."""
 _GROW_WITHIN_S = 600.0
@@ -80,7 +82,7 @@ class VolumeService:
         """As the previous server recorded them last."""
         self._counted: tuple[Client, ...] = ()
         self._counted_in_grace: bool | None = None
-        self._count_again_s = 0.0
+        self._count_again_s = self._prepared_until_s = 0.0
         self._grace_since_s = 0.0
         self._evicted: set[bytes] = set()
         """In this grace."""
@@ -100,12 +102,14 @@ class VolumeService:
         self._namespace.pin()
         self._assembly.prepare()
         self._namespace.make_links(self.spec.interfaces)
-        self._requests.prepare(idle=self._address.left_s() is None)
+        idle = self._address.left_s() is None
+        self._requests.prepare(idle=idle)
         self._server.prepare()
         self._address.open_sockets()
         self._tracker.prepare()
         self._kerberos.prepare()
         self._tls.prepare()
+        self._prepared_until_s = time.monotonic() + _PREPARED_S if idle else 0.0
 
     def allow(self, clients: tuple[str, ...], served: Collection[Interface]) -> None:
         """Before they take the place of the present clients and addresses. NotPossible if this node could not serve
@@ -227,7 +231,9 @@ class VolumeService:
 
     def gate(self) -> GateMessages:
         """For node watch, which opens the address."""
-        self.prepare()
+        if time.monotonic() >= self._prepared_until_s:
+            self.prepare()
+        self._prepared_until_s = 0.0
         return self._address.gate()
 
     def wake_clients(self) -> None:
@@ -348,11 +354,13 @@ class VolumeService:
         """Before the address is removed: accepts no more requests, and returns when all replies have left. `prepare`
         undoes it. FsError: some may not have left, and their clients repeat the requests."""
         self._namespace.enter()
+        self._prepared_until_s = 0.0
         if self._address.left_s() is not None and self._server.threads():
             self._requests.finish(within_s)
 
     def remove_address(self) -> None:
         self._namespace.enter()
+        self._prepared_until_s = 0.0
         self._background.cancel_delayed()
         self._address.remove()
 

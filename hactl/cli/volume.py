@@ -32,6 +32,8 @@ from hactl.cli.volumes.snapshot import snapshot
 from hactl.config.settings import load
 from hactl.errors import HaError
 
+MOVE_LEAST_S = 0.4
+"""No move has ended sooner. To ask meanwhile takes a processor from hactld, while clients wait for it."""
 NO_STALL = "no client waits"
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
@@ -74,6 +76,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
     began = time.monotonic()
     goal = ask("move", volume=name, node=target or "")["target"]
     click.echo(f"volume {name}: {before['server']} -> {goal}")
+    time.sleep(MOVE_LEAST_S)
     _wait(name, lambda one: one["server"] == goal and is_served(one), timeout_s)
     click.echo(f"volume {name} is served by {goal} after {time.monotonic() - began:.1f} s")
 
