@@ -150,8 +150,7 @@ class NodeWatch:
             state.next_beat_ms = min(state.next_beat_ms, state.last_beat_ms + state.spacing_ms)
         if now >= state.next_beat_ms:
             sender.beat(state)
-        for probe in prober.due(state):
-            sender.send_probe(state, probe)
+        sender.send_probes(state, prober.due(state))
         if state.sending:
             sender.send_messages(state)
         _publish(state)

@@ -16,6 +16,8 @@ Rules
       A revocation needs a majority that is itself without a sign of life, so a break between two nodes moves nothing.
   P3  A peer that said goodbye is not probed, nor one that was never heard.
   P4  When a lease runs out for want of acknowledgements, and gates need it, every voter is probed as if silent.
+  P5  In a large cluster pings and answers wait for a common slot, and share one heartbeat. A voter that is late is
+      asked by everybody, and would be later still if it made one for each.
 
 How often packet loss alone makes a healthy node overdue: docs/nodewatch.md computes it, and
 tests/nodewatch/liveness/test_prober.py computes it again and measures it in the simulation.
@@ -46,6 +48,15 @@ def _pause_ms(state: State) -> int:
     return max(1, state.suspect_ms // _PAUSES)
 
 
+def _slot_ms(state: State) -> int:
+    return max(1, state.spacing_ms)
+
+
+def _in_slot(state: State, at_ms: int) -> int:
+    """P5."""
+    return at_ms + -at_ms % _slot_ms(state)
+
+
 # --- what happened ----------------------------------------------------------------------------------------------------
 
 
@@ -69,9 +80,10 @@ def take_complaint(state: State, peer: Peer, *, missed_ms: int, overdue: bool, p
         state.reminders.pop(peer.number, None)
         return
     next_ms = now if peer.reminded_ms is None else max(now, peer.reminded_ms + pause_ms // 2)
+    next_ms = _in_slot(state, next_ms)
     # A complaint is answered until it ends, but not for ever; a ping once.
     until_ms = now + 2 * state.suspect_ms - missed_ms if complains else 0
-    state.reminders[peer.number] = Reminder(next_ms, max(next_ms + 1, until_ms))
+    state.reminders[peer.number] = Reminder(next_ms, max(next_ms + _slot_ms(state), until_ms))
 
 
 def take_request(state: State, asker: int, request: SightingRequest) -> list[Probe]:
@@ -118,7 +130,7 @@ def due(state: State) -> list[Probe]:
         if now >= reminder.until_ms:
             del state.reminders[number]
         elif now >= reminder.next_ms:
-            state.reminders[number] = reminder._replace(next_ms=now + _pause_ms(state))
+            state.reminders[number] = reminder._replace(next_ms=_in_slot(state, now + _pause_ms(state)))
             state.peers[number].reminded_ms = now
             if Probe(number, ping=True) not in found:
                 found.append(Probe(number))
@@ -144,7 +156,7 @@ def _ping_at(state: State, peer: Peer) -> int:
     if peer.heard_ms is None or peer.overdue:
         return FAR_MS
     at = min(peer.heard_ms + state.suspect_ms, state.short_ms if peer.config.voter else FAR_MS)
-    return at if peer.silence is None else max(at, peer.silence.asked_ms + _pause_ms(state))
+    return _in_slot(state, at if peer.silence is None else max(at, peer.silence.asked_ms + _pause_ms(state)))
 
 
 def _ping(state: State, peer: Peer) -> list[Probe]:

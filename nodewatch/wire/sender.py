@@ -52,6 +52,17 @@ def _due_peers(state: State) -> list[int]:
     return due
 
 
+def send_probes(state: State, probes: list[Probe]) -> None:
+    """P5 of `liveness/prober.py`."""
+    if probes and state.spacing_ms > 1:
+        for ping in (True, False):
+            if to := tuple(probe.to for probe in probes if probe.message is None and probe.ping is ping):
+                _send_heartbeat(state, to, ping=ping)
+        probes = [probe for probe in probes if probe.message is not None]
+    for probe in probes:
+        send_probe(state, probe)
+
+
 def send_probe(state: State, probe: Probe) -> None:
     if probe.message is None:
         _send_heartbeat(state, (probe.to,), ping=probe.ping)

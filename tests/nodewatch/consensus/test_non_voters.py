@@ -93,6 +93,19 @@ def test_two_non_voters_stay_alive_for_each_other_and_exchange_messages() -> Non
     assert sim.settled() is None
 
 
+def test_a_voter_that_was_late_answers_everybody_with_few_heartbeats() -> None:
+    sim = Simulation(1, nodes=20, voters=(1, 2, 3), exact_kernels=0.0)
+    sim.run_until(3000)
+    late = sim.nodes[3]
+    late.paused, before = True, len(late.watch.state.lease._sent)
+    sim.run_until(3500)
+    late.resume()
+    sim.run_until(3550)
+    assert len(late.watch.state.lease._sent) - before < 10
+    sim.run_until(4000)
+    assert not [line for line in sim.transcript if "->overdue" in line]
+
+
 def text(nodes: int, voters: int) -> str:
     return f'[cluster]\nname = "c"\nuuid = "{UUID}"\nkey_file = "/k"\n' + "".join(
         f'[[node]]\nname = "n{n}"\nnumber = {n}\naddress = "10.0.0.{n}"\nvoter = {str(n <= voters).lower()}\n'
