@@ -427,19 +427,19 @@ class Node:
     def _all_read_labels(self, format: int) -> bool | None:
         return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)
 
-    def _forbid(self, volume: str, step: VolumeStep) -> str:
+    async def _forbid(self, volume: str, step: VolumeStep) -> str:
         """Why this node must not begin to write the volume now; "" = it may.
 
-        L6 of levels.py: if the storage cannot stop other nodes from writing, only a node that has a lease now
-        may begin to write. This node's own reading of the label decides, because a new leader has no reports yet."""
+        Without a lease no disk is taken: the order may have waited while this node was frozen, and the volume may have
+        a new server. L6 of levels.py: if the storage cannot stop other nodes from writing, nothing is mounted either.
+        This node's own reading of the label decides, because a new leader has no reports yet."""
         if step is VolumeStep.ACQUIRE and volume in (rivals := self.facts().contested):
             return rivals[volume]
         distrusted = volume in self.config.cluster.fencing.distrust
         reserves = levels.reservations_hold(self.volumes.seen[volume].label.risk) and not distrusted
-        if reserves or step not in (VolumeStep.ACQUIRE, VolumeStep.MOUNT):
-            return ""
-        if self.view.revoked or self.view.made_ms + self.view.lease_left_ms <= clock_ms():
-            return "this node has no lease, and the storage of the volume does not stop other nodes from writing"
+        needs_lease = step is VolumeStep.ACQUIRE or (step is VolumeStep.MOUNT and not reserves)
+        if needs_lease and not await self.gate.leased(clock_ms):
+            return "this node has no lease: another one may serve the volume by now"
         return ""
 
     # -- commands -----------------------------------------------------------------------------------------------

@@ -202,6 +202,8 @@ class NodeWatch:
             case ev.RestoreRequested():
                 state.restore_token = event.token
                 revocation.restore(state, event.node)
+            case ev.ViewWanted():
+                state.changed = True
             case ev.YieldWanted():
                 state.yielded = event.yielded
                 state.changed = state.urgent = True

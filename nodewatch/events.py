@@ -114,6 +114,11 @@ class RestoreRequested(Timed):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ViewWanted(Timed):
+    pass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class YieldWanted(Timed):
     yielded: bool
 
@@ -216,6 +221,7 @@ Event = (
     | GatesClosed
     | RevokeRequested
     | RestoreRequested
+    | ViewWanted
     | YieldWanted
     | WitnessRead
     | Raced

@@ -4,7 +4,8 @@ runs."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container, Iterable
+import contextlib
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 
 from fs.model import GateMessages
@@ -23,6 +24,19 @@ class GateKeeper:
     def note(self) -> None:
         """Node watch sent a new view."""
         self._changed.set()
+
+    async def leased(self, clock_ms: Callable[[], int]) -> bool:
+        """Does this node's lease run now, by node watch's clock? Waits for one, unless the node is revoked."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self.wait_s):
+                while (view := self.nodewatch.view) is not None and not view.revoked:
+                    if clock_ms() < view.made_ms + view.lease_left_ms:
+                        return True
+                    if view.lease_left_ms:  # else a view comes by itself when it is gained
+                        self.nodewatch.refresh()
+                    self._changed.clear()
+                    await self._changed.wait()
+        return False
 
     async def open(self, volume: str, gate: GateMessages) -> None:
         self.nodewatch.gate(

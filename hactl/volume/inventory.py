@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
@@ -132,7 +132,7 @@ class Inventory:
     changed: Callable[[], None]
     finished: Callable[[Takeover], None]
     found: Callable[[str, VolumeRuntime], None]
-    forbid: Callable[[str, VolumeStep], str]
+    forbid: Callable[[str, VolumeStep], Awaitable[str]]
     """Asked just before each step of a volume: why it must not be done now ("" = it may)."""
     all_read_labels: Callable[[int], bool | None]
     """Can every node read labels of this format? None: not known."""

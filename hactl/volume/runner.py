@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from hactl.background import Background
@@ -46,7 +46,7 @@ class VolumeRuntime:
     finished: Callable[[Takeover], None]
     handle: Callable[[], tuple[int, int]]
     """This node's key and epoch."""
-    forbid: Callable[[str, VolumeStep], str] = lambda volume, step: ""
+    forbid: Callable[[str, VolumeStep], Awaitable[str]]
     """Called just before each step: why it must not be done now, "" = it may."""
     _timer: asyncio.TimerHandle | None = None
     _unrecorded: bool = False
@@ -123,7 +123,7 @@ class VolumeRuntime:
 
     async def _run(self, run: RunStep) -> None:
         try:
-            why = self.forbid(self.name, run.step)
+            why = await self.forbid(self.name, run.step)
         except Exception as failed:
             why = f"whether it may be done is unknown: {type(failed).__name__}: {failed}"
         answer = StepFailed(step=run.step, text=why) if why else await self.executor.run(run)

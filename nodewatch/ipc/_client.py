@@ -139,6 +139,10 @@ class NodeWatchClient:
         """The change was chosen, and the configuration that it makes is on this node's disk."""
         self._put({"t": "reconfigure", "change": change})
 
+    def refresh(self) -> None:
+        """Ask for a view now: that a lease was renewed causes none."""
+        self._put({"t": "refresh"})
+
     def yield_(self) -> None:
         """Close all gates and give the lease up."""
         self._put({"t": "yield"})

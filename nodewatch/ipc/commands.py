@@ -21,6 +21,7 @@ EPOCH_MAX = (1 << 32) - 1
 OWNER_MAX = 4095
 _EVENTS: Mapping[str, type[ev.Event]] = {
     "beat": ev.DaemonBeat,
+    "refresh": ev.ViewWanted,
     "off": ev.NodesOff,
     "revoke": ev.RevokeRequested,
     "restore": ev.RestoreRequested,

@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -21,14 +22,14 @@ def test_without_a_lease_nobody_begins_to_write_where_the_disk_refuses_nobody(
     risk: str, distrust: tuple[str, ...]
 ) -> None:
     """By the label alone: no report of anybody is there."""
-    node = SimpleNamespace(
+    node: Any = SimpleNamespace(
         config=SimpleNamespace(cluster=SimpleNamespace(fencing=SimpleNamespace(distrust=distrust))),
         volumes=SimpleNamespace(seen={"v1": SimpleNamespace(label=SimpleNamespace(risk=risk))}),
-        view=SimpleNamespace(revoked=False, made_ms=0, lease_left_ms=0),
+        gate=SimpleNamespace(leased=AsyncMock(return_value=False)),
         facts=lambda: SimpleNamespace(contested={}),
     )
-    told = [Node._forbid(node, "v1", step) for step in (VolumeStep.ACQUIRE, VolumeStep.MOUNT)]  # type: ignore[arg-type]
-    assert all("no lease" in why for why in told) if risk != "room" else told == ["", ""]
+    told = [asyncio.run(Node._forbid(node, "v1", step)) for step in (VolumeStep.ACQUIRE, VolumeStep.MOUNT)]
+    assert ["no lease" in why for why in told] == [True, risk != "room"]
 
 
 @pytest.mark.parametrize(("node", "uuid", "follows"), [("", "u", True), ("n2", "old", True), ("", "old", False)])

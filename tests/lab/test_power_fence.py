@@ -25,6 +25,7 @@ def lab() -> Iterator[Lab]:
 def test_the_drill_is_valid_and_the_history_says_who_fenced(lab: Lab) -> None:
     assert_valid(lab, "power-fence")
     assert "power" in [takeover.get("fenced") for takeover in json.loads(lab.hosts["n2"].sh("hactl history --json"))]
+    assert "FAILED" not in lab.hosts["n2"].sh("hactl history")
 
 
 def test_by_hand_a_backup_is_switched_off_and_on_again(lab: Lab) -> None:

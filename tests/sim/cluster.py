@@ -305,6 +305,7 @@ def seams(world: World) -> Iterator[None]:
         for target, stand_in in {
             "nodewatch.wire.frames.ChaCha20Poly1305": FastSeal,
             "hactl.node.NodeWatchClient": lambda: SimClient(process()),
+            "hactl.node.clock_ms": lambda: process().host.clock_ms(),
             "hactl.daemon.NvmeNotices": NoNotices,
             "hactl.node.Records": SimRecords,
             "hactl.node.History": SimHistory,

@@ -425,6 +425,9 @@ class SimClient:
     def reconfigure(self, change: dict[str, Any]) -> None:
         self._order(lambda now: ev.ChangeMade(now_ms=now, change=change_from(change), keys=(KEY,)))
 
+    def refresh(self) -> None:
+        self._order(lambda now: ev.ViewWanted(now_ms=now))
+
     def yield_(self) -> None:
         self._order(lambda now: ev.YieldWanted(now_ms=now, yielded=True))
 

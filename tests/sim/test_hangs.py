@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from hactl.cluster.messages import Assign, Report
+from hactl.cluster.updates import Updates
 from hactl.volume.fenced_disk import SETTLE_S
 from hactl.volume.state_machine import Volume, VolumePhase
 
@@ -147,3 +149,41 @@ def test_a_node_that_cannot_let_go_of_its_volume_does_not_keep_it(cluster: Clust
     cluster.world.run_until(cluster.world.now + 5000)
     assert machine(source).phase is VolumePhase.STANDBY and revoked(cluster) == set()
     cluster.checker.nothing_unhandled()
+
+
+@pytest.mark.parametrize("cluster", range(1, 5), indirect=True)
+def test_an_order_that_waited_in_a_frozen_node_takes_nothing_from_its_successor(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, publish = server(cluster), Updates.publish
+    target = next(host for host in cluster.hosts.values() if host not in (source, cluster.leader()))
+
+    def freeze_first(updates: Updates, whole: Report | Assign) -> None:
+        if isinstance(whole, Assign) and whole.volumes["v1"].node == target.name and not target.frozen:
+            target.freeze()
+        publish(updates, whole)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Updates, "publish", freeze_first)
+        cluster.command("move", volume="v1", node=target.name)
+        successor = served_by(cluster, lambda _: bool(target.frozen))
+    unit = cluster.units["/dev/sda"]
+    holders = unit.state().holders
+    target.thaw()
+    cluster.world.run_until(cluster.world.now + 5000)
+    assert cluster.server("v1") is successor and unit.state().holders == holders
+    assert machine(target).phase is VolumePhase.STANDBY and revoked(cluster) == set()
+
+
+def test_a_short_lease_is_enough_to_take_storage_without_reservations(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Node watch's last view is mostly older than the lease that it shows."""
+    monkeypatch.setattr("hactl.cluster.levels.reservations_hold", lambda risk: False)
+    for _ in range(4):
+        target = next(host for host in cluster.hosts.values() if host is not server(cluster))
+        assert target.watch.core.state.quick
+        cluster.command("move", volume="v1", node=target.name)
+        cluster.world.run_until(cluster.world.now + 3700)
+        assert server(cluster) is target
+        assert not any(machine(host).failure for host in cluster.hosts.values())

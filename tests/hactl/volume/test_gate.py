@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -46,3 +47,12 @@ def test_a_gate_left_for_a_volume_whose_disk_is_not_seen_is_shut_and_no_other() 
     nodewatch = SimpleNamespace(ungate=shut.append, view=None)
     asyncio.run(GateKeeper(nodewatch, wait_s=1.0).shut_orphans(["v1", "v2"], {"v2": None}))
     assert shut == ["v1"]
+
+
+@pytest.mark.parametrize(
+    ("left_ms", "revoked", "leased"), [(301, False, True), (300, False, False), (0, False, False), (301, True, False)]
+)
+def test_a_lease_counts_from_when_the_view_was_made(left_ms: int, revoked: bool, leased: bool) -> None:
+    """Node watch does not answer."""
+    watch = Mock(view=SimpleNamespace(made_ms=1000, lease_left_ms=left_ms, revoked=revoked))
+    assert asyncio.run(GateKeeper(watch, wait_s=0.001).leased(lambda: 1300)) is leased

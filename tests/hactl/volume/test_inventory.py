@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, TypeVar
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -105,7 +106,7 @@ def node(seen: Disks, tmp_path: Path) -> Inventory:
         changed=lambda: None,
         finished=lambda takeover: None,
         found=lambda name, runtime: None,
-        forbid=lambda volume, step: "",
+        forbid=AsyncMock(return_value=""),
         all_read_labels=lambda format: None,
         background=Background(lambda line: None),
     )

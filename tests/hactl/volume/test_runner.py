@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -162,6 +163,7 @@ class Rig:
         self.takeovers: list[Takeover] = []
         clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
         self.runtime = VolumeRuntime(
+            forbid=AsyncMock(return_value=""),
             machine=Volume(name="v1"),
             executor=Executor(
                 disk=self.ports,
@@ -422,7 +424,7 @@ def test_an_order_to_leave_is_on_record_before_it_is_reported(full: bool) -> Non
 
 
 def test_a_step_fails_if_it_is_unknown_whether_it_is_allowed() -> None:
-    def forbid(volume: str, step: VolumeStep) -> str:
+    async def forbid(volume: str, step: VolumeStep) -> str:
         raise KeyError(volume)
 
     async def go() -> None:
