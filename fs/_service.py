@@ -47,8 +47,8 @@ from fs.stack import Stack
 _ANNOUNCE_AGAIN_MS = (100, 400)
 _TICKLE_AGAIN_MS = (150, 500)
 _START_ATTEMPTS = 2
-_PREPARED_S = 0.2
-"""What was prepared just before the mount need not be looked at again for the address."""
+_PREPARED_S = 3.0
+"""A backup prepares more often than that, so its takeover need not."""
 _COUNT_REST = 20
 """After the clients were counted, for so many times as long as it took nobody counts them again."""
 _GROW_WITHIN_S = 600.0
@@ -98,6 +98,7 @@ class VolumeService:
 
     def prepare(self) -> None:
         """Everything that needs neither the disk nor the right to serve."""
+        self._prepared_until_s = 0.0
         self._namespace.enter()
         self._namespace.pin()
         self._assembly.prepare()
@@ -110,6 +111,10 @@ class VolumeService:
         self._kerberos.prepare()
         self._tls.prepare()
         self._prepared_until_s = time.monotonic() + _PREPARED_S if idle else 0.0
+
+    def ensure_prepared(self) -> None:
+        if time.monotonic() >= self._prepared_until_s:
+            self.prepare()
 
     def allow(self, clients: tuple[str, ...], served: Collection[Interface]) -> None:
         """Before they take the place of the present clients and addresses. NotPossible if this node could not serve
@@ -204,6 +209,7 @@ class VolumeService:
         elif running < self.spec.threads:  # left by `finish_requests`
             self._server.set_threads(self.spec.threads)
         self._server.listen()
+        self._notices.tell(in_grace=bool(self._server.in_grace()))
         self._notices.open(self._address.family)
 
     def _start_threads(self) -> None:
@@ -231,8 +237,7 @@ class VolumeService:
 
     def gate(self) -> GateMessages:
         """For node watch, which opens the address."""
-        if time.monotonic() >= self._prepared_until_s:
-            self.prepare()
+        self.ensure_prepared()
         self._prepared_until_s = 0.0
         return self._address.gate()
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import gc
 import itertools
 import os
 import signal
@@ -144,6 +145,8 @@ def main() -> None:
         print(f"hactld: {config.me} only votes (votes_only): it needs only hactl-nodewatch", file=sys.stderr)
         raise SystemExit(NOT_NEEDED)
     clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
+    gc.collect()
+    gc.freeze()  # else a full collection walks all modules, for tens of milliseconds, also in a takeover
     asyncio.run(run_process(lambda: Hactld(config, paths, clock, log=partial(write_log, "hactld")).run()))
 
 

@@ -136,6 +136,8 @@ class MirrorHandle(Handle):
     answering: frozenset[str] = frozenset()
     failing: frozenset[str] = frozenset()
     """Who answered the last `verify`: well, or with an error."""
+    unfenced: dict[str, str] = field(default_factory=dict)
+    """Why the last attempt to fence a member failed that has returned or joins."""
     _fenced: dict[str, float] = field(default_factory=dict)
     """From when on no write of an earlier owner can land there."""
     _restored: frozenset[str] = frozenset()
@@ -181,7 +183,7 @@ class MirrorHandle(Handle):
         self.answering, self.failing = frozenset(good), frozenset(errors)
         self._end_if_lost(errors)
         _require(label, good, errors)
-        self._end_if_lost(ask(Lane.KEYS, set(label.wwids) - fenced, self._fence, lambda _: True)[1])
+        self._end_if_lost(ask(Lane.KEYS, set(label.wwids) - fenced, self._fence_late, lambda _: True)[1])
 
     def commit(self, label: Label) -> Label:
         """`label` is made from `proposed`. NoMajority: it stays proposed, and the next owner may find it."""
@@ -223,6 +225,15 @@ class MirrorHandle(Handle):
                 self.lost = self.lost or Lost(rival=None, reason=error.what, device=wwid)
         if self.lost:
             raise LostRace(self.lost.reason, device=self.lost.device)
+
+    def _fence_late(self, lun: Lun) -> None:
+        """Nobody may wait for its end any more."""
+        try:
+            self._fence(lun)
+        except Exception as error:
+            self.unfenced[lun.wwid] = str(error)
+            raise
+        self.unfenced.pop(lun.wwid, None)
 
     def _fence(self, lun: Lun) -> None:
         if lun.wwid in self._fenced:  # by a task that was given up

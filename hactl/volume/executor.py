@@ -291,7 +291,7 @@ class Executor:
 
     def _mount(self, _: VolumeService) -> None:
         start_s, service = self._now_s(), self._renewed()
-        service.prepare()
+        service.ensure_prepared()
         prepared_s = self._now_s()
         if prepared_s - start_s > 0.001:
             self.timeline.add("prepare", start_s)

@@ -400,7 +400,8 @@ class Volume:
             case (VolumePhase.OPENING, _) if self.stale:
                 return self._suspended(0)._proceed()
             case (VolumePhase.OPENING, _):
-                return replace(self, phase=VolumePhase.RECLAIMING, open_failures=0, next_check_ms=0)._proceed()
+                # No client is back yet, and to count them would delay those that are on their way.
+                return replace(self._again(GRACE_POLL_MS), phase=VolumePhase.RECLAIMING, open_failures=0)._proceed()
             case (VolumePhase.RECLAIMING, VolumeStep.WATCH_GRACE) if event.settled:
                 return replace(self, phase=VolumePhase.SERVING)._proceed()
             case (VolumePhase.SUSPENDED, _) if self.lease and not self.stale:

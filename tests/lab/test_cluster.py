@@ -285,3 +285,12 @@ def test_with_a_second_heartbeat_link_the_loss_of_the_first_is_seen_and_moves_no
     wait_for_links("up", "up")
     after = volume(nodes)
     assert (after["server"], after["epoch"]) == (before["server"], before["epoch"])
+
+
+def test_udev_does_not_probe_the_disk_whenever_clients_are_recorded(nodes: list[Host]) -> None:
+    watched = """
+    udevadm settle
+    for part in label data; do
+        [ ! -L /run/udev/watch/b$(lsblk -nro MAJ:MIN,PARTLABEL | sed -n "s/ hactl-$part$//p") ] || echo $part
+    done"""
+    assert nodes[0].sh(watched).split() == ["data"]

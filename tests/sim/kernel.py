@@ -153,6 +153,8 @@ class SimVolumeService:
     def prepare(self) -> None:
         self._kernel.refusing.discard(self._name)
 
+    ensure_prepared = prepare
+
     def allow(self, clients: tuple[str, ...], served: object) -> None:
         pass
 

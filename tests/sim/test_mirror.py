@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from fencing.errors import NotDelivered
 from fencing.mirror import members
+from fencing.mirror.quorum import MirrorHandle
+from fencing.port import Lun
 from hactl.volume.luns.keeper import FAILED, MirrorKeeper
 
 from .mirror import STEP_S, Kernel, World, run_seed
@@ -55,3 +58,21 @@ def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced() -> None
     world.start(old, old.daemon, lambda: [old.keeper.update(lambda label: label) for _ in range(3)])
     world.run(4)
     assert new.owns and new.keeper.handle.label.seq > old.keeper.handle.label.seq
+
+
+def test_why_a_member_cannot_be_fenced_is_known_until_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, fence = World(0), MirrorHandle._fence
+    owner = world.nodes[0]
+
+    def refuse_witness(handle: MirrorHandle, lun: Lun) -> None:
+        if lun.wwid == "w":
+            raise NotDelivered("refused", device=lun.wwid, operation="register", next_action="wait")
+        fence(handle, lun)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(MirrorHandle, "_fence", refuse_witness)
+        owner.take()
+        world.run(10)
+    assert "refused" in owner.keeper.handle.unfenced["w"]
+    world.run(10)
+    assert not owner.keeper.handle.unfenced

@@ -28,7 +28,7 @@ from fs.mount._mirror import MirrorDevice
 from fs.mount.mirror import CopyProgress
 from fs.stack import KINDS
 from hactl.background import Background
-from hactl.journal import NOTICE
+from hactl.journal import NOTICE, WARNING
 from hactl.volume.executor import Executor
 from hactl.volume.fenced_disk import SETTLE_S, FencedDisk, HandleLost
 from hactl.volume.luns.keeper import MirrorKeeper
@@ -52,6 +52,7 @@ class MirroredDisk(FencedDisk):
     site: str
     copy: CopyProgress | None = None
     _keeper: MirrorKeeper | None = None
+    _unfenced: dict[str, str] = field(default_factory=dict)
     _owning: asyncio.Event = field(default_factory=asyncio.Event)
     _luns: dict[tuple[str, int], Lun] = field(default_factory=dict)
 
@@ -124,11 +125,17 @@ class MirroredDisk(FencedDisk):
         try:
             if self._keeper is not None:
                 self._keeper.handle.verify()
+                self._log_unfenced(dict(self._keeper.handle.unfenced))
                 self._close_departed(self._keeper.handle.proposed)
             else:
                 self._adopt()
         except LostRace as lost:
             raise HandleLost(f"{lost.device}: {lost.what}") from lost
+
+    def _log_unfenced(self, unfenced: dict[str, str]) -> None:
+        for wwid, why in unfenced.items() - self._unfenced.items():
+            self.log(f"{WARNING}volume={self.volume} mirror: {wwid} cannot be taken yet: {why}")
+        self._unfenced = unfenced
 
     def _adopt(self) -> None:
         """If it fails, the keeper has writes to end that may be held back."""

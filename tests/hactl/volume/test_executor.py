@@ -19,7 +19,9 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
     def make() -> Any:
         name = settings[0]
         made.append(name)
-        return SimpleNamespace(prepare=lambda: None, mount=lambda: "clean", close=lambda: closed.append(name))
+        return SimpleNamespace(
+            prepare=lambda: None, ensure_prepared=lambda: None, mount=lambda: "clean", close=lambda: closed.append(name)
+        )
 
     disk: Any = SimpleNamespace(assemble=lambda: None, volume="v1")
     executor = Executor(

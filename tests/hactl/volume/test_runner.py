@@ -73,7 +73,7 @@ class Ports:
     def prepare(self) -> None:
         pass
 
-    assemble = disassemble = prepare
+    ensure_prepared = assemble = disassemble = prepare
     handle = None
 
     def mount(self) -> str:

@@ -51,6 +51,8 @@ def run_all(volume: Volume, *, fail: dict[Step, StepFailed] | None = None) -> tu
     """Answer every step as it is asked, until the machine rests; returns the steps that it asked for."""
     asked = []
     for _ in range(100):
+        if volume.running is None and asked[-1:] == [Step.OPEN] and volume.phase is Phase.RECLAIMING:
+            volume, _ = volume.step(TimePassed(now_ms=volume.next_check_ms))
         if volume.running is None:
             return volume, asked
         step = volume.running
@@ -303,8 +305,9 @@ def test_a_volume_that_was_left_in_doubt_and_is_taken_again_can_be_doubted_again
     while volume.phase is not Phase.RECLAIMING:
         assert volume.running is not None
         volume, _ = feed(volume, StepDone(step=volume.running))
-    assert volume.running is Step.WATCH_GRACE
-    volume, runs = feed(volume, TimePassed(now_ms=60_000 + state_machine.DOUBT_MS))
+    volume, runs = feed(volume, TimePassed(now_ms=61_000))
+    assert runs == [RunStep(step=Step.WATCH_GRACE)]
+    volume, runs = feed(volume, TimePassed(now_ms=61_000 + state_machine.DOUBT_MS))
     assert runs == [RunStep(step=Step.DOUBT)] and volume.failed != volume.order
 
 
