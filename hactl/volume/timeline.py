@@ -63,7 +63,7 @@ class Timeline:
         end_s = self.clock.monotonic_s() if end_s is None else end_s
         start_ms, end_ms = (round(self._boot_unix_ms + each_s * 1000, 1) for each_s in (start_s, end_s))
         self.steps.append(
-            TimedStep(name=name, node=self.node, start_unix_ms=start_ms, end_unix_ms=end_ms, detail=detail)
+            TimedStep(name=str(name), node=self.node, start_unix_ms=start_ms, end_unix_ms=end_ms, detail=detail)
         )
 
     def add_acquisition(self, timings: Sequence[StepTime]) -> None:

@@ -7,6 +7,7 @@ import errno
 import threading
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -15,7 +16,7 @@ import pytest
 from fencing.acquisition.timing import StepTime
 from fs.model import GraceStatus
 from hactl.background import Background
-from hactl.cluster.history import Takeover
+from hactl.cluster.history import History, Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.volume import executor
 from hactl.volume.executor import Executor
@@ -23,6 +24,7 @@ from hactl.volume.fenced_disk import HandleLost
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, RunStep, StepDone, StepFailed, Volume, VolumePhase, VolumeStep
 from hactl.volume.timeline import HostClock, Timeline
+from tests.hactl.conftest import PromptFiles
 
 
 class Ports:
@@ -499,5 +501,19 @@ def test_a_disk_that_this_node_could_not_check_for_long_is_in_doubt(monkeypatch:
         failed = await rig.runtime.executor.run(RunStep(step=VolumeStep.VERIFY))
         assert isinstance(failed, StepFailed) and failed.silent
         assert "this node lacks descriptors" in failed.text
+
+    asyncio.run(go())
+
+
+def test_the_history_of_the_taker_itself_accepts_its_takeover(tmp_path: Path) -> None:
+    """The last node that lives cannot get it back from another one."""
+
+    async def go() -> None:
+        rig, history = Rig(), History(tmp_path / "history", PromptFiles(), tmp_path / "former")
+        rig.runtime.feed(LeaseChanged(held=True))
+        rig.assign(1)
+        await rig.until(lambda: bool(rig.takeovers))
+        history.add(history.make("takeover", rig.takeovers[0].as_json(), 0))
+        assert [entry["verdict"] for entry in await history.read()] == ["serving"]
 
     asyncio.run(go())
