@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .process import DaemonProcess, WatchProcess
 
 INPUTS_MAX = 5000
-FOREIGN_DEVICE = "/dev/sdz"
+FOREIGN_DEVICE = "/dev/sdzz"
 """A disk that every host sees, and that is not a volume."""
 
 

@@ -277,6 +277,7 @@ def takeover_cost(volumes: int, nodes: int = 3) -> TakeoverCost:
         cluster = Cluster(world, nodes=nodes, non_voters=max(0, nodes - VOTERS), volumes=volumes, writers=1)
         cluster.start()
         while any(cluster.server(volume) is None for volume in cluster.volumes):
+            assert world.now < 60_000, "some volume is never served"
             world.run_until(world.now + 100)
         world.run_until(world.now + 3000)
         victim = max(cluster.hosts.values(), key=lambda host: len(_served_by(cluster, host)))
