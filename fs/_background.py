@@ -25,12 +25,13 @@ class BackgroundThread:
     def watch(self, fd: int, readable: Callable[[], None]) -> None:
         self._loop.call_soon_threadsafe(self._loop.add_reader, fd, readable)
 
-    def unwatch(self, fd: int) -> None:
-        """Returns when no callback for it runs any more: the caller may close it."""
+    def unwatch(self, *fds: int) -> None:
+        """Returns when no callback for them runs any more: the caller may close them."""
         removed = threading.Event()
 
         def remove() -> None:
-            self._loop.remove_reader(fd)
+            for fd in fds:
+                self._loop.remove_reader(fd)
             removed.set()
 
         self._loop.call_soon_threadsafe(remove)

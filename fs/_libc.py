@@ -1,4 +1,4 @@
-"""System calls that Python 3.11 lacks. Failure raises OSError."""
+"""System calls that Python 3.11 lacks, or wraps in many others. Failure raises OSError."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ CLONE_NEWUTS, CLONE_NEWNET = 0x04000000, 0x40000000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32
 MS_NOSYMFOLLOW, MS_NOATIME, MS_BIND = 256, 1024, 4096
 MNT_DETACH = 2
+_READ_BYTES = 16 << 10
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
@@ -43,3 +44,12 @@ def unshare(flags: int) -> None:
 
 def syncfs(fd: int) -> None:
     _check(_libc.syncfs(fd))
+
+
+def read_text(path: str | os.PathLike[str]) -> str:
+    """A takeover reads dozens of the kernel's files: 4 system calls where `Path.read_text` makes 12."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        return os.fsdecode(b"".join(iter(lambda: os.read(fd, _READ_BYTES), b"")))
+    finally:
+        os.close(fd)

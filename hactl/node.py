@@ -381,7 +381,8 @@ class Node:
         """Into the history of every node, and into the log of this one."""
         entry = self.history.make(kind, body, self.clock.unix_ms())
         self.journal.say(log_line(entry))
-        self._keep(entry)
+        if not self._keep(entry):
+            self.journal.say(f"{WARNING}the history refused this node's own entry; please report it: {entry!r:.500}")
         self.messenger.send("*", TakeoverFinished(takeover=entry))
 
     async def complete_history(self) -> None:
@@ -398,11 +399,11 @@ class Node:
             self._asked += 1
             self.messenger.send(others[self._asked % len(others)], HistoryQuery(known=self.history.known()))
 
-    def _keep(self, entry: dict[str, Any], ended_now: bool = True) -> None:
-        self.history.add(entry)
+    def _keep(self, entry: dict[str, Any], ended_now: bool = True) -> bool:
         if ended_now:
             with contextlib.suppress(KeyError, TypeError):  # it is no takeover
                 self.takeovers.add(entry)
+        return self.history.add(entry)
 
     # -- what is known ------------------------------------------------------------------------------------------
 
@@ -433,14 +434,16 @@ class Node:
         Without a lease no disk is taken: the order may have waited while this node was frozen, and the volume may have
         a new server. L6 of levels.py: if the storage cannot stop other nodes from writing, nothing is mounted either.
         This node's own reading of the label decides, because a new leader has no reports yet."""
-        if step is VolumeStep.ACQUIRE and volume in (rivals := self.facts().contested):
-            return rivals[volume]
-        distrusted = volume in self.config.cluster.fencing.distrust
-        reserves = levels.reservations_hold(self.volumes.seen[volume].label.risk) and not distrusted
-        needs_lease = step is VolumeStep.ACQUIRE or (step is VolumeStep.MOUNT and not reserves)
-        if needs_lease and not await self.gate.leased(clock_ms):
-            return "this node has no lease: another one may serve the volume by now"
-        return ""
+        local = self.volumes.seen[volume]
+        reserves = levels.reservations_hold(local.label.risk) and volume not in self.config.cluster.fencing.distrust
+        if step is not VolumeStep.ACQUIRE and (step is not VolumeStep.MOUNT or reserves):
+            return ""
+        if not await self.gate.leased(clock_ms):  # first: all else may change while it waits
+            why = "it was revoked" if self.view.revoked else "no majority acknowledges it"
+            return f"this node has no lease ({why}): another one may serve the volume by now; see `hactl node list`"
+        if not local.runtime.machine.mine:
+            return "the volume was assigned to another node meanwhile"
+        return self.facts().contested.get(volume, "") if step is VolumeStep.ACQUIRE else ""
 
     # -- commands -----------------------------------------------------------------------------------------------
 

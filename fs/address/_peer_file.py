@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection
-from pathlib import Path
 from typing import Protocol
 
+from fs import _libc
 from fs.address import peers
 from fs.address.peers import Seen, TcpPeer
 
@@ -44,5 +44,5 @@ def connected(addresses: Collection[str] = ()) -> frozenset[TcpPeer]:
     found: frozenset[TcpPeer] = frozenset()
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
-            found |= peers.connected(Path(f"/proc/thread-self/net/{table}").read_text(), addresses)
+            found |= peers.connected(_libc.read_text(f"/proc/thread-self/net/{table}"), addresses)
     return found

@@ -14,6 +14,7 @@ from io import FileIO
 from pathlib import Path
 from typing import TypeVar
 
+from fs import _libc
 from fs.errors import Busy
 from fs.mount import mountinfo
 
@@ -86,18 +87,19 @@ def mapped(prefix: str) -> dict[str, bool]:
 
 def io_done(devices: Iterable[str]) -> int:
     """How many reads and writes of these partitions have ended, by the kernel's counters: no disk I/O."""
-    return sum(_count(device, _READS) + _count(device, _WRITES) for device in devices)
+    return sum(_count(device, _READS, _WRITES) for device in devices)
 
 
 def bytes_read(device: str) -> int:
     return _count(device, _SECTORS_READ) * 512
 
 
-def _count(device: str, field: int) -> int:
+def _count(device: str, *fields: int) -> int:
     try:
-        return int(Path(f"/sys/dev/block/{device_number(device)}/stat").read_text().split()[field])
+        counters = _libc.read_text(f"/sys/dev/block/{device_number(device)}/stat").split()
     except OSError:
         return 0
+    return sum(int(counters[field]) for field in fields)
 
 
 def whole_disk(partition: str) -> str | None:
@@ -125,7 +127,7 @@ def try_ioctl(path: Path | str, request: int, argument: bytes = b"") -> None:
 
 def mounts() -> tuple[mountinfo.Mount, ...]:
     """All that the calling thread sees."""
-    return mountinfo.parse(Path("/proc/thread-self/mountinfo").read_text(errors="surrogateescape"))
+    return mountinfo.parse(_libc.read_text("/proc/thread-self/mountinfo"))
 
 
 def busy(volume: str, device: str, path: Path, last_seen: tuple[str, ...] = ()) -> Busy:

@@ -26,6 +26,7 @@ _BLKFLSBUF = 0x1261
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
 _GOINGDOWN = 0x8004587D
 _GOINGFLAGS_NOLOGFLUSH = 2
+_CHECKPOINT = 0x4004662B  # EXT4_IOC_CHECKPOINT, since Linux 5.14
 
 
 class MountPoint:
@@ -79,16 +80,16 @@ class MountPoint:
     def _errors(self) -> int:
         """ext4's own count. Since "ext4: don't set SB_RDONLY after filesystem errors" (6.12, and 6.1 stable)
         an aborted journal is not shown in the mount options any more; "emergency_ro" came with 6.15."""
-        name = os.path.basename(os.path.realpath(f"/sys/dev/block/{_device.device_number(self.spec.device)}"))
         try:
-            return int(Path(f"/sys/fs/ext4/{name}/errors_count").read_text())
+            name = os.path.basename(os.readlink(f"/sys/dev/block/{_device.device_number(self.spec.device)}"))
+            return int(_libc.read_text(f"/sys/fs/ext4/{name}/errors_count"))
         except (OSError, ValueError):
             return 0
 
     def _errors_at_mount(self) -> int:
         """The superblock also counts older errors. Without our note of their number, none is taken for new."""
         try:
-            return int(self._errors_note.read_text())
+            return int(_libc.read_text(self._errors_note))
         except (OSError, ValueError):
             return self._errors()
 
@@ -184,9 +185,11 @@ class MountPoint:
             )
 
     def flush(self) -> None:
+        """Also empties ext4's journal: the unmount would flush the disk's cache twice for each transaction in it."""
         if self.mounted() is Mounted.OURS:
             with _private.directory(self.path) as top:
                 _libc.syncfs(top)
+            _device.try_ioctl(self.path, _CHECKPOINT, bytes(4))
 
     def unmount(self, force: bool) -> None:
         """Afterwards nothing on this node uses the device.

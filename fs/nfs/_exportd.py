@@ -12,6 +12,7 @@ import errno
 import logging
 import os
 from collections.abc import Iterable
+from io import FileIO
 
 from fs._background import BackgroundThread
 from fs.nfs import export
@@ -60,14 +61,15 @@ class ExportResponder:
     def close(self) -> None:
         """Entries stay in force."""
         channels, self._channels = self._channels, {}
+        if channels:
+            self._background.unwatch(*channels.values())
         for fd in channels.values():
-            self._background.unwatch(fd)
             os.close(fd)
 
 
 def flush() -> None:
     """Drops all entries. Each one keeps the file system busy, so this comes before umount."""
     for cache in ("auth.unix.gid", *reversed(export.CACHES)):
-        with contextlib.suppress(FileNotFoundError), open(f"{_RPC}/{cache}/flush", "w") as file:  # nfsd is not loaded
+        with contextlib.suppress(FileNotFoundError), FileIO(f"{_RPC}/{cache}/flush", "w") as file:  # nfsd is not loaded
             # Drops what was written before this time: far in the future, or entries of this second would stay.
-            file.write(f"{export.NEVER}\n")
+            file.write(f"{export.NEVER}\n".encode())

@@ -84,7 +84,7 @@ class Server:
 
     def _read(self, name: str) -> str:
         try:
-            return (self.control / name).read_text().strip()
+            return _libc.read_text(self.control / name).strip()
         except OSError:
             return ""
 
@@ -137,5 +137,5 @@ def refuse_delegations() -> None:
     Of two clients that had a file open, the first to reclaim is alone for a moment, and gets a delegation. From then on
     it grants itself locks without asking the server. Seen with Linux 7.3; delegations for writing came with 6.6.
     """
-    if _LEASES.read_text().strip() != "0":
+    if _libc.read_text(_LEASES).strip() != "0":
         _LEASES.write_text("0\n")

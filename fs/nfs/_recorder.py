@@ -13,8 +13,7 @@ import select
 import signal
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from fs.mount._record import Record
 from fs.mount.record import Room
@@ -25,6 +24,7 @@ NAME = "hactl-recorder"
 """As the kernel shows it, once it has begun."""
 _POLL_S = 0.005
 _BUSY_S = 1.0
+DEFER_S = 0.1
 
 
 def main() -> None:
@@ -35,7 +35,7 @@ def main() -> None:
     with open("/proc/self/comm", "w") as name:
         name.write(NAME)
     _hold(record)
-    recorded = clients.decode(record.read())
+    registry = Registry(record)
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGIO})
     folder = os.open(f"{pipefs}/nfsd", os.O_RDONLY)
     with suppress(OSError):  # a kernel without dnotify
@@ -46,7 +46,7 @@ def main() -> None:
         except FileNotFoundError:
             signal.sigtimedwait({signal.SIGIO}, _POLL_S)
             continue
-        recorded = serve(pipe, record, recorded)
+        serve(pipe, registry)
         os.close(pipe)
 
 
@@ -62,46 +62,63 @@ def _hold(record: Record) -> None:
         time.sleep(_POLL_S)
 
 
-def serve(pipe: int, record: Record, recorded: Recorded) -> Recorded:
-    """Until nfsd stops."""
-    asked = select.poll()
-    asked.register(pipe, select.POLLIN)
+def serve(pipe: int, registry: Registry) -> None:
+    """Until nfsd stops. SIGTERM waits for what is not written or not answered: without its reply a thread of nfsd
+    would wait for ever."""
     while True:
-        asked.poll()
-        with _uninterrupted():
-            try:
-                requests = list(iter(lambda: os.read(pipe, clients.BYTES_MAX), b""))
-            except OSError:  # EPIPE: the pipe is no more
-                return recorded
-            recorded, replies = answer_all(record, recorded, requests)
-            for reply in replies:
-                with suppress(OSError):  # nfsd stopped meanwhile
-                    os.write(pipe, reply)
-
-
-def answer_all(record: Record, recorded: Recorded, requests: list[bytes]) -> tuple[Recorded, list[bytes]]:
-    """One write for all that nfsd's threads ask at the same time."""
-    after, replies = recorded, []
-    for request in requests:
-        after, more = clients.answer(after, request)
-        replies += more
-    if after != recorded:
+        wait_s = registry.wait_s(time.monotonic())
+        if wait_s is None:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+        select.select([pipe], [], [], wait_s)
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         try:
-            record.write(clients.encode(after))
+            requests = list(iter(lambda: os.read(pipe, clients.BYTES_MAX), b""))
+        except OSError:  # EPIPE: the pipe is no more
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+            return
+        for reply in registry.answer(requests, time.monotonic()):
+            with suppress(OSError):  # nfsd stopped meanwhile
+                os.write(pipe, reply)
+
+
+class Registry:
+    """The record as nfsd knows it. The disk may be behind by `DEFER_S`, in what `recorded.can_wait` allows."""
+
+    def __init__(self, record: Record) -> None:
+        self._record = record
+        self._recorded = clients.decode(record.read())
+        self._due_s: float | None = None
+        self._unsure = False
+        """A write failed, and may have reached the disk all the same."""
+
+    def wait_s(self, now_s: float) -> float | None:
+        """After that time `answer` is to be called, even without requests."""
+        return None if self._due_s is None else max(0.0, self._due_s - now_s)
+
+    def answer(self, requests: list[bytes], now_s: float) -> list[bytes]:
+        """At most one write for all that nfsd's threads ask at the same time."""
+        after, replies = self._recorded, []
+        for request in requests:
+            after, more = clients.answer(after, request)
+            replies += more
+        if after != self._recorded:
+            if self._unsure or not clients.can_wait(self._recorded, after):
+                self._due_s = now_s
+            elif self._due_s is None:
+                self._due_s = now_s + DEFER_S
+        if self.wait_s(now_s) == 0 and not self._write(after):
+            return [clients.reply(request, -errno.EREMOTEIO) for request in requests]
+        self._recorded = after
+        return replies
+
+    def _write(self, recorded: Recorded) -> bool:
+        self._due_s, self._unsure = None, False
+        try:
+            self._record.write(clients.encode(recorded))
         except OSError as error:
             print(f"clients cannot be recorded, and will lose their locks at a takeover: {error}", file=sys.stderr)
-            return recorded, [clients.reply(request, -errno.EREMOTEIO) for request in requests]
-    return after, replies
-
-
-@contextmanager
-def _uninterrupted() -> Iterator[None]:
-    """A thread of nfsd that gets no reply waits for ever."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+            self._unsure = True
+        return not self._unsure
 
 
 if __name__ == "__main__":

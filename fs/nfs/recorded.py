@@ -51,7 +51,7 @@ NOBODY = Recorded(done={})
 
 
 def answer(recorded: Recorded, request: bytes) -> tuple[Recorded, list[bytes]]:
-    """What must be on stable storage before the replies are sent, and those."""
+    """What must be on stable storage before the replies are sent (but see `can_wait`), and those."""
     done, replies = recorded.done, [reply(request)]
     match _HEADER.unpack_from(request)[1]:
         case Question.CREATE:
@@ -72,6 +72,12 @@ def answer(recorded: Recorded, request: bytes) -> tuple[Recorded, list[bytes]]:
         case _:
             replies = [reply(request, -errno.EOPNOTSUPP)]
     return recorded, replies
+
+
+def can_wait(old: Recorded, new: Recorded) -> bool:
+    """Whether nfsd may go on before this change is written: clients have reclaimed, and grace goes on. A server that
+    followed now would not ask who is done."""
+    return new.before is not None and new.before == old.before and old.done.keys() <= new.done.keys()
 
 
 def reply(request: bytes, status: int = 0, content: bytes | None = None) -> bytes:

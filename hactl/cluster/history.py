@@ -150,10 +150,11 @@ class History:
         """A new entry, to be added here and sent to all."""
         return {"kind": kind, "number": self._newest + 1, "unix_ms": int(unix_ms), **body}
 
-    def add(self, entry: dict[str, Any]) -> None:
-        """Returns at once. What is known already or is no entry is left out."""
+    def add(self, entry: dict[str, Any]) -> bool:
+        """Returns at once. False: it is known already or is no entry, and was left out."""
         if text := self._insert(entry):
             self.files.write(f"{self.path}: an entry of the history", partial(self._append, text))
+        return bool(text)
 
     async def read(self, most: int = ENTRIES_MAX, kind: str = TAKEOVER) -> list[dict[str, Any]]:
         """The last entries of that kind ("" = of all), the newest last. Raises HaError if the disk with those of before

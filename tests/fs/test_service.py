@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -114,3 +115,20 @@ def test_much_that_is_open_is_counted_often_only_when_the_end_of_grace_depends_o
     assert max(after - before for before, after in pairwise(last)) < 0.8
     assert len(counts(spec, monkeypatch, 0.5, in_grace=False)) < 5
     assert len(counts(spec, monkeypatch, 0.001, in_grace=False)) > 100
+
+
+@pytest.mark.parametrize(("after_s", "closed", "again"), [(2, False, False), (3, False, True), (0, True, True)])
+def test_a_takeover_trusts_only_a_recent_preparation_that_nothing_undid(
+    spec: VolumeSpec, monkeypatch: pytest.MonkeyPatch, after_s: int, closed: bool, again: bool
+) -> None:
+    service, parts = VolumeService(spec), Mock()
+    for name in ("_namespace", "_assembly", "_address", "_requests", "_server", "_tracker"):
+        monkeypatch.setattr(service, name, parts)
+    monkeypatch.setattr(_service, "time", parts)
+    parts.left_s.return_value, parts.monotonic.return_value = None, 100
+    service.prepare()
+    if closed:
+        service.remove_address()
+    parts.monotonic.return_value += after_s
+    service.ensure_prepared()
+    assert parts.make_links.call_count == 1 + again

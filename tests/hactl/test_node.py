@@ -3,18 +3,52 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from hactl.cluster.history import History
+from hactl.cluster.history import ENTRY_BYTES_MAX, History
 from hactl.cluster.messages import Assign, Assignment, HistoryQuery, HistoryState, Message, OrderNumber
 from hactl.node import Node
 from hactl.volume.state_machine import VolumeStep
 from tests.hactl.conftest import PromptFiles
+
+
+def taker(risk: str, distrust: tuple[str, ...] = ()) -> Any:
+    """A node that is to take v1, and has no lease."""
+    runtime = SimpleNamespace(machine=SimpleNamespace(mine=True))
+    return SimpleNamespace(
+        config=SimpleNamespace(cluster=SimpleNamespace(fencing=SimpleNamespace(distrust=distrust))),
+        volumes=SimpleNamespace(seen={"v1": SimpleNamespace(label=SimpleNamespace(risk=risk), runtime=runtime)}),
+        gate=SimpleNamespace(leased=AsyncMock(return_value=False)),
+        facts=lambda: SimpleNamespace(contested={}),
+        view=SimpleNamespace(revoked=False),
+    )
+
+
+@pytest.mark.parametrize(("step", "why"), [(VolumeStep.ACQUIRE, "a rival"), (VolumeStep.MOUNT, "to another node")])
+def test_what_changes_while_a_node_waits_for_its_lease_counts(step: VolumeStep, why: str) -> None:
+    node = taker("fence")
+
+    async def leased(clock_ms: object) -> bool:
+        node.facts = lambda: SimpleNamespace(contested={"v1": "a rival"})
+        node.volumes.seen["v1"].runtime.machine.mine = step is VolumeStep.ACQUIRE
+        return True
+
+    node.gate.leased = leased
+    assert why in asyncio.run(Node._forbid(node, "v1", step))
+
+
+@pytest.mark.parametrize(("cause", "refused"), [("", False), ("long" * ENTRY_BYTES_MAX, True)], ids=["good", "bad"])
+def test_an_own_entry_that_the_history_refuses_is_logged(tmp_path: Path, cause: str, refused: bool) -> None:
+    node = Mock(history=History(tmp_path / "history", PromptFiles(), tmp_path / "former"))
+    node.clock.unix_ms, node._keep = lambda: 1, partial(Node._keep, node)
+    Node.record(node, "leader", {"cause": cause, "node": "n2", "term": 1})
+    assert ("refused" in node.journal.say.call_args.args[0]) is refused
 
 
 @pytest.mark.parametrize(("risk", "distrust"), [("fence", ()), ("", ("v1",)), ("room", ())])
@@ -22,12 +56,7 @@ def test_without_a_lease_nobody_begins_to_write_where_the_disk_refuses_nobody(
     risk: str, distrust: tuple[str, ...]
 ) -> None:
     """By the label alone: no report of anybody is there."""
-    node: Any = SimpleNamespace(
-        config=SimpleNamespace(cluster=SimpleNamespace(fencing=SimpleNamespace(distrust=distrust))),
-        volumes=SimpleNamespace(seen={"v1": SimpleNamespace(label=SimpleNamespace(risk=risk))}),
-        gate=SimpleNamespace(leased=AsyncMock(return_value=False)),
-        facts=lambda: SimpleNamespace(contested={}),
-    )
+    node = taker(risk, distrust)
     told = [asyncio.run(Node._forbid(node, "v1", step)) for step in (VolumeStep.ACQUIRE, VolumeStep.MOUNT)]
     assert ["no lease" in why for why in told] == [True, risk != "room"]
 

@@ -264,3 +264,12 @@ def test_a_volume_stops_starts_and_loses_its_address_beside_another_one(
     assert one.do("observe")["address_left_s"] is not None
     assert two.do("observe")["address_left_s"] is not None
     assert max(load.end()["stalls"]) < 2000
+
+
+def test_a_flush_leaves_the_unmount_an_empty_journal(fresh: Callable[[str], Start]) -> None:
+    server = fresh("ext4")()
+    server.do("mount")
+    start = f"dumpe2fs -h {DISK}2 2>/dev/null | sed -n 's/^Journal start://p'"
+    assert int(server.node.sh(f"touch /srv/v1/export/file; sync; {start}")) != 0
+    server.do("flush")
+    assert int(server.node.sh(start)) == 0

@@ -2,11 +2,12 @@
 
 import errno
 import struct
+from itertools import product
 from typing import Any
 
 import pytest
 
-from fs.nfs import _recorder
+from fs.nfs._recorder import DEFER_S, Registry
 from fs.nfs.recorded import BYTES_MAX, Question, Recorded, answer, decode, encode
 
 A, B = b"Linux NFSv4.2 a", b"Linux NFSv4.2 b\0\xff"
@@ -79,21 +80,62 @@ def test_what_is_written_is_read_back(before: dict[bytes, bytes] | None) -> None
 class Disk:
     """In place of a `Record`."""
 
-    def __init__(self) -> None:
-        self.written: list[Recorded] = []
-        self.fails = False
+    def __init__(self, found: Recorded) -> None:
+        self.has, self.writes, self.fails = found, 0, False
+
+    def read(self) -> bytes:
+        return encode(self.has)
 
     def write(self, content: bytes) -> None:
+        self.has = decode(content)
+        self.writes += 1
         if self.fails:
-            raise OSError("reservation conflict")
-        self.written.append(decode(content))
+            raise OSError("the reply was lost")
+
+
+BOTH = {A: b"", B: b""}
+
+
+def registry_of(found: Recorded) -> tuple[Registry, Disk]:
+    disk: Any = Disk(found)
+    return Registry(disk), disk
 
 
 def test_nfsd_hears_that_a_client_is_recorded_when_the_disk_has_it() -> None:
-    disk: Any = Disk()
-    questions = [ask(Question.CREATE, A), ask(Question.CREATE, B)]
-    recorded, replies = _recorder.answer_all(disk, Recorded(done={}), questions)
-    assert disk.written == [recorded] and recorded.done.keys() == {A, B} and statuses(replies) == [0, 0]
+    registry, disk = registry_of(Recorded(done={}))
+    assert statuses(registry.answer([ask(Question.CREATE, A), ask(Question.CREATE, B)], 0)) == [0, 0]
+    assert (disk.has, disk.writes) == (Recorded(done=BOTH), 1)
     disk.fails = True
-    after, replies = _recorder.answer_all(disk, recorded, [ask(Question.REMOVE, A)])
-    assert (after, statuses(replies)) == (recorded, [-errno.EREMOTEIO])
+    assert statuses(registry.answer([ask(Question.REMOVE, A)], 0)) == [-errno.EREMOTEIO]
+
+
+def test_clients_that_reclaim_do_not_wait_for_the_disk() -> None:
+    registry, disk = registry_of(Recorded(done={}, before=BOTH))
+    for name, now_s in ((A, 0), (B, DEFER_S / 2)):
+        assert statuses(registry.answer([ask(Question.CREATE, name)], now_s)) == [0]
+        assert (disk.writes, registry.wait_s(now_s)) == (0, DEFER_S - now_s)
+    registry.answer([], DEFER_S)
+    assert (disk.has, disk.writes, registry.wait_s(DEFER_S)) == (Recorded(done=BOTH, before=BOTH), 1, None)
+
+
+def test_after_a_write_that_failed_nothing_is_deferred() -> None:
+    """That one may have ended grace on the disk."""
+    registry, disk = registry_of(Recorded(done={}, before=BOTH))
+    disk.fails = True
+    registry.answer([ask(Question.GRACE_DONE)], 0)
+    disk.fails = False
+    registry.answer([ask(Question.CREATE, A)], 0)
+    assert A in disk.has.may_reclaim
+
+
+def test_whenever_the_server_fails_the_next_one_finds_who_may_reclaim() -> None:
+    questions = [ask(Question.GRACE_START), ask(Question.GRACE_DONE)]
+    questions += [ask(kind, name) for kind in (Question.CREATE, Question.REMOVE) for name in (A, B)]
+    for asked in product(questions, repeat=4):
+        known = Recorded(done={A: b""})
+        registry, disk = registry_of(known)
+        for question in asked:
+            known = play(known, question)
+            registry.answer([question], 0)
+            assert (disk.has.may_reclaim, disk.has.before) == (known.may_reclaim, known.before)
+            assert disk.has.done.keys() <= known.done.keys()
