@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from subprocess import PIPE
 
-from hwlab.bench.figures import Figures, meter
+from hwlab.bench.figures import Figures, meter, whole_hosts
 from hwlab.checker.clocks import now_ms
 from hwlab.cluster import setup
 from hwlab.cluster.faults import NODEWATCH
@@ -110,6 +110,7 @@ def measure(engine: MeasuredEngine, hosts: Sequence[Host], log: LogFunction) -> 
         for done in in_parallel(lambda host: host.command.run(argv, timeout_s=WINDOW_S + TIMEOUT_S), hosts):
             for quantity, value in json.loads(done.stdout)[engine.unit].items():
                 figures.setdefault(quantity, []).append(value)
+    figures |= whole_hosts(hosts, WINDOW_S)
     in_parallel(stop, hosts)
     return figures
 

@@ -2,7 +2,10 @@
 
 import json
 import statistics
+import time
 from collections.abc import Mapping, Sequence
+
+from hwlab.machines.protocols import Host
 
 Figures = Mapping[str, Mapping[str, Sequence[float]]]
 """What was measured -> unit or quantity -> all values."""
@@ -37,6 +40,20 @@ print(json.dumps({unit: {"CPU, %": 100 * (cpu_s(each) - before[unit]) / passed_s
 def meter(interface: str, window_s: float, *units: str) -> list[str]:
     """The command that prints, for each unit, quantity -> value."""
     return ["python3", "-c", METER, interface, f"{window_s:g}", *units]
+
+
+def whole_hosts(hosts: Sequence[Host], window_s: float) -> dict[str, list[float]]:
+    """What each guest takes of a processor with all that runs in it, as this machine counts it; {} for real hosts.
+
+    User-Mode Linux itself counts in ticks of 10 ms, and also while another guest has the processor: by `meter` two
+    daemons take more than the whole guest does."""
+    clocks = [host.cpu_s for host in hosts if host.cpu_s is not None]
+    if not clocks:
+        return {}
+    before = [(clock(), time.monotonic()) for clock in clocks]
+    time.sleep(window_s)
+    pairs = zip(clocks, before, strict=True)
+    return {"whole host, %": [100 * (clock() - cpu_s) / (time.monotonic() - at_s) for clock, (cpu_s, at_s) in pairs]}
 
 
 def medians(figures: Figures) -> dict[str, dict[str, float]]:

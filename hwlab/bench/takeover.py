@@ -6,7 +6,7 @@ import sys
 from datetime import date
 from pathlib import Path
 
-from hwlab.bench.figures import Figures, medians, meter
+from hwlab.bench.figures import Figures, medians, meter, whole_hosts
 from hwlab.cluster.client import read_status
 from hwlab.cluster.setup import wait_for_leader
 from hwlab.cluster.stage import LabStage
@@ -29,24 +29,25 @@ RECORD = PROJECT_DIR / "docs" / "bench.jsonl"
 def compare(lab: Lab, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
     """This build, then the last release on the same hosts. The medians are appended to the record."""
     stage, made = LabStage(lab), commit()
-    figures = {f"{name}: this build": row for name, row in run(stage, out_dir, log, runs=runs).items()}
+    figures = {f"{name}: this build": row for name, row in run(lab, stage, out_dir, log, runs=runs).items()}
     # The last release can take the volume once that was mounted anew beside it (the drill rolling-upgrade).
     stage.heal(log)
     now = read_status(stage, stage.nodes.values())
     stage.fault("previous-release", min(set(stage.nodes.values()) - {now.server, now.following}))
     wait_for_leader(lab.with_role(HostRole.NODE))
     lab.hosts[now.server].command.run(["hactl", "volume", "move", stage.share.volume, now.following], timeout_s=90)
-    before = run(LabStage(lab, ensure_previous), out_dir / "previous", log, runs=runs)
+    before = run(lab, LabStage(lab, ensure_previous), out_dir / "previous", log, runs=runs)
     figures |= {f"{name}: last release": row for name, row in before.items()}
     with RECORD.open("a") as record:
         print(json.dumps({"date": str(date.today()), "commit": made, "medians": medians(figures)}), file=record)
     return dict(sorted(figures.items()))
 
 
-def run(stage: Stage, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
+def run(lab: Lab, stage: Stage, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
     """Stalls are those of valid runs; each run's timeline goes to stderr, its report below `out_dir`."""
     stage.heal(log)
     figures = idle(stage, log)
+    figures["idle node"] |= whole_hosts(lab.with_role(HostRole.NODE), IDLE_S)
     for name in DRILLS:
         with contextlib.redirect_stdout(sys.stderr):
             done = run_drill(load_drill(name), runs=runs, stage=stage, out_dir=out_dir / name)

@@ -103,15 +103,17 @@ class LocalLab(Lab):
             handshake_s=HANDSHAKE_S[spec.driver],
         )
         guest = Guest(lab=self.name, spec=spec, topology=self.topology)
+        power = GuestPower(guest, command)
         return Host(
             name=spec.name,
             role=spec.role,
             addresses=spec.addresses,
             command=command,
-            power=GuestPower(guest, command),
+            power=power,
             console=lambda: _read(guest.directory / "console.log"),
             links={network: netns.TapLink(self.name, spec.name, network) for network in spec.addresses},
             peers=self.topology.peers(spec.name),
+            cpu_s=lambda: procs.session_cpu_s(power.processes()[0]),
         )
 
 

@@ -39,6 +39,17 @@ def is_session_leader(pid: int) -> bool:
     return stat is not None and int(stat[_SESSION]) == pid and stat[_STATE] not in "ZX"
 
 
+def session_cpu_s(leader: int) -> float:
+    """The processor time of all threads that live in the session of this process."""
+    total_ns = 0
+    for entry in Path("/proc").glob("[0-9]*"):
+        stat = _stat(int(entry.name))
+        if stat is not None and int(stat[_SESSION]) == leader:
+            with contextlib.suppress(OSError):  # it ended meanwhile
+                total_ns += sum(int(each.read_text().split()[0]) for each in entry.glob("task/*/schedstat"))
+    return total_ns / 1e9
+
+
 def started_by(program: Path) -> list[int]:
     """Living processes that run `program`, or are about to (through nsenter or an interpreter); leaders first.
 

@@ -68,6 +68,7 @@ class Host:
     `console` returns the kernel log and journal of all boots as seen from outside; it survives a power loss.
     `interfaces`: network -> name of the interface on the host, where it is not the network's own name.
     `peers`: what other nodes send from on the service network: their addresses, and those of volumes.
+    `cpu_s`: of a guest that runs, the processor time that it took of this machine, with its kernel.
     """
 
     name: str
@@ -79,6 +80,7 @@ class Host:
     links: Mapping[str, Link]
     interfaces: Mapping[str, str] = field(default_factory=dict)
     peers: tuple[str, ...] = ()
+    cpu_s: Callable[[], float] | None = None
 
     def sh(self, script: str, *arguments: str, timeout_s: float = 60, check: bool = True) -> str:
         """Run a shell script; returns what it printed."""

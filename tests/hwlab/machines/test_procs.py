@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -51,6 +52,17 @@ def test_all_processes_of_a_program_are_found_its_leader_first(
     assert found[0] == leader.pid
     assert len(found) == 2
     assert [procs.is_session_leader(pid) for pid in found] == [True, False]
+
+
+def test_a_session_is_charged_for_all_its_processes_and_no_others(leader: "subprocess.Popen[bytes]") -> None:
+    busy = "import time\nwhile time.process_time() < 0.3: pass\nprint(flush=True)\ninput()"
+    argv = ["sh", "-c", '"$@"; true', "sh", sys.executable, "-c", busy]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as shell:
+        assert shell.stdout is not None
+        shell.stdout.readline()
+        spent_s, idle_s = procs.session_cpu_s(shell.pid), procs.session_cpu_s(leader.pid)
+        shell.communicate(b"\n")
+    assert idle_s < 0.25 < spent_s
 
 
 def test_another_program_with_a_similar_name_is_left_alone(leader: "subprocess.Popen[bytes]", program: Path) -> None:
