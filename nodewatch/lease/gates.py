@@ -17,6 +17,8 @@ from nodewatch.config.timing import ANSWER_MS, Timing
 from nodewatch.ipc.view import GateState
 
 _CLOSE_AGAIN_MS = 100
+RENEWAL_MS = 25
+"""A renewal by lifetime may take so long on a busy host."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -65,14 +67,19 @@ class Gates:
         until = [gate.kernel_until_ms for gate in self.held.values() if not gate.closed]
         return max(self._forgotten_until_ms, *until, 0)
 
-    def due(self, now_ms: int, until_ms: int) -> tuple[str, ...]:
+    def due(self, now_ms: int, until_ms: int, *, tight: bool = False) -> tuple[str, ...]:
         """All gates that may be renewed, if it is time: every three quarters of a heartbeat, or when there is a new
         one; exact ones whenever their deadline moves to `until_ms`.
 
         All or none: Linux looks for expired addresses 1 s after the newest renewal of *any* of them, so one that was
-        renewed alone would keep the others open longer than their lifetime."""
+        renewed alone would keep the others open longer than their lifetime.
+
+        `tight`: a renewal by lifetime might end too late, and that closes the gates. So it waits for the next
+        acknowledgement while half of their lifetime is left."""
         wanted = tuple(volume for volume, gate in self.held.items() if not gate.latched)
         pause = self._timing.heartbeat_ms * 3 // 4
+        if tight and not self.exact(now_ms):
+            pause = self._timing.gate_lifetime_s * 1000 // 2
         due = now_ms - self._batch_ms >= pause or any(self.held[volume].tried_ms is None for volume in wanted)
         if self.exact(now_ms):
             shut = any(self.held[volume].renewed_ms is None for volume in wanted)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nodewatch import events as ev
+from nodewatch.lease.gates import RENEWAL_MS
 from nodewatch.lease.watchdog import Condition, Watchdog
 from nodewatch.liveness import pace
 from nodewatch.state import FAR_MS, State
@@ -57,7 +58,7 @@ def serve(state: State) -> None:
         if closing:
             state.effects.append(ev.CloseGates(volumes=closing))
     elif now <= not_after_ms:
-        due = gates.due(now, until_ms)
+        due = gates.due(now, until_ms, tight=now + RENEWAL_MS > not_after_ms)
         if due:
             state.effects.append(ev.RenewGates(volumes=due, not_after_ms=not_after_ms, until_ms=until_ms))
 

@@ -25,6 +25,13 @@ def test_all_gates_are_renewed_together() -> None:
     assert mine.due(100, 0) == ("v1", "v2", "v3")
 
 
+def test_a_renewal_that_might_end_too_late_waits_while_the_gate_has_time() -> None:
+    mine = gates("v1")
+    assert mine.due(0, 0, tight=True) == ("v1",)
+    mine.renewed({"v1": True}, 0, 9999)
+    assert [mine.due(now_ms, 0, tight=True) for now_ms in (160, 499, 500)] == [(), (), ("v1",)]
+
+
 def test_a_gate_is_open_for_its_lifetime_after_a_renewal() -> None:
     mine = gates("v1")
     assert mine.states(0) == {"v1": "closed"}
