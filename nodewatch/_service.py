@@ -1,7 +1,7 @@
 """The process: one loop over the engine, hactld's socket and the clock, around the core. See `core.py` for what it
 decides.
 
-No asyncio: a plain `selectors` loop keeps the process small and its way from packet to answer short.
+No asyncio: a plain epoll loop keeps the process small and its way from packet to answer short.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import base64
 import gc
 import json
 import os
-import selectors
+import select
 import signal
 import socket
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Container
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
@@ -31,7 +31,7 @@ from nodewatch.consensus.stable import next_generation
 from nodewatch.core import NodeWatch
 from nodewatch.engines._builtin import BuiltinEngine
 from nodewatch.engines._corosync import CorosyncEngine
-from nodewatch.engines.interface import Engine, EngineRefused, EngineUnreachable
+from nodewatch.engines._interface import Engine, EngineRefused, EngineUnreachable
 from nodewatch.ipc._server import Connection, Listener, encode
 from nodewatch.ipc.commands import event_of
 from nodewatch.ipc.view import encode_view
@@ -87,7 +87,6 @@ class Service:
         file = StableFile(state)
         # From here on no older node watch of this host runs: what the start's time means in the proof of lease/own.py.
         loaded = file.load()
-        self._selector = selectors.DefaultSelector()
         self._config, self._me = config, me
         self._engine = self._open_engine()
         stored = replace(loaded, generation=next_generation(loaded, int(time.time() * 1000)))
@@ -109,7 +108,10 @@ class Service:
             exact_gates=not refused,
         )
         self._listener = Listener(socket_path)
+        self._handlers = {self._wake_fd: self._woken, self._listener.fileno(): self._connect}
         self._connections: dict[int, Connection] = {}
+        self._blocked: set[int] = set()
+        """Connections that have something to send, and wait until they can."""
         self._gates = HeldGates(exact=not refused)
         self._queue: deque[ev.Event] = deque()
         self._feeding = False
@@ -148,10 +150,8 @@ class Service:
         """Until SIGTERM or SIGINT."""
         for signum in (signal.SIGTERM, signal.SIGINT):
             signal.signal(signum, self._signalled)
-        register = self._selector.register
-        register(self._engine, selectors.EVENT_READ, self._receive)
-        register(self._wake_fd, selectors.EVENT_READ, self._woken)
-        register(self._listener, selectors.EVENT_READ, self._connect)
+        for fd in self._handlers:
+            self._engine.poll.register(fd, select.EPOLLIN)
         if realtime:
             enable_realtime()
         gc.collect()
@@ -169,15 +169,15 @@ class Service:
         if wait_ms <= 0:
             self._feed(ev.Tick(now_ms=now))
             return
-        if now >= self._receive_due_ms:
-            self._receive()
-            return  # what came may have moved the deadline
-        for key, mask in self._selector.select(wait_ms / 1000):
-            handler: Callable[..., None] = key.data
-            if isinstance(key.fileobj, Connection):
-                handler(key.fileobj, mask)
-            else:
-                handler()
+        receives = now >= self._receive_due_ms
+        ready = dict(self._engine.poll.poll(0 if receives else wait_ms / 1000))
+        if receives or ready.keys() - self._handlers.keys() - self._connections.keys():
+            self._receive(ready)
+        for fd, mask in ready.items():
+            if fd in self._connections:
+                self._talk(self._connections[fd], mask)
+            elif fd in self._handlers:
+                self._handlers[fd]()
 
     def _end(self) -> None:
         """Shut the gates, say goodbye, end. The address must not outlive this process in service."""
@@ -200,13 +200,13 @@ class Service:
         if written is not None:
             self._feed(ev.Persisted(now_ms=clock_ms(), stable=written))
 
-    def _receive(self) -> None:
+    def _receive(self, ready: Container[int]) -> None:
         self._receive_due_ms = self._turn_ms + _RECEIVE_EVERY_MS
-        for arrival in self._engine.receive():
+        for arrival in self._engine.receive(ready):
             if isinstance(arrival, ev.Log):
                 log(arrival.text, arrival.serious)
             else:
-                self._feed(replace(arrival, now_ms=clock_ms()))
+                self._feed(arrival if arrival.now_ms else replace(arrival, now_ms=clock_ms()))
 
     def _connect(self) -> None:
         accepted = self._listener.accept(len(self._connections))
@@ -214,15 +214,13 @@ class Service:
             log(accepted, serious=True)
         elif accepted is not None:
             self._connections[accepted.fileno()] = accepted
-            self._selector.register(accepted, selectors.EVENT_READ, self._talk)
+            self._engine.poll.register(accepted, select.EPOLLIN)
             accepted.send(self._view())
 
     def _talk(self, connection: Connection, mask: int) -> None:
-        if connection.fileno() not in self._connections:
-            return  # hung up earlier in this turn
-        if mask & selectors.EVENT_WRITE:
+        if mask & select.EPOLLOUT:
             connection.flush()
-        if mask & selectors.EVENT_READ:
+        if mask & ~select.EPOLLOUT:  # also an error, or the end
             try:
                 received = connection.receive()
             except ValueError as error:
@@ -285,7 +283,8 @@ class Service:
         connection.is_daemon = True
 
     def _hang_up(self, connection: Connection) -> None:
-        self._selector.unregister(connection)
+        self._engine.poll.unregister(connection)
+        self._blocked.discard(connection.fileno())
         del self._connections[connection.fileno()]
         connection.close()
         if connection.is_daemon:
@@ -378,6 +377,6 @@ class Service:
             connection.overflowed = False
             self._hang_up(connection)
             return
-        mask = selectors.EVENT_READ | (selectors.EVENT_WRITE if connection.waiting else 0)
-        if self._selector.get_key(connection).events != mask:
-            self._selector.modify(connection, mask, self._talk)
+        if connection.waiting != (connection.fileno() in self._blocked):
+            self._blocked ^= {connection.fileno()}
+            self._engine.poll.modify(connection, select.EPOLLIN | (select.EPOLLOUT if connection.waiting else 0))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 from pathlib import Path
@@ -14,13 +15,25 @@ _PARTITION = re.compile(r"part(\d+)-mpath-")
 _FAILED_PATH = re.compile(r" (\d+:\d+) F ")
 _STATUS = ("dmsetup", "status", "--target", "multipath")
 _STATUS_S = 5.0
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+"""No text in sysfs is longer."""
+
+
+def read_attribute(name: str, path: str) -> str:
+    """As `attribute`, but raises OSError. In 3 system calls, where `Path.read_text` makes 12: every look at a disk
+    reads a dozen of them."""
+    descriptor = os.open(f"{SYS_BLOCK}/{name}/{path}", os.O_RDONLY)
+    try:
+        # a device may answer with any bytes
+        return " ".join(os.read(descriptor, _PAGE_BYTES).decode(errors="backslashreplace").split())
+    finally:
+        os.close(descriptor)
 
 
 def attribute(name: str, path: str) -> str:
     """An attribute of a block device in sysfs, "" if it has none. OSError only for what `is_shortage` knows."""
     try:
-        # a device may answer with any bytes
-        return " ".join((SYS_BLOCK / name / path).read_text(errors="backslashreplace").split())
+        return read_attribute(name, path)
     except OSError as error:
         if is_shortage(error):
             raise

@@ -305,7 +305,7 @@ def _wrong(state: str, good: str) -> str:
 def size_bytes(device: str) -> int:
     """Bytes of a disk or partition."""
     name = os.path.basename(os.path.realpath(device))
-    return int((Path("/sys/class/block") / name / "size").read_text()) * SECTOR_BYTES
+    return int(_device_mapper.read_attribute(name, "size")) * SECTOR_BYTES
 
 
 def in_use(device: str) -> str:

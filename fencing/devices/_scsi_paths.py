@@ -219,10 +219,15 @@ def _delete(name: str) -> None:
         (SYS_BLOCK / name / "device/delete").write_text("1")
 
 
+def retired() -> list[Path]:
+    """A note for each retired path, named by its SCSI address. Does not block."""
+    return sorted((RUN / "retired").glob("*:*:*:*"))
+
+
 def bring_back() -> list[str]:
     """Scan for every retired path whose transport is up again; returns their SCSI addresses. May block."""
     scanned = []
-    for note in sorted((RUN / "retired").glob("*:*:*:*")):
+    for note in retired():
         host, channel, target, lun = note.name.split(":")
         if Path("/sys/class/scsi_device", note.name).exists() or not Path(f"/sys/class/scsi_host/host{host}").exists():
             note.unlink(missing_ok=True)

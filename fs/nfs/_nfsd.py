@@ -73,7 +73,7 @@ class Server:
             return ()
         for entry in entries:
             with contextlib.suppress(OSError, ValueError):  # it left meanwhile
-                info, states = (entry / "info").read_text(), (entry / "states").read_text()
+                info, states = _libc.read_text(entry / "info"), _libc.read_text(entry / "states")
                 found.append(clients.parse_client(entry.name, info, states))
         return tuple(found)
 

@@ -23,7 +23,7 @@ from nodewatch.config.options import LEVELS, POWER
 from nodewatch.config.timing import TimingRow
 from nodewatch.engines import corosync
 from nodewatch.engines._cpg import read_facts
-from nodewatch.engines.interface import EngineUnreachable
+from nodewatch.engines._interface import EngineUnreachable
 
 
 @click.command()

@@ -17,6 +17,7 @@ from typing import TypeVar, assert_never
 from fencing.errors import is_shortage
 from fs._service import VolumeService
 from fs._units import Units
+from fs.model import Usage
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.nfs.grace import Reclaiming
 from hactl.cluster.messages import ClientCounts
@@ -80,9 +81,6 @@ class Executor:
         self._busy_until_s = 0.0
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
-        self._look_thread = ThreadPoolExecutor(1, thread_name_prefix=f"look-{self._volume}")
-        """Checks the mount, without disk I/O: a write to the volume (the list of peers) may wait for a path on the
-        service's thread, and a check of the handle must not wait for that."""
 
     async def run(self, run: RunStep) -> StepDone | StepFailed:
         """Every exception becomes a StepFailed."""
@@ -227,10 +225,15 @@ class Executor:
 
     async def _check(self, step: VolumeStep) -> bool:
         """Is the handle good, and its file system, if one is mounted? While clients reclaim: are they done?"""
-        await self.on_disk(self.disk.verify)
-        if await asyncio.get_running_loop().run_in_executor(self._look_thread, lambda: self._made().damaged()):
-            raise FileSystemDamaged(f"volume {self._volume}: its file system shut itself down after an error")
+        await self.on_disk(self._verify)
         return step is VolumeStep.VERIFY or await self.on_service(self._out_of_grace)
+
+    def _verify(self) -> None:
+        """The mount is checked on the disk's thread, too. That takes no disk I/O, while the service's thread may be
+        waiting for a path with a write (the list of peers)."""
+        self.disk.verify()
+        if self._made().damaged():
+            raise FileSystemDamaged(f"volume {self._volume}: its file system shut itself down after an error")
 
     def _out_of_grace(self, service: VolumeService) -> bool:
         """Ends the grace when `fs/nfs/grace.py` allows it."""
@@ -264,6 +267,17 @@ class Executor:
         status = await self.on_service(lambda service: service.save_peers())
         if status.active is False and self._reclaiming is None:
             self.clients = ClientCounts(known=status.connected, back=status.connected, states=status.states)
+
+    async def inspect(self) -> tuple[str, int, Usage | None]:
+        """Of a volume that is served: what is wrong with its services or snapshots, when the newest snapshot was made,
+        and how full it is."""
+
+        def look(service: VolumeService) -> tuple[str, int, Usage | None]:
+            failed = service.failed_units()
+            snapshot_unix_s, full = self._within(MAKE_WITHIN_S, service.snapshots.watch)
+            return failed or full, snapshot_unix_s, service.usage()
+
+        return await self.on_service(look)
 
     async def _units(self, do: Callable[[VolumeService], str]) -> None:
         """The administrator's services, which keep no volume from being served or left."""

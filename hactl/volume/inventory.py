@@ -19,7 +19,7 @@ from typing import Any
 
 from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET, open_lun, path_states
 from fencing.devices._partitions import grow_data, partition
-from fencing.devices._scsi_paths import bring_back
+from fencing.devices._scsi_paths import bring_back, retired
 from fencing.errors import FencingError, some
 from fencing.label import MIRROR, SINCE, Disk, Label, MemberState, age
 from fencing.port import Lun
@@ -498,6 +498,8 @@ class Inventory:
     async def bring_paths_back(self) -> None:
         """Paths that an acquisition took out of use, once their transport is up again. May wait for ever."""
         with contextlib.suppress(OSError):
+            if not retired():
+                return
             for address in await asyncio.get_running_loop().run_in_executor(self._paths_thread, bring_back):
                 self.log(f"path={address}: its transport is up again, scanned for it")
 
@@ -541,10 +543,7 @@ class Inventory:
                     each.why, each.checked_s = "", self.clock.monotonic_s()  # its machine checks the disk all the time
                     with contextlib.suppress(Exception):
                         await executor.tend_clients()
-                    each.services = await executor.on_service(lambda service: service.failed_units())
-                    each.snapshot_unix_s, full = await executor.on_snapshots(lambda own: own.watch())
-                    each.services = each.services or full
-                    each.usage = await executor.on_service(lambda service: service.usage())
+                    each.services, each.snapshot_unix_s, each.usage = await executor.inspect()
                     self.background.start(self._change_luns(each))
                 elif each.runtime.machine.phase in TAKING:
                     with contextlib.suppress(Exception):  # the handle keeps what is found; the machine verifies it

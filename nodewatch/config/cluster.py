@@ -77,7 +77,7 @@ class ClusterConfig:
     witness: tuple[str, ...] = ()
     """WWIDs of the LUNs that have one vote together, ascending: `witness/rules.py`."""
     engine: str = BUILTIN
-    """What carries heartbeats and says who is there: `nodewatch/engines/interface.py`."""
+    """What carries heartbeats and says who is there: `nodewatch/engines/_interface.py`."""
     fencing: options.Fencing = field(default_factory=options.Fencing)
     exercise: options.Exercise | None = None
     """None = what is not in use is not exercised."""

@@ -8,32 +8,33 @@ from __future__ import annotations
 import functools
 import select
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 
+from nodewatch._host import clock_ms
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
+from nodewatch.engines._interface import Arrival, EngineUnreachable
 from nodewatch.engines._udp import UdpLink
-from nodewatch.engines.interface import Arrival, EngineUnreachable
 from nodewatch.events import Datagram, LinkChanged, Log
 from nodewatch.liveness._links import LinkMonitor
 
-_STRAYS_EVERY_S = 0.2
+_STRAYS_EVERY_MS = 200
 
 Screen = Callable[[int, str, bytes], bool]
 """Is a datagram worth a step of the core? By link, sender's address and datagram."""
 
 
 class BuiltinEngine:
-    """`nodewatch.engines.interface.Engine` on this node's own sockets."""
+    """`nodewatch.engines._interface.Engine` on this node's own sockets."""
 
     def __init__(self, config: ClusterConfig, me: NodeConfig, *, patience_s: float, screen: Screen) -> None:
         """At boot the addresses may come a little later than we do: wait for the first so long. Raises
         EngineUnreachable after that."""
         self._config, self._me, self._screen = config, me, screen
-        self._ready = select.epoll()
+        self.poll = select.epoll()
         self._links: list[UdpLink | None] = [None] * len(me.addresses)
         self._news: list[Arrival] = []
         """What `receive` gives first."""
-        self._strays_due_s = 0.0
+        self._strays_due_ms = 0
         self._monitor: LinkMonitor | None = None
         give_up = time.monotonic() + patience_s
         while all(troubles := [self._listen(number) for number in range(len(self._links))]):
@@ -45,9 +46,6 @@ class BuiltinEngine:
                 self._news.append(LinkChanged(now_ms=0, link=number, trouble=trouble))
         self._watch_links()
 
-    def fileno(self) -> int:
-        return self._ready.fileno()
-
     def send(self, to: tuple[int, ...], datagram: bytes, link: int | None = None) -> list[str]:
         lost: list[str] = []
         for number, each in enumerate(self._links):
@@ -55,23 +53,22 @@ class BuiltinEngine:
                 lost += each.send(to, datagram)
         return lost
 
-    def receive(self) -> Iterator[Arrival]:
-        ready = {fd for fd, _ in self._ready.poll(0)}
+    def receive(self, ready: Container[int]) -> Iterator[Arrival]:
         if self._monitor is not None and self._monitor.fileno() in ready:
             self._take_reports(self._monitor)
         news, self._news = self._news, []
         yield from news
-        now_s = time.monotonic()
-        if strays := now_s >= self._strays_due_s:
-            self._strays_due_s = now_s + _STRAYS_EVERY_S
+        now_ms = 0
         for number, link in enumerate(self._links):
-            if link is None:
-                continue
-            for data, source in link.receive(ready):
-                yield Datagram(now_ms=0, data=data, source=source, link=number)
-            stray = link.receive_stray() if strays else None
-            if stray is not None:
-                yield Datagram(now_ms=0, data=stray[0], source=stray[1], link=number)
+            for data, source in link.receive(ready) if link is not None else ():
+                now_ms = clock_ms()
+                yield Datagram(now_ms=now_ms, data=data, source=source, link=number)
+        now_ms = now_ms or clock_ms()
+        if now_ms >= self._strays_due_ms:
+            self._strays_due_ms = now_ms + _STRAYS_EVERY_MS
+            for number, link in enumerate(self._links):
+                if link is not None and (stray := link.receive_stray()) is not None:
+                    yield Datagram(now_ms=0, data=stray[0], source=stray[1], link=number)
 
     def configure(self, config: ClusterConfig) -> None:
         self._config = config
@@ -85,7 +82,7 @@ class BuiltinEngine:
         for link in self._links:
             if link is not None:
                 link.close()
-        self._ready.close()
+        self.poll.close()
 
     def _peers(self, link: int) -> dict[int, str]:
         """Where the others listen on that link."""
@@ -96,7 +93,7 @@ class BuiltinEngine:
         address, port = self._me.addresses[number], self._config.port
         try:
             worth = functools.partial(self._screen, number)
-            self._links[number] = UdpLink(address, port, self._peers(number), worth, self._ready)
+            self._links[number] = UdpLink(address, port, self._peers(number), worth, self.poll)
         except OSError as error:
             return f"cannot listen on {address} port {port}: {error.strerror}"
         return ""
@@ -108,11 +105,11 @@ class BuiltinEngine:
         except OSError as error:
             self._news.append(Log(text=f"heartbeat links are not monitored: {error.strerror}", serious=True))
         else:
-            self._ready.register(self._monitor, select.EPOLLIN)
+            self.poll.register(self._monitor, select.EPOLLIN)
 
     def _forget_monitor(self) -> None:
         if self._monitor is not None:
-            self._ready.unregister(self._monitor)
+            self.poll.unregister(self._monitor)
             self._monitor.close()
             self._monitor = None
 

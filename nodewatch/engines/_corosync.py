@@ -13,12 +13,12 @@ import os
 import select
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.engines import corosync
 from nodewatch.engines._cpg import CorosyncRing, Delivered, MembersChanged, QuorumChanged, RingLost
-from nodewatch.engines.interface import Arrival, EngineRefused, EngineUnreachable
+from nodewatch.engines._interface import Arrival, EngineRefused, EngineUnreachable
 from nodewatch.events import Datagram, GroupChanged, Log
 
 _RETRY_S = 0.5
@@ -29,7 +29,7 @@ Open = Callable[[str], CorosyncRing]
 
 
 class CorosyncEngine:
-    """`nodewatch.engines.interface.Engine` on corosync."""
+    """`nodewatch.engines._interface.Engine` on corosync."""
 
     def __init__(
         self, config: ClusterConfig, me: NodeConfig, *, patience_s: float, opened: Open = CorosyncRing
@@ -41,9 +41,9 @@ class CorosyncEngine:
         self.configure(config)
         self._present: frozenset[int] = frozenset()
         self._quorate = False
-        self._poll = select.epoll()
+        self.poll = select.epoll()
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._poll.register(self._wake_fd, select.EPOLLIN)
+        self.poll.register(self._wake_fd, select.EPOLLIN)
         self._lock = threading.Lock()
         self._found: CorosyncRing | None = None
         """What the thread opened, for the loop to take."""
@@ -51,9 +51,6 @@ class CorosyncEngine:
         self._closed = threading.Event()
         self._ring: CorosyncRing | None = None
         self._take(self._first(patience_s))
-
-    def fileno(self) -> int:
-        return self._poll.fileno()
 
     def send(self, to: tuple[int, ...], datagram: bytes, link: int | None = None) -> list[str]:
         """One message, whoever it is for: the group gets every one of them anyway."""
@@ -68,7 +65,7 @@ class CorosyncEngine:
             return [str(lost)]  # `receive` will find the same and deal with it
         return [] if taken else ["corosync takes no messages now"]
 
-    def receive(self) -> list[Arrival]:
+    def receive(self, ready: Container[int] = ()) -> list[Arrival]:
         with contextlib.suppress(BlockingIOError):
             os.eventfd_read(self._wake_fd)
         with self._lock:
@@ -152,13 +149,13 @@ class CorosyncEngine:
 
     def _take(self, ring: CorosyncRing) -> None:
         self._ring = ring
-        self._poll.register(ring, select.EPOLLIN)
+        self.poll.register(ring, select.EPOLLIN)
 
     def _lose(self, reason: str, arrivals: list[Arrival]) -> None:
         ring, self._ring = self._ring, None
         assert ring is not None
         with contextlib.suppress(OSError):
-            self._poll.unregister(ring)
+            self.poll.unregister(ring)
         ring.close()
         self._present, self._quorate = frozenset(), False
         arrivals += [Log(text=f"corosync is lost ({reason}): nobody is heard now", serious=True), self._members()]

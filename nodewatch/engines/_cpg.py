@@ -13,8 +13,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from nodewatch.engines._interface import EngineUnreachable
 from nodewatch.engines.corosync import Facts, Totem
-from nodewatch.engines.interface import EngineUnreachable
 
 OK, TRY_AGAIN = 1, 6
 _TYPE_AGREED = 2

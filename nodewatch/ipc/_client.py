@@ -176,7 +176,7 @@ class NodeWatchClient:
             try:
                 socket.send_fds(self._socket, [payload], [] if fd is None else [fd])
             except BlockingIOError:
-                self._loop.add_writer(self._socket.fileno(), self._flush)
+                self._loop.add_writer(self._socket.fileno(), self._writable)
                 return
             except OSError:
                 self._lost()
@@ -184,8 +184,11 @@ class NodeWatchClient:
             self._queue.popleft()
             if fd is not None:
                 os.close(fd)
-        if self._socket is not None:
-            self._loop.remove_writer(self._socket.fileno())
+
+    def _writable(self) -> None:
+        assert self._loop is not None and self._socket is not None
+        self._loop.remove_writer(self._socket.fileno())
+        self._flush()
 
     def _readable(self) -> None:
         if self._socket is None:

@@ -83,7 +83,7 @@ Rounding. Clocks are read in whole milliseconds, rounded down. That can make an 
   small, the clock of R4 1 ms too early: ROUNDING_MS = 4 covers them.
 
 Engines. Nothing above says how heartbeats travel or who decides that a node is silent: a datagram may be late by any
-  time, come twice, or never. So the proof holds for every engine (`engines/interface.py`). What an engine changes is
+  time, come twice, or never. So the proof holds for every engine (`engines/_interface.py`). What an engine changes is
   when a healthy node's lease may lapse for want of acknowledgements; `corosync.violations` bounds that.
 
 Outside the proof.

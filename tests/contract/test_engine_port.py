@@ -1,4 +1,4 @@
-"""What hactl expects of an engine, asked of each: `nodewatch/engines/interface.py` says what they are.
+"""What hactl expects of an engine, asked of each: `nodewatch/engines/_interface.py` says what they are.
 
 Simulated clusters answer in `make check`; real processes in network namespaces (corosync's own among them) need root
 and answer in `make test`.

@@ -8,6 +8,8 @@ import itertools
 import json
 import os
 import random
+import re
+import select
 import signal
 import socket
 import subprocess
@@ -275,6 +277,34 @@ def test_messages_reach_the_daemons_of_the_others(play: Callable[[Story], None])
         assert cluster["n3"].messages == [("n1", {"long": long})]
         with pytest.raises(ValueError, match="60000"):
             cluster["n1"].client.send("n2", {"long": "x" * 60_000})
+
+    play(story)
+
+
+def waits_to_write(pid: int) -> bool:
+    """Does an epoll of that process watch a descriptor for EPOLLOUT?"""
+    masks: list[str] = []
+    for info in Path(f"/proc/{pid}/fdinfo").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            masks += re.findall(r"events:\s+(\w+)", info.read_text())
+    return any(int(mask, 16) & select.EPOLLOUT for mask in masks)
+
+
+def test_what_a_full_socket_does_not_take_is_sent_later_and_in_order(play: Callable[[Story], None]) -> None:
+    async def story(cluster: Cluster) -> None:
+        sender, reader, loop = cluster["n1"], cluster["n2"], asyncio.get_running_loop()
+        assert reader.process is not None and reader.client._socket is not None
+        pid, bodies = reader.process.pid, [{"number": number, "long": "x" * 50_000} for number in range(12)]
+        loop.remove_reader(reader.client._socket)
+        sender.signal(signal.SIGSTOP)
+        for body in bodies:
+            sender.client.send("n2", body)
+        sender.signal(signal.SIGCONT)
+        assert waits_to_write(os.getpid())
+        await cluster.until("the reader's socket is full", lambda: waits_to_write(pid))
+        loop.add_reader(reader.client._socket, reader.client._readable)
+        await cluster.until("all there", lambda: reader.messages == [("n1", body) for body in bodies])
+        await cluster.until("nobody spins", lambda: not waits_to_write(pid) and not waits_to_write(os.getpid()))
 
     play(story)
 

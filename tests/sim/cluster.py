@@ -313,7 +313,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.record.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
-            "hactl.volume.inventory.bring_back": lambda *wanted: (),
+            "hactl.volume.inventory.retired": list,
             "hactl.volume.inventory.path_states": lambda devices: {device: {device: ""} for device in devices},
             "hactl.volume.disks.disks": disks,
             "hactl.volume.disks.look_at": lambda device: look_at(device, process().host.paths[device]),

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from hactl.cli import cluster
 from hactl.cli.main import main
-from nodewatch.engines.interface import EngineUnreachable
+from nodewatch.engines._interface import EngineUnreachable
 from tests.hactl.cli.examples import INIT, STATE, run
 
 

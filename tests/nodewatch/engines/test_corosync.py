@@ -16,8 +16,8 @@ from nodewatch.config.timing import Timing
 from nodewatch.engines import _cpg, corosync
 from nodewatch.engines._corosync import CorosyncEngine
 from nodewatch.engines._cpg import Delivered, MembersChanged, QuorumChanged
+from nodewatch.engines._interface import Arrival, EngineRefused, EngineUnreachable
 from nodewatch.engines.corosync import Facts, Totem
-from nodewatch.engines.interface import Arrival, EngineRefused, EngineUnreachable
 from nodewatch.events import Datagram, GroupChanged, Log
 from tests.nodewatch.cluster_sim import cluster
 from tests.nodewatch.engines.ring_sim import TIMING, FakeRing, facts_of
@@ -166,7 +166,7 @@ class Rig:
 
     def wait(self) -> list[Arrival]:
         """What comes next; the engine's descriptor says when."""
-        ready, _, _ = select.select([self.engine], [], [], 30)
+        ready, _, _ = select.select([self.engine.poll], [], [], 30)
         assert ready, "nothing came"
         return self.engine.receive()
 

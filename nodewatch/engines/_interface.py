@@ -11,7 +11,8 @@ never instead of it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import select
+from collections.abc import Container, Iterable
 from typing import Protocol
 
 from nodewatch.config.cluster import ClusterConfig
@@ -27,21 +28,22 @@ class EngineUnreachable(Exception):
 
 
 Arrival = Datagram | GroupChanged | LinkChanged | Log
-"""A line for the log, or an event for the core. Its `now_ms` is 0: the loop sets it when the core takes the event."""
+"""A line for the log, or an event for the core. Where `now_ms` is 0, the loop sets it when the core takes it."""
 
 
 class Engine(Protocol):
     """An engine as node watch's loop sees it. Nothing here blocks."""
 
-    def fileno(self) -> int:
-        """Readable when `receive` has something."""
+    poll: select.epoll
+    """The engine's descriptors. The loop adds its own, and waits here for all of them."""
 
     def send(self, to: tuple[int, ...], datagram: bytes, link: int | None = None) -> list[str]:
         """To these nodes, on that heartbeat link or on every one. What cannot be sent now is lost: gives a reason for
         each."""
 
-    def receive(self) -> Iterable[Arrival]:
-        """What came, in order; each once. To be called now and then also when nothing seems to be there."""
+    def receive(self, ready: Container[int]) -> Iterable[Arrival]:
+        """What came, in order; each once. `ready`: the descriptors that `poll` named. To be called now and then also
+        when it named none."""
 
     def configure(self, config: ClusterConfig) -> None:
         """The configured nodes changed while the cluster runs."""
