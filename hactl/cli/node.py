@@ -228,8 +228,8 @@ def change_members(verb: str, timeout_s: float, args: dict[str, str]) -> dict[st
     target = int(answer["version"])
 
     def done(state: dict[str, Any]) -> bool:
-        if verb == "key-rotate":  # two more changes follow
-            return state["version"] >= target + 2 and len(state["keys"]) == 1 and state["change"] is None
+        if verb == "key-rotate" and (state["version"] < target + 2 or len(state["keys"]) != 1):
+            return False  # two more changes follow the first
         return state["version"] >= target and state["change"] is None and not state["behind"]
 
     state = wait_until(

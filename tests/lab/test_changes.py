@@ -35,6 +35,13 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
+@pytest.fixture
+def own_lab() -> Iterator[Lab]:
+    """For a test after which the cluster has other nodes."""
+    with served_lab("othermembers", "spare") as made:
+        yield made
+
+
 def run(host: Host, *argv: str) -> None:
     print(f"{host.name}# {' '.join(argv)}")
     print(host.command.run(argv, timeout_s=150).text)
@@ -59,7 +66,8 @@ def wait_for_ready(host: Host, count: int) -> None:
     wait_until(ready, f"{count} nodes to be ready")
 
 
-def test_nodes_and_the_key_change_while_a_client_writes(lab: Lab) -> None:
+def test_nodes_and_the_key_change_while_a_client_writes(own_lab: Lab) -> None:
+    lab = own_lab
     n4 = lab.hosts["n4"]
     before = status([lab.hosts["n1"]])
     primary = lab.hosts[before["volumes"][0]["server"]]
@@ -128,8 +136,8 @@ def server_of(by: Host, volume: str) -> str:
     """Which node serves it, once all other nodes could."""
 
     def well() -> bool:
-        now = status([by])
-        found = [each["state"] for each in now["volumes"]]
+        now = status([by])  # empty while that node boots
+        found = [each["state"] for each in now.get("volumes", ())]
         return found == ["serving"] and all(node["ready"] for node in now["nodes"])
 
     wait_until(well, f"{volume} to be served, and all nodes to be ready", 120)
@@ -283,7 +291,7 @@ def test_nodes_fail_while_a_volume_grows(lab: Lab) -> None:
 
 def test_a_volume_changes_while_a_client_writes_and_is_removed(lab: Lab) -> None:
     client, by = lab.hosts["c1"], lab.hosts["n1"]
-    wait_until(lambda: status([by])["volumes"][0]["state"] == "serving", "volume v1 to be served")
+    server_of(by, "v1")
     before, writer = status([by])["volumes"][0], WritingClient(client)
     run(by, "hactl", "volume", "set", "v1", "--clients", "10.77.1.21/32,no_root_squash", "--grace-s", "12")
     assert status([by])["volumes"][0]["server"] != before["server"]

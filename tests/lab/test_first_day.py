@@ -46,13 +46,24 @@ CHANGING = {
 
 
 @pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
+def hosts() -> Iterator[Lab]:
     """Hosts without hactl. From n1, root reaches the others by ssh and by name."""
     with fresh_lab("firstday") as made:
         made.up(print)
         in_parallel(lambda node: node.sh("dpkg --purge hactl"), made.with_role(HostRole.NODE))
         prepare(made)
         yield made
+
+
+@pytest.fixture(scope="module")
+def transcript(hosts: Lab) -> str:
+    return first_day(hosts)
+
+
+@pytest.fixture
+def lab(hosts: Lab, transcript: str) -> Lab:
+    """After the five commands, whichever tests were selected."""
+    return hosts
 
 
 def prepare(lab: Lab) -> None:
@@ -65,8 +76,10 @@ def prepare(lab: Lab) -> None:
     nodes[0].command.put({"/root/hactl_VERSION_all.deb": ensure_package(print).file.read_bytes()})
 
 
-def test_five_commands_lead_from_the_package_to_a_served_volume(lab: Lab, golden: Callable[[str, str], None]) -> None:
-    golden("../../docs/first-day.md", first_day(lab))
+def test_five_commands_lead_from_the_package_to_a_served_volume(
+    transcript: str, golden: Callable[[str, str], None]
+) -> None:
+    golden("../../docs/first-day.md", transcript)
 
 
 def first_day(lab: Lab) -> str:

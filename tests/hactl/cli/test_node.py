@@ -125,6 +125,8 @@ def test_a_new_key_is_done_when_only_it_counts(daemon: dict[str, Any]) -> None:
     between = {**CONFIG_STATE, "version": 4, "keys": ["b", "a"]}
     daemon["status"] = {"ok": True, "result": {**STATE, "config": between}}
     assert run("key", "rotate", "--timeout", "0").exit_code == 3
+    daemon["status"]["result"]["config"] = {**between, "keys": ["b"], "behind": ["n3"]}
+    assert run("key", "rotate", "--timeout", "0").exit_code == 3
     daemon["status"]["result"]["config"] = {**between, "keys": ["b"]}
     assert run("key", "rotate", "--timeout", "0").exit_code == 0
 
