@@ -257,9 +257,9 @@ def test_a_device_that_answers_with_garbage_is_refused_and_not_written(bench: Be
 
 
 KEYS = {
-    "0xabcd0002": "fence_scsi, cluster with the hash abcd, node 2",
-    "0x1000000000010003": "LVM, host 3 of a shared volume group, generation 1",
-    "0x4150475230303030": "Veritas, data disk, node 0",
+    "0xabcd0002": "the form of fence_scsi",
+    "0x1000000000010003": "the form of LVM",
+    "0x4150475230303030": "the form of Veritas",
     "0x77": "an unknown tool",
 }
 
