@@ -24,6 +24,8 @@ NAME = "hactl-recorder"
 """As the kernel shows it, once it has begun."""
 _POLL_S = 0.005
 _BUSY_S = 1.0
+_DEAF_S = 0.2
+"""Without dnotify: how often it looks whether nfsd has stopped. One that starts waits for a second."""
 DEFER_S = 0.1
 
 
@@ -36,18 +38,36 @@ def main() -> None:
         name.write(NAME)
     _hold(record)
     registry = Registry(record)
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGIO})
-    folder = os.open(f"{pipefs}/nfsd", os.O_RDONLY)
-    with suppress(OSError):  # a kernel without dnotify
-        fcntl.fcntl(folder, fcntl.F_NOTIFY, fcntl.DN_CREATE | fcntl.DN_MULTISHOT)
+    folder = Folder(f"{pipefs}/nfsd")
     while True:
         try:
             pipe = os.open(f"{pipefs}/nfsd/cld", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         except FileNotFoundError:
-            signal.sigtimedwait({signal.SIGIO}, _POLL_S)
+            folder.wait(_POLL_S)
             continue
-        serve(pipe, registry)
+        serve(pipe, folder, registry)
         os.close(pipe)
+
+
+class Folder:
+    """Where the kernel makes its pipe. When it removes the pipe it wakes nobody who waits there (`rpc_close_pipes`), so
+    the next nfsd is noticed only here."""
+
+    def __init__(self, path: str) -> None:
+        self._changed, signalled = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.signal(signal.SIGIO, lambda number, frame: None)
+        signal.set_wakeup_fd(signalled)
+        self._idle_s: float | None = _DEAF_S
+        descriptor = os.open(path, os.O_RDONLY)
+        with suppress(OSError):  # a kernel without dnotify
+            fcntl.fcntl(descriptor, fcntl.F_NOTIFY, fcntl.DN_CREATE | fcntl.DN_MULTISHOT)
+            self._idle_s = None
+
+    def wait(self, within_s: float | None, *pipes: int) -> None:
+        """Until there may be a new pipe, or one of these has requests."""
+        ready, _, _ = select.select([self._changed, *pipes], [], [], self._idle_s if within_s is None else within_s)
+        if self._changed in ready:
+            os.read(self._changed, select.PIPE_BUF)
 
 
 def _hold(record: Record) -> None:
@@ -62,14 +82,14 @@ def _hold(record: Record) -> None:
         time.sleep(_POLL_S)
 
 
-def serve(pipe: int, registry: Registry) -> None:
+def serve(pipe: int, folder: Folder, registry: Registry) -> None:
     """Until nfsd stops. SIGTERM waits for what is not written or not answered: without its reply a thread of nfsd
     would wait for ever."""
     while True:
         wait_s = registry.wait_s(time.monotonic())
         if wait_s is None:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-        select.select([pipe], [], [], wait_s)
+        folder.wait(wait_s, pipe)
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         try:
             requests = list(iter(lambda: os.read(pipe, clients.BYTES_MAX), b""))

@@ -266,6 +266,20 @@ def test_a_volume_stops_starts_and_loses_its_address_beside_another_one(
     assert max(load.end()["stalls"]) < 2000
 
 
+def test_nfsd_starts_again_under_the_recorder_that_runs(lab: Lab, fresh: Callable[[str], Start]) -> None:
+    """As after the address was shut for long: clients reclaim in a new grace."""
+    server = fresh("ext4")()
+    server.take()
+    mount_on_client(lab)
+    load = WritingClient(lab.hosts["c1"], "/mnt/v1/records")
+    server.do("save_peers")
+    for step in ("shut", "remove_address", "stop_nfsd", "prepare", *TAKE[1:]):
+        server.do(step)
+    server.wait_until_grace_is_over()
+    assert locks(server.node) == 1
+    load.end()
+
+
 def test_a_flush_leaves_the_unmount_an_empty_journal(fresh: Callable[[str], Start]) -> None:
     server = fresh("ext4")()
     server.do("mount")
