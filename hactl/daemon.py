@@ -26,7 +26,7 @@ from hactl.errors import HaError
 from hactl.journal import NOTICE, WARNING
 from hactl.node import Node, Paths
 from hactl.volume.clients import LOOK_EVERY_S, agents
-from hactl.volume.nvme_notices import NvmeNotices
+from hactl.volume.luns.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
 from nodewatch._host import notify_systemd, write_log
 from nodewatch.ipc._client import NodeWatchUnreachable

@@ -53,13 +53,13 @@ from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.storage_checks.results import PreflightResults
-from hactl.volume import snapshots
+from hactl.volume import admin, snapshots
 from hactl.volume.clients import Clients
 from hactl.volume.gate import GateKeeper
+from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_check import StateCheck
 from hactl.volume.state_machine import SERVED, LeaseChanged, VolumeStep
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
@@ -461,7 +461,7 @@ class Node:
             case LeaderRequest():
                 return self._carry_out(request.verb, request.args)
             case VolumeChange():
-                return await self.volumes.change(request)
+                return await admin.carry_out(request, self.volumes)
             case SnapshotRequest():
                 return await snapshots.carry_out(request, self.volumes)
             case ClientsRequest():

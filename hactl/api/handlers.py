@@ -24,7 +24,7 @@ from hactl.cluster.messages import ClientsRequest, PreflightRequest, SnapshotReq
 from hactl.config import changes
 from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
-from hactl.volume.inventory import LocalVolume
+from hactl.volume.local import LocalVolume
 from nodewatch.decode import structure
 
 FOR_LEADER = ("move", "start", "stop", "fence", "unfence", *changes.VERBS)

@@ -107,7 +107,7 @@ def _clients(counts: dict[str, dict[str, Any]]) -> Iterator[Family]:
 
 
 def _disks(disks: dict[str, dict[str, Any]], me: str) -> Iterator[Family]:
-    """Of the volumes that this node sees: `volume/redundancy.py`."""
+    """Of the volumes that this node sees: `volume/luns/redundancy.py`."""
 
     def counted(name: str, text: str, counts: dict[str, tuple[int, int]]) -> Family:
         """`counts`: of each volume, how many are good, and how many are lost."""

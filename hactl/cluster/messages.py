@@ -317,6 +317,8 @@ class VolumeChange(FromAnyRelease):
     """With `joins`: the volume becomes a mirror."""
     sites: dict[str, str] = field(default_factory=dict)
     copy_mb_s: int = 0
+    cancel: bool = False
+    """Take back the change of LUNs that is under way."""
 
     def settings(self) -> dict[str, Any]:
         """Those that change, under the names that they have in the label."""
@@ -377,6 +379,7 @@ Message = (
 )
 _ADDED = {
     "asked",
+    "cancel",
     "copy_mb_s",
     "deltas",
     "grow",

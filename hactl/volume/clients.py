@@ -23,7 +23,8 @@ from hactl.background import Background
 from hactl.cluster import _fence_agent
 from hactl.cluster.messages import ClientsRequest
 from hactl.errors import HaError, RequestRefused
-from hactl.volume.inventory import Inventory, LocalVolume
+from hactl.volume.inventory import Inventory
+from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import SERVED, VolumePhase
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.options import Agent

@@ -18,37 +18,37 @@ from functools import partial
 from typing import Any
 
 from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET, open_lun, path_states
-from fencing.devices._partitions import grow_data, partition
+from fencing.devices._partitions import partition
 from fencing.devices._scsi_paths import bring_back, retired
-from fencing.errors import FencingError, some
-from fencing.label import MIRROR, SINCE, Disk, Label, MemberState, age
+from fencing.errors import some
+from fencing.label import MIRROR, SINCE, Disk, Label, age
 from fencing.port import Lun
 from fs._service import VolumeService
-from fs.errors import FsError
-from fs.model import Usage, VolumeSpec, interfaces
+from fs.model import VolumeSpec
 from fs.mount._mirror import MirrorDevice
 from fs.mount.record import Room
 from fs.nfs import grace
 from fs.stack import Stack
 from hactl.background import Background
 from hactl.cluster.history import Takeover
-from hactl.cluster.messages import ORDER_NONE, OrderNumber, VolumeChange, VolumeReport
+from hactl.cluster.messages import ORDER_NONE, OrderNumber, VolumeReport
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
 from hactl.journal import WARNING
 from hactl.volume import state_machine
-from hactl.volume.disks import Disks
 from hactl.volume.executor import Executor
-from hactl.volume.fenced_disk import FencedDisk, HandleLost
+from hactl.volume.fenced_disk import FencedDisk
 from hactl.volume.gate import GateKeeper
+from hactl.volume.health.state_check import StateCheck
+from hactl.volume.local import READY_S, LocalVolume
 from hactl.volume.luns import sets as lun_sets
 from hactl.volume.luns.change import LunChange
+from hactl.volume.luns.disks import Disks
 from hactl.volume.luns.mirrored import MirroredDisk, device_of
+from hactl.volume.luns.redundancy import PathCounter
 from hactl.volume.luns.sets import LunSet
 from hactl.volume.record import Records
-from hactl.volume.redundancy import PathCount, PathCounter
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_check import StateCheck
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
 from hactl.volume.timeline import HostClock, Timeline
 
@@ -56,63 +56,8 @@ TEND_EVERY_S = 2.0
 SCAN_EVERY_S = 5.0
 TAKING = frozenset({VolumePhase.MOUNTING, VolumePhase.EXPORTING, VolumePhase.WAITING})
 """Phases with a handle in which the state machine does not check the disk."""
-READY_S = state_machine.GIVE_UP_MS / 1000
-"""So long does the answer to "could this node take the volume?" count. A primary gives a silent disk up after the same
-time: when its volume goes to another node, one whose disk fell silent with the primary's is not taken for ready."""
-STILL_RECLAIMING = "clients are still coming back from the last move: try again in some seconds"
 _ROOM = (RECORDS_OFFSET - LABEL_OFFSETS[0], RECORDS_END - RECORDS_OFFSET)
 """In the partition of the label, which begins with that: offset and size of what is for `fs/mount/record.py`."""
-
-
-@dataclass(slots=True)
-class LocalVolume:
-    """One volume: its newest label, and why this node could not take it ("" = it could)."""
-
-    label: Label
-    luns: LunSet
-    runtime: VolumeRuntime
-    disk: FencedDisk
-    change: LunChange
-    claims: dict[str, str]
-    """Every volume of this name that is seen: UUID -> its LUNs."""
-    checked_s: float
-    """When the last check that has ended began."""
-    awaits: str = ""
-    """What the check under way waits for."""
-    why: str = "not checked yet"
-    gone: str = ""
-    """Which of its disks are not seen; "" = none."""
-    services: str = ""
-    """Which of the administrator's services on it failed, or why that is unknown; "" = none."""
-    snapshot_unix_s: int = 0
-    """When its newest snapshot was made; 0 = there is none."""
-    paths: PathCount = field(default_factory=PathCount)
-    usage: Usage | None = None
-    """Of its file system, when it was last served here."""
-    keeping: asyncio.Task[None] | None = None
-    """Of a mirror."""
-
-    @property
-    def mirror(self) -> dict[str, str]:
-        """The state of each LUN of a mirror with a witness, while this node owns it."""
-        return self.disk.states() if isinstance(self.disk, MirroredDisk) else {}
-
-    @property
-    def lacking(self) -> list[str]:
-        well = (MemberState.COMPLETE, MemberState.WITNESS)
-        return [f"{wwid} of its mirror is {state}" for wwid, state in self.mirror.items() if state not in well]
-
-    @property
-    def degraded(self) -> str:
-        """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
-        in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
-        mirror = f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
-        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking)))
-
-    def key_and_epoch(self) -> tuple[int, int]:
-        """Of this node's handle; without one, 0 and the label's epoch."""
-        handle = self.disk.handle
-        return (handle.key.value, handle.epoch) if handle is not None else (0, self.label.epoch)
 
 
 @dataclass(slots=True)
@@ -261,10 +206,10 @@ class Inventory:
         label = luns.label if luns is not None and luns.label.epoch >= each.label.epoch else each.label
         if (label, claims) != (each.label, each.claims):
             each.claims = claims
-            self._relabel(each, label)
+            self.relabel(each, label)
             self.changed()
 
-    def _relabel(self, each: LocalVolume, label: Label) -> None:
+    def relabel(self, each: LocalVolume, label: Label) -> None:
         """Not if its new name is that of another volume here: both of them claim it then."""
         if label.volume == each.label.volume:
             each.label = label
@@ -440,60 +385,7 @@ class Inventory:
         return len(busy) - lost, lost
 
     def reports(self) -> dict[str, VolumeReport]:
-        return {name: self._report(each) for name, each in sorted(self.seen.items())}
-
-    def _report(self, each: LocalVolume) -> VolumeReport:
-        machine, label, handle = each.runtime.machine, each.label, each.disk.handle
-        idle = machine.phase is VolumePhase.STANDBY
-        unready = why = each.gone or self._unready(each)
-        if machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED) or (not why and machine.failed != ORDER_NONE):
-            why = machine.failure
-        if machine.phase in SERVED:
-            why = why or each.services
-        return VolumeReport(
-            phase=str(machine.phase),
-            holding=machine.holding or machine.phase is VolumePhase.LISTENING,
-            ready=machine.holding or (idle and not (unready or self.state_check.trouble)),
-            why=why,
-            order=machine.order,
-            failed=machine.failed,
-            epoch=max(label.epoch, handle.epoch if handle else 0),
-            owner=self.config.me if handle else label.owner,
-            wanted=label.wanted,
-            nodes=label.nodes,
-            key=handle.key.value if handle else 0,
-            address=label.address,
-            clients=label.clients,
-            device=each.luns.describe(),
-            risk=label.risk,
-            lease_s=label.lease_s,
-            grace_s=label.grace_s,
-            weight=label.weight,
-            threads=label.threads,
-            uuid=label.volume_uuid,
-            seq=label.seq,
-            snapshot_unix_s=each.snapshot_unix_s if machine.phase is VolumePhase.SERVING else 0,
-            claims=each.claims,
-            may_serve=each.runtime.may_serve,
-            progress=each.runtime.progress(),
-            epoch_meant=each.disk.epoch_meant,
-            luns=0 if isinstance(each.disk, MirroredDisk) else len(each.luns.devices),
-            luns_next=0 if label.stack == MIRROR else len(label.wwids),
-            change=each.change.describe(),
-            shut_ms=each.runtime.executor.timeline.shut_ms,
-            left=each.runtime.executor.timeline.left,
-            nfs=each.runtime.executor.clients if machine.phase in SERVED else None,
-            degraded=each.degraded,
-            mirror=each.mirror,
-            copy=each.disk.copy if isinstance(each.disk, MirroredDisk) else None,
-        )
-
-    def _unready(self, each: LocalVolume) -> str:
-        """What the last check found, if it is not too old; "" = this node could take the volume."""
-        if each.runtime.machine.phase is not VolumePhase.STANDBY:
-            return ""
-        age_s = self.clock.monotonic_s() - each.checked_s
-        return each.why if age_s < READY_S else f"{each.awaits or 'it was not checked'} for {age_s:.0f} s"
+        return {name: each.report(self.config.me, self.state_check.trouble) for name, each in sorted(self.seen.items())}
 
     async def bring_paths_back(self) -> None:
         """Paths that an acquisition took out of use, once their transport is up again. May wait for ever."""
@@ -569,47 +461,12 @@ class Inventory:
             why = f"{wrong}"
             if why != each.why:
                 self.rescan()  # its LUNs may be others now
-        before = self._unready(each), each.label
+        before = each.unready(), each.label
         each.why, each.checked_s, each.awaits = why, began_s, ""
         if label is not None and not each.runtime.machine.holding:
-            self._relabel(each, label)
-        if (self._unready(each), each.label) != before:
+            self.relabel(each, label)
+        if (each.unready(), each.label) != before:
             self.changed()
-
-    async def change(self, wanted: VolumeChange) -> dict[str, Any]:
-        """Write other settings into the label of a volume that is served here. They are in force from its next take on,
-        on whichever node: that one makes its service from the label that it found. Growth is there at once."""
-        each = self.served(wanted.volume)
-        result = {}
-        try:
-            if wanted.witness or (isinstance(each.disk, MirroredDisk) and (wanted.joins or wanted.leaves)):
-                if each.label.stack != MIRROR and wanted.witness and not self.all_read_labels(SINCE["states"]):
-                    raise RequestRefused("not every node is known to have a release that can do this")
-                self._relabel(each, await each.change.begin_mirror(wanted))
-            elif wanted.sites or wanted.copy_mb_s:
-                await each.change.tune_mirror(wanted)
-            elif wanted.joins:
-                if not self.all_read_labels(SINCE["joining"]):
-                    raise RequestRefused("not every node is known to have a release that can do this")
-                await each.change.begin(wanted.joins, wanted.leaves)
-            elif wanted.grow:
-                result = await self._grow(each, wanted)
-            else:
-                await self._refuse_cut_off(each, wanted)
-                await self._refuse_short_grace(each, wanted)
-                served = interfaces(wanted.address) if wanted.address is not None else ()
-                await each.runtime.executor.on_service(lambda service: service.allow(wanted.clients or (), served))
-                settings = wanted.settings()
-                if wanted.name is not None:
-                    settings["first_name"] = each.label.server_name
-                self._relabel(each, await each.runtime.executor.on_disk(lambda: each.disk.change(settings)))
-        except FsError as failed:
-            raise HaError(f"volume {failed}") from failed
-        except (FencingError, HandleLost, OSError) as failed:
-            raise HaError(f"volume {wanted.volume}: {failed}") from failed
-        self.log(f"volume={wanted.volume} changed: {result or wanted.settings()}")
-        self.changed()
-        return result
 
     async def _change_luns(self, each: LocalVolume) -> None:
         before = each.change.describe()
@@ -625,7 +482,7 @@ class Inventory:
         if there and not self.all_read_labels(SINCE["snapshots"]):
             why = "some node has an older release or is unreachable, and could not release a volume with snapshots"
             raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
-        self._relabel(each, await each.runtime.executor.on_disk(lambda: each.disk.note(snapshots=there)))
+        self.relabel(each, await each.runtime.executor.on_disk(lambda: each.disk.note(snapshots=there)))
 
     def served(self, volume: str) -> LocalVolume:
         """Raises RequestRefused unless this node serves it."""
@@ -633,46 +490,6 @@ class Inventory:
         if each is None or each.runtime.machine.phase not in SERVED:
             raise RequestRefused(f"{self.config.me} does not serve volume {volume}; see `hactl status`")
         return each
-
-    async def _refuse_cut_off(self, each: LocalVolume, wanted: VolumeChange) -> None:
-        """Clients of an address that is given up would wait for it for ever."""
-        if wanted.address is None or wanted.force:
-            return
-        dropped = set(interfaces(each.label.address)) - set(interfaces(wanted.address))
-        if dropped and each.runtime.machine.phase is VolumePhase.RECLAIMING:
-            raise RequestRefused(STILL_RECLAIMING)
-        if clients := await each.runtime.executor.on_service(lambda service: service.clients_of(dropped)):
-            raise RequestRefused(
-                f"{some(clients)} still use the address that is given up: unmount the volume there, then mount the "
-                "other address; or repeat this with --force. Nothing was changed"
-            )
-
-    async def _refuse_short_grace(self, each: LocalVolume, wanted: VolumeChange) -> None:
-        """Clients learn another lease from the next server. Until then an idle one renews the lease that it has, and
-        finds out that late that it must reclaim."""
-        if wanted.lease_s is None and wanted.grace_s is None:
-            return
-        grace_s = each.label.grace_s if wanted.grace_s is None else wanted.grace_s
-        if grace_s < each.label.grace_s and each.runtime.machine.phase is VolumePhase.RECLAIMING:
-            raise RequestRefused(STILL_RECLAIMING)
-        lease_s = await each.runtime.executor.on_service(lambda service: service.lease_s())
-        if grace_s < lease_s:
-            raise RequestRefused(
-                f"clients have a lease of {lease_s} s until the volume has moved, and the next server must wait for "
-                f"them as long: with grace_s = {lease_s} now, and less afterwards. Nothing was changed"
-            )
-
-    async def _grow(self, each: LocalVolume, wanted: VolumeChange) -> dict[str, Any]:
-        executor = each.runtime.executor
-        if isinstance(each.disk, MirroredDisk) or each.label.stack == MIRROR:
-            raise RequestRefused("a mirror cannot grow: `hactl volume remove-leg`, `grow`, then `add-leg`")
-        await executor.on_snapshots(lambda own: own.refuse_growth(wanted.snapshot_percent))
-        await executor.on_disk(each.disk.verify)  # a disk that is silent now would not report its new size
-        for device in each.luns.devices.values():
-            await asyncio.to_thread(grow_data, device)  # may wait for a path, which the disk's own thread must not
-        self._relabel(each, await executor.on_disk(each.disk.record_sizes))
-        before, after = await executor.on_service(lambda service: service.grow(wanted.snapshot_percent))
-        return {"bytes_before": before, "bytes_after": after}
 
     def close(self) -> None:
         """Close descriptors; what is served goes on being served."""

@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from hactl.cluster.messages import VolumeChange
+from hactl.volume import admin
 
 from .cluster import Cluster, seams
 from .host import Host
@@ -18,7 +19,7 @@ def rename(cluster: Cluster, server: Host, old: str = "v1", new: str = "w1") -> 
     node = server.daemon.node
     assert node is not None
     change = VolumeChange(ident="1", volume=old, name=new)
-    server.daemon.spawn(node.volumes.change(change))
+    server.daemon.spawn(admin.carry_out(change, node.volumes))
 
 
 def started(world: World) -> Cluster:

@@ -1,1 +1,1 @@
-"""Which LUNs a volume has, and how that changes."""
+"""The disks of a volume: which LUNs it has, how that changes, and the paths to them."""

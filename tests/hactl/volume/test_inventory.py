@@ -22,9 +22,10 @@ from fencing.testing.fake import FakeLogicalUnit, fake_lun
 from hactl.background import Background
 from hactl.cluster.messages import OrderNumber, VolumeChange
 from hactl.errors import HaError
-from hactl.volume import disks, inventory
+from hactl.volume import admin, inventory
 from hactl.volume.fenced_disk import HandleLost
 from hactl.volume.inventory import Inventory
+from hactl.volume.luns import disks
 from hactl.volume.luns.sets import LunSet
 from hactl.volume.record import Held, Records
 from hactl.volume.runner import VolumeRuntime
@@ -419,7 +420,7 @@ def refuse(
         each.runtime.machine = SimpleNamespace(name="v1", holding=True, phase=phase)  # type: ignore[assignment]
         each.runtime.executor._service = service  # type: ignore[assignment]
         with pytest.raises(HaError, match=why):
-            await node.change(change)
+            await admin.carry_out(change, node)
 
     run(begin)
 

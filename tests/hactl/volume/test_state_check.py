@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hactl.volume.state_check import StateCheck
+from hactl.volume.health.state_check import StateCheck
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,127 @@
+"""One volume on this node: its label, its disks, its state machine, and what this node reports about it."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+from fencing.label import MIRROR, Label, MemberState
+from fs.model import Usage
+from hactl.cluster.messages import ORDER_NONE, VolumeReport
+from hactl.volume import state_machine
+from hactl.volume.fenced_disk import FencedDisk
+from hactl.volume.luns.change import LunChange
+from hactl.volume.luns.mirrored import MirroredDisk
+from hactl.volume.luns.redundancy import PathCount
+from hactl.volume.luns.sets import LunSet
+from hactl.volume.runner import VolumeRuntime
+from hactl.volume.state_machine import SERVED, VolumePhase
+
+READY_S = state_machine.GIVE_UP_MS / 1000
+"""So long does the answer to "could this node take the volume?" count. A primary gives a silent disk up after the same
+time: when its volume goes to another node, one whose disk fell silent with the primary's is not taken for ready."""
+
+
+@dataclass(slots=True)
+class LocalVolume:
+    """One volume: its newest label, and why this node could not take it ("" = it could)."""
+
+    label: Label
+    luns: LunSet
+    runtime: VolumeRuntime
+    disk: FencedDisk
+    change: LunChange
+    claims: dict[str, str]
+    """Every volume of this name that is seen: UUID -> its LUNs."""
+    checked_s: float
+    """When the last check that has ended began."""
+    awaits: str = ""
+    """What the check under way waits for."""
+    why: str = "not checked yet"
+    gone: str = ""
+    """Which of its disks are not seen; "" = none."""
+    services: str = ""
+    """Which of the administrator's services on it failed, or why that is unknown; "" = none."""
+    snapshot_unix_s: int = 0
+    """When its newest snapshot was made; 0 = there is none."""
+    paths: PathCount = field(default_factory=PathCount)
+    usage: Usage | None = None
+    """Of its file system, when it was last served here."""
+    keeping: asyncio.Task[None] | None = None
+    """Of a mirror."""
+
+    @property
+    def mirror(self) -> dict[str, str]:
+        """The state of each LUN of a mirror with a witness, while this node owns it."""
+        return self.disk.states() if isinstance(self.disk, MirroredDisk) else {}
+
+    @property
+    def lacking(self) -> list[str]:
+        well = (MemberState.COMPLETE, MemberState.WITNESS)
+        return [f"{wwid} of its mirror is {state}" for wwid, state in self.mirror.items() if state not in well]
+
+    @property
+    def degraded(self) -> str:
+        """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
+        in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
+        mirror = f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
+        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking)))
+
+    def key_and_epoch(self) -> tuple[int, int]:
+        """Of this node's handle; without one, 0 and the label's epoch."""
+        handle = self.disk.handle
+        return (handle.key.value, handle.epoch) if handle is not None else (0, self.label.epoch)
+
+    def report(self, me: str, unfit: str) -> VolumeReport:
+        """`unfit`: why this node can take no volume at all."""
+        machine, label, handle = self.runtime.machine, self.label, self.disk.handle
+        idle = machine.phase is VolumePhase.STANDBY
+        unready = why = self.gone or self.unready()
+        if machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED) or (not why and machine.failed != ORDER_NONE):
+            why = machine.failure
+        if machine.phase in SERVED:
+            why = why or self.services
+        return VolumeReport(
+            phase=str(machine.phase),
+            holding=machine.holding or machine.phase is VolumePhase.LISTENING,
+            ready=machine.holding or (idle and not (unready or unfit)),
+            why=why,
+            order=machine.order,
+            failed=machine.failed,
+            epoch=max(label.epoch, handle.epoch if handle else 0),
+            owner=me if handle else label.owner,
+            wanted=label.wanted,
+            nodes=label.nodes,
+            key=handle.key.value if handle else 0,
+            address=label.address,
+            clients=label.clients,
+            device=self.luns.describe(),
+            risk=label.risk,
+            lease_s=label.lease_s,
+            grace_s=label.grace_s,
+            weight=label.weight,
+            threads=label.threads,
+            uuid=label.volume_uuid,
+            seq=label.seq,
+            snapshot_unix_s=self.snapshot_unix_s if machine.phase is VolumePhase.SERVING else 0,
+            claims=self.claims,
+            may_serve=self.runtime.may_serve,
+            progress=self.runtime.progress(),
+            epoch_meant=self.disk.epoch_meant,
+            luns=0 if isinstance(self.disk, MirroredDisk) else len(self.luns.devices),
+            luns_next=0 if label.stack == MIRROR else len(label.wwids),
+            change=self.change.describe(),
+            shut_ms=self.runtime.executor.timeline.shut_ms,
+            left=self.runtime.executor.timeline.left,
+            nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
+            degraded=self.degraded,
+            mirror=self.mirror,
+            copy=self.disk.copy if isinstance(self.disk, MirroredDisk) else None,
+        )
+
+    def unready(self) -> str:
+        """What the last check found, if it is not too old; "" = this node could take the volume."""
+        if self.runtime.machine.phase is not VolumePhase.STANDBY:
+            return ""
+        age_s = self.runtime.executor.timeline.clock.monotonic_s() - self.checked_s
+        return self.why if age_s < READY_S else f"{self.awaits or 'it was not checked'} for {age_s:.0f} s"
