@@ -1,0 +1,70 @@
+"""Lists the addresses of this host, and asks its networks whether another host uses an address.
+
+The probes are those of duplicate address detection (RFC 5227, RFC 4862). They have no sender address, so they change no
+neighbour's table. Call these functions from a thread in the host's network namespace.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+import time
+from collections.abc import Callable
+from contextlib import closing
+
+from pyroute2.netlink import rtnl
+from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
+
+from fs.address import duplicates, frames
+from fs.address._netlink import NetlinkSocket
+from fs.model import Interface
+
+PROBES = 3
+PROBE_S = 0.2
+_ETH_P_ARP = 0x0806
+_ARPHRD_ETHER = 1
+_PACKET_BYTES = 1500
+
+
+def host_addresses() -> list[tuple[str, Interface]]:
+    """The name of the network interface and the address, in the order in which `Namespace.parent` searches them."""
+    with closing(NetlinkSocket()) as netlink:
+        found = netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR)
+    names = dict(socket.if_nameindex())
+    return [
+        (names[each["index"]], ipaddress.ip_interface((text, each["prefixlen"])))
+        for each in found
+        if each["index"] in names and (text := each.get_attr("IFA_LOCAL") or each.get_attr("IFA_ADDRESS"))
+    ]
+
+
+def who_has(address: ipaddress.IPv4Address | ipaddress.IPv6Address, link: str) -> str | None:
+    """The MAC address of a host on `link` that answers for the address, or None. Raises OSError if `link` is down."""
+    protocol = _ETH_P_ARP if address.version == 4 else 0
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0) as packets:
+        packets.bind((link, protocol))
+        *_, hardware, mac = packets.getsockname()
+        if hardware != _ARPHRD_ETHER:
+            raise OSError(f"{link} is not an Ethernet interface")
+        if isinstance(address, ipaddress.IPv4Address):
+            probe = frames.arp_probe(mac, address)
+            return _ask(packets, probe, packets, lambda frame: duplicates.arp_sender(frame, address))
+        # A packet socket would receive all IPv6 traffic of the interface, and could lose the answer in it.
+        with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_ICMPV6) as icmp:
+            icmp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.encode())
+            probe = duplicates.neighbour_solicitation(mac, address)
+            return _ask(packets, probe, icmp, lambda message: duplicates.advertiser(message, address))
+
+
+def _ask(out: socket.socket, probe: bytes, answers: socket.socket, sender: Callable[[bytes], str | None]) -> str | None:
+    for _ in range(PROBES):
+        out.send(probe)
+        deadline = time.monotonic() + PROBE_S
+        while (left_s := deadline - time.monotonic()) > 0:
+            answers.settimeout(left_s)
+            try:
+                if found := sender(answers.recv(_PACKET_BYTES)):
+                    return found
+            except TimeoutError:
+                break
+    return None

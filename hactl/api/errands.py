@@ -1,0 +1,64 @@
+"""Work that a command on another node needs done on this one, because only this node has the network or the disks."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import sys
+from asyncio.subprocess import DEVNULL, PIPE
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from fs.address._probe import host_addresses, who_has
+from hactl.errors import HaError
+
+HACTL = (sys.executable, "-P", "-m", "hactl.cli.main")
+RECORD_STOP_S = 45.0
+"""Includes the 15 s that the disks may need to finish the writes of an earlier primary."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Errands:
+    """All methods run on the event loop, and raise HaError or OSError. `config` is the path of hactl.toml."""
+
+    config: Path
+    hactl: Sequence[str] = HACTL
+    _probing: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "address-probe"))
+
+    async def probe_address(self, address: str) -> dict[str, Any]:
+        """This node's `settings.NodeNetworks` for a floating IP that an administrator wants to use."""
+        return await asyncio.get_running_loop().run_in_executor(self._probing, _probe, address)
+
+    async def record_stop(self, volume: str, force: bool) -> dict[str, Any]:
+        """Write "stopped" to the label of a volume that no node holds. A process of its own does that, because a disk
+        may block it indefinitely, and it must not act after the command has given up."""
+        words = ["volume", "record-stop", "--config", str(self.config), *["--force"] * force, "--", volume]
+        process = await asyncio.create_subprocess_exec(*self.hactl, *words, stdin=DEVNULL, stdout=DEVNULL, stderr=PIPE)
+        try:
+            _, errors = await asyncio.wait_for(process.communicate(), RECORD_STOP_S)
+        except TimeoutError:
+            process.kill()
+            raise HaError(f"the disks did not answer within {RECORD_STOP_S:g} s") from None
+        if process.returncode:
+            last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
+            raise HaError(last_line.removeprefix("hactl: ") or f"hactl ended with status {process.returncode}")
+        return {}
+
+
+def _probe(address: str) -> dict[str, Any]:
+    try:
+        wanted = ipaddress.ip_interface(address)
+    except ValueError as error:
+        raise HaError(str(error)) from error
+    own = host_addresses()
+    near = (link for link, each in own if link != "lo" and (wanted.ip in each.network or each.ip in wanted.network))
+    answered_by, probed = None, False
+    for link in dict.fromkeys(near):
+        try:
+            answered_by, probed = answered_by or who_has(wanted.ip, link), True
+        except OSError:
+            continue  # The interface is down. The command reports it if no node could probe.
+    return {"addresses": [str(each) for _, each in own], "probed": probed, "answered_by": answered_by}
