@@ -6,7 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from fencing.errors import NotDelivered
-from hactl.volume.luns import nvme_notices, state_machine
+from hactl.volume import state_machine
+from hactl.volume.luns import nvme_notices
 from hactl.volume.luns.nvme_notices import NvmeNotices
 
 
