@@ -13,7 +13,6 @@ from enum import StrEnum
 
 from fs.address.peers import NfsClient
 from fs.model import GraceStatus
-from fs.nfs.export import unquote
 from fs.nfs.recorded import NOBODY, Recorded
 
 IDLE_S = 2
@@ -59,7 +58,7 @@ def parse_client(entry: str, info: str, states: str) -> Client:
     silent_s = fields.get("seconds from last renew", "")
     return Client(
         entry=entry,
-        name=unquote(fields["name"].removeprefix('"').removesuffix('"').encode()),
+        name=_unescape(fields["name"]),
         address=fields.get("address", "").strip('"').rpartition(":")[0].strip("[]"),
         status=fields.get("status", ""),
         version=f"4.{fields.get('minor version', '?')}",
@@ -67,6 +66,12 @@ def parse_client(entry: str, info: str, states: str) -> Client:
         opens=len(re.findall(r"^- \S+: \{ type: open[,\s]", states, re.MULTILINE)),
         locks=len(re.findall(r"^- \S+: \{ type: lock[,\s]", states, re.MULTILINE)),
     )
+
+
+def _unescape(quoted: str) -> bytes:
+    """nfsd writes quotes, backslashes and all bytes that are not printable ASCII as `\\xNN` (seq_quote_mem)."""
+    escaped = quoted.removeprefix('"').removesuffix('"').encode()
+    return re.sub(rb"\\x([0-9a-fA-F]{2})", lambda found: bytes([int(found[1], 16)]), escaped)
 
 
 def status(
@@ -100,7 +105,12 @@ def short_name(name: bytes) -> str:
     """Linux clients have their host name in it, and an identifier after that if they were given one."""
     text = name.decode("utf-8", "backslashreplace")
     linux = _LINUX.fullmatch(text)
-    return linux["host"] if linux else text
+    return printable(linux["host"] if linux else text)
+
+
+def printable(text: str) -> str:
+    """Escapes control and format characters. A client chooses its own name, which ends up in terminals and logs."""
+    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

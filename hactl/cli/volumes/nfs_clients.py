@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from fs.nfs.clients import printable
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find, wait_until
 from hactl.cli.options import VOLUME, json_option
@@ -31,7 +32,7 @@ def client_list(volume: str | None, json_wanted: bool) -> None:
     else wants them).
     """
     names = [volume] if volume else [each["name"] for each in ask("status")["volumes"] if each["nfs"]]
-    rows = [row for name in names for row in ask("clients", volume=name)]
+    rows = [row for name in names for row in _clients(name)]
     shown = [{**row, "client": row["name"], "silent": _seconds(row["silent_s"])} for row in rows]
     text = render.table("volume client address nfs opens locks silent state", shown) if rows else "no clients"
     render.show(rows, text, json_wanted)
@@ -55,7 +56,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
         timeout_s=timeout_s,
         hint=lambda _: "If it is served, its server has an older release; see `hactl upgrade --check`",
     )
-    asked_s, rows = time.monotonic(), ask("clients", volume=volume)
+    asked_s, rows = time.monotonic(), _clients(volume)
     one = _chosen(name, rows)
     heard = "it is not back since the takeover" if one["silent_s"] is None else f"last heard {one['silent_s']} s ago"
     had = "" if one["opens"] is None else f", {one['opens']} files open, {one['locks']} locks"
@@ -69,6 +70,11 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     silent_s = (one["silent_s"] or 0) + time.monotonic() - asked_s - ROUNDED_S
     ask("evict", volume=volume, client=one["id"], silent_s=f"{max(silent_s, 0):.1f}")
     click.echo(f"{one['name']} is evicted from {volume}: what it had open and locked is free")
+
+
+def _clients(volume: str) -> list[dict[str, Any]]:
+    """A primary that runs an older release does not escape the names."""
+    return [{**row, "name": printable(row["name"])} for row in ask("clients", volume=volume)]
 
 
 def _chosen(name: str, rows: list[dict[str, Any]]) -> dict[str, Any]:

@@ -71,10 +71,32 @@ def test_address_of_ipv6_is_without_brackets_and_port() -> None:
 
 
 def test_escaped_name_is_the_name_of_the_database() -> None:
-    info = 'name: "a\\040b\\134"\nstatus: unconfirmed\n'
+    info = 'name: "a b\\x5c040\\x22\\x5cx41\\x00"\nstatus: unconfirmed\n'
     found = clients.parse_client("3", info, "")
-    assert found.name == b"a b\\"
+    assert found.name == b'a b\\040"\\x41\0'
     assert not found.confirmed
+
+
+def test_a_live_client_with_a_non_ascii_name_is_not_awaited() -> None:
+    live = clients.parse_client("3", INFO.replace("c1", "b\\xc3\\xbcro"), "")
+    recorded = Recorded(before={"Linux NFSv4.2 büro".encode(): b""}, done={})
+    assert clients.status(True, recorded, [live], {}).awaited == ()
+    assert [(row.name, row.state) for row in clients.rows(True, recorded, [live], {})] == [("büro", "reclaiming")]
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [
+        (b"Linux NFSv4.2 a\x1b[2Jb/id", r"a\x1b[2Jb"),
+        (b"a\nb\r\x7f\xff", r"a\nb\r\x7f\xff"),
+        ("a\x9bb\u202e".encode(), r"a\x9bb\u202e"),
+    ],
+)
+def test_control_characters_in_a_name_are_escaped(name: bytes, shown: str) -> None:
+    recorded = Recorded(before={name: b""}, done={})
+    assert clients.status(True, recorded, [], {}).awaited == (shown,)
+    [row] = clients.rows(True, recorded, [], {})
+    assert (row.name, row.id.encode("latin-1")) == (shown, name)
 
 
 def test_info_without_a_name_is_refused() -> None:

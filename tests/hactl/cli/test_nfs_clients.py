@@ -67,3 +67,10 @@ def test_status_shows_how_far_the_clients_are_after_a_takeover() -> None:
     assert "1 of 3 clients are back, with 9 of 20 opens and locks; others may open files in 7 s at the latest" in text
     assert "awaited: c2 (10.77.1.22), c3. If one is dead: `hactl client evict v1 CLIENT`" in text
     assert "clients are back" not in render.status(states("serving", COUNTS))
+
+
+def test_control_characters_from_an_older_primary_do_not_reach_the_terminal(daemon: dict[str, Any]) -> None:
+    answers(daemon)
+    daemon["clients"] = {"ok": True, "result": [{**ROW, "name": "c1\a\r"}]}
+    for args in (("list",), ("evict", "v1", "c9")):
+        assert r"c1\x07\r" in run("client", *args).output
