@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import gc
 import itertools
+import logging
 import os
 import signal
 import stat
@@ -23,7 +24,7 @@ from hactl.api.handlers import Handlers
 from hactl.cluster.messages import REPEAT_S
 from hactl.config.settings import Config, load
 from hactl.errors import HaError
-from hactl.journal import NOTICE, WARNING
+from hactl.journal import NOTICE, WARNING, JournalHandler
 from hactl.node import Node, Paths
 from hactl.volume.clients import LOOK_EVERY_S, agents
 from hactl.volume.luns.nvme_notices import NvmeNotices
@@ -145,9 +146,11 @@ def main() -> None:
         print(f"hactld: {config.me} only votes (votes_only): it needs only hactl-nodewatch", file=sys.stderr)
         raise SystemExit(NOT_NEEDED)
     clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
+    log = partial(write_log, "hactld")
+    logging.getLogger().addHandler(JournalHandler(log))
     gc.collect()
     gc.freeze()  # else a full collection walks all modules, for tens of milliseconds, also in a takeover
-    asyncio.run(run_process(lambda: Hactld(config, paths, clock, log=partial(write_log, "hactld")).run()))
+    asyncio.run(run_process(lambda: Hactld(config, paths, clock, log).run()))
 
 
 async def run_process(run: Callable[[], Coroutine[Any, Any, None]]) -> NoReturn:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -12,6 +13,7 @@ CRITICAL, ERROR, WARNING, NOTICE, INFO = "<2>", "<3>", "<4>", "<5>", "<6>"
 """A line may begin with its priority: a rule of our own is broken; clients are without their volume; somebody should
 look; what an administrator may want to find later; the rest."""
 KEPT = 12
+_PRIORITIES = ((logging.CRITICAL, CRITICAL), (logging.ERROR, ERROR), (logging.WARNING, WARNING))
 
 
 class Journal:
@@ -38,3 +40,19 @@ class Journal:
         """Returns at the next line, or after that time."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._wake.wait(), within_s)
+
+
+class JournalHandler(logging.Handler):
+    """Passes records of `logging` to `log` with their priority.
+
+    It runs on the thread that logs and does not involve the event loop, so `log` must be thread-safe and never block.
+    """
+
+    def __init__(self, log: Callable[[str], object]) -> None:
+        super().__init__()
+        self._log = log
+
+    def emit(self, record: logging.LogRecord) -> None:
+        priority = next((mark for level, mark in _PRIORITIES if record.levelno >= level), INFO)
+        with contextlib.suppress(OSError, ValueError):  # as in `Journal.say`
+            self._log(priority + self.format(record))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -86,3 +88,49 @@ except OSError:
     sys.exit(7)
 """
     assert subprocess.run([sys.executable, "-c", program], timeout=60, check=False).returncode == 7
+
+
+def journal_fields(entry: bytes) -> dict[str, str]:
+    fields = {}
+    while entry:
+        name, _, rest = entry.partition(b"\n")
+        [length] = struct.unpack_from("<Q", rest)
+        fields[name.decode()], entry = rest[8 : 8 + length].decode(), rest[9 + length :]
+    return fields
+
+
+def test_warnings_of_fs_reach_the_journal_with_priority_and_volume_and_never_block(tmp_path: Path) -> None:
+    """Nobody reads the journal's socket while hactld runs, so its queue fills up."""
+    program = """
+import logging, os, sys
+from types import SimpleNamespace
+from fs._background import BackgroundThread
+from hactl import daemon
+from nodewatch import _host
+
+async def run(self):
+    logging.getLogger("fs.nfs._exportd").info("volume=%s routine request", "v0")
+    logging.getLogger("fs.address._defence").warning("volume=%s another host claims its address", "v1")
+    background = BackgroundThread("v2")
+    background.soon(lambda: 1 / 0)
+    background.close()
+    for _ in range(5000):
+        logging.getLogger("fs.address._defence").warning("volume=%s again", "v1")
+
+_host._JOURNAL = sys.argv.pop()
+os.environ["JOURNAL_STREAM"] = f"{os.fstat(2).st_dev}:{os.fstat(2).st_ino}"
+daemon.load = lambda path: SimpleNamespace(me="n1", votes_only=())
+daemon.Hactld.__init__, daemon.Hactld.run = lambda *args, **more: None, run
+daemon.main()
+"""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
+        journal.bind(path := str(tmp_path / "journal"))
+        subprocess.run([sys.executable, "-c", program, path], timeout=120, check=True)
+        warning, error = (journal_fields(journal.recv(65536, socket.MSG_DONTWAIT)) for _ in range(2))
+    assert warning == {
+        "MESSAGE": "volume=v1 another host claims its address",
+        "PRIORITY": "4",
+        "SYSLOG_IDENTIFIER": "hactld",
+        "VOLUME": "v1",
+    }
+    assert (error["PRIORITY"], error["VOLUME"]) == ("3", "v2") and "ZeroDivisionError" in error["MESSAGE"]
