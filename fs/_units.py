@@ -6,14 +6,19 @@ process. systemd starts them, and restarts them as they say.
 
 from __future__ import annotations
 
+import contextlib
+import os
+import signal
 from pathlib import Path
 
 from fs import _tools
-from fs.errors import FsError
+from fs.errors import FsError, NotConfirmed
 
 LINKS = Path("/etc/systemd/system")
+PROC = Path("/proc")
 _ANSWER_S = 5.0
 """For what systemd does at once."""
+_KILL_ROUNDS = 100
 
 
 class Units:
@@ -46,15 +51,47 @@ class Units:
             except FsError as failed:
                 wrong = str(failed)
         self.kill()
-        self._systemctl("stop", *units)
+        try:
+            self._systemctl("stop", *units)
+        except FsError:  # systemctl also fails for a unit that does not exist
+            if self._processes(units):
+                raise
         return f"killed {', '.join(units)}: {wrong}"
 
     def kill(self) -> None:
-        """Does not wait for processes that hang in the kernel: they never return from there."""
-        if units := self.wanted():
-            # First this, or systemd would start again what is killed.
-            self._systemctl("stop", "--no-block", self.target, *units)
-            self._systemctl("kill", "--signal=KILL", *units)
+        """Afterwards every process of the units is gone or has been sent SIGKILL. Does not wait for processes that
+        hang in the kernel: they never return to user space.
+
+        The exit status of systemctl does not tell that. It fails for a timer, for a unit that does not exist, and for
+        one that systemd unloaded when it stopped (systemd issue 30889).
+        """
+        units = self.wanted()
+        if not units:
+            return
+        # The stop comes first, or systemd would restart what is killed.
+        for command in (("stop", "--no-block", self.target), ("kill", "--signal=KILL")):
+            with contextlib.suppress(FsError):
+                self._systemctl(*command, *units)
+        signalled: set[int] = set()
+        for _ in range(_KILL_ROUNDS):  # a process may have forked before the signal reached it
+            if not (left := self._processes(units) - signalled):
+                return
+            for process in left:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(process, signal.SIGKILL)
+            signalled |= left
+        raise NotConfirmed(self._volume, f"{', '.join(units)} keep starting processes", "see `systemctl status`")
+
+    def _processes(self, units: list[str]) -> set[int]:
+        """The processes in the control groups of the units. The kernel is asked, since systemd may not answer."""
+        # A link may have the name of an alias, but the control group has the name of the unit file.
+        names = {*units, *((LINKS / f"{self.target}.wants" / unit).resolve().name for unit in units)}
+        found = set()
+        for process in filter(str.isdecimal, os.listdir(PROC)):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it ended meanwhile
+                if not names.isdisjoint(_units_of((PROC / process / "cgroup").read_text(errors="replace"))):
+                    found.add(int(process))
+        return found
 
     def failed(self) -> str:
         """Those that systemd gave up, or why that is unknown; "" if none."""
@@ -70,3 +107,11 @@ class Units:
 
     def _systemctl(self, *command: str, within_s: float = _ANSWER_S) -> str:
         return _tools.run(self._volume, "systemctl", *command, next_action="see the journal", within_s=within_s)
+
+
+def _units_of(cgroups: str) -> set[str]:
+    """The system unit of a process, from /proc/PID/cgroup: the first name in the path that is not a slice. Names below
+    it belong to a container or to a user's own systemd."""
+    paths = (line.split(":", 2)[-1].split("/") for line in cgroups.splitlines())
+    first = (next((name for name in path if name and not name.endswith(".slice")), "") for path in paths)
+    return {name.removeprefix("_") for name in first}  # systemd escapes some names with an underscore

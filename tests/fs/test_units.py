@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -31,6 +34,7 @@ class Systemctl:
 @pytest.fixture
 def systemctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Systemctl:
     monkeypatch.setattr(_units, "LINKS", tmp_path)
+    monkeypatch.setattr(_units, "PROC", tmp_path)
     monkeypatch.setattr(_tools, "run", made := Systemctl())
     return made
 
@@ -41,6 +45,26 @@ def units(systemctl: Systemctl, tmp_path: Path) -> Units:
     links.mkdir()
     (links / UNIT).symlink_to("/usr/lib/systemd/system/postgresql@.service")
     return Units("db")
+
+
+Spawn = Callable[[str], subprocess.Popen[bytes]]
+
+
+@pytest.fixture
+def spawn(tmp_path: Path) -> Iterator[Spawn]:
+    """Starts a process that appears to be in the given control group."""
+    started: list[subprocess.Popen[bytes]] = []
+
+    def start(cgroup: str) -> subprocess.Popen[bytes]:
+        started.append(process := subprocess.Popen(["sleep", "600"]))
+        (tmp_path / str(process.pid)).mkdir()
+        (tmp_path / str(process.pid) / "cgroup").write_text(f"0::{cgroup}\n")
+        return process
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()
 
 
 def test_a_volume_without_services_runs_no_program(systemctl: Systemctl) -> None:
@@ -63,7 +87,27 @@ def test_what_may_not_go_on_or_does_not_end_is_killed_and_not_restarted(
     assert systemctl.given[-3:] == [f"stop --no-block {TARGET} {UNIT}", f"kill --signal=KILL {UNIT}", f"stop {UNIT}"]
 
 
-def test_what_cannot_even_be_killed_is_an_error(units: Units, systemctl: Systemctl) -> None:
+def test_processes_are_killed_whatever_systemctl_answers(
+    units: Units, systemctl: Systemctl, spawn: Spawn, tmp_path: Path
+) -> None:
+    (tmp_path / f"{TARGET}.wants/smb.service").symlink_to("/usr/lib/systemd/system/smbd.service")
+    systemctl.failing = (f"stop --no-block {TARGET} {UNIT} smb.service", f"kill --signal=KILL {UNIT} smb.service")
+    ours = [spawn(f"/system.slice/system-postgresql.slice/{UNIT}/worker"), spawn("/system.slice/smbd.service")]
+    others = [spawn("/system.slice/ssh.service"), spawn(f"/machine.slice/guest.scope/system.slice/{UNIT}")]
+    units.kill()
+    for process in others:
+        process.terminate()
+    assert [process.wait(30) for process in ours] == [-signal.SIGKILL] * 2
+    assert [process.wait(30) for process in others] == [-signal.SIGTERM] * 2
+
+
+def test_a_unit_that_does_not_exist_does_not_fail_the_stop(units: Units, systemctl: Systemctl) -> None:
+    systemctl.failing = (f"stop --no-block {TARGET} {UNIT}", f"kill --signal=KILL {UNIT}", f"stop {UNIT}")
+    assert units.stop(0) == f"killed {UNIT}: at once"
+
+
+def test_what_cannot_even_be_killed_is_an_error(units: Units, systemctl: Systemctl, spawn: Spawn) -> None:
+    spawn(f"/system.slice/{UNIT}")
     systemctl.failing = (f"stop {TARGET} {UNIT}", f"stop {UNIT}")
     with pytest.raises(FsError, match="did not end"):
         units.stop(5)

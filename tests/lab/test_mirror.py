@@ -112,6 +112,29 @@ def test_a_server_that_fails_otherwise_loses_nothing_and_becomes_ready_again(lab
 
 
 @long
+def test_held_writes_end_although_systemctl_fails_for_a_service(lab: Lab) -> None:
+    """`systemctl stop` and `kill` fail for a wanted unit that does not exist. The writers ignore SIGTERM."""
+    node, epoch = server(lab), volume(lab)["epoch"]
+    others = [each for each in lab.with_role(HostRole.NODE) if each is not node]
+    units, wants = "/etc/systemd/system", "/etc/systemd/system/hactl-volume@v1.target.wants"
+    service = b"[Service]\nExecStart=sh /run/writers.sh\n"
+    script = f"trap '' TERM\n{WRITERS}sleep infinity\n".encode()
+    node.command.put({f"{units}/local-writers.service": service, "/run/writers.sh": script})
+    node.sh(f": >/run/acknowledged; mkdir -p {wants}; ln -s {units}/local-writers.service {units}/gone.service {wants}")
+    node.sh("systemctl daemon-reload && systemctl start local-writers")
+    try:
+        wait_until(lambda: int(node.sh("wc -l </run/acknowledged")) > 50, "writes")
+        inject("pause", node)
+        wait_until(lambda: status(others)["volumes"][0]["epoch"] > epoch, "a failover")
+        serve(lab, print)
+        assert node.sh("systemctl is-active local-writers", check=False).strip() in ("failed", "inactive")
+        assert volume(lab)["phases"][node.name] == "standby"
+    finally:
+        node.sh(f"rm -r {wants}; systemctl daemon-reload", check=False)
+    assert_legs_equal(lab)
+
+
+@long
 def test_a_minute_of_writes_is_caught_up_without_a_full_copy(lab: Lab) -> None:
     client, node = lab.hosts["c1"], server(lab)
     inject("kill", lab.hosts["sana"])
