@@ -1,0 +1,67 @@
+"""The Debian package: the files that mails and examples name, and what its scripts do in an upgrade."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from hactl.volume.executor import FINISH_S, UNITS_S
+
+TOP = Path(__file__).parent.parent
+PROMETHEUS = TOP / "deploy/prometheus"
+
+
+@pytest.fixture(scope="module")
+def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The unpacked package, with its maintainer scripts in DEBIAN."""
+    check = ["dpkg-checkbuilddeps", TOP / "deploy/debian/control"]
+    if not shutil.which("dpkg-checkbuilddeps") or subprocess.run(check, check=False).returncode:
+        pytest.skip("the Build-Depends of deploy/debian/control are not installed")
+    folder = tmp_path_factory.mktemp("package")
+    subprocess.run([TOP / "deploy/scripts/build-deb", folder / "built"], check=True, timeout=600)
+    [built] = folder.glob("built/hactl_*.deb")
+    subprocess.run(["dpkg-deb", "--raw-extract", built, folder / "root"], check=True, timeout=60)
+    return folder / "root"
+
+
+def test_the_runbook_of_every_alert_is_where_its_mail_points(package: Path) -> None:
+    [pattern] = re.findall(r"More: /(.+\.md)", (PROMETHEUS / "alertmanager.yml").read_text())
+    alerts = re.findall(r"alert: (\w+)", (PROMETHEUS / "hactl.rules.yml").read_text())
+    pages = [pattern.replace("{{ .Labels.alertname }}", alert) for alert in alerts]
+    assert pages and [page for page in pages if not (package / page).is_file()] == []
+
+
+def test_the_monitoring_files_are_not_compressed(package: Path) -> None:
+    installed = package / "usr/share/doc/hactl/prometheus"
+    assert {path.name for path in installed.iterdir()} == {path.name for path in PROMETHEUS.iterdir()}
+
+
+def drain_timeout_s(text: str) -> float:
+    [timeout] = re.findall(r"node drain --timeout (\d+)", text)
+    return float(timeout)
+
+
+def test_stopping_the_drain_unit_waits_until_services_had_their_time(package: Path) -> None:
+    unit = (package / "usr/lib/systemd/system/hactl-drain.service").read_text()
+    [stop_s] = re.findall(r"^TimeoutStopSec=(\d+)$", unit, re.MULTILINE)
+    assert UNITS_S + FINISH_S < drain_timeout_s(unit) < float(stop_s)
+
+
+def test_an_upgrade_from_a_release_with_a_short_drain_waits_for_services(package: Path, tmp_path: Path) -> None:
+    """`systemctl` and `hactl` are stand-ins. The drain fails, which must not fail the upgrade."""
+    for tool, body in (("systemctl", "exit 0"), ("hactl", 'echo "$@"; exit 1')):
+        (tmp_path / tool).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / tool).chmod(0o755)
+    script = (package / "DEBIAN/preinst").read_text().replace("/run/systemd/system", str(tmp_path))
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+
+    def preinst(*args: str) -> str:
+        return subprocess.check_output(["sh", "-c", script, "preinst", *args], env=environment, text=True, timeout=60)
+
+    assert drain_timeout_s(preinst("upgrade", "1.0")) > UNITS_S + FINISH_S
+    assert preinst("install") == ""
