@@ -179,18 +179,24 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, out:
 @click.option("--seed", type=int, required=True, help="The same seed draws the same faults.")
 @click.option("--first", default=1, show_default=True, type=click.IntRange(min=1), help="Begin with this round.")
 @click.option("--out", default=Path("build/soak"), show_default=True, type=click.Path(path_type=Path))
+@click.option("--topology", "name", help="As for `up`. A new lab gets `clientnet` by default.")
 @click.pass_obj
-def soak(context: Context, hours: float, seed: int, first: int, out: Path) -> None:
+def soak(context: Context, hours: float, seed: int, first: int, out: Path, name: str | None) -> None:
     """Random faults until the time is over or one round is invalid; exit codes as of `drill`."""
     from hwlab.cluster.stage import LabStage
     from hwlab.runner import soak as soaking
     from hwlab.runner.series import say
 
-    lab = open_lab(context.lab)
+    lab = open_lab(context.lab, name or (None if open_lab(context.lab).exists() else soaking.TOPOLOGY))
     paths = len(lab.topology.sans) > 1
+    apart = topology.CLIENTS in lab.topology.networks and lab.topology.driver != topology.SSH
+    if not apart:
+        say(f"lab {lab.name} has no emulated client network, so {' and '.join(soaking.CLIENT_NETWORK)} are not drawn")
     stage = LabStage(lab)
     setup.serve(lab, say)
-    ended = soaking.soak(stage, seed, hours, out / context.lab, say, first=first, several_paths=paths)
+    ended = soaking.soak(
+        stage, seed, hours, out / context.lab, say, first=first, several_paths=paths, client_network=apart
+    )
     context.show(dataclasses.asdict(ended), soaking.as_text(ended))
     sys.exit(ended.exit)
 

@@ -16,6 +16,7 @@ from hwlab.checker.judgement import Judgement
 LOST_BY = (
     *("cut", "cut-in", "cut-out", "cut-from-nodes", "cut-storage", "hang-storage"),
     *("kill", "pause", "hang-daemon"),
+    *("clients-down", "clients-unplug"),
 )
 """Faults after which a server cannot end in order what its clients asked of it. `hang-daemon` stops node watch, too:
 then nobody is left who could hold requests back before the kernel lets the address expire (docs/limits.md)."""
@@ -31,7 +32,7 @@ def judge_names(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
     if history.names is None:
         yield unknown("the log of the load on names is missing")
         return
-    replaced = (*replacements(history), *restarts(history))
+    replaced = (*replacements(history), *restarts(history), *stopped_servers(history))
     failed = [each for each in history.names if each.error or each.shown != "done"]
     wrong = [each for each in failed if not excused(each, replaced)]
     judgement.name_operations = len(history.names)
@@ -84,6 +85,13 @@ def restarts(history: RunHistory) -> Iterator[tuple[float, float]]:
         cause = cause_of(history, names.get(after.mac, ""), float("-inf"), after.at_ms)
         if cause is not None:
             yield shut_ms + error_ms, after.at_ms - error_ms
+
+
+def stopped_servers(history: RunHistory) -> Iterator[tuple[float, float]]:
+    """The same for each nfsd that the drill stopped: its reply cache and its unsent replies are lost with it."""
+    for mark in history.marks:
+        if mark.what.startswith("stop-nfsd "):
+            yield (mark.until_ms or mark.at_ms) + history.uncertainty_ms, mark.at_ms - history.uncertainty_ms
 
 
 def takes_the_disk(history: RunHistory, mark: Mark) -> bool:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from hwlab.cluster import host_faults
+from hwlab.cluster import host_faults, service_faults
 from hwlab.errors import LabError
 from hwlab.image.package import Release, ensure_package, ensure_previous
 from hwlab.machines.protocols import Host, Link
-from hwlab.machines.topology import LAN, SAN, HostRole
+from hwlab.machines.topology import CLIENTS, LAN, SAN, HostRole
 
 DAEMON = "hactld.service"
 NODEWATCH = "hactl-nodewatch.service"
@@ -55,14 +55,28 @@ def _script_on_target(text: str) -> Callable[[Host], object]:
     return apply
 
 
+def _on_interfaces(host: Host, networks: Sequence[str], make: Callable[[str], str]) -> None:
+    """Run a script that is made for the name of the host's interface, for each of these networks."""
+    for network in networks:
+        _link(host, network)
+        host.sh(make(host.interfaces.get(network, network)))
+
+
 def _script_for_lan(make: Callable[[str], str]) -> Callable[[Host], object]:
-    """A script that is made for the name of the host's interface on the service network."""
+    return lambda host: _on_interfaces(host, _service_networks(host), make)
 
-    def apply(host: Host) -> None:
-        _link(host, LAN)
-        host.sh(make(host.interfaces.get(LAN, LAN)))
 
-    return apply
+def _script_for_clients(make: Callable[[str], str]) -> Callable[[Host], object]:
+    return lambda host: _on_interfaces(host, [CLIENTS], make)
+
+
+def _script_for_storage(make: Callable[[str], str]) -> Callable[[Host], object]:
+    return lambda host: _on_interfaces(host, _sans(host) or [SAN], make)
+
+
+def _service_networks(host: Host) -> list[str]:
+    """The networks of heartbeats and clients: one, or two in a topology that separates them."""
+    return [network for network in (LAN, CLIENTS) if network in host.links] or [LAN]
 
 
 def _link(host: Host, network: str) -> Link:
@@ -103,15 +117,21 @@ def _heal_storage(host: Host) -> None:
         link.heal()
 
 
+def _cut_lan(host: Host) -> None:
+    for network in _service_networks(host):
+        _link(host, network).cut()
+
+
 def _heal_lan(host: Host) -> None:
-    _link(host, LAN).heal()
+    for network in _service_networks(host):
+        _link(host, network).heal()
     _script_for_lan(host_faults.unfiltered)(host)
 
 
 def _cut_from_nodes(host: Host) -> None:
     if not host.peers:
         raise LabError(f"{host.name} has no other nodes to be cut from")
-    _script_for_lan(lambda interface: host_faults.cut_from(interface, host.peers))(host)
+    _on_interfaces(host, [LAN], lambda interface: host_faults.cut_from(interface, host.peers))
 
 
 def _foreign_lun(host: Host) -> None:
@@ -135,7 +155,7 @@ FAULTS = {
     "resume": FaultKind("undo pause", lambda host: host.power.resume()),
     "reboot": FaultKind("orderly reboot", _reboot),
     # The service network: heartbeats and clients.
-    "cut": FaultKind("the host loses the service network", lambda host: _link(host, LAN).cut(), undo="heal"),
+    "cut": FaultKind("the host loses the service network", _cut_lan, undo="heal"),
     "cut-in": FaultKind("it receives nothing there, but sends", _script_for_lan(host_faults.cut_in), undo="heal"),
     "cut-out": FaultKind("it sends nothing there, but receives", _script_for_lan(host_faults.cut_out), undo="heal"),
     "cut-from-nodes": FaultKind("it and the other nodes lose each other there", _cut_from_nodes, undo="heal"),
@@ -145,6 +165,31 @@ FAULTS = {
         undo="heal",
     ),
     "heal": FaultKind("undo the faults of the service network", _heal_lan),
+    # A client network that carries no heartbeats.
+    "clients-down": FaultKind(
+        "the interface on the client network is set down",
+        _script_for_clients(service_faults.interface_down),
+        undo="clients-up",
+    ),
+    "clients-unplug": FaultKind(
+        "that interface loses its carrier", _script_for_clients(service_faults.carrier_lost), undo="clients-up"
+    ),
+    "clients-up": FaultKind("undo clients-down and clients-unplug", _script_for_clients(service_faults.interface_up)),
+    # The service on the primary. Where there is no undo, hactl has to repair the damage.
+    "stop-nfsd": FaultKind("stop all nfsd threads of the served volumes", _script(service_faults.STOP_NFSD)),
+    "delete-link": FaultKind("delete the link of the floating IP", _script(service_faults.DELETE_LINK)),
+    "link-down": FaultKind("set the link of the floating IP down", _script(service_faults.LINK_DOWN)),
+    "remove-address": FaultKind("remove the floating IP from its link", _script(service_faults.REMOVE_ADDRESS)),
+    "remove-routes": FaultKind("remove the routes of that link", _script(service_faults.REMOVE_ROUTES)),
+    "kill-recorder": FaultKind("SIGKILL to hactl-recorder", _script(service_faults.KILL_RECORDER)),
+    "freeze-fs": FaultKind("fsfreeze the served file systems", _script(service_faults.FREEZE), undo="thaw-fs"),
+    "thaw-fs": FaultKind("undo freeze-fs", _script(service_faults.THAW)),
+    "saturate": FaultKind(
+        f"client: {service_faults.SATURATING_WRITERS} processes write synchronously, as fast as they can",
+        _script(service_faults.SATURATE),
+        undo="relieve",
+    ),
+    "relieve": FaultKind("undo saturate", _script(service_faults.RELIEVE)),
     # The storage networks.
     "cut-storage": FaultKind("the host loses every storage network", _cut_storage, undo="heal-storage"),
     "hang-storage": FaultKind("the same, but commands wait and never fail (iSCSI)", _hang_storage, undo="heal-storage"),
@@ -154,6 +199,12 @@ FAULTS = {
         "heal-storage",
     ),
     "heal-storage": FaultKind("undo cut-storage, hang-storage and cut-path", _heal_storage),
+    "slow-storage": FaultKind(
+        "the host writes to its storage at 100 Mbit/s, with 20 ms of latency",
+        _script_for_storage(service_faults.slow_storage),
+        undo="fast-storage",
+    ),
+    "fast-storage": FaultKind("undo slow-storage", _script_for_storage(service_faults.fast_storage)),
     "renew-path": FaultKind("log the last path's iSCSI session out, and in with another ISID", _renew_path),
     # Other LUNs, and the target itself.
     "foreign-lun": FaultKind("target: there is a LUN that is no volume, and it answers; node: see it", _foreign_lun),

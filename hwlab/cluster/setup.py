@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from hwlab.cluster import host_faults
+from hwlab.cluster import host_faults, service_faults
 from hwlab.cluster.client import degraded
 from hwlab.cluster.faults import DAEMON, NODEWATCH
 from hwlab.errors import LabError
@@ -20,7 +20,7 @@ from hwlab.image.package import MODULES_DIR, Release, ensure_package
 from hwlab.machines import bmc
 from hwlab.machines.protocols import Host, Lab, LinkStatus, PowerState
 from hwlab.machines.ssh import in_parallel
-from hwlab.machines.topology import LAN, NVME, HostRole, LabVolume, Topology
+from hwlab.machines.topology import CLIENTS, LAN, NVME, HostRole, LabVolume, Topology
 from hwlab.paths import PROJECT_DIR, LogFunction
 
 CONFIG = "/etc/hactl/hactl.toml"
@@ -88,15 +88,20 @@ def undo_faults(lab: Lab, log: LogFunction) -> None:
 
 
 def undo_commands(lab: Lab) -> None:
-    """Undo what faults did on the hosts themselves: filters, load, clocks."""
+    """Undo what faults did on the hosts themselves: filters, interfaces, load, clocks, frozen file systems."""
 
     def on(host: Host) -> None:
-        unfiltered = host_faults.unfiltered(host.interfaces.get(LAN, LAN)) if LAN in host.links else ""
-        host.sh(unfiltered + host_faults.IDLE + host_faults.TRUE_CLOCKS)
+        names = {network: host.interfaces.get(network, network) for network in host.links}
+        script = "".join(host_faults.unfiltered(names[network]) for network in (LAN, CLIENTS) if network in names)
+        script += "".join(service_faults.fast_storage(names[san]) for san in lab.topology.sans if san in names)
+        script += service_faults.interface_up(names[CLIENTS]) if CLIENTS in names else ""
+        host.sh(script + service_faults.THAW + host_faults.IDLE + host_faults.TRUE_CLOCKS)
 
-    in_parallel(on, [*lab.with_role(HostRole.NODE), *lab.with_role(HostRole.VOTER)])
     for target in lab.with_role(HostRole.TARGET):
         target.sh(host_faults.ANSWER_FOREIGN_LUN)
+    in_parallel(on, [*lab.with_role(HostRole.NODE), *lab.with_role(HostRole.VOTER)])
+    for client in lab.with_role(HostRole.CLIENT):
+        client.sh(service_faults.RELIEVE)
 
 
 def install(nodes: Sequence[Host], log: LogFunction, release: Release = ensure_package) -> None:

@@ -8,7 +8,7 @@ from hwlab.errors import LabError, LabLost, TopologyError
 from hwlab.image.package import Release, ensure_package
 from hwlab.machines.protocols import Lab, Share
 from hwlab.machines.ssh import SSH_FAILED, Completed
-from hwlab.machines.topology import LAN, HostRole, Topology
+from hwlab.machines.topology import HostRole, Topology
 from hwlab.paths import LogFunction
 
 
@@ -59,12 +59,12 @@ def _share(topology: Topology, client: str) -> Share:
     volume = topology.volume
     if volume is None:
         raise TopologyError(f"topology {topology.name} has no [volume]: drills need one")
-    served = volume.address.partition("/")[0]
+    served, network = volume.address.partition("/")[0], topology.client_network
     # Free addresses: those after the highest host's on the service's network, without the served one.
-    taken = [spec.addresses[LAN] for spec in topology.hosts.values() if LAN in spec.addresses]
+    taken = [spec.addresses[network] for spec in topology.hosts.values() if network in spec.addresses]
     highest = max(ipaddress.IPv4Address(address) for address in taken)
     free = [str(highest + n) for n in range(1, 5) if str(highest + n) != served]
-    contender, reader, arp_watch, *_ = (f"{each}/{topology.networks[LAN].prefixlen}" for each in free)
+    contender, reader, arp_watch, *_ = (f"{each}/{topology.networks[network].prefixlen}" for each in free)
     return Share(
         volume=volume.name,
         luns=tuple(lun.wwid for lun in topology.luns_of(_first(topology, HostRole.TARGET)) if lun.name in volume.luns),
@@ -73,7 +73,7 @@ def _share(topology: Topology, client: str) -> Share:
         source=f"{served}:/",
         options="vers=4.2",
         node_mount=f"/srv/{volume.name}",
-        client_link=topology.hosts[client].interfaces.get(LAN, LAN),
+        client_link=topology.hosts[client].interfaces.get(network, network),
         contender_address=contender,
         reader_address=reader,
         arp_watch_address=arp_watch,

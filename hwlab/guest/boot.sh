@@ -3,6 +3,7 @@
 #
 #   hwlab.nic=vec                                    how the kernel names its interfaces: vec0, vec1, …
 #   hwlab.net=mgmt,10.77.0.11/24;lan,10.77.1.11/24   what they are to be, in that order
+#   hwlab.switched=clients                           the interface that can lose its carrier
 #   hwlab.initiator=iqn.…                            iSCSI initiator name of a node
 #   hwlab.hostid=UUID                                NVMe host id, which also gives the host's NQN
 #   hwlab.key=BASE64                                 ssh key that may log in
@@ -12,6 +13,7 @@ set -eu
 
 nic=
 net=
+switched=
 initiator=
 hostid=
 read -r cmdline </proc/cmdline
@@ -19,6 +21,7 @@ for item in $cmdline; do
     case $item in
     hwlab.nic=*) nic=${item#*=} ;;
     hwlab.net=*) net=${item#*=} ;;
+    hwlab.switched=*) switched=${item#*=} ;;
     hwlab.initiator=*) initiator=${item#*=} ;;
     hwlab.hostid=*) hostid=${item#*=} ;;
     hwlab.key=*) echo "ssh-ed25519 ${item#*=}" >/root/.ssh/authorized_keys ;;
@@ -41,7 +44,17 @@ IFS=';'
     echo "link set lo up"
     for pair in $net; do
         name=${pair%,*}
-        echo "link set $nic$index name $name"
+        if [ "$name" = "$switched" ]; then
+            # An emulated NIC always has a carrier. A veth loses it when its peer, a port of a bridge, goes down.
+            read -r mac <"/sys/class/net/$nic$index/address"
+            echo "link add $name-switch type bridge forward_delay 0 stp_state 0 mcast_snooping 0"
+            echo "link add $name address 06:${mac#*:} type veth peer name $name-port"
+            echo "link set $nic$index master $name-switch up"
+            echo "link set $name-port master $name-switch up"
+            echo "link set $name-switch arp off up"
+        else
+            echo "link set $nic$index name $name"
+        fi
         echo "address add ${pair#*,} dev $name"
         echo "link set $name up"
         index=$((index + 1))

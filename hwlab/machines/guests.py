@@ -10,7 +10,7 @@ from pathlib import Path
 from hwlab.errors import LabError
 from hwlab.image.build import images_dir
 from hwlab.machines import lab_record
-from hwlab.machines.topology import NVME, HostRole, HostSpec, LunSpec, Topology
+from hwlab.machines.topology import CLIENTS, NVME, HostRole, HostSpec, LunSpec, Topology
 from hwlab.paths import state_dir
 
 IQN_PREFIX = "iqn.2026-11.org.hactl"
@@ -103,6 +103,8 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         # With "nompath" the udev rules of multipath-tools leave every disk alone.
         "hwlab.multipath" if topology.multipath and spec.role is HostRole.NODE else "nompath",
     ]
+    if spec.role is HostRole.NODE and CLIENTS in spec.addresses:
+        arguments.append(f"hwlab.switched={CLIENTS}")
     for target in [spec] if spec.role is HostRole.TARGET else topology.with_role(HostRole.TARGET):
         prefix = NQN_PREFIX if topology.transport == NVME else IQN_PREFIX
         arguments.append(f"hwlab.target={','.join([f'{prefix}:{target.name}', *topology.portals(target.name)])}")

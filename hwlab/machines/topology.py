@@ -24,6 +24,7 @@ TOPOLOGY_DIR = PACKAGE_DIR / "topologies"
 MGMT = "mgmt"
 LAN = "lan"
 SAN = "san"
+CLIENTS = "clients"
 ISCSI: Final = "iscsi"
 NVME: Final = "nvme"
 UML = "uml"
@@ -159,6 +160,11 @@ class Topology:
     def sans(self) -> tuple[str, ...]:
         """The storage networks, those whose names begin with `san`: the target has a portal on each that it is on."""
         return tuple(network for network in self.networks if network.startswith(SAN))
+
+    @property
+    def client_network(self) -> str:
+        """The network of the floating IP and the clients. Without one named `clients`, they share the heartbeats'."""
+        return CLIENTS if CLIENTS in self.networks else LAN
 
     def luns_of(self, host: str) -> tuple[LunSpec, ...]:
         targets = self.with_role(HostRole.TARGET)

@@ -35,18 +35,34 @@ ALSO_ON_TARGET = ("kill", "cut-storage")
 ONLY_ON_TARGET = ("hang-foreign-lun", "volatile")
 SEVERAL_PATHS = ("cut-path", "renew-path")
 """Only where a node has more than one path."""
+CLIENT_NETWORK = ("clients-down", "clients-unplug")
+"""Only where the clients have a network of their own."""
+ONLY_ON_PRIMARY = (
+    *("stop-nfsd", "delete-link", "link-down", "remove-address", "remove-routes"),
+    *("kill-recorder", "freeze-fs"),
+)
+NOT_DRAWN = ("saturate",)
+"""Faults of the client."""
+ALL_NODES = "nodes"
+TOPOLOGY = "clientnet"
+"""Of a lab that the soak starts itself."""
 UNKNOWN_MAX = 3
 """After so many unknown rounds in a row the lab itself is broken."""
 Step = dict[str, Any]
 
 
-def kinds(*, several_paths: bool) -> dict[str, tuple[str, ...]]:
+def kinds(*, several_paths: bool, client_network: bool) -> dict[str, tuple[str, ...]]:
     """Everything that a round may do, and to whom."""
     found: dict[str, tuple[str, ...]] = {MOVE: ("primary",)}
     for kind in FAULTS:
         if kind in ONLY_ON_TARGET:
             found[kind] = (TARGET,)
-        elif kind not in REPAIRS and (several_paths or kind not in SEVERAL_PATHS):
+        elif kind in ONLY_ON_PRIMARY:
+            found[kind] = ("primary",)
+        elif kind in CLIENT_NETWORK:
+            # The primary is listed twice, because the fault affects clients only there.
+            found |= {kind: ("primary", *NODES, ALL_NODES)} if client_network else {}
+        elif kind not in (*REPAIRS, *NOT_DRAWN) and (several_paths or kind not in SEVERAL_PATHS):
             found[kind] = (*NODES, TARGET) if kind in ALSO_ON_TARGET else NODES
     return found
 
@@ -61,14 +77,18 @@ def choose(rng: random.Random, possible: dict[str, tuple[str, ...]]) -> list[tup
     if chosen.get(TARGET) == "volatile":
         # Alone: an old owner that thaws writes to a disk that forgot its fence (docs/limits.md).
         return [("volatile", TARGET)]
-    # The move comes first: its command ends before the fault meets what it set in motion.
-    return sorted(((kind, role) for role, kind in chosen.items()), key=lambda one: one[0] != MOVE)
+    if ALL_NODES in chosen:
+        return [(chosen[ALL_NODES], ALL_NODES)]
+    # The move comes first: its command ends before the fault meets what it set in motion. So does a fault of the
+    # service, which needs a primary that still serves.
+    first = (MOVE, *ONLY_ON_PRIMARY)
+    return sorted(((kind, role) for role, kind in chosen.items()), key=lambda one: one[0] not in first)
 
 
-def draw(seed: int, number: int, *, several_paths: bool = False) -> Drill:
+def draw(seed: int, number: int, *, several_paths: bool = False, client_network: bool = False) -> Drill:
     """Round `number` of a seed."""
     rng = random.Random(f"{seed}/{number}")
-    chosen = choose(rng, kinds(several_paths=several_paths))
+    chosen = choose(rng, kinds(several_paths=several_paths, client_network=client_network))
     steps: list[Step] = [{"stamp": "primary"}]
     repairs: list[list[Step]] = []
     for kind, role in chosen:
@@ -78,6 +98,8 @@ def draw(seed: int, number: int, *, several_paths: bool = False) -> Drill:
     steps[1]["start"] = True
     steps.append({"watch_s": float(rng.randint(3, 25))})
     rng.shuffle(repairs)
+    # A thaw writes to the disk, so it would wait for a target that is still away.
+    repairs.sort(key=lambda undone: any(step["fault"] == "thaw-fs" for step in undone))
     steps += itertools.chain.from_iterable(repairs)
     steps.append({"expect": "writes", "count": 50, "deadline_s": SERVED_S})
     steps.append({"expect": "ready", "on": "nodes", "deadline_s": READY_S})
@@ -130,13 +152,14 @@ def soak(
     *,
     first: int = 1,
     several_paths: bool = False,
+    client_network: bool = False,
 ) -> SoakResult:
     """Play rounds on a healthy lab until the time is over or one is invalid. After that the lab is left as it is."""
     result = SoakResult(soak=seed, commit=commit())
     began = time.time()
     unknown = 0
     for number in itertools.count(first):
-        drill = draw(seed, number, several_paths=several_paths)
+        drill = draw(seed, number, several_paths=several_paths, client_network=client_network)
         log(f"round {number} of seed {seed}: {drill.title}")
         # Without any help before it: a cluster that is not healthy now did not heal after the last round.
         played = play_once(drill, number, stage, log, heal=False)

@@ -65,6 +65,24 @@ def test_a_fault_of_the_host_itself_is_a_script_for_its_interface(kind: str, par
     assert part in calls[-1]
 
 
+@pytest.mark.parametrize(
+    ("kind", "effects"),
+    [
+        ("cut", ["lan.cut", "clients.cut"]),
+        ("cut-out", ["dev lan root netem", "dev clients root netem"]),
+        ("heal", ["lan.heal", "clients.heal", "del dev lan root", "del dev clients root"]),
+        ("cut-from-nodes", ["dev lan ingress"]),
+        ("clients-down", ["ip link set clients down"]),
+        ("clients-unplug", ["ip link set clients-port down"]),
+        ("slow-storage", ["dev san root netem delay"]),
+    ],
+)
+def test_a_fault_hits_the_right_networks_where_clients_have_their_own(kind: str, effects: list[str]) -> None:
+    calls: list[str] = []
+    inject(kind, replace(fake_host(calls, networks=("lan", "san", "clients")), peers=("10.77.1.12",)))
+    assert all(effect in call for effect, call in zip(effects, calls, strict=True))
+
+
 def test_a_path_is_renewed_by_the_session_on_its_own_network() -> None:
     calls: list[str] = []
     inject("renew-path", fake_host(calls, networks=TWO_PATHS))
@@ -79,6 +97,7 @@ def test_a_path_is_renewed_by_the_session_on_its_own_network() -> None:
         ("cut-from-nodes", ("lan", "san"), "no other nodes"),
         ("cut-storage", ("lan",), "n1 is not on network 'san'"),
         ("hang-foreign-lun", ("lan", "san"), "no target"),
+        ("clients-down", ("lan", "san"), "n1 is not on network 'clients'"),
         ("explode", ("lan", "san"), "kill"),
     ],
 )

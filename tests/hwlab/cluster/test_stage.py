@@ -8,6 +8,11 @@ def test_the_transport_of_a_drill_is_its_topologys() -> None:
     assert [LabStage(open_lab("unit-stage", name)).transport for name in ("default", "nvme")] == ["iscsi", "nvme"]
 
 
+def test_the_clients_of_a_drill_are_on_the_client_network() -> None:
+    share = LabStage(open_lab("unit-stage", "clientnet")).share
+    assert (share.client_link, share.contender_address) == ("clients", "10.77.4.22/24")
+
+
 def test_every_client_of_a_drill_has_an_address_that_is_nobody_else_s() -> None:
     lab = open_lab("unit-stage", "default")
     share = LabStage(lab).share

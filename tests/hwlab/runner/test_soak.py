@@ -29,23 +29,38 @@ def test_a_seed_draws_the_same_rounds_again_and_another_one_others() -> None:
 
 
 def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
-    rounds = [soak.draw(1, number, several_paths=True).title.split(" and ") for number in ROUNDS]
+    rounds = [soak.draw(1, number, several_paths=True, client_network=True).title.split(" and ") for number in ROUNDS]
     for number in (1, 2):
         drawn = Counter(what.split(" ")[0] for done in rounds if len(done) == number for what in done)
-        missing = set(FAULTS) - REPAIRS - set(drawn)
+        missing = set(FAULTS) - REPAIRS - {"saturate"} - set(drawn)
         assert missing == (set() if number == 1 else {"volatile"})
 
 
 def test_whatever_a_round_breaks_it_makes_whole_on_the_same_host_before_it_expects_anything() -> None:
     for number in ROUNDS:
-        steps = soak.draw(3, number).step
+        steps = soak.draw(3, number, client_network=True).step
         broken: set[tuple[str, str]] = set()
         for step in steps:
             if isinstance(step, FaultStep):
                 (role,) = step.on
                 broken -= {(kind, role) for kind, _ in broken if FAULTS[kind].undo == step.fault}
                 broken |= {(step.fault, role)} if FAULTS[step.fault].undo else set()
-        assert not broken, soak.draw(3, number).about
+        assert not broken, soak.draw(3, number, client_network=True).about
+
+
+def test_faults_of_the_client_network_are_drawn_only_where_there_is_one_and_on_all_nodes_only_alone() -> None:
+    assert not any("clients-" in soak.draw(1, number).title for number in ROUNDS)
+    titles = {soak.draw(1, number, client_network=True).title for number in ROUNDS}
+    on_all = {title for title in titles if any(what.endswith(" nodes") for what in title.split(" and "))}
+    assert on_all == {"clients-down nodes", "clients-unplug nodes"}
+
+
+def test_a_fault_of_the_service_hits_the_primary_first_and_a_thaw_comes_last() -> None:
+    for number in ROUNDS:
+        faults = [step for step in soak.draw(2, number).step if isinstance(step, FaultStep)]
+        for place, step in enumerate(faults):
+            assert step.fault not in soak.ONLY_ON_PRIMARY or (place, step.on) == (0, ("primary",))
+            assert step.fault != "thaw-fs" or step is faults[-1]
 
 
 class Stage(World):
