@@ -20,6 +20,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from fencing.devices._disk import RawDisk
+from fs.mount._io_stats import own_io
 from hactl.api.handlers import Handlers
 from hactl.cluster.messages import REPEAT_S
 from hactl.config.settings import Config, load
@@ -148,6 +150,7 @@ def main() -> None:
     clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
     log = partial(write_log, "hactld")
     logging.getLogger().addHandler(JournalHandler(log))
+    RawDisk.around_io = own_io
     gc.collect()
     gc.freeze()  # else a full collection walks all modules, for tens of milliseconds, also in a takeover
     asyncio.run(run_process(lambda: Hactld(config, paths, clock, log).run()))

@@ -11,10 +11,11 @@ import mmap
 import os
 import stat
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
+from typing import ClassVar
 
 from fencing.devices import _device_mapper
 from fencing.devices._nvme import NvmePort
@@ -59,6 +60,9 @@ class RawDisk:
     """
 
     WRITING = os.O_WRONLY
+    around_io: ClassVar[Callable[[int, int, bool], AbstractContextManager[None]]] = lambda *_: nullcontext()
+    """Surrounds each read and write, given the descriptor, the length and whether it is a write. hactld uses it to tell
+    this I/O from that of a file system."""
 
     def __init__(self, device: str, wwid: str) -> None:
         """Nothing is opened before it is needed; then `wwid` must still be the disk's."""
@@ -72,13 +76,13 @@ class RawDisk:
         if self._reader < 0:
             self._reader = self._open(os.O_RDONLY)
         # an anonymous mapping begins at a page, which O_DIRECT wants for 4096-byte sectors
-        with mmap.mmap(-1, length) as buffer:
+        with mmap.mmap(-1, length) as buffer, RawDisk.around_io(self._reader, length, False):
             got = os.preadv(self._reader, [buffer], offset)
             return bytes(buffer[:got])
 
     def write_at(self, offset: int, data: bytes) -> int:
         """How many bytes were written."""
-        with mmap.mmap(-1, len(data)) as buffer:
+        with mmap.mmap(-1, len(data)) as buffer, RawDisk.around_io(self.writer(), len(data), True):
             buffer[:] = data
             return os.pwrite(self.writer(), buffer, offset)
 

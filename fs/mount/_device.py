@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import logging
 import os
 import re
 import stat
@@ -16,14 +17,15 @@ from typing import TypeVar
 
 from fs import _libc
 from fs.errors import Busy
-from fs.mount import mountinfo
+from fs.mount import _io_stats, mountinfo
 
 T = TypeVar("T")
 
 _BUSY_WITHIN_S = 0.6
 _BUSY_POLL_S = 0.02
 _BLKRRPART = 0x125F
-_READS, _SECTORS_READ, _WRITES = 0, 2, 4
+
+_log = logging.getLogger(__name__)
 
 
 def open_exclusive(device: str) -> FileIO:
@@ -86,20 +88,21 @@ def mapped(prefix: str) -> dict[str, bool]:
 
 
 def io_done(devices: Iterable[str]) -> int:
-    """How many reads and writes of these partitions have ended, by the kernel's counters: no disk I/O."""
-    return sum(_count(device, _READS, _WRITES) for device in devices)
+    """Grows whenever reads or writes of these data devices complete. Labels, client records and reservation commands do
+    not count. No disk I/O. Any thread."""
+    return sum(_io_stats.sectors_done(number) for number in map(device_number, devices) if number)
 
 
 def bytes_read(device: str) -> int:
-    return _count(device, _SECTORS_READ) * 512
+    number = device_number(device)
+    return _io_stats.sectors_read(number) * _io_stats.SECTOR_BYTES if number else 0
 
 
-def _count(device: str, *fields: int) -> int:
-    try:
-        counters = _libc.read_text(f"/sys/dev/block/{device_number(device)}/stat").split()
-    except OSError:
-        return 0
-    return sum(int(counters[field]) for field in fields)
+def enable_io_stats(volume: str, devices: Iterable[str]) -> None:
+    """`io_done` and `bytes_read` need the kernel's I/O accounting. May wait for a disk that hangs."""
+    changed = [setting for number in map(device_number, devices) if number for setting in _io_stats.enable(number)]
+    if changed:
+        _log.warning("volume=%s set %s: hactl needs I/O statistics to see progress", volume, ", ".join(changed))
 
 
 def whole_disk(partition: str) -> str | None:

@@ -10,6 +10,7 @@ import os
 from collections.abc import Iterator
 
 from fs.mount import record
+from fs.mount._io_stats import own_io
 from fs.mount.record import BLOCK_BYTES, COPIES, Room, Written
 
 
@@ -33,7 +34,7 @@ class Record:
         with self._opened(os.O_RDONLY) as disks:
             for disk, number in itertools.product(disks, range(COPIES)):
                 try:
-                    found.append(_read(disk, self._place(number), self._copy_bytes))
+                    found.append(_read(disk, self._place(number), self._copy_bytes, held=bool(self._held)))
                 except OSError as error:
                     failed.append(error)
         self._newest = max(filter(None, found), default=None)
@@ -58,7 +59,7 @@ class Record:
         with self._opened(os.O_WRONLY | os.O_DSYNC) as disks:
             for disk in disks:
                 try:
-                    _write(disk, self._place(copy.number), data)
+                    _write(disk, self._place(copy.number), data, held=bool(self._held))
                 except OSError as error:
                     failed.append(error)
         if len(failed) == len(self._room.partitions):
@@ -89,19 +90,21 @@ class Record:
         return tuple(disks)
 
 
-def _read(disk: int, offset: int, size: int) -> Written | None:
-    """None: there is no whole copy."""
+def _read(disk: int, offset: int, size: int, *, held: bool) -> Written | None:
+    """None: there is no whole copy. Only the recorder has `held` a record."""
     with mmap.mmap(-1, size) as buffer:  # begins at a page, as O_DIRECT wants it
         with memoryview(buffer) as view:
-            os.preadv(disk, [view[:BLOCK_BYTES]], offset)
+            with own_io(disk, BLOCK_BYTES, False, recorder=held):
+                os.preadv(disk, [view[:BLOCK_BYTES]], offset)
             needed = record.bytes_needed(buffer[:BLOCK_BYTES], size)
             if needed > BLOCK_BYTES:
-                os.preadv(disk, [view[:needed]], offset)
+                with own_io(disk, needed, False, recorder=held):
+                    os.preadv(disk, [view[:needed]], offset)
         return record.decode(buffer[:needed])
 
 
-def _write(disk: int, offset: int, data: bytes) -> None:
-    with mmap.mmap(-1, len(data)) as buffer:
+def _write(disk: int, offset: int, data: bytes, *, held: bool) -> None:
+    with mmap.mmap(-1, len(data)) as buffer, own_io(disk, len(data), True, recorder=held):
         buffer[:] = data
         if os.pwrite(disk, buffer, offset) != len(data):
             raise OSError(errno.EIO, "a part of the record was written")

@@ -48,9 +48,9 @@ def test_an_interrupted_write_leaves_what_was_there(room: Room, monkeypatch: pyt
     record.write(LONG)
     for blocks in range(len(encode(Written(1, LONG))) // BLOCK_BYTES):
 
-        def torn(disk: int, offset: int, data: bytes, blocks: int = blocks) -> None:
+        def torn(disk: int, offset: int, data: bytes, held: bool, blocks: int = blocks) -> None:
             if blocks:
-                whole(disk, offset, data[: blocks * BLOCK_BYTES])
+                whole(disk, offset, data[: blocks * BLOCK_BYTES], held=held)
             raise OSError("power loss")
 
         with monkeypatch.context() as patched:
@@ -63,7 +63,7 @@ def test_an_interrupted_write_leaves_what_was_there(room: Room, monkeypatch: pyt
 def test_a_disk_that_does_not_answer_takes_no_record_for_lost(room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     Record(room).write(b"content")
 
-    def silent(disk: int, offset: int, size: int) -> None:
+    def silent(disk: int, offset: int, size: int, held: bool) -> None:
         raise OSError(errno.EIO, "no answer")
 
     with monkeypatch.context() as patched:
@@ -91,10 +91,10 @@ def test_one_of_two_mirrored_disks_is_enough(room: Room, tmp_path: Path) -> None
     with monkey.context() as patched:
         whole, first = _record._write, record._held[0]
 
-        def refuses(disk: int, offset: int, data: bytes) -> None:
+        def refuses(disk: int, offset: int, data: bytes, held: bool) -> None:
             if disk == first:
                 raise OSError("medium error")
-            whole(disk, offset, data)
+            whole(disk, offset, data, held=held)
 
         patched.setattr(_record, "_write", refuses)
         record.write(b"the second alone")
