@@ -129,6 +129,7 @@ class LabelProblem(Enum):
     TWO_OWNERS = "find out which cluster the disk belongs to, and take it away from the other; it is not written before"
     COPIED = "take the copy away from the nodes, or give the LUN its identity back; it is not used"
     SHRANK = "make the LUN as large as it was; what was beyond its end is missing until then"
+    RESTORED = "undo the restore, or see `hactl volume accept-restore --help`"
     TOO_LONG = "name fewer clients, for example one network instead of its hosts"
 
 

@@ -20,7 +20,7 @@ import hashlib
 import json
 import struct
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum
 from ipaddress import ip_interface
 from typing import Any, NoReturn
@@ -36,7 +36,7 @@ MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
 FORMAT = 6
 
-# magic, format version, bytes of JSON, reserved; then the checksum of this header and the JSON
+# magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
 _SUM_BYTES = 32
 PAYLOAD_OFFSET = _HEADER.size + _SUM_BYTES
@@ -69,6 +69,8 @@ SINCE = {
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
+RESTORED = 2**64 - 1
+"""The `round` of a LUN that is known to have older data than the others."""
 THREADS = 8
 """Of each volume, before format 5."""
 MIRROR = "mirror"
@@ -128,6 +130,8 @@ class Label(VolumeSettings):
     `leaving` those that give theirs away, `loose` others that still have to be made ordinary disks.
     Of each LUN of a mirror: `states`, `seen` (a `seq` that it is known to have had) and `sites`. `data_bytes` is the
     room for its file system, `copy_mb_s` how fast a leg may catch up.
+    `round` shows a LUN that was restored (`acquisition/restored.py`). It is stored in the header, where older releases
+    ignore it, and may differ between the LUNs of a volume.
     """
 
     cluster_uuid: str
@@ -149,6 +153,7 @@ class Label(VolumeSettings):
     sites: tuple[str, ...] = ()
     data_bytes: int = 0
     copy_mb_s: int = COPY_MB_S
+    round: int = field(default=0, compare=False)
 
     def __post_init__(self) -> None:
         if not 0 <= self.epoch <= EPOCH_MAX:
@@ -242,7 +247,7 @@ def encode(label: Label) -> bytes:
     if len(payload) > PAYLOAD_BYTES_MAX[version]:
         what = f"the label would have {len(payload)} bytes, at most {PAYLOAD_BYTES_MAX[version]} fit"
         raise LabelError(what, device=f"volume {label.volume}", problem=LabelProblem.TOO_LONG)
-    header = _HEADER.pack(MAGIC, version, len(payload), 0)
+    header = _HEADER.pack(MAGIC, version, len(payload), label.round)
     copy = header + hashlib.sha256(header + payload).digest() + payload
     return copy.ljust(_whole_blocks(len(copy)), b"\0")
 
@@ -271,7 +276,7 @@ def decode(block: bytes, *, device: str = "label") -> Label | None:
         return None if not any(block[: len(MAGIC)]) else _damaged(device, "it does not begin with the label's magic")
     if len(block) < PAYLOAD_OFFSET:
         return _damaged(device, f"only {len(block)} bytes could be read")
-    _, version, length, _ = _HEADER.unpack_from(block)
+    _, version, length, number = _HEADER.unpack_from(block)
     if version < 1:
         return _damaged(device, "it has format 0")
     if version > FORMAT:
@@ -283,7 +288,7 @@ def decode(block: bytes, *, device: str = "label") -> Label | None:
     if hashlib.sha256(block[: _HEADER.size] + payload).digest() != block[_HEADER.size : PAYLOAD_OFFSET]:
         return _damaged(device, "its checksum does not match")
     try:
-        return from_json(payload, version)
+        return replace(from_json(payload, version), round=number)
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         return _damaged(device, f"its checksum is good, its content is not: {error}")
 
@@ -310,13 +315,13 @@ def newest(copies: Sequence[bytes | None], *, device: str = "label") -> FoundLab
                 raise
             damage.append(error)
             valid.append(None)
-    ranked = [(label.epoch, label.seq, slot) for slot, label in enumerate(valid) if label is not None]
+    ranked = [(recency(label), slot) for slot, label in enumerate(valid) if label is not None]
     if not ranked:
         if damage:
             raise damage[0]
         return None
     _check_one_owner([label for label in valid if label is not None], device)
-    slot = max(ranked)[2]
+    slot = max(ranked)[1]
     label = valid[slot]
     assert label is not None
     return FoundLabel(label=label, slot=slot, copies=tuple(valid), damage=damage[0].what if damage else "")
@@ -398,6 +403,11 @@ def age(label: Label) -> tuple[int, int]:
     return label.epoch, label.seq
 
 
+def recency(label: Label) -> tuple[int, int, int]:
+    """As `age`, but it also orders labels that differ only in their round."""
+    return label.epoch, label.seq, label.round
+
+
 def disagreement(label: Label, other: Label) -> str:
     """Why two LUNs with these labels cannot be of one volume; "" if they can."""
     if label.volume_uuid != other.volume_uuid:
@@ -413,8 +423,8 @@ def _names(wwids: Iterable[str]) -> str:
 
 
 def _fields_of(version: int) -> dict[str, object]:
-    """Name -> type of each field, without `format`."""
-    return {each.name: each.type for each in fields(Label) if SINCE.get(each.name, 1) <= version}
+    """Name -> type of each field, without `format` and the header's `round`."""
+    return {each.name: each.type for each in fields(Label) if each.compare and SINCE.get(each.name, 1) <= version}
 
 
 def from_json(payload: str | bytes, version: int | None = None) -> Label:

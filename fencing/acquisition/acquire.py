@@ -59,6 +59,7 @@ from fencing.acquisition.ownership import (
     next_epoch,
     plan,
 )
+from fencing.acquisition.restored import has_rounds, refuse_restored, restored
 from fencing.acquisition.spread import Spread, in_turn
 from fencing.acquisition.timing import Clock, Stopwatch
 from fencing.devices.multipath import MultipathPort
@@ -74,7 +75,7 @@ from fencing.errors import (
     PortError,
     Refused,
 )
-from fencing.label import FoundLabel, Label, age, common_label
+from fencing.label import COPIES, RESTORED, FoundLabel, Label, age, common_label
 from fencing.model import OUR_TYPE, PROBE_EPOCH, Identity, ReservationState
 from fencing.port import Lun
 
@@ -105,7 +106,9 @@ def acquire(
     """
     ordered, stopwatch = in_order(luns), Stopwatch(clock)
     sizes = {lun.wwid: lun.size_bytes() for lun in ordered}
-    label = common_label(read_labels(ordered, spread, stopwatch), identity, sizes)
+    found = read_labels(ordered, spread, stopwatch)
+    label = common_label(found, identity, sizes)
+    refuse_restored(label, found, ordered, spread)
     handle = fence(
         ordered,
         identity,
@@ -120,6 +123,7 @@ def acquire(
     found = read_labels(ordered, spread, stopwatch)
     try:
         label = common_label(found, identity, sizes)
+        refuse_restored(label, found, ordered, spread)
     except LabelError:
         _give_back(handle, label, found)
         raise
@@ -201,23 +205,51 @@ def survey_state(lun: Lun, identity: Identity, *, force: bool = False) -> Reserv
     return state
 
 
-def stamp(handle: Handle, label: Label, *, stopwatch: Stopwatch) -> None:
+def stamp(handle: Handle, label: Label, *, stopwatch: Stopwatch, accept_restored: bool = False) -> None:
     """Write a label with the handle's epoch to both copies on every device, and read each back.
 
-    LostRace if a label there is as new as the handle, or if the device refuses the write.
+    LostRace if a label there is as new as the handle, or if the device refuses the write. A LUN that was restored to an
+    earlier state stays recognizable, unless `accept_restored`.
     """
     if label.epoch != handle.epoch:
         raise ValueError(f"a label of epoch {label.epoch} under a handle of epoch {handle.epoch}")
-    handle.spread([partial(stamp_one, lun, label, label.epoch - 1, stopwatch) for lun in handle.luns])
+    label = replace(label, round=0)
+    if has_rounds(label):
+        _stamp_set(handle, label, stopwatch, accept_restored)
+    else:
+        handle.spread([partial(stamp_one, lun, label, label.epoch - 1, stopwatch) for lun in handle.luns])
     handle.label = label
+
+
+def _stamp_set(handle: Handle, label: Label, stopwatch: Stopwatch, accept_restored: bool) -> None:
+    """The first copy is round 0 and the second copy round 1 (`restored.py`)."""
+    found = read_labels(handle.luns, handle.spread, stopwatch)
+    for wwid, each in found.items():
+        _refuse_newer(wwid, each, label, label.epoch - 1)
+    marked = () if accept_restored else restored(found)
+    whole = set(label.wwids) <= found.keys()
+
+    def write(lun: Lun, copy: int, number: int) -> None:
+        slot = ((before.next_slot if (before := found[lun.wwid]) else 0) + copy) % COPIES
+        stopwatch.time(lun.wwid, "label write", partial(write_copy, lun, replace(label, round=number), slot))
+
+    for copy in range(COPIES):
+        handle.spread([partial(write, lun, copy, RESTORED) for lun in handle.luns if lun.wwid in marked])
+    for copy in range(COPIES):
+        handle.spread(
+            [partial(write, lun, copy, copy if whole else 0) for lun in handle.luns if lun.wwid not in marked]
+        )
+
+
+def _refuse_newer(wwid: str, found: FoundLabel | None, label: Label, newest: int) -> None:
+    if found is not None and found.label.epoch > newest:
+        raise LostRace(f"the label has epoch {found.label.epoch} already, mine is {label.epoch}", device=wwid)
 
 
 def stamp_one(lun: Lun, label: Label, newest: int, stopwatch: Stopwatch) -> None:
     """`newest`: the highest epoch that the label there may have."""
     found = stopwatch.time(lun.wwid, "label read", lun.labels.read)
-    if found is not None and found.label.epoch > newest:
-        what = f"the label has epoch {found.label.epoch} already, mine is {label.epoch}"
-        raise LostRace(what, device=lun.wwid)
+    _refuse_newer(lun.wwid, found, label, newest)
     first = found.next_slot if found else 0
     for slot in (first, 1 - first):
         stopwatch.time(lun.wwid, "label write", partial(write_copy, lun, label, slot))

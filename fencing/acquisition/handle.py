@@ -192,7 +192,7 @@ def update_label(handle: Handle, change: Callable[[Label], Label]) -> Label:
         found = lun.labels.read()
         if found is None or found.label.epoch != handle.epoch:
             raise InvariantBroken("the label changed under its owner", device=lun.wwid)
-        write_copy(lun, changed, found.next_slot)
+        write_copy(lun, replace(changed, round=found.label.round), found.next_slot)
 
     handle.label = replace(label, seq=changed.seq)  # if this fails on some devices, the next one is newer everywhere
     handle.spread([partial(rewrite, lun) for lun in handle.luns if lun.wwid in changed.wwids])
@@ -218,6 +218,7 @@ def write_copy(lun: Lun, label: Label, slot: int) -> None:
         except (NotDelivered, OutcomeUnknown) as error:
             failure = error
         found = lun.labels.read()
-        if found is not None and found.copies[slot] == label:
+        copy = found.copies[slot] if found else None
+        if copy is not None and (copy, copy.round) == (label, label.round):
             return
     raise failure or InvariantBroken("the label does not read back as it was written", device=lun.wwid)

@@ -81,6 +81,12 @@ def parse(listed: str) -> Group:
     )
 
 
+def inactive(listed: str) -> list[Snapshot]:
+    """From the output of `Stack.list_volumes` for a volume group that is not active. LVM does not know their usage."""
+    rows = sorted(line.strip().split("/") for line in listed.splitlines() if line.strip())
+    return [Snapshot(name=row[0], size_bytes=int(row[1]), used_percent=None) for row in rows if _NAME.fullmatch(row[0])]
+
+
 def sort_out(mapped: Iterable[str]) -> tuple[list[str], list[str]]:
     """Of all that device-mapper has of a volume: its snapshots, and those that are half made."""
     there = frozenset(mapped)

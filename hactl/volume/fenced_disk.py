@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -14,6 +15,8 @@ from fencing.acquisition._threads import Threads
 from fencing.acquisition.handle import Handle
 from fencing.acquisition.nexus import refuse_shared
 from fencing.acquisition.ownership import Lost, foreign_keys
+from fencing.acquisition.restored import ROUND_EVERY_S, next_round, refuse_restored
+from fencing.acquisition.spread import in_turn
 from fencing.acquisition.timing import StepTime
 from fencing.devices._partitions import ask_for_size, follow_growth
 from fencing.errors import FencingError, LabelError, LabelProblem, LostRace, SharedNexus
@@ -64,6 +67,8 @@ class FencedDisk:
     """Another node shares this node's registration. Once seen it stays: when that node has been fenced, nothing shows
     it any more, and its late writes would still be accepted."""
     _spread: Threads = field(default_factory=Threads)
+    _writing_labels: threading.Lock = field(default_factory=threading.Lock)
+    _round_due_s: float = 0.0
 
     def luns(self) -> tuple[Lun, ...]:
         """Opened when they are first needed: that may wait for a path."""
@@ -181,7 +186,22 @@ class FencedDisk:
 
     def release(self) -> None:
         """Mark the volume as stopped. The reservation stays: a stopped volume is still nobody else's to write."""
+        if self.handle is not None:  # before anybody sees the volume stopped, and fences it for a check
+            with self._writing_labels:
+                for _ in range(2):  # every snapshot from before the unmount is then too old
+                    next_round(self.handle, self._spread)
         self.change({"wanted": "stopped"})
+
+    def tend_labels(self) -> None:
+        """Called every few seconds while the volume is served, so that a restored LUN of a set can be detected.
+
+        It runs on the file system's thread, because a slow write must not delay the checks of the handle.
+        """
+        handle, now_s = self.handle, self.clock.monotonic_s()
+        if handle is not None and now_s >= self._round_due_s:
+            self._round_due_s = now_s + ROUND_EVERY_S
+            with self._writing_labels, suppress(FencingError):  # `verify` reports a lost handle or a silent LUN
+                next_round(handle, in_turn)
 
     def assemble(self) -> None:
         """Before the mount, on its thread. Only a mirror is joined by what owns its LUNs (`luns/mirrored.py`)."""
@@ -198,8 +218,9 @@ class FencedDisk:
         afterwards is written to both. `change` must give the same when it is repeated."""
         if self.handle is None:
             raise HandleLost(f"volume {self.volume}: there is no handle to change its label with")
-        for _ in range(copies):
-            label = handles.update_label(self.handle, change)
+        with self._writing_labels:
+            for _ in range(copies):
+                label = handles.update_label(self.handle, change)
         return label
 
     def note(self, **settings: Any) -> Label:
@@ -233,7 +254,9 @@ class FencedDisk:
         if wrong:
             raise wrong[min(wrong)]
         sizes = {lun.wwid: lun.size_bytes() for lun in self.luns()}
-        return common_label({wwid: found[wwid] for wwid in sizes}, self.identity, sizes)
+        label = common_label({wwid: found[wwid] for wwid in sizes}, self.identity, sizes)
+        refuse_restored(label, found, self.luns(), self._spread)
+        return label
 
     def _check_one(self, lun: Lun, found: dict[str, FoundLabel | None], wrong: dict[str, Exception]) -> None:
         try:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fencing.errors import SharedNexus
+from fencing.errors import LabelError, SharedNexus
 from fencing.model import Identity, Key, show_key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from hactl.volume import fenced_disk
@@ -121,3 +121,24 @@ def test_the_next_hactld_of_this_boot_knows_where_the_records_of_clients_are(
         "an older hactl refuses a disk with one newer copy"
     )
     assert found.copies[0].records_apart and found.copies[1].records_apart
+
+
+@pytest.mark.parametrize("since", ["a stop", "some seconds"])
+def test_a_node_is_not_ready_for_a_set_with_a_restored_lun(tmp_path: Path, since: str) -> None:
+    units = [FakeLogicalUnit(name=f"naa.{index}") for index in range(2)]
+    for each in units:
+        seed_label(each, label_for("naa.0", "naa.1"))
+    owner, backup = (Node(units[0], number, tmp_path) for number in (1, 2))
+    owner.disk.find = lambda: tuple(fake_lun(each, b"n1") for each in units)
+    backup.disk.find = lambda: tuple(fake_lun(each, b"n2") for each in units)
+    owner.disk.acquire()
+    snapshot = dict(units[1].blocks)
+    if since == "a stop":
+        owner.disk.release()
+    else:
+        for owner.now_s in (2.0, 4.0, 6.0):
+            owner.disk.tend_labels()
+    backup.disk.check()
+    units[1].blocks = snapshot
+    with pytest.raises(LabelError, match=r"naa\.1 has older data"):
+        backup.disk.check()
