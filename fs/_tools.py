@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, NotPossible
@@ -20,29 +20,51 @@ def installed(tool: str) -> bool:
 
 
 def run(
-    volume: str, *command: str, next_action: str = "see also the kernel log (dmesg)", within_s: float = _WITHIN_S
+    volume: str,
+    *command: str,
+    next_action: str = "see also the kernel log (dmesg)",
+    within_s: float = _WITHIN_S,
+    progress: Callable[[], int] | None = None,
 ) -> str:
-    """Returns what the tool prints. FsError with its error message if it fails; NotConfirmed if it does not end."""
+    """Returns what the tool prints. FsError with its error message if it fails; NotConfirmed if it does not end.
+
+    If `progress` is given, the tool is killed only after that number has not changed for `within_s`.
+    """
     shown = " ".join(command[:2])
     try:
-        done = subprocess.run(
+        tool = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
-            capture_output=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             text=True,
             errors="replace",
-            check=False,
-            timeout=within_s,
             env={**os.environ, "PATH": _PATH, "LC_ALL": "C"},
         )
-    except subprocess.TimeoutExpired as error:
-        raise NotConfirmed(volume, f"{shown} did not end within {within_s:.0f} s", next_action) from error
     except OSError as error:
         raise NotPossible(volume, f"{shown}: {error.strerror}", "install lvm2, mdadm and kmod") from error
-    if done.returncode:
-        message = " ".join((done.stderr or done.stdout).split())[-_ERROR_CHARS_MAX:]
-        raise FsError(volume, f"{shown} failed ({done.returncode}): {message}", next_action)
-    return done.stdout
+    with tool:
+        try:
+            output, errors = _wait(tool, within_s, progress or (lambda: 0))
+        except subprocess.TimeoutExpired as error:
+            what = "made no progress for" if progress else "did not end within"
+            raise NotConfirmed(volume, f"{shown} {what} {within_s:.0f} s", next_action) from error
+        finally:
+            tool.kill()
+    if tool.returncode:
+        message = " ".join((errors or output).split())[-_ERROR_CHARS_MAX:]
+        raise FsError(volume, f"{shown} failed ({tool.returncode}): {message}", next_action)
+    return output
+
+
+def _wait(tool: subprocess.Popen[str], within_s: float, progress: Callable[[], int]) -> tuple[str, str]:
+    while True:
+        before = progress()
+        try:
+            return tool.communicate(timeout=within_s)
+        except subprocess.TimeoutExpired:
+            if progress() == before:
+                raise
 
 
 def load_modules(volume: str, names: Iterable[str]) -> None:

@@ -1,7 +1,10 @@
+from itertools import count
+from pathlib import Path
+
 import pytest
 
 from fs._tools import load_modules, run
-from fs.errors import FsError, NotPossible
+from fs.errors import FsError, NotConfirmed, NotPossible
 
 
 def test_the_error_of_a_tool_is_reported() -> None:
@@ -15,3 +18,23 @@ def test_a_module_that_is_there_needs_no_modprobe() -> None:
     load_modules("v1", ["proc"])
     with pytest.raises(FsError, match="no_such_module"):
         load_modules("v1", ["no_such_module"])
+
+
+def test_a_tool_that_makes_progress_outlives_its_time_limit(tmp_path: Path) -> None:
+    done, looks = tmp_path / "done", count()
+
+    def progress() -> int:
+        if (number := next(looks)) == 10:
+            done.touch()
+        return number
+
+    script = f"echo begun; until [ -e {done} ]; do sleep 0.01; done; echo ended"
+    assert run("v1", "sh", "-c", script, within_s=0.02, progress=progress).split() == ["begun", "ended"]
+
+
+def test_a_tool_is_killed_when_its_progress_ends() -> None:
+    looks = count()
+    with pytest.raises(NotConfirmed, match="sleep 600 made no progress"):
+        run("v1", "sleep", "600", within_s=0.02, progress=lambda: min(next(looks), 5))
+    with pytest.raises(NotConfirmed, match="did not end within"):
+        run("v1", "sleep", "600", within_s=0.02)

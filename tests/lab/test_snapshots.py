@@ -173,3 +173,19 @@ def test_other_changes_of_a_volume_work_with_snapshots_or_are_refused(lab: Lab) 
     assert not node.sh("ls /dev/mapper | grep hactl", check=False)
     hactl(node, "volume", "start", "v1")
     assert [row["name"] for row in listed(server(lab))] == before
+
+
+def test_a_snapshot_that_cannot_be_activated_is_removed_while_the_volume_is_stopped(lab: Lab) -> None:
+    node = server(lab)
+    hactl(node, "volume", "snapshot", "create", "v1")
+    *kept, broken = (row["name"] for row in listed(node))
+    place = node.sh(f"dmsetup table $(ls /dev/mapper | grep {broken}-cow) | head -n 1").split()
+    hactl(node, "volume", "stop", "v1")
+    # The node still holds the reservation. This overwrites the header of the snapshot's exception table.
+    node.sh(f"dd if=/dev/urandom of=/dev/block/{place[3]} bs=512 seek={place[4]} count=8 oflag=direct")
+    assert [row["name"] for row in listed(node)] == [*kept, broken]
+    assert "there is no snapshot data" in refused(node, "volume", "snapshot", "remove", "v1", "data")
+    hactl(node, "volume", "snapshot", "remove", "v1", broken)
+    assert not node.sh("ls /dev/mapper | grep hactl", check=False)
+    hactl(node, "volume", "start", "v1")
+    assert [row["name"] for row in listed(server(lab))] == kept

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import click
 
-from fencing.label import SINCE
+from fencing._format import stopped_volume
+from fencing.label import SINCE, Label
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find
-from hactl.cli.options import VOLUME, json_option
+from hactl.cli.disk import epochs, seen_luns
+from hactl.cli.options import VOLUME, config_option, json_option
+from hactl.config.settings import load
+from hactl.volume.luns import stopped
 
 WAIT_S = 610.0
 """hactld itself ends the attempt a little earlier."""
@@ -40,14 +48,23 @@ def snapshot_create(volume: str, keep: int) -> None:
 @snapshot.command("list")
 @click.argument("volume", type=VOLUME)
 @json_option
-def snapshot_list(volume: str, json_wanted: bool) -> None:
-    """The snapshots of VOLUME, the oldest first. One whose space is used up is lost."""
-    rows = _ask(volume, "list")["snapshots"]
+@config_option
+def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
+    """The snapshots of VOLUME, the oldest first. One whose space is used up is lost.
+
+    The usage is not known while the volume is stopped.
+    """
+    if _is_stopped(volume):
+        with _fenced(volume, config) as (label, devices):
+            found = stopped.list_snapshots(label, devices)
+        rows, no_usage = [asdict(each) | {"mounted": False, "active": False} for each in found], "unknown"
+    else:
+        rows, no_usage = _ask(volume, "list")["snapshots"], "LOST: it ran full"
     shown = [
         {
             "name": row["name"],
             "space": f"{row['size_bytes'] / 2**30:.2f} GiB",
-            "used": "LOST: it ran full" if row["used_percent"] is None else f"{row['used_percent']:.0f} %",
+            "used": no_usage if row["used_percent"] is None else f"{row['used_percent']:.0f} %",
             "mounted": row["mounted"],
         }
         for row in rows
@@ -58,9 +75,14 @@ def snapshot_list(volume: str, json_wanted: bool) -> None:
 @snapshot.command("remove")
 @click.argument("volume", type=VOLUME)
 @click.argument("name")
-def snapshot_remove(volume: str, name: str) -> None:
-    """Remove the snapshot NAME of VOLUME."""
-    _ask(volume, "remove", name)
+@config_option
+def snapshot_remove(volume: str, name: str, config: Path) -> None:
+    """Remove the snapshot NAME of VOLUME. If the snapshot keeps the volume from starting, stop the volume first."""
+    if _is_stopped(volume):
+        with _fenced(volume, config) as (label, devices):
+            stopped.remove_snapshot(label, devices, name)
+    else:
+        _ask(volume, "remove", name)
     click.echo(f"snapshot {name} of volume {volume} is removed")
 
 
@@ -84,12 +106,29 @@ def snapshot_unmount(volume: str) -> None:
     click.echo(f"no snapshot of volume {volume} is mounted")
 
 
+def _is_stopped(volume: str) -> bool:
+    return bool(find("volume", volume, ask("status")["volumes"])["state"] == "stopped")
+
+
+@contextmanager
+def _fenced(volume: str, config: Path) -> Iterator[tuple[Label, Mapping[str, str]]]:
+    """The label and the devices of a stopped LVM volume, for this command alone."""
+    cluster = load(config)
+    luns, _ = seen_luns(volume, cluster)
+    if blocker := luns.gone or ("" if luns.label.stack.startswith("lvm") else "only a volume on LVM has snapshots"):
+        fail(f"volume {volume}: {blocker}. Nothing was changed", Exit.REFUSED)
+    with stopped_volume(list(luns.devices.values()), cluster.identity, **epochs(volume)) as (label, _):
+        yield label, luns.devices
+
+
 def _ask(volume: str, verb: str, name: str = "", *, keep: int = 0, here: bool = False) -> dict[str, Any]:
     """Of the node that serves the volume. `here`: fails if that is another one."""
     state = ask("status")
     server = find("volume", volume, state["volumes"])["server"]
     if server is None or (here and server != state["me"]):
         where = f"served by {server}: run this there" if server else "not served now"
+        if server is None and verb in ("list", "remove"):
+            where += f": run `hactl volume stop {volume}`, then repeat this"
         fail(f"volume {volume} is {where}. Nothing was changed", Exit.REFUSED)
     if find("node", server, state["nodes"])["label_format"] < SINCE["snapshots"]:  # it would not even answer
         fail(f"{server} has an older release, which has no snapshots. Nothing was changed", Exit.REFUSED)
