@@ -81,6 +81,8 @@ class HostFacts:
 
 
 Hosts = Mapping[str, HostFacts]
+Blockers = dict[str, tuple[str, ...]]
+"""The processes and mounts that keep each volume of one node busy (`_blockers.py`)."""
 _TO_DO: Mapping[Weight, Mapping[str, str]] = {
     Weight.ERROR: {
         "answers": "look there with `systemctl status hactl-nodewatch hactld`, then with `hactl doctor --local`",
@@ -107,8 +109,13 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "versions": "finish the upgrade, one node after the other",
         "disk-not-seen": "check zoning, masking (ACLs) and sessions, then rescan: no volume on it can move here",
         "disk-size": "it was resized: rescan it on each node (`echo 1 > /sys/block/DISK/device/rescan`)",
+        "volume-busy": "stop or unmount these, or let a service follow the volume: `systemctl add-wants "
+        "hactl-volume@{what}.target UNIT`",
     },
-    Weight.NOTE: {"disk-in-use": "nothing, if that is meant; `hactl volume add` refuses it"},
+    Weight.NOTE: {
+        "disk-in-use": "nothing, if that is meant; `hactl volume add` refuses it",
+        "volume-busy": "upgrade hactl on that node, or look there with `fuser -vm /srv/VOLUME`",
+    },
 }
 
 
@@ -117,8 +124,14 @@ def _finding(weight: Weight, check: str, nodes: Iterable[str], says: str, what: 
     return HostFinding(check=check, weight=weight, nodes=tuple(nodes), says=says, to_do=to_do)
 
 
-def findings(hosts: Hosts, silent: Mapping[str, str], volumes: Iterable[Mapping[str, Any]]) -> list[HostFinding]:
-    """The worst first. `silent`: nodes without facts, and why. `volumes`: as `hactl status` has them."""
+def findings(
+    hosts: Hosts,
+    silent: Mapping[str, str],
+    volumes: Iterable[Mapping[str, Any]],
+    blockers: Mapping[str, Blockers | str] | None = None,
+) -> list[HostFinding]:
+    """The worst first. `silent`: nodes without facts, and why. `volumes`: as `hactl status` has them. `blockers` has
+    each primary's answer, or the reason why it gave none."""
     found = [_finding(Weight.ERROR, "answers", [name], f"it gave no facts: {why}") for name, why in silent.items()]
     for name, host in hosts.items():
         found += _host(name, host)
@@ -127,6 +140,7 @@ def findings(hosts: Hosts, silent: Mapping[str, str], volumes: Iterable[Mapping[
     found += _links(hosts)
     found += _addresses(hosts, volumes)
     found += _disks(hosts)
+    found += _busy_volumes(blockers or {})
     return sorted(found, key=lambda each: list(Weight).index(each.weight))
 
 
@@ -159,6 +173,23 @@ def _host(name: str, host: HostFacts) -> Iterator[HostFinding]:
     if "numa" in host.nvme_policies:
         says = "an NVMe disk with several paths uses the policy numa: with one path silent the volume moves"
         yield warning("nvme-policy", [name], says)
+
+
+def _busy_volumes(blockers: Mapping[str, Blockers | str]) -> Iterator[HostFinding]:
+    for node, answer in blockers.items():
+        if isinstance(answer, str):
+            says = f"it could not be checked for processes that keep its volumes busy: {answer}"
+            yield _finding(Weight.NOTE, "volume-busy", [node], says)
+            continue
+        for volume, users in answer.items():
+            if users:
+                yield _finding(Weight.WARNING, "volume-busy", [node], describe_blockers(volume, users), volume)
+
+
+def describe_blockers(volume: str, users: Iterable[str]) -> str:
+    """Local users choose the names of processes and files, so control characters are escaped."""
+    listed = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in ", ".join(users))
+    return f"volume {volume} cannot be unmounted, so a planned move pauses clients for several seconds: {listed}"
 
 
 def _versions(hosts: Hosts) -> Iterator[HostFinding]:

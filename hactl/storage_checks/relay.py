@@ -29,6 +29,10 @@ HOST_FACTS = "host-facts"
 """An action without a session: the facts of `hactl doctor`."""
 FACTS_S = 15.0
 FACTS_COMMAND = (sys.executable, "-m", "hactl.doctor._host")
+MOVE_BLOCKERS = "move-blockers"
+"""An action without a session: what keeps the node's volumes busy. It is no part of the facts, because an older
+`hactl doctor` rejects facts that it does not know."""
+BLOCKERS_COMMAND = (sys.executable, "-m", "hactl.doctor._blockers")
 
 
 class PreflightProcess:
@@ -84,7 +88,9 @@ class PreflightRelay:
         if request.act == "begin":
             return await self._begin(request.session)
         if request.act == HOST_FACTS:
-            return await _host_facts()
+            return await _host_facts(FACTS_COMMAND)
+        if request.act == MOVE_BLOCKERS:
+            return await _host_facts(BLOCKERS_COMMAND)
         if request.act == "keep-result":
             result = PreflightResult.parse(request.args)
             kept = await asyncio.get_running_loop().run_in_executor(None, self.results.keep, result)
@@ -118,8 +124,8 @@ class PreflightRelay:
             self.log(f"preflight {process.session} {'ended' if ended else 'does not end: a device hangs its process'}")
 
 
-async def _host_facts() -> dict[str, Any]:
-    process = await asyncio.create_subprocess_exec(*FACTS_COMMAND, stdout=PIPE, stderr=PIPE)
+async def _host_facts(command: Sequence[str]) -> dict[str, Any]:
+    process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE)
     try:
         output, errors = await asyncio.wait_for(process.communicate(), FACTS_S)
     except TimeoutError:

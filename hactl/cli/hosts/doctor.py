@@ -11,11 +11,12 @@ from typing import Any
 import click
 
 from hactl.cli import render
+from hactl.cli.blockers import blockers_on
 from hactl.cli.client import Exit, ask, trial
 from hactl.cli.options import json_option
-from hactl.doctor.rules import HostFacts, HostFinding, Weight, contents, findings, shared_disks
+from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks
 from hactl.errors import HaError
-from hactl.storage_checks.relay import FACTS_COMMAND, FACTS_S, HOST_FACTS
+from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS
 from nodewatch.decode import DecodeError, structure
 
 
@@ -30,9 +31,12 @@ def doctor(local: bool, json_wanted: bool) -> None:
     hosts: dict[str, HostFacts] = {}
     silent: dict[str, str] = {}
     volumes: list[dict[str, Any]] = []
+    blockers: dict[str, Blockers | str] = {}
     if local:
         done = subprocess.run(FACTS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
         hosts["this host"] = structure(HostFacts, json.loads(done.stdout))
+        done = subprocess.run(BLOCKERS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
+        blockers["this host"] = structure(Blockers, json.loads(done.stdout))
     else:
         state = ask("status")
         volumes = state["volumes"]
@@ -43,7 +47,9 @@ def doctor(local: bool, json_wanted: bool) -> None:
                     silent[node["name"]] = answer
                 else:
                     hosts[node["name"]] = answer
-    found = findings(hosts, silent, volumes)
+            primaries = [name for name in hosts if any(volume["server"] == name for volume in volumes)]
+            blockers.update(zip(primaries, pool.map(blockers_on, primaries), strict=True))
+    found = findings(hosts, silent, volumes, blockers)
     disks = [
         {
             "wwid": wwid,

@@ -1,0 +1,49 @@
+"""What `doctor` and `--plan` say about a volume that cannot be unmounted."""
+
+import pytest
+
+from fs.mount import mountinfo
+from hactl.cli import blockers
+from hactl.doctor.rules import Weight, findings
+from hactl.errors import RequestRefused
+
+HOST = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:18 / /srv/v1 rw - ext4 /dev/sdb2 rw\n"
+CONTAINER = """\
+10 9 0:40 / / rw - overlay overlay rw
+11 10 8:1 /srv /host rw - ext4 /dev/sda1 rw
+12 11 8:18 / /host/v1 rw - ext4 /dev/sdb2 rw
+13 12 8:18 /db /host/v1/db rw - ext4 /dev/sdb2 rw
+14 10 8:18 /export /data rw - ext4 /dev/sdb2 rw
+"""
+
+
+def test_only_a_mount_on_another_directory_survives_in_a_container() -> None:
+    host = mountinfo.parse(HOST)
+    found = mountinfo.foreign_blockers(mountinfo.parse(CONTAINER), "8:18", mountinfo.covered(host, host[1]))
+    assert [each.path for each in found] == ["/data"]
+
+
+def test_bind_mounts_and_mounts_below_the_volume_block_it() -> None:
+    more = "3 1 8:18 /a /opt rw - ext4 /dev/sdb2 rw\n4 2 0:9 / /srv/v1/t rw - tmpfs none rw\n"
+    host = mountinfo.parse(HOST + more)
+    assert [each.path for each in mountinfo.local_blockers(host, host[1])] == ["/opt", "/srv/v1/t"]
+
+
+def test_doctor_names_the_users_as_plain_text_and_reports_a_missing_answer() -> None:
+    busy, unknown = findings({}, {}, [], {"n1": {"v1": ("sh\x1b[7]",), "v2": ()}, "n2": "refused"})
+    assert (busy.weight, busy.nodes, unknown.weight, unknown.nodes) == (Weight.WARNING, ("n1",), Weight.NOTE, ("n2",))
+    assert busy.says.endswith(r"sh\x1b[7]") and "hactl-volume@v1.target" in busy.to_do
+
+
+def test_a_plan_warns_only_about_its_own_volume(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(blockers, "trial", lambda *_: {"v1": ["the mount on /opt"], "v2": []})
+    assert "the mount on /opt" in (blockers.move_warning("v1", "n1") or "")
+    assert blockers.move_warning("v2", "n1") is None
+
+
+def test_a_plan_says_so_if_the_primary_cannot_be_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise RequestRefused("n1 has no such preflight")
+
+    monkeypatch.setattr(blockers, "trial", refuse)
+    assert "could not be checked" in (blockers.move_warning("v1", "n1") or "")
