@@ -6,20 +6,22 @@ import contextlib
 import errno
 import fcntl
 import os
+import shutil
 import stat
 import struct
+import time
 from pathlib import Path
 
 from fs import _libc
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.model import Mounted, Usage, VolumeSpec
-from fs.mount import _device, _private, mountinfo, superblock
+from fs.mount import _device, _flusher, _private, durability, mountinfo, superblock
 from fs.nfs.access import ROOT_SQUASH
 from fs.nfs.export import NOBODY
 
 SRV = Path("/srv")
 
-# No process of this node follows a link that a client made, neither hactld nor nfsdcld nor an administrator's shell.
+# A snapshot keeps all of these. A volume allows symbolic links unless nfsdcld opens files on it by path.
 FLAGS = _libc.MS_NOATIME | _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
 
 _BLKFLSBUF = 0x1261
@@ -39,6 +41,8 @@ class MountPoint:
         self.private = self.path / ".ha"
         self.database = self.private / "nfsdcld"
         self._errors_note = run / "errors_at_mount"
+        self._flags = FLAGS & ~_libc.MS_NOSYMFOLLOW if spec.records_apart else FLAGS
+        self._protection = durability.protection(spec.fstype, os.uname().release, spec.access)
 
     def mounted(self) -> Mounted:
         found = self._find()
@@ -100,8 +104,10 @@ class MountPoint:
         """Replays the journal; returns a note. The caller has fenced everybody else."""
         match self.mounted():
             case Mounted.OURS:
-                # An earlier hactl may have mounted it with other flags.
-                _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | FLAGS)
+                # An earlier hactl may have mounted it with other flags. `sync` waits for the next mount, because
+                # a remount of the file system itself would block until all dirty data is written.
+                self._set_flags(self._flags)
+                self._start_flusher()
                 return "; ".join(("was mounted", *self._make_directories()))
             case Mounted.FOREIGN:
                 raise NotPossible(
@@ -113,14 +119,30 @@ class MountPoint:
             raise NotPossible(self.spec.name, what, f"use {' or '.join(superblock.FILE_SYSTEMS)}")
         found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
+        flags = self._flags | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
         try:
-            _libc.mount(self.spec.device, str(self.path), self.spec.fstype, FLAGS, kind.options)
+            _libc.mount(self.spec.device, str(self.path), self.spec.fstype, flags, kind.options)
         except OSError as error:
             raise self._mount_failed(error) from error
         self._errors_note.parent.mkdir(parents=True, exist_ok=True)
         self._errors_note.write_text(str(self._errors()))
+        self._start_flusher()
         note = found.describe(_device.bytes_read(self.spec.device) - before)
         return "; ".join((note, *self._make_directories()))
+
+    def _start_flusher(self) -> None:
+        found = self._find()
+        protected = self._protection.mount_sync and found is not None and "sync" in found.options
+        if self._protection.flush_after and not protected:
+            _flusher.start(self.spec.name, self._protection.flush_after, self._sync)
+
+    def _sync(self) -> None:
+        with _private.directory(self.path) as top:
+            _libc.syncfs(top)
+
+    def _set_flags(self, flags: int) -> None:
+        """Changes the mount, but not the file system below it. No disk I/O."""
+        _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | flags)
 
     def _check_device(self) -> superblock.SuperBlock:
         """Nothing on this node may use it (an earlier mount of ours, say), and it must be what the label says."""
@@ -166,6 +188,7 @@ class MountPoint:
 
     def make_private(self) -> list[str]:
         """For hactl's records of the clients, on the file system."""
+        self._set_flags(FLAGS)
         with _private.directory(self.path) as top:
             aside = [_private.make_directory(top, self.private.name)]
         with _private.directory(self.path, self.private.name) as own:
@@ -175,8 +198,8 @@ class MountPoint:
     def _make_export(self, top: int) -> None:
         with contextlib.suppress(FileExistsError):
             os.mkdir(self.export.name, 0o755, dir_fd=top)
-            if all(ROOT_SQUASH in each.options for each in self.spec.access):
-                os.chown(self.export.name, NOBODY, NOBODY, dir_fd=top)  # else no client could write at all
+            if all(ROOT_SQUASH in each.options for each in self.spec.access):  # else no client could write at all
+                os.chown(self.export.name, NOBODY, NOBODY, dir_fd=top, follow_symlinks=False)
         if not stat.S_ISDIR(os.stat(self.export.name, dir_fd=top, follow_symlinks=False).st_mode):
             raise NotPossible(
                 self.spec.name,
@@ -187,8 +210,7 @@ class MountPoint:
     def flush(self) -> None:
         """Also empties ext4's journal: the unmount would flush the disk's cache twice for each transaction in it."""
         if self.mounted() is Mounted.OURS:
-            with _private.directory(self.path) as top:
-                _libc.syncfs(top)
+            self._sync()
             _device.try_ioctl(self.path, _CHECKPOINT, bytes(4))
 
     def unmount(self, force: bool) -> None:
@@ -202,6 +224,7 @@ class MountPoint:
             # Ends all I/O at once, without writing the log. Where that was done already, or the kernel cannot, it
             # fails, and umount follows all the same.
             _device.try_ioctl(self.path, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
+        _flusher.stop(self.spec.name)
         while self.mounted() is not Mounted.NO:
             users = self._unmount_once(force) or users
         self._prove_free(force, users)
@@ -228,7 +251,7 @@ class MountPoint:
 
     def _prove_free(self, force: bool, users: tuple[str, ...]) -> None:
         try:
-            _device.retry_busy(lambda: _device.open_exclusive(self.spec.device).close())
+            _device.retry_busy(self._open_unused)
         except OSError as error:
             if error.errno == errno.EBUSY:
                 raise _device.busy(self.spec.name, self.spec.device, self.path, users) from error
@@ -238,6 +261,31 @@ class MountPoint:
                     f"{self.spec.device} cannot be opened to prove that it is free: {error.strerror}",
                     "check the paths to the disk; don't let this node take the volume again before that",
                 ) from error
+
+    def _open_unused(self) -> None:
+        """Raises EBUSY while the device is in use. Copies of the mount are detached for the next attempt."""
+        try:
+            _device.open_exclusive(self.spec.device).close()
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            with contextlib.suppress(OSError):  # the caller reports who still uses the device
+                detach_copies(self.path)
+            _device.open_exclusive(self.spec.device).close()
+
+
+def detach_copies(mount_point: Path) -> None:
+    """Replaces the directory by a new one with the same entries, which unmounts it in all other mount namespaces.
+
+    A private mount namespace, such as a container's, keeps its copy of a mount after umount(2). Linux detaches these
+    copies when the directory below them is removed (mount_namespaces(7), "Restrictions on mount namespaces")."""
+    old = mount_point.with_name(f".{mount_point.name}.{time.time_ns()}")
+    mount_point.rename(old)
+    mount_point.mkdir()
+    shutil.copystat(old, mount_point)
+    for entry in old.iterdir():
+        entry.rename(mount_point / entry.name)
+    old.rmdir()
 
 
 def _read_head(device: str) -> bytes:

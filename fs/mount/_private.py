@@ -3,7 +3,7 @@ may have changed.
 
 The export is a directory beside them, but root on an admitted client can make up a file handle for any inode. So each
 name is opened relative to the directory above it, never through a link and without waiting for a FIFO; only a regular
-file is read, and only up to a limit. (`MS_NOSYMFOLLOW` protects nfsdcld, and the kernel's way to the export.)
+file is read, and only up to a limit. (`MS_NOSYMFOLLOW` protects nfsdcld.)
 """
 
 from __future__ import annotations

@@ -20,6 +20,9 @@ TLS = "xprtsec=tls"
 """Connections must be encrypted."""
 MANAGE_GIDS = "manage_gids"
 """The nodes know which groups users are in. It counts for all clients, since the kernel asks without naming one."""
+ASYNC_HOLES = "async_holes"
+"""A crash may undo the edges of a hole that was just punched (`fs/mount/durability.py`). It takes effect only if every
+network that may write has it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +34,7 @@ class Access:
     def parse(cls, text: str) -> Access:
         """From a label. ValueError if it is none."""
         network, *options = text.split(",")
-        unknown = set(options) - {*FLAGS, *FLAVORS, TLS, MANAGE_GIDS}
+        unknown = set(options) - {*FLAGS, *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES}
         if unknown:
             raise ValueError(f"unknown option {min(unknown)!r}")
         return cls(ipaddress.ip_network(network, strict=False), tuple(options))
@@ -55,13 +58,12 @@ class Access:
 
 
 def chosen(text: str) -> str:
-    """What an administrator writes, `NETWORK[,ro][,no_root_squash][,sec=...][,xprtsec=tls][,manage_gids]`, as a label
-    has it. ValueError if it is wrong."""
+    """What an administrator writes, `NETWORK[,OPTION...]`, as a label has it. ValueError if it is wrong."""
     network, *options = text.split(",")
-    known = (READ_ONLY, f"no_{ROOT_SQUASH}", *FLAVORS, TLS, MANAGE_GIDS)
+    known = (READ_ONLY, f"no_{ROOT_SQUASH}", *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES)
     unknown = set(options) - set(known)
     if unknown:
         raise ValueError(f"{text!r}: there are the options {', '.join(known)}, not {min(unknown)!r}")
-    kept = [option for option in (READ_ONLY, *FLAVORS, TLS, MANAGE_GIDS) if option in options]
+    kept = [option for option in (READ_ONLY, *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES) if option in options]
     squash = [] if f"no_{ROOT_SQUASH}" in options else [ROOT_SQUASH]
     return ",".join([str(ipaddress.ip_network(network)), *kept, *squash])

@@ -39,6 +39,9 @@ NOBODY = 65534
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Export:
+    """Only the last component of `path` may be on the volume. A client can replace that by a symbolic link, but the
+    kernel does not follow a link there (`kern_path` without LOOKUP_FOLLOW in fs/nfsd/export.c)."""
+
     path: str
     access: tuple[Access, ...]
 

@@ -46,6 +46,7 @@ mkfs.$1 -q {DISK}3 $2
 FORCE = {"ext4": "-F", "xfs": "-f"}
 TAKE = ("mount", "start_tracking", "start_nfsd", "open", "wake_clients")
 GIVE = ("remove_address", "stop_nfsd", "stop_tracking", "unmount")
+SCRIPTS = ("volume_driver.py", "changing_client.py")
 ENV = ["env", "PYTHONPATH=/usr/lib/hactl", "python3"]
 
 
@@ -119,11 +120,15 @@ def fresh(lab: Lab) -> Callable[[str], Start]:
         n2.sh(f"until blockdev --rereadpt {DISK}; do sleep 0.2; done; udevadm settle; [ -b {DISK}3 ]")
 
         def start(
-            node: Host = n1, name: str = "v1", device: str = f"{DISK}2", address: str = "10.77.1.50/24"
+            node: Host = n1,
+            name: str = "v1",
+            device: str = f"{DISK}2",
+            address: str = "10.77.1.50/24",
+            clients: str = "10.77.1.0/24",
         ) -> Driver:
-            node.command.put({"/root/volume_driver.py": Path(__file__).with_name("volume_driver.py")})
+            node.command.put({f"/root/{script}": Path(__file__).with_name(script) for script in SCRIPTS})
             spec = {"name": name, "device": device, "address_cidr": address, "records_apart": name == "v1"}
-            driver = Driver(node, **spec, fstype=fstype, clients=["10.77.1.0/24"])
+            driver = Driver(node, **spec, fstype=fstype, clients=[clients])
             driver.do("prepare")
             return driver
 
@@ -191,9 +196,6 @@ def test_a_restarted_daemon_adopts_and_interrupts_nothing(lab: Lab, fresh: Calla
     lab.hosts["c1"].sh(f"{add} && mount -t nfs4 -o vers=4.2,clientaddr=10.77.1.22 10.77.1.50:/ /mnt/new")
 
     load.end()
-    lab.hosts["c1"].sh("ln -s /etc/hostname /mnt/v1/link && cat /mnt/v1/link")
-    followed = "cat /srv/v1/export/link"
-    assert "symbolic links" in first.node.sh(f"{followed} 2>&1", check=False), "the server follows no client's link"
     again.give()
     assert again.do("observe")["device_free"] is True
 
@@ -287,3 +289,92 @@ def test_a_flush_leaves_the_unmount_an_empty_journal(fresh: Callable[[str], Star
     assert int(server.node.sh(f"touch /srv/v1/export/file; sync; {start}")) != 0
     server.do("flush")
     assert int(server.node.sh(start)) == 0
+
+
+@pytest.mark.parametrize("fstype", ["ext4", "xfs"])
+def test_every_operation_that_changes_data_survives_a_crash(
+    lab: Lab, fresh: Callable[[str], Start], fstype: str
+) -> None:
+    """ext4 crashes at once. XFS has no complete cure: there hactld must flush long before the kernel's 30 s."""
+    server, client = fresh(fstype)(), lab.hosts["c1"]
+    server.take()
+    mount_on_client(lab)
+    client.command.put({"/root/changing_client.py": Path(__file__).with_name("changing_client.py")})
+    load = client.command.start(["python3", "/root/changing_client.py", "/mnt/v1"], stdin=subprocess.PIPE)
+    assert load.stdin is not None and load.stdout is not None
+    expected, found = {}, {}
+    for case in json.loads(load.stdout.readline()):
+        load.stdin.write(f"{case}\n".encode())
+        load.stdin.flush()
+        answer, path = json.loads(load.stdout.readline()), f"/srv/v1/export/{case}"
+        assert answer["refused"] == (fstype == "ext4" and "clone" in case)
+        if fstype == "xfs" and case.startswith(("punch", "zero", "truncate-down")):
+            wait_until_flushed(server, path)
+        server.do("save_peers")
+        server.do("shut")
+        expected[case], found[case] = answer["content"], server.do("crash", path=path)
+        server.take()
+    load.communicate(timeout=60)
+    assert found == expected
+
+
+def wait_until_flushed(server: Driver, path: str) -> None:
+    wait_until(lambda: server.do("unwritten_pages", path=path) == 0, f"hactld to flush {path}", 10)
+
+
+def test_async_holes_mounts_without_sync_and_such_a_mount_is_adopted(lab: Lab, fresh: Callable[[str], Start]) -> None:
+    start = fresh("ext4")
+    first = start(clients="10.77.1.0/24,async_holes")
+    first.take()
+    mount_on_client(lab)
+    first.kill()
+    again = start()
+    for step in TAKE[:3]:
+        again.do(step)
+    options = "findmnt -no OPTIONS /srv/v1"
+    assert "sync" not in again.node.sh(options).strip().split(",")
+    lab.hosts["c1"].sh("cd /mnt/v1 && head -c 65536 /dev/urandom > f && fallocate -p -o 1000 -l 20000 f")
+    wait_until_flushed(again, "/srv/v1/export/f")
+    again.give()
+    again.do("mount")
+    assert "sync" in again.node.sh(options).strip().split(",")
+
+
+def test_services_follow_symbolic_links_but_the_export_does_not(fresh: Callable[[str], Start]) -> None:
+    server = fresh("ext4")()
+    server.do("mount")
+    assert server.node.sh("cd /srv/v1 && echo data > f && ln -s f g && cat g") == "data\n"
+    server.node.sh("cd /srv/v1 && mv export real && ln -s real export")
+    assert "not a directory" in server.ask("mount")["text"]
+    server.do("start_tracking")
+    server.do("start_nfsd")
+    exported = server.node.sh("nsenter --net=/run/netns/hactl-v1 cat /proc/net/rpc/nfsd.export/content")
+    assert "/srv/v1/export" in exported and "/srv/v1/real" not in exported
+
+
+def test_a_copy_of_the_mount_does_not_delay_the_unmount_and_other_users_are_named(
+    fresh: Callable[[str], Start],
+) -> None:
+    server = fresh("ext4")()
+    server.node.sh("mkdir -p /srv/v1 /mnt/data && touch /srv/v1/covered")
+    server.do("mount")
+
+    def hold(script: str) -> subprocess.Popen[bytes]:
+        argv = ["unshare", "-m", "--propagation", "private", "sh", "-c", f"{script} && echo ready && read -r _"]
+        process = server.node.command.start(argv, stdin=subprocess.PIPE)
+        assert process.stdout is not None and process.stdout.readline() == b"ready\n"
+        return process
+
+    def blockers() -> list[str]:
+        return list(json.loads(server.node.command.run([*ENV, "-m", "hactl.doctor._blockers"]).text)["v1"])
+
+    monitor = hold("mount --rbind / /mnt/data")
+    assert blockers() == []
+    for script, named in (("mount --bind /srv/v1/export /mnt/data", "on /mnt/data"), ("cd /srv/v1", "cwd in /srv/v1")):
+        user = hold(script)
+        assert [named in each for each in blockers()] == [True]
+        user.communicate(b"\n")
+    server.do("unmount")
+    assert server.do("observe")["device_free"] is True
+    assert server.node.sh("ls -A /srv /srv/v1").split() == ["/srv:", "v1", "/srv/v1:", "covered"]
+    monitor.communicate(b"\n")

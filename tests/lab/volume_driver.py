@@ -5,14 +5,19 @@ or {"ok": false, "error": "Busy", "text": "..."}. The gate is held open by a pro
 the descriptor and the bytes, and that lives on when this one is killed.
 """
 
+import ctypes
 import dataclasses
+import fcntl
 import json
 import os
+import struct
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from changing_client import runs
 
 from fs._service import VolumeService
 from fs.errors import FsError
@@ -47,6 +52,27 @@ def observe(service: VolumeService) -> dict[str, object]:
         "responder": bool(service._responder._channels),
         "address_left_s": service._address.left_s(),
     }
+
+
+def unwritten_pages(path: str) -> int:
+    """Counts the file's pages that are dirty or under writeback, with cachestat(2)."""
+    counts = (ctypes.c_uint64 * 5)()
+    with open(path, "rb") as file:
+        assert ctypes.CDLL(None).syscall(451, file.fileno(), (ctypes.c_uint64 * 2)(), counts, 0) == 0
+    return int(counts[1] + counts[2])
+
+
+def crash(service: VolumeService, path: str) -> str:
+    """Drops all that is not on the disk, as a power loss does, and returns what the file contains after the replay."""
+    top = os.open(service._mount.path, os.O_RDONLY)
+    fcntl.ioctl(top, 0x8004587D, struct.pack("=I", 2))  # shuts the file system down without writing its log
+    os.close(top)
+    for step in (service.remove_address, service.stop_nfsd, service.stop_tracking):
+        step()
+    service.unmount(force=True)
+    service.prepare()
+    service.mount()
+    return runs(Path(path).read_bytes())
 
 
 class Renewer:
@@ -94,6 +120,10 @@ def main() -> None:
                     renewer.shut()
                 case "observe":
                     result = worker.submit(observe, service).result()
+                case "unwritten_pages":
+                    result = unwritten_pages(order["path"])
+                case "crash":
+                    result = worker.submit(crash, service, order["path"]).result()
                 case method:
                     result = worker.submit(getattr(service, method), **order.get("with", {})).result()
             if order["do"] == "prepare":

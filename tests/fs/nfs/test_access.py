@@ -15,6 +15,7 @@ from fs.nfs.access import Access, chosen
         ("10.0.0.0/8,sec=krb5p", "10.0.0.0/8,sec=krb5p,root_squash", 0x4),
         ("10.0.0.0/8,xprtsec=tls", "10.0.0.0/8,xprtsec=tls,root_squash", 0x4),
         ("10.0.0.0/8,manage_gids", "10.0.0.0/8,manage_gids,root_squash", 0x4),
+        ("10.0.0.0/8,async_holes", "10.0.0.0/8,async_holes,root_squash", 0x4),
     ],
 )
 def test_root_is_nobody_unless_somebody_chose_otherwise(written: str, label: str, flags: int) -> None:
