@@ -60,8 +60,8 @@ def refuse_restored(label: Label, found: Found, luns: Sequence[Lun], spread: Spr
     if restored(found) and (wwids := restored(found, read_labels(luns, spread, Stopwatch(lambda: 0.0)))):
         name = label.volume
         raise LabelError(
-            f"{some(wwids)} has older data than the other LUNs of volume {name} (restored from a snapshot?)",
-            device=wwids[0],
+            f"{some(wwids)} has older data than its other LUNs (restored from a snapshot?)",
+            device=f"volume {name}",
             problem=LabelProblem.RESTORED,
             next_action="undo the restore, or restore all LUNs from one consistent snapshot. To use the LUNs as they "
             f"are, run `hactl volume stop {name}` and `hactl volume accept-restore {name}`",

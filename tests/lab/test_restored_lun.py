@@ -34,7 +34,7 @@ def test_a_restored_lun_is_refused_until_an_administrator_accepts_it(stack: str,
         wait_for_disks(lab, nodes)
 
         def refusals() -> int:
-            return sum(f"{wwid} has older data" in str(each["reasons"]) for each in status(nodes)["nodes"])
+            return sum(f"{wwid} has older data" in each for each in status(nodes)["volumes"][0]["problems"])
 
         wait_until(lambda: refusals() == len(nodes), "every node to refuse the volume", 90)
         print(node.sh("! hactl volume start v1 --timeout 8 2>&1 && hactl status", timeout_s=60))
