@@ -174,23 +174,60 @@ def relabel_volume(device: str, new: VolumeSettings, identity: Identity, *, floo
 
 @contextmanager
 def stopped_volume(
-    devices: Sequence[str], identity: Identity, *, floor: int, intent: Intent, whole: bool = True
+    devices: Sequence[str],
+    identity: Identity,
+    *,
+    floor: int,
+    intent: Intent,
+    whole: bool = True,
+    settle: Settle | None = None,
+    stopped_at: int | None = None,
+    change: Callable[[Label], Label] | None = None,
 ) -> Iterator[tuple[Label, Handle]]:
-    """The disks of a volume that no node serves, for this node alone. `whole`: all of them, or none.
+    """Takes the disks of a volume that no node serves. With `change`, it writes the changed label with the new epoch,
+    and that label says "stopped".
 
-    FormatRefused, LabelError, DeviceBusy, ForeignOwner: nothing was changed.
+    `whole` demands all LUNs; of a mirror, a majority with a complete leg. A minority of a mirror is fenced but gets no
+    label, because that would overrule the majority. `stopped_at` is the epoch of a label that may still say "started":
+    the caller knows that the cluster holds the volume stopped. `settle` is that of `acquire`.
+
+    FormatRefused, LabelError, DeviceBusy, ForeignOwner: nothing was changed, but the disks may have been fenced.
     """
     stopwatch = Stopwatch(time.monotonic)
     with _opened(devices) as disks, closing(Threads()) as spread:
         luns = [lun for _, lun in disks]
-        found = read_labels(luns, spread, stopwatch)
-        label = (common_label if whole else newest_label)(found, identity)
-        if label.stack == MIRROR:
-            label, _ = members.newest({wwid: each.label for wwid, each in found.items() if each})
-        if label.wanted != "stopped":
-            raise _refused(devices[0], f"volume {label.volume} is not stopped", f"hactl volume stop {label.volume}")
-        floor = max(floor, label.epoch)
-        yield label, fence(luns, identity, floor=floor, intent=intent, stopwatch=stopwatch, spread=spread)
+
+        def read() -> tuple[Label, bool]:
+            """The label, and whether these disks may overwrite it."""
+            found = read_labels(luns, spread, stopwatch)
+            label = newest_label(found, identity)
+            if label.stack != MIRROR:
+                return common_label(found, identity) if whole else label, True
+            label, counted = members.newest({wwid: each.label for wwid, each in found.items() if each})
+            if whole and (why := members.missing(label, counted)):
+                raise _refused(devices[0], f"volume {label.volume}: {why}", "see docs/mirrors.md")
+            return label, members.is_majority(label, counted)
+
+        before, _ = read()
+        if before.wanted != "stopped" and before.epoch != stopped_at:
+            raise _refused(devices[0], f"volume {before.volume} is not stopped", f"hactl volume stop {before.volume}")
+        handle = fence(
+            luns,
+            identity,
+            floor=max(floor, before.epoch),
+            intent=intent,
+            stopwatch=stopwatch,
+            spread=spread,
+            settle=settle,
+            served=before.epoch if settle else None,
+        )
+        label, writable = read()
+        if label.epoch != before.epoch:
+            raise _refused(devices[0], f"a node has taken volume {label.volume} meanwhile", "see `hactl status`")
+        if change and writable:
+            label = replace(change(label), wanted="stopped", epoch=handle.epoch, seq=label.seq + 1)
+            stamp(handle, label, stopwatch=stopwatch)
+        yield label, handle
 
 
 def replace_lost(

@@ -1,7 +1,7 @@
 """Is a device fit for a volume? Every reservation command with a scratch key, each read back. Nothing stays.
 
-The commands are tried only on a device that nobody is registered with. A device in use is only read, and gets the
-harmless probe.
+The commands are tried only on a device that nobody is registered with, and that the caller found empty. Any other
+device is only read, and gets the harmless probe.
 """
 
 from __future__ import annotations
@@ -41,9 +41,10 @@ def probe_pr_out(port: ReservationPort, key: Key) -> CheckResult:
     return CheckResult(name="PR OUT reaches the device", ok=ok, detail=detail)
 
 
-def check_device(port: ReservationPort, key: Key) -> list[CheckResult]:
-    """All checks in order; the first command that fails is the last one tried. `key` is this node's scratch key."""
-    return _Check(port, key).run()
+def check_device(port: ReservationPort, key: Key, blocker: str | None = None) -> list[CheckResult]:
+    """All checks in order; the first command that fails is the last one tried. `key` is this node's scratch key.
+    `blocker` is the reason why the device must not be reserved."""
+    return _Check(port, key).run(blocker)
 
 
 class _Check:
@@ -53,7 +54,7 @@ class _Check:
         self._key = key.value
         self._absent = replace(key, node=ABSENT_NODE).value
 
-    def run(self) -> list[CheckResult]:
+    def run(self, blocker: str | None) -> list[CheckResult]:
         self._capabilities()
         try:
             state = self._port.read()
@@ -64,6 +65,8 @@ class _Check:
         self._results.append(probe_pr_out(self._port, Key.parse(self._key)))
         if state.registrants or state.type is not None:
             self._add("operations on a scratch key", True, "not tried: the device is in use")
+        elif blocker:
+            self._add("operations on a scratch key", True, f"not tried: {blocker}")
         elif not self._commands():
             self._clean_up()
         return self._results

@@ -22,6 +22,12 @@ class FileSystemTools:
     repair: tuple[str, ...]
     repaired: tuple[int, ...]
     grow: str
+    replay: tuple[str, ...] = ()
+    """Replays the journal and repairs nothing. Empty if only a mount can do that."""
+    log_in_the_way: int | None = None
+    """The exit status with which `repair` refuses a log that has not been replayed."""
+    discard_log: tuple[str, ...] = ()
+    """Repairs despite such a log, whose changes are lost."""
 
 
 FILE_SYSTEMS = {
@@ -34,6 +40,7 @@ FILE_SYSTEMS = {
         repair=("e2fsck", "-f", "-y"),
         repaired=(0, 1),
         grow="resize2fs",
+        replay=("e2fsck", "-p", "-E", "journal_only"),
     ),
     "xfs": FileSystemTools(
         # An earlier mount that hangs detached in this kernel must not refuse the new one by uuid: O_EXCL on the
@@ -45,6 +52,8 @@ FILE_SYSTEMS = {
         repair=("xfs_repair",),
         repaired=(0,),
         grow="xfs_growfs",
+        log_in_the_way=2,
+        discard_log=("xfs_repair", "-L"),
     ),
 }
 
@@ -55,6 +64,7 @@ _EXT_MAGIC = 0xEF53
 _EXT_HAS_JOURNAL = 0x0004
 _EXT_NEEDS_RECOVERY = 0x0004
 _EXT_STATE_ERRORS = 0x0002
+_EXT_ORPHAN_PRESENT = 0x10000
 _XFS_MAGIC = b"XFSB"
 
 
@@ -67,6 +77,10 @@ class SuperBlock:
     dirty: bool | None
     had_errors: bool
     journal_bytes: int
+    errors: int = 0
+    """ext4's count of the errors since the last repair."""
+    orphans: bool = False
+    """Files were deleted while they were open, and the next mount frees them."""
 
     def describe(self, read_bytes: int) -> str:
         """What a mount did that read so much. hactl's forecast reads the amounts again."""
@@ -83,7 +97,7 @@ def parse(head: bytes) -> SuperBlock | None:
     if len(head) < 2048 or struct.unpack_from("<H", head, 1024 + 56)[0] != _EXT_MAGIC:
         return None
     state = struct.unpack_from("<H", head, 1024 + 58)[0]
-    compat, incompat = struct.unpack_from("<II", head, 1024 + 92)
+    compat, incompat, ro_compat = struct.unpack_from("<III", head, 1024 + 92)
     if not compat & _EXT_HAS_JOURNAL:
         return None
     high, low = struct.unpack_from("<II", head, 1024 + 328)  # the end of s_jnl_blocks
@@ -92,4 +106,6 @@ def parse(head: bytes) -> SuperBlock | None:
         dirty=bool(incompat & _EXT_NEEDS_RECOVERY),
         had_errors=bool(state & _EXT_STATE_ERRORS),
         journal_bytes=high << 32 | low,
+        errors=struct.unpack_from("<I", head, 1024 + 404)[0],
+        orphans=bool(struct.unpack_from("<I", head, 1024 + 232)[0] or ro_compat & _EXT_ORPHAN_PRESENT),
     )

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from fs.mount import superblock
+from fs.mount._check import Checker, CheckOutcome
 
 
 def make(path: Path, fstype: str, size_mib: int) -> bytes:
@@ -67,3 +68,14 @@ def test_damage_is_told_from_a_tool_that_failed(tmp_path: Path, fstype: str, spo
     assert status(*kind.repair, disk) in kind.repaired
     assert status(*kind.check, disk) == 0
     assert status(*kind.repair, nothing) not in kind.repaired
+
+
+def test_a_repair_of_ext4_resets_the_error_count(tmp_path: Path) -> None:
+    disk = tmp_path / "disk"
+    make(disk, "ext4", 16)
+    subprocess.run(["debugfs", "-w", "-R", "ssv error_count 3", disk], check=True, capture_output=True)
+    checker = Checker(volume="v1", fstype="ext4", device=str(disk), say=print)
+    assert checker.check(before_write=lambda: pytest.fail("nothing needs a replay")) is CheckOutcome.CLEAN
+    assert checker.recorded_errors() == 3
+    assert checker.repair(discard_log=False) is CheckOutcome.CLEAN
+    assert checker.recorded_errors() == 0
