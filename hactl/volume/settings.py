@@ -1,0 +1,199 @@
+"""Validates what an administrator chooses for a volume: its name, floating IP, clients and times. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from fs.model import Interface, interfaces
+from fs.nfs import grace
+from fs.nfs.access import chosen
+from hactl.errors import HaError, RequestRefused
+from nodewatch.decode import FromAnyRelease
+
+NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
+_EXAMPLES = "write networks like 192.0.2.0/24, and the address like 192.0.2.50/24"
+
+
+class InvalidSetting(HaError):
+    """A setting is wrong whatever the state of the cluster. Nothing was changed."""
+
+    code = 2
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeNetworks(FromAnyRelease):
+    """What one node reports about a floating IP that an administrator wants to use."""
+
+    addresses: tuple[str, ...] = ()
+    """The addresses of its interfaces, with their prefixes."""
+    heartbeat_addresses: tuple[str, ...] = ()
+    """From hactl.toml, so they are also known for a node that does not answer."""
+    answered: bool = True
+    probed: bool = False
+    answered_by: str | None = None
+    """The MAC address of the host that answered its probe."""
+
+
+def check_name(name: str) -> None:
+    if not NAME.fullmatch(name):
+        raise InvalidSetting(f"{name!r}: use 1 to 15 lower-case letters, digits and dashes, beginning with a letter")
+
+
+def checked_settings(
+    before: Mapping[str, Any],
+    known_nodes: Collection[str],
+    *,
+    clients: tuple[str, ...],
+    nodes: tuple[str, ...],
+    address: str | None,
+    lease_s: int | None,
+    grace_s: int | None,
+    weight: int | None,
+    threads: int | None,
+) -> dict[str, Any]:
+    """The settings that were given, in the form that the label stores. `before` has the volume's present times."""
+    if unknown := [node for node in nodes if node not in known_nodes]:
+        raise InvalidSetting(f"no node {unknown[0]!r}; there are {', '.join(sorted(known_nodes))}")
+    try:
+        networks = tuple(chosen(each) for each in clients)
+        floating_ip = _parse(address) if address is not None else None
+    except ValueError as error:
+        raise InvalidSetting(f"{error}; {_EXAMPLES}") from error
+    if floating_ip is not None:
+        _refuse_special(floating_ip)
+    times = {key: value for key, value in (("lease_s", lease_s), ("grace_s", grace_s)) if value is not None}
+    if times and (wrong_times := grace.violations(**{key: before[key] for key in ("lease_s", "grace_s")} | times)):
+        raise InvalidSetting("; ".join(wrong_times))
+    others = {"clients": networks, "nodes": nodes, "address": floating_ip and str(floating_ip)}
+    numbers = {key: value for key, value in (("weight", weight), ("threads", threads)) if value is not None}
+    return times | numbers | {key: value for key, value in others.items() if value}
+
+
+def _parse(address: str) -> Interface:
+    if "/" not in address or ipaddress.ip_interface(address).network.prefixlen == 0:
+        raise ValueError(f"{address!r} has no prefix length")
+    if "%" in address:
+        raise ValueError(f"{address!r} names an interface")
+    return ipaddress.ip_interface(address)
+
+
+def _refuse_special(address: Interface) -> None:
+    ip, network = address.ip, address.network
+    has_ends = network.num_addresses > 2  # RFC 3021, RFC 6164
+    kinds = {
+        "the unspecified address": ip.is_unspecified,
+        "a loopback address": ip.is_loopback,
+        "a multicast address": ip.is_multicast,
+        "a link-local address, which does not identify a network": ip.version == 6 and ip.is_link_local,
+        f"the network address of {network}": has_ends and ip == network.network_address,
+        f"the broadcast address of {network}": has_ends and ip.version == 4 and ip == network.broadcast_address,
+    }
+    for kind, applies in kinds.items():
+        if applies:
+            raise InvalidSetting(f"{ip} is {kind}; choose an unused host address as the floating IP")
+
+
+def place_address(
+    address: str, volumes: Mapping[str, str], nodes: Mapping[str, NodeNetworks], servers: Collection[str]
+) -> tuple[str, list[str]]:
+    """Returns the floating IP as the label is to store it, and warnings. Raises HaError if it cannot be used.
+
+    `volumes` has the addresses of all other volumes. `servers` are the nodes that may serve this one."""
+    wanted = ipaddress.ip_interface(address)
+    _refuse_taken(wanted, volumes, nodes)
+    own = {name: _usable(nodes[name]) for name in sorted(servers) if name in nodes and nodes[name].answered}
+    if wanted.network.num_addresses == 1:
+        wanted = _with_prefix_of_nodes(wanted, own)
+    for each in (each for found in own.values() for each in found if wanted.ip in each.network):
+        _refuse_special(ipaddress.ip_interface((wanted.ip, each.network.prefixlen)))
+    blockers = {name: _cannot_serve(wanted, found) for name, found in own.items()}
+    silent = sorted(set(servers) - own.keys())
+    if all(blockers.values()):
+        reasons = [f"{name} {why}" for name, why in blockers.items()] + [f"{name} did not answer" for name in silent]
+        raise RequestRefused(f"no node could serve the floating IP {wanted}: {'; '.join(reasons)}. Nothing was changed")
+    warnings = [f"{name} cannot serve the volume: it {why}" for name, why in blockers.items() if why]
+    return str(wanted), warnings + [f"{name} did not answer, so its networks were not checked" for name in silent]
+
+
+def _refuse_taken(wanted: Interface, volumes: Mapping[str, str], nodes: Mapping[str, NodeNetworks]) -> None:
+    users = {f"volume {name}": text.split(",") for name, text in volumes.items() if text}
+    users |= {f"node {name}": [*node.addresses, *node.heartbeat_addresses] for name, node in nodes.items()}
+    for user, addresses in users.items():
+        if wanted.ip in (ipaddress.ip_interface(each).ip for each in addresses):
+            raise RequestRefused(f"{wanted.ip} is an address of {user}; choose another one. Nothing was changed")
+
+
+def refuse_answered(address: str, nodes: Mapping[str, NodeNetworks]) -> list[str]:
+    """Raises RequestRefused if another host answered a node's probe. Returns warnings."""
+    ip = ipaddress.ip_interface(address).ip
+    for name, node in sorted(nodes.items()):
+        if node.answered_by is not None:
+            raise RequestRefused(
+                f"another host uses {ip}: the MAC address {node.answered_by} answered a probe from {name}. Choose "
+                "another address, or use --no-probe if that is a router with proxy ARP. Nothing was changed"
+            )
+    if any(node.probed for node in nodes.values()):
+        return []
+    return [f"no node could probe {ip}; make sure that no other host uses it"]
+
+
+def _usable(node: NodeNetworks) -> list[Interface]:
+    found = map(ipaddress.ip_interface, node.addresses)
+    return [each for each in found if not each.ip.is_loopback and not (each.version == 6 and each.ip.is_link_local)]
+
+
+def _with_prefix_of_nodes(wanted: Interface, own: Mapping[str, list[Interface]]) -> Interface:
+    """The longest prefix of a node's network that contains the address; unchanged if there is none."""
+    prefixes = [each.network.prefixlen for found in own.values() for each in found if wanted.ip in each.network]
+    return ipaddress.ip_interface((wanted.ip, max(prefixes))) if prefixes else wanted
+
+
+def _cannot_serve(wanted: Interface, own: list[Interface]) -> str | None:
+    """A node puts the floating IP on its first interface with an address in that network (`Namespace.parent`)."""
+    parent = next((each for each in own if each.ip in wanted.network), None)
+    if parent is None:
+        networks = ", ".join(dict.fromkeys(str(each.network) for each in own if each.version == wanted.version))
+        where = f"in {wanted.network}" if wanted.network.num_addresses > 1 else f"in a network with {wanted.ip}"
+        return f"has no address {where} (its networks: {networks or 'none'})"
+    right = next((each for each in own if wanted.ip in each.network), parent)
+    if wanted.ip not in parent.network and right is not parent:
+        return f"would put it on the interface of {parent} (use the prefix /{right.network.prefixlen})"
+    return None
+
+
+def check_second_address(name: str, present: str, address: str) -> None:
+    """A served volume keeps its present address while its clients change to the new one."""
+    old, *others = interfaces(present)
+    if others:
+        again = f"`hactl volume set {name} --drop-address` one of them first"
+        raise InvalidSetting(f"volume {name} has two addresses already, {old} and {others[0]}: {again}")
+    new = ipaddress.ip_interface(address)
+    if new.ip == old.ip:
+        raise InvalidSetting(f"volume {name} has the address {new.ip} already")
+    if new.version != old.version:
+        what = f"a volume that is served cannot have an IPv4 and an IPv6 address, {new} and {old}"
+        raise RequestRefused(f"{what}: `hactl volume stop {name}` first. Nothing was changed")
+
+
+def without_address(name: str, present: str, address: str) -> str:
+    """Compares addresses, not their spelling: earlier releases stored them as they were typed."""
+    try:
+        dropped = ipaddress.ip_interface(address).ip
+    except ValueError as error:
+        raise InvalidSetting(str(error)) from error
+    both = present.split(",")
+    left = [each for each in both if ipaddress.ip_interface(each).ip != dropped]
+    if len(left) == len(both) or not left:
+        raise InvalidSetting(f"{address} is not one of two addresses of volume {name}: it has {' and '.join(both)}")
+    return ",".join(left)
+
+
+def mount_command(address: str) -> str:
+    """The command that mounts a volume on a client. The quotes keep a shell from expanding the brackets."""
+    ip = interfaces(address)[0].ip
+    source = f"'[{ip}]:/'" if ip.version == 6 else f"{ip}:/"
+    return f"mount -t nfs4 -o vers=4.2,hard {source} /mnt"

@@ -1,0 +1,160 @@
+"""Commands on fake disks: a volume that the cluster holds stopped, and disks that belong to somebody else."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from fencing import _format
+from fencing.label import Disk, Label
+from fencing.mirror import members
+from fencing.mirror.members import BLANK, COMPLETE, STALE, WITNESS, MirrorMember
+from fencing.model import Identity
+from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, own, seed_label
+from fs.mount._check import Checker, CheckOutcome
+from hactl.api.stopping import StopState
+from hactl.errors import RequestRefused
+from hactl.volume import offline
+from hactl.volume.offline import StoppedVolume
+from tests.fencing.conftest import CLUSTER, label_for
+
+CONFIG: Any = SimpleNamespace(
+    identity=Identity(cluster_uuid=CLUSTER, node=1, node_name="n1"), cluster=SimpleNamespace(uuid=CLUSTER)
+)
+STARTED = replace(label_for("a", epoch=4), wanted="started")
+SIZE = 1 << 20
+
+
+@dataclass
+class Storage:
+    """`state` is what the cluster says of the volume."""
+
+    units: dict[str, FakeLogicalUnit]
+    state: StopState
+
+    def add(self, label: Label, *wwids: str) -> None:
+        for wwid in wwids or label.wwids:
+            self.units[wwid] = unit = FakeLogicalUnit(name=wwid)
+            seed_label(unit, label)
+            own(unit, b"n2", Identity(cluster_uuid=CLUSTER, node=2, node_name="n2").key(label.epoch).value)
+
+    def label(self, wwid: str) -> Any:
+        found = FakeLabels(self.units[wwid], b"x").read()
+        return found.label if found else None
+
+    def disk(self, wwid: str) -> Disk:
+        return Disk(device=wwid, wwid=wwid, size_bytes=SIZE, label=self.label(wwid))
+
+    def find(self, name: str = "v1") -> StoppedVolume:
+        return StoppedVolume.find(name, CONFIG, lambda: self.state, print)
+
+
+@pytest.fixture
+def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
+    made = Storage({}, StopState())
+    for module in (offline, _format):
+        monkeypatch.setattr(module, "open_lun", lambda device: fake_lun(made.units[device], b"n1"))
+    monkeypatch.setattr(offline, "STABLE", tmp_path)
+    monkeypatch.setattr(offline, "disks", lambda: map(made.disk, made.units))
+    monkeypatch.setattr(offline, "look_at", made.disk)
+    monkeypatch.setattr(offline, "partition", lambda device, number: f"{device}{number}")
+    monkeypatch.setattr(_format, "erase_labels", lambda lun: made.units[lun.wwid].blocks.clear())
+    return made
+
+
+def mirror(a: str, b: str) -> Label:
+    states = {"a": a, "b": b, "w": WITNESS}
+    return members.with_members(
+        STARTED, {wwid: MirrorMember(SIZE, each) for wwid, each in states.items()}, data_bytes=1
+    )
+
+
+def test_the_stop_of_a_volume_that_no_node_holds_reaches_the_label(storage: Storage) -> None:
+    storage.add(STARTED)
+    storage.find().record_stop()
+    assert (storage.label("a").wanted, storage.label("a").epoch) == ("stopped", 5)
+
+
+def test_a_stopped_volume_keeps_its_first_name_for_clients_through_renames(storage: Storage) -> None:
+    storage.add(STARTED)
+    storage.find().change({"volume": "w1"})
+    storage.find("w1").change({"volume": "x1"})
+    assert (storage.label("a").volume, storage.label("a").first_name) == ("x1", "v1")
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        StopState(stopped=False),
+        StopState(holders=("n2",)),
+        StopState(doubt="there is no leader"),
+        StopState(epoch=5),
+        StopState(uuid="another"),
+    ],
+)
+def test_the_cluster_is_asked_again_just_before_the_disks_are_taken(storage: Storage, state: StopState) -> None:
+    storage.add(STARTED)
+    volume, storage.state = storage.find(), state
+    with pytest.raises(RequestRefused):
+        volume.record_stop()
+    assert storage.units["a"].may_write(b"n2") and storage.label("a").wanted == "started"
+
+
+def test_an_lvm_volume_that_lost_a_lun_is_stopped_and_removed_but_not_checked(storage: Storage) -> None:
+    storage.add(replace(STARTED, wwids=("a", "b"), stack="lvm"), "a")
+    assert storage.find().lost == ("b",)
+    storage.find().record_stop()
+    assert storage.label("a").wanted == "stopped"
+    with pytest.raises(RequestRefused, match="1 of its 2 disks"):
+        storage.find().check(repair=True, discard_log=False)
+    storage.find().remove(wipe=False)
+    assert storage.label("a") is None and not storage.units["a"].registrations
+
+
+def test_a_minority_of_a_mirror_never_gets_a_newer_label(storage: Storage) -> None:
+    storage.add(mirror(COMPLETE, COMPLETE), "a")
+    with pytest.raises(RequestRefused, match="no majority"):
+        storage.find().record_stop()
+    assert storage.label("a").epoch == 4
+
+
+@pytest.mark.parametrize("replays", [False, True])
+def test_a_replay_on_one_leg_is_recorded_first(
+    storage: Storage, monkeypatch: pytest.MonkeyPatch, replays: bool
+) -> None:
+    storage.add(mirror(COMPLETE, COMPLETE), "b", "w")
+    seen = []
+
+    def run(checker: Checker, command: object) -> int:
+        seen.append((checker.device, members.of(storage.label("w"))["a"].state))
+        return 0
+
+    monkeypatch.setattr(Checker, "_needs_replay", lambda checker: replays)
+    monkeypatch.setattr(Checker, "_superblock", lambda checker: None)
+    monkeypatch.setattr(Checker, "_run", run)
+    assert storage.find().check(repair=False, discard_log=False) == (CheckOutcome.CLEAN, 0)
+    assert seen == ([("b2", BLANK)] * 2 if replays else [("b2", COMPLETE)])
+
+
+def test_the_complete_leg_is_named_before_a_mirror_is_removed(storage: Storage) -> None:
+    assert offline.where_data_stays(mirror(STALE, COMPLETE), {"a": "a", "b": "b"}) == [
+        "the leg a (a2) is stale: DO NOT USE its data",
+        "the leg b (b2) has the complete data",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("found", "overwrite", "reserved"), [([], False, True), (["xfs"], False, False), (["xfs"], True, True)]
+)
+def test_a_disk_with_contents_is_reserved_only_if_it_is_to_be_overwritten(
+    storage: Storage, monkeypatch: pytest.MonkeyPatch, found: list[str], overwrite: bool, reserved: bool
+) -> None:
+    storage.units["a"] = FakeLogicalUnit(name="a")
+    monkeypatch.setattr(offline, "contents", lambda device: found)
+    results = offline.check_disk("a", CONFIG, overwrite=overwrite)
+    assert all(each.ok for each in results)
+    assert (storage.units["a"].generation > 0) is reserved
