@@ -34,7 +34,7 @@ LABEL_BYTES_MAX = 16384
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
-FORMAT = 6
+FORMAT = 7
 
 # magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
@@ -47,6 +47,7 @@ PAYLOAD_BYTES_MAX = {
     4: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
     5: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
     6: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
+    7: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
 }
 SINCE = {
     "member": 2,
@@ -181,9 +182,9 @@ class Label(VolumeSettings):
     @property
     def format(self) -> int:
         """The lowest version that can hold all of this."""
-        if self.stack == MIRROR:
-            return 6
         least = format_of(self.address, self.clients)
+        if self.stack == MIRROR or least > 6:
+            return max(least, 6)
         changing = self.joining or self.leaving or self.loose
         if (self.weight, self.threads) != (1, THREADS) or self.snapshots or changing or least == 5:
             return 5
@@ -208,6 +209,8 @@ class Label(VolumeSettings):
 
 def format_of(address: str, clients: Sequence[str]) -> int:
     """The lowest version whose readers know what these mean."""
+    if any("async_holes" in each.split(",") for each in clients):
+        return 7
     networks = {ip_interface(each).network for each in address.split(",") if each}
     if len(networks) > 1 or any("xprtsec=" in each for each in clients):
         return 5

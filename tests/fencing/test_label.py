@@ -342,3 +342,8 @@ def test_missing_luns_are_named(label: MakeLabel) -> None:
     identity = Identity(cluster_uuid=whole.cluster_uuid, node=1, node_name="n1")
     with pytest.raises(LabelError, match=r"1 of its 3 LUNs are missing: naa\.3"):
         common_label({wwid: found_of(whole, wwid) for wwid in ("naa.1", "naa.2")}, identity)
+
+
+def test_async_holes_needs_a_format_that_older_nodes_refuse(label: MakeLabel) -> None:
+    fast = replace(label("naa.1"), clients=("10.0.0.0/8,async_holes",))
+    assert fast.format == 7 and decode(encode(fast)) == fast
