@@ -6,42 +6,49 @@ import contextlib
 import json
 import os
 import shutil
+import struct
 import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
 from fencing.devices import _device_mapper
-from fencing.devices._disk import LABEL_AREA_END, MIB, size_bytes
+from fencing.devices._disk import LABEL_AREA_END, MIB, RawDisk, size_bytes, wwid
 
-# `first-lba`: else sfdisk begins at the first multiple of the disk's optimal I/O size, where that is beyond 1 MiB
+# All positions are in sectors: sfdisk aligns other ones, and those that it chooses, to the disk's optimal I/O size.
 _LABEL_PARTITION = """\
 label: gpt
 first-lba: {first}
-start=1MiB, size=3MiB, type=8DA63339-0007-60C0-C436-083AC8230908, name="hactl-label"
+start={first}, size={size}, type=8DA63339-0007-60C0-C436-083AC8230908, name="hactl-label"
 """
-_DATA_PARTITION = 'start=4MiB, type=0FC63DAF-8483-4772-8E79-3D69D8477DE4, name="hactl-data"\n'
+_DATA_PARTITION = 'start={first}, size={size}, type=0FC63DAF-8483-4772-8E79-3D69D8477DE4, name="hactl-data"\n'
 _SFDISK = ("sfdisk", "--quiet", "--wipe", "always", "--wipe-partitions", "always")
 _SFDISK_IN_USE = ("sfdisk", "--quiet", "--force", "--no-reread", "--no-tell-kernel", "--wipe-partitions", "never")
 _KPARTX = ("kpartx", "-u", "-p", "-part")
 """The delimiter of the distributions' udev rules, so that both make the same names."""
-_BACKUP_TABLE_BYTES = 2 * MIB
-"""More than the copy of the partition table at the end of a disk takes, with what alignment loses."""
+_GPT_ENTRIES_BYTES = 128 * 128
+"""The entries follow the header in sector 1. A copy of both is at the end of the disk."""
+_SECOND_ENTRY = struct.Struct("<128x32xQQ")
+"""The first and the last sector of partition 2, from the start of the entries."""
 _APPEAR_S = 20.0
 _POLL_S = 0.02
 _OUTPUT_CHARS_MAX = 300
 
 
-def partition_disk(device: str, *, with_data: bool) -> None:
-    """Wipe a disk, and make the partition of the label and, `with_data`, one that takes the rest. OSError if that
-    fails."""
+def partition_disk(device: str, *, with_data: bool, at_least: int = 0) -> None:
+    """Wipe a disk, and make the partition of the label and, `with_data`, one that takes the rest. That one ends at a
+    whole MiB, unless it needs more to have `at_least` bytes. OSError if that fails."""
     path = os.path.realpath(device)
     name = os.path.basename(path)
     wipe(path)
-    table = _LABEL_PARTITION + (_DATA_PARTITION if with_data else "")
+    sector = sector_bytes(path)
+    table = _LABEL_PARTITION.format(first=MIB // sector, size=(LABEL_AREA_END - MIB) // sector)
+    if with_data:
+        size = max(room_bytes(path) & -MIB, at_least)
+        table += _DATA_PARTITION.format(first=LABEL_AREA_END // sector, size=-(-size // sector))
     mapped = _device_mapper.is_multipath(name)
     quiet = ["--no-reread", "--no-tell-kernel"] if mapped else []
-    run_tool([*_SFDISK, *quiet, path], stdin=table.format(first=MIB // sector_bytes(path)))
+    run_tool([*_SFDISK, *quiet, path], stdin=table)
     if mapped:
         _map_partitions(name)
     if with_data:
@@ -52,7 +59,7 @@ def partition_disk(device: str, *, with_data: bool) -> None:
 
 
 def sector_bytes(device: str) -> int:
-    return int(_device_mapper.attribute(os.path.basename(os.path.realpath(device)), "queue/logical_block_size"))
+    return int(_device_mapper.read_attribute(os.path.basename(os.path.realpath(device)), "queue/logical_block_size"))
 
 
 def data_bytes(device: str) -> int:
@@ -60,27 +67,47 @@ def data_bytes(device: str) -> int:
     return size_bytes(partition(device, 2)) & -4096
 
 
+def room_bytes(device: str, disk_bytes: int = 0) -> int:
+    """The size of the largest data partition that fits on the disk, or on one like it with `disk_bytes`."""
+    return (disk_bytes or size_bytes(device)) - LABEL_AREA_END - _GPT_ENTRIES_BYTES - sector_bytes(device)
+
+
 def bytes_for(data: int) -> int:
-    """How large a disk must be for so much data. sfdisk may end a partition at a whole MiB."""
+    """How large a disk must be for a data partition of that size which ends at a whole MiB."""
     return LABEL_AREA_END + (data // MIB + 1) * MIB
 
 
 def grow_data(device: str) -> None:
     """Ask a disk for its size, and have its data partition take all that it got since it was made. It may be in use."""
     ask_for_size(device)
-    if _takes_all(device, size_bytes(device)):
-        return
-    run_tool([*_SFDISK_IN_USE, "--partno", "2", os.path.realpath(device)], stdin=", +\n")
-    _reread_data(device)
+    extend_data(device, room_bytes(device) & -MIB)
+
+
+def extend_data(device: str, at_least: int) -> None:
+    """Make the data partition that large, if it is smaller. It may be in use. OSError if the disk is too small."""
+    path = os.path.realpath(device)
+    on_disk = _table_data_bytes(path)
+    if on_disk < at_least:
+        if (missing := at_least - room_bytes(path)) > 0:
+            raise OSError(f"{device} is {missing} bytes too small for the volume's data: enlarge it on the storage")
+        run_tool(["blockdev", "--flushbufs", path])
+        run_tool([*_SFDISK_IN_USE, "--partno", "2", path], stdin=f", {-(-at_least // sector_bytes(path))}\n")
+        on_disk = _table_data_bytes(path)
+        if on_disk < at_least:
+            raise OSError(f"sfdisk made the data partition of {device} {on_disk} bytes large, not {at_least}")
+    if known_data_bytes(path) != on_disk:
+        _reread_data(path)
 
 
 def follow_growth(device: str, recorded: int) -> None:
-    """Have this node's kernel see that a volume grew on another node. `recorded`: the disk's bytes by its label."""
+    """Have the kernel see what another node did to the partitions. `recorded`: the disk's bytes by its label."""
     if not recorded:
         return
-    if size_bytes(device) < recorded:
+    on_disk = _table_data_bytes(device)
+    needed = max(recorded, LABEL_AREA_END + on_disk)
+    if size_bytes(device) < needed:
         ask_for_size(device)
-    if size_bytes(device) >= recorded and not _takes_all(device, recorded):
+    if on_disk and size_bytes(device) >= needed and known_data_bytes(device) != on_disk:
         _reread_data(device)
 
 
@@ -99,14 +126,19 @@ def ask_for_size(device: str) -> None:
             run_tool(["udevadm", "settle", "--timeout", "5"])
 
 
-def _takes_all(device: str, disk_bytes: int) -> bool:
-    """Does the kernel know both partitions, and does that of the data end where a disk of that size does?"""
+def known_data_bytes(device: str) -> int:
+    """The size of the data partition as the kernel knows it; 0 unless it knows both partitions. No disk I/O."""
     label, data = partition(device, 1), partition(device, 2)
-    return (
-        os.path.exists(label)
-        and os.path.exists(data)
-        and LABEL_AREA_END + size_bytes(data) + _BACKUP_TABLE_BYTES >= disk_bytes
-    )
+    return size_bytes(data) if os.path.exists(label) and os.path.exists(data) else 0
+
+
+def _table_data_bytes(device: str) -> int:
+    """The size of the data partition in the table on the disk; 0 if there is none. It takes one read."""
+    sector = sector_bytes(device)
+    with contextlib.closing(RawDisk(device, wwid(device))) as disk:
+        entries = disk.read_at(2 * sector, sector)
+    first, last = _SECOND_ENTRY.unpack(entries[: _SECOND_ENTRY.size].ljust(_SECOND_ENTRY.size, b"\0"))
+    return int(last + 1 - first) * sector if first * sector == LABEL_AREA_END and last >= first else 0
 
 
 def _reread_data(device: str) -> None:
@@ -211,6 +243,6 @@ def _first_data(path: str) -> int | None:
     with open(path, "rb", buffering=0) as disk:
         for offset in range(0, LABEL_AREA_END + MIB, MIB):
             block = disk.read(MIB)
-            if any(block):
-                return offset + next(index for index, byte in enumerate(block) if byte)
+            if rest := block.lstrip(b"\0"):
+                return offset + len(block) - len(rest)
     return None
