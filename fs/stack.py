@@ -20,6 +20,7 @@ from dataclasses import dataclass
 
 CommandLine = tuple[str, ...]
 _COPYING = "-pvmove0"
+_ABSENT = "[unknown]"
 
 LVM_VERSION_MIN = (2, 3, 12)
 STRIPE_KB = 64
@@ -59,7 +60,8 @@ KINDS = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stack:
     """`members` are the data partitions in the order of the LUNs' WWIDs, `uuid` is the volume's. `joining` are those of
-    them that get data, `leaving` those that give theirs away (`Assembly.settle`)."""
+    them that get data, `leaving` those that give theirs away (`Assembly.settle`). If some leave and none joins, a
+    change was cancelled: the data go back to the members that stay."""
 
     kind: str
     volume: str
@@ -81,6 +83,10 @@ class Stack:
     @property
     def lvm(self) -> bool:
         return self.kind.startswith("lvm")
+
+    @property
+    def cancelled(self) -> bool:
+        return bool(self.leaving) and not self.joining
 
     @property
     def name(self) -> str:
@@ -127,13 +133,13 @@ class Stack:
             *([self.keep_free(kept_percent)] if kept_percent else []),
         )
 
-    def assemble(self) -> tuple[CommandLine, ...]:
+    def assemble(self, *, insist: bool = False) -> tuple[CommandLine, ...]:
         """Neither LVM nor md starts with fewer members than it had when it ran last, but for one below. LVM would go on
         at once with an interrupted copy, which takes time; `copy` does that later."""
         if self.kind == "md":
             # it is one in whose place a new LUN is, since the old one is gone for good
-            insist = ("--run",) if self.joining and not self.leaving else ()
-            return (("mdadm", "--assemble", self.device, *insist, "--uuid", _md_uuid(self.uuid), *self.members),)
+            run = ("--run",) if insist or len(self.joining) > len(self.leaving) else ()
+            return (("mdadm", "--assemble", self.device, *run, "--uuid", _md_uuid(self.uuid), *self.members),)
         return (self._lvm("vgchange", "--activate", "y", "--poll", "n", self.name),) if self.lvm else ()
 
     def find_group(self) -> CommandLine:
@@ -167,7 +173,11 @@ class Stack:
 
     def take_in(self, member: str) -> CommandLine:
         """A blank one. A mirror gets data there at once if it lacks a member."""
-        return self._lvm("vgextend", "--yes", self.name, member) if self.lvm else self._manage("--add", member)
+        if not self.lvm:
+            return self._manage("--add", member)
+        # LVM would skip up to the disk's optimal I/O size, and then have fewer extents than on the member that leaves.
+        packed = ("--dataalignment", "1m", "--dataalignmentoffset", "0") if self.leaving else ()
+        return self._lvm("vgextend", "--yes", *packed, self.name, member)
 
     def copy(self, member: str = "") -> CommandLine:
         """LVM: begins to move the data of a member to those that join, or goes on with that after an interruption. It
@@ -178,9 +188,29 @@ class Stack:
         """For `copied`."""
         return ("dmsetup", "status", self.copying)
 
-    def replace(self, member: str, new: str) -> CommandLine:
-        """A mirror copies to `new`, and uses `member` until that is done."""
-        return self._manage("--replace", member, "--with", new)
+    def abort_copy(self) -> CommandLine:
+        """LVM: segments that were moved completely stay where they are now."""
+        return self._lvm("pvmove", "--abort")
+
+    def list_segments(self) -> CommandLine:
+        """For `copy_sources` and `needs_absent`."""
+        return self._lvm("lvs", "--all", "--noheadings", "--options", "lv_name,devices", self.name)
+
+    def save_metadata(self, path: str) -> CommandLine:
+        """For `needs_absent`."""
+        return self._lvm("vgcfgbackup", "--file", path, self.name)
+
+    def drop_absent(self) -> CommandLine:
+        """LVM: removes physical volumes that are not among the members. It refuses if they have data."""
+        return self._lvm("vgreduce", "--removemissing", self.name)
+
+    def replace(self, member: str) -> CommandLine:
+        """A mirror copies to a spare, and uses `member` until that is done."""
+        return self._manage("--replace", member)
+
+    def fail(self, member: str) -> CommandLine:
+        """A mirror stops writing to it."""
+        return self._manage("--fail", member)
 
     def drop(self, member: str) -> CommandLine:
         """One without data."""
@@ -258,10 +288,31 @@ def group_members(listed: str) -> dict[str, int]:
     return {member: int(used) for member, used in (line.split() for line in listed.splitlines() if line.strip())}
 
 
-def copied(status: str) -> tuple[int, int]:
-    """Of a dm mirror: how many of its regions are equal, and how many there are."""
-    done, _, total = next(word for word in status.split() if re.fullmatch(r"\d+/\d+", word)).partition("/")
-    return int(done), int(total)
+def copied(status: str) -> tuple[int, int] | None:
+    """Of a dm mirror: how many of its regions are equal, and how many there are. None if the device is no mirror, as
+    at the end of a copy."""
+    found = re.search(r"\s(\d+)/([1-9]\d*)\s", status)
+    return (int(found[1]), int(found[2])) if found else None
+
+
+def copy_sources(segments: str) -> set[str]:
+    """The members from which LVM is moving data."""
+    return set(re.findall(r"^\s*\[pvmove\d+\]\s+([^(\s]+)\(", segments, re.MULTILINE))
+
+
+def needs_absent(segments: str, metadata: str) -> bool:
+    """Does a physical volume that LVM cannot find have the only copy of some data? The target of a move has none until
+    a segment is complete."""
+    in_place = [line for line in segments.splitlines() if not line.lstrip().startswith("[pvmove")]
+    moved = re.search(r"extents_moved = [1-9]", metadata) is not None
+    return moved or any(_ABSENT in text for text in (*in_place, *copy_sources(segments)))
+
+
+def events(examined: str) -> int:
+    """The event count of a mirror's member in `mdadm --examine`; 0 unless it is a complete member."""
+    found = re.search(r"Events : (\d+)", examined)
+    complete = "Device Role : Active device" in examined and "Recovery Offset" not in examined
+    return int(found[1]) if found and complete else 0
 
 
 def assembles_by_itself(conf: str) -> bool:

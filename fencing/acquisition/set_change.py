@@ -28,6 +28,10 @@ What others see between any two writes:
   repeated after any interruption: it takes the label off while the reservation still keeps others from writing, then
   the reservation, and the volume's own labels forget the LUN last.
 
+A change is cancelled by one write of the labels. An owner that has not taken N knows that no data are there, and makes
+it `loose` at once. Any other owner names N as `leaving` and nothing as `joining`; steps 4 to 6 then move the data back
+to O and release N. Releases that cannot cancel a change read these labels, and lose no data by following them.
+
 A mirror whose LUN O is gone for good has no owner, since no node can take it whole. Then an administrator's command
 fences what is left, and does steps 1 to 3 with labels that do not name O any more. If O comes back, its label is older
 than those of the others, and names a set that is not whole. It becomes `loose` then, and keeps its data.
@@ -65,7 +69,7 @@ def extended(label: Label, new: Mapping[str, int], *, leaving: str = "", lost: s
         # of a LUN whose size was never recorded it can only be said that it has one
         sizes=tuple(new.get(wwid) or label.size_of(wwid) or 1 for wwid in wwids),
         member=0,
-        joining=tuple(sorted({*label.joining, *new} - {lost})),
+        joining=tuple(sorted({*label.joining, *new} - {lost, leaving})),
         leaving=tuple(sorted({*label.leaving, leaving} - {lost, ""})),
         loose=tuple(wwid for wwid in label.loose if wwid not in new),
     )
@@ -77,6 +81,16 @@ def settled(label: Label) -> Label:
     sizes = tuple(label.size_of(wwid) for wwid in stay)
     loose = (*label.loose, *label.leaving)
     return replace(label, wwids=stay, sizes=sizes, member=0, joining=(), leaving=(), loose=loose)
+
+
+def cancelled(label: Label, wwids: Iterable[str]) -> Label:
+    """These joining LUNs leave again, and all others stay."""
+    return replace(label, joining=(), leaving=tuple(sorted(set(wwids) & set(label.wwids))))
+
+
+def is_cancelled(label: Label) -> bool:
+    """Not for a mirror with a witness."""
+    return bool(label.leaving) and not label.joining
 
 
 def prepare(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 import time
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from fs import stack as stacks
 from fs._tools import installed, load_modules, run
 from fs.errors import Busy, FsError, NotConfirmed, NotPossible
 from fs.mount import snapshots
-from fs.mount._device import busy, device_number, ensure_partition, is_free, mapped
+from fs.mount._device import busy, device_number, ensure_partition, is_free, mapped, mirror
 from fs.mount.snapshots import Group
 from fs.stack import KINDS, Stack
 
@@ -124,12 +125,16 @@ class Assembly:
         for member in stack.joining:
             if member not in used:
                 run(volume, *stack.take_in(member))
+        copying = device_number(stack.copying) is not None
+        if copying and stack.cancelled and stacks.copy_sources(run(volume, *stack.list_segments())) - {*stack.leaving}:
+            run(volume, *stack.abort_copy())
+            return "the copy is stopped"
         busy = [member for member in stack.leaving if used.get(member)]
         if busy:
-            if device_number(stack.copying) is None:
+            if not copying:
                 run(volume, *stack.copy(busy[0]))
                 return "begins to copy"
-            done, total = stacks.copied(run(volume, *stack.copy_status()))
+            done, total = stacks.copied(run(volume, *stack.copy_status())) or (1, 1)
             if done == total:
                 run(volume, *stack.copy())
             return f"{100 * done // total} % copied"
@@ -139,22 +144,96 @@ class Assembly:
         return ""
 
     def _settle_mirror(self) -> str:
-        volume, stack = self.stack.volume, self.stack
-        states = _states(stack.device)
-        for new in stack.joining:
-            if _name(new) not in states:
-                run(volume, *stack.take_in(new))
-                return "begins to copy"
-        for old, new in zip(stack.leaving, stack.joining, strict=False):
-            if {"in_sync", "want_replacement"} & states.get(_name(old), set()) == {"in_sync"}:
-                run(volume, *stack.replace(old, new))
-                return "begins to copy"
-        if any("in_sync" not in states[_name(new)] or "replacement" in states[_name(new)] for new in stack.joining):
-            return _progress(stack.device)
+        volume, stack, states = self.stack.volume, self.stack, self._member_states()
+        lacking = [member for member in stack.members if not _synced(states[member])]
+        needed = [old for old in stack.leaving if old not in lacking]
+        # A member that leaves keeps its slot until all that stay are complete, whether they are new or not.
+        targets = [new for new in stack.joining if new in lacking] or (lacking if needed else [])
+        if targets:
+            return self._fill(targets, needed, states)
         for old in stack.leaving:
-            if _name(old) in states:
+            if states[old] and "faulty" not in states[old] and old in lacking:
+                run(volume, *stack.fail(old))
+            if states[old]:
                 run(volume, *stack.drop(old))
+        for member in set(stack.members) - set(stack.leaving):
+            if "want_replacement" in states[member]:  # the next spare would take its place
+                _set_state(stack.device, member, "-want_replacement")
         return ""
+
+    def _fill(self, targets: list[str], needed: list[str], states: dict[str, set[str]]) -> str:
+        """One step of md's copy to `targets`. They get empty slots, and those of `needed`."""
+        volume, stack = self.stack.volume, self.stack
+        cancel = f"run `hactl volume cancel-change {volume}`"
+        for target in targets:
+            if "faulty" in states[target]:
+                if target in stack.joining:
+                    raise FsError(volume, f"md has failed {target}", f"see the kernel log (dmesg), and {cancel}")
+                run(volume, *stack.drop(target))
+            if "faulty" in states[target] or not states[target]:
+                run(volume, *stack.take_in(target))
+                return "begins to copy"
+        for old in needed:
+            if "want_replacement" not in states[old]:
+                run(volume, *stack.replace(old))
+                return "begins to copy"
+        if not stack.leaving and not mirror(stack.device)[1] and not _synced(self._member_states()[targets[0]]):
+            raise FsError(volume, f"the mirror is complete without {targets[0]}", cancel)
+        return _progress(stack.device)
+
+    def _member_states(self) -> dict[str, set[str]]:
+        """The set is empty for a member that md does not have."""
+        states = _states(self.stack.device)
+        return {member: states.get(_name(member), set()) for member in self.stack.members}
+
+    def withdrawable(self) -> tuple[str, ...]:
+        """The joining members that can leave again. NotPossible if the change cannot be cancelled. Changes nothing."""
+        volume, stack = self.stack.volume, self.stack
+        finish = "let the change finish; `hactl volume replace-lun` can move the data afterwards"
+        if stack.lvm:
+            used = stacks.group_members(run(volume, *stack.list_group()))
+            if any(old not in used for old in stack.leaving):
+                raise NotPossible(
+                    volume, "its data are on the new LUN already, and LVM has given up the old one", finish
+                )
+            if not stack.leaving and any(used.get(new) for new in stack.joining):
+                raise NotPossible(volume, "it was extended over the new LUN already, and cannot shrink", finish)
+            return stack.joining
+        states = self._member_states()
+        unused = tuple(new for new in stack.joining if not _synced(states[new]))
+        if not unused:
+            raise NotPossible(volume, "the new LUN is a complete member of its mirror already", finish)
+        if len(stack.members) - len(unused) < sum(mirror(stack.device)):
+            other = "if the new LUN is unfit, give the volume another one with `hactl volume replace-lun`"
+            raise NotPossible(volume, "the new LUN takes the place of one that is gone", other)
+        return unused
+
+    def drop_absent(self) -> None:
+        """Make LVM or md forget the devices that are not among the members. The caller holds the reservation of every
+        member, and nothing is assembled. NotPossible if LVM has data on such a device: nothing was changed then."""
+        volume, stack = self.stack.volume, self.stack
+        self.prepare()
+        try:
+            if stack.lvm:
+                self._rename_group()
+                self._refuse_absent_data()
+                run(volume, *stack.abort_copy())
+                run(volume, *stack.drop_absent())
+            else:
+                for command in stack.assemble(insist=True):
+                    run(volume, *command)
+                _rewrite_first_block(stack.device)
+        finally:
+            self.disassemble()
+
+    def _refuse_absent_data(self) -> None:
+        volume, stack = self.stack.volume, self.stack
+        with tempfile.TemporaryDirectory() as folder:
+            run(volume, *stack.save_metadata(f"{folder}/metadata"))
+            metadata = Path(folder, "metadata").read_text()
+        if stacks.needs_absent(run(volume, *stack.list_segments()), metadata):
+            again = "make that LUN available, start the volume, and cancel the change while the volume is served"
+            raise NotPossible(volume, "some of its data are on the new LUN alone", again)
 
     def disassemble(self) -> None:
         """Afterwards no member is in use on this node."""
@@ -227,6 +306,22 @@ def _states(array: str) -> dict[str, set[str]]:
     """What md says of each member: `in_sync`, `spare`, `faulty`, `replacement` and so on (admin-guide/md.rst)."""
     folders = (Path("/sys/class/block") / _name(array) / "md").glob("dev-*")
     return {each.name.removeprefix("dev-"): set((each / "state").read_text().strip().split(",")) for each in folders}
+
+
+def _synced(state: set[str]) -> bool:
+    """Does a member have all data, and a slot of its own?"""
+    return "in_sync" in state and not state & {"faulty", "replacement"}
+
+
+def _set_state(array: str, member: str, word: str) -> None:
+    (Path("/sys/class/block") / _name(array) / f"md/dev-{_name(member)}/state").write_text(word)
+
+
+def _rewrite_first_block(array: str) -> None:
+    """md records which members it has only when the array is written. Until then it would not start with fewer."""
+    with open(array, "r+b", buffering=0) as device:
+        os.pwrite(device.fileno(), device.read(4096), 0)
+        os.fsync(device.fileno())
 
 
 def _progress(array: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from fencing.acquisition.handle import label_of
 from fencing.devices._partitions import grow_data
 from fencing.errors import FencingError, some
 from fencing.label import MIRROR, SINCE
@@ -25,9 +26,13 @@ async def carry_out(wanted: VolumeChange, volumes: Inventory) -> dict[str, Any]:
     """Write other settings into the label of a volume that is served here. They are in force from its next take on,
     on whichever node: that one makes its service from the label that it found. Growth is there at once."""
     volume = volumes.served(wanted.volume)
-    result = {}
+    result: dict[str, Any] = {}
     try:
-        if wanted.witness or (isinstance(volume.disk, MirroredDisk) and (wanted.joins or wanted.leaves)):
+        if wanted.cancel:
+            result = await volume.change.cancel()
+            if volume.disk.handle is not None:
+                volumes.relabel(volume, label_of(volume.disk.handle))
+        elif wanted.witness or (isinstance(volume.disk, MirroredDisk) and (wanted.joins or wanted.leaves)):
             if volume.label.stack != MIRROR and wanted.witness and not volumes.all_read_labels(SINCE["states"]):
                 raise RequestRefused("not every node is known to have a release that can do this")
             volumes.relabel(volume, await volume.change.begin_mirror(wanted))

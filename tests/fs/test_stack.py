@@ -1,6 +1,6 @@
 import pytest
 
-from fs.stack import Stack, assembles_by_itself, copied, group_members, lvm_version, rejoinable
+from fs.stack import Stack, assembles_by_itself, copied, group_members, lvm_version, needs_absent, rejoinable
 
 UUID = "12345678-9abc-4000-8000-0123456789ab"
 PARTS = ("/dev/sdb2", "/dev/sdc2")
@@ -104,3 +104,18 @@ def test_a_member_that_a_mirror_runs_without_is_found() -> None:
     assert rejoinable(both, PARTS) == ()
     spare = DETAIL + "MD_DEVICE_dev_sdc2_ROLE=spare\nMD_DEVICE_dev_sdc2_DEV=/dev/sdc2\n"
     assert rejoinable(spare, PARTS) == ("/dev/sdc2",)
+
+
+@pytest.mark.parametrize(
+    ("segments", "metadata", "needed"),
+    [
+        ("  data pvmove0(0)\n  [pvmove0] /dev/sdb2(0),[unknown](0)\n", "extents_moved = 0", False),
+        ("  data pvmove0(0)\n  [pvmove0] /dev/sdb2(0),[unknown](0)\n", "extents_moved = 12", True),
+        ("  data pvmove0(0)\n  [pvmove0] [unknown](0),/dev/sdb2(0)\n", "extents_moved = 0", True),
+        ("  data /dev/sdb2(0)\n  data [unknown](0)\n", "", True),
+    ],
+)
+def test_an_absent_lun_is_needed_unless_it_is_only_the_target_of_a_copy(
+    segments: str, metadata: str, needed: bool
+) -> None:
+    assert needs_absent(segments, metadata) is needed

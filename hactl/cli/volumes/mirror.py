@@ -9,8 +9,9 @@ from typing import Any
 
 import click
 
-from fencing._format import force_leg
-from fencing.devices._discover import look_at
+from fencing._lost_luns import force_leg
+from fencing.devices._discover import disks, look_at
+from fencing.devices._partitions import known_data_bytes
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
 from hactl.cli.client import Exit, ask, fail
@@ -18,7 +19,7 @@ from hactl.cli.disk import epochs, refuse_older_nodes, seen_luns, volume
 from hactl.cli.options import DISK, VOLUME, config_option
 from hactl.cli.plan import Plan, backups, plan_option, planned_move, stall_of_move
 from hactl.cli.volume import NO_STALL, able_server, is_served, look
-from hactl.cli.volumes.luns import change_mirror, refuse_servable, wwid_or_name
+from hactl.cli.volumes.luns import change_mirror, refuse_misfits, refuse_servable, wwid_or_name
 from hactl.config.settings import load
 from hactl.volume.fenced_disk import SETTLE_S
 
@@ -41,6 +42,7 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
     before = look(name)[1]
     if not before["mirror"] and not before["change"]:  # else the command is repeated, perhaps since a node failed
         refuse_older_nodes()
+    refuse_misfits(before, (disk,), "")
     one = _plan_with_move(name, f"{disk} becomes a leg and gets a full copy, {witness} the witness", planning)
     change_mirror(one, config, new=disk, witness=witness)
     click.echo(f"volume {name} is a mirror; `hactl status` shows the copy until {disk} is complete")
@@ -59,9 +61,23 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
         return
     if wwid_or_name(disk) not in before["mirror"] and not before["change"]:
         fail(f"volume {name} is no served mirror with {disk}; see `hactl volume show {name}`", Exit.REFUSED)
+    _refuse_short_partition(before, wwid_or_name(disk))
     one = _plan_with_move(name, f"{disk} and the witness are emptied: the data are on ONE array then", planning)
     change_mirror(one, config, old=disk)
     click.echo(f"volume {name} is on one LUN")
+
+
+def _refuse_short_partition(one: dict[str, Any], leaving: str) -> None:
+    """A server of this release extends the partition of the leg that stays. An older one does not."""
+    complete = {wwid for wwid, state in one["mirror"].items() if state == members.COMPLETE} - {leaving}
+    for device in (disk.device for disk in disks() if disk.wwid in complete):
+        label = look_at(device).label
+        if isinstance(label, Label) and known_data_bytes(device) < label.data_bytes:
+            fail(
+                f"the data partition of {device} is smaller than the file system. A node of this release extends it "
+                "within seconds of serving the volume, if the LUN has room. Nothing was changed",
+                Exit.REFUSED,
+            )
 
 
 def _plan_with_move(name: str, step: str, planning: bool) -> dict[str, Any]:

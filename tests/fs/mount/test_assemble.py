@@ -187,3 +187,71 @@ def test_a_mirror_copies_to_another_lun_before_it_gives_one_up(monkeypatch: pyte
         said.append(moving.settle())
     assert said == ["begins to copy", "begins to copy", "40 % copied", "", ""]
     assert len([command for command in tools.ran if command]) == 3, "one to add, one to replace, one to remove"
+
+
+THREE = (*PARTS, "/dev/sdd2")
+
+
+def test_the_end_of_a_copy_shows_no_regions(monkeypatch: pytest.MonkeyPatch) -> None:
+    tools = Group(monkeypatch, dict.fromkeys(THREE, 5))
+    tools.done = 0
+    monkeypatch.setattr(_assemble, "run", lambda *c: "0 2088960 error\n" if "status" in c else tools.run(*c))
+    moving = replace(stack("lvm"), members=THREE, joining=THREE[2:], leaving=THREE[1:2])
+    assert Assembly(moving).settle() == "100 % copied"
+
+
+@pytest.mark.parametrize(("source", "aborted"), [("/dev/sdc2", True), ("/dev/sdd2", False)])
+def test_a_cancelled_change_stops_only_the_copy_to_the_new_lun(
+    monkeypatch: pytest.MonkeyPatch, source: str, aborted: bool
+) -> None:
+    tools = Group(monkeypatch, dict.fromkeys(THREE, 5))
+    tools.done, segments = 0, f"  data pvmove0(0)\n  [pvmove0] {source}(0),/dev/sdb2(9)\n"
+    monkeypatch.setattr(_assemble, "run", lambda *c: segments if "lvs" in c else tools.run(*c))
+    Assembly(replace(stack("lvm"), members=THREE, leaving=THREE[2:])).settle()
+    assert ("pvmove" in tools.ran) is aborted
+
+
+def test_an_added_lun_cannot_leave_once_the_volume_is_on_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    tools = Group(monkeypatch, dict.fromkeys(PARTS, 5))
+    growing = Assembly(replace(stack("lvm"), members=THREE, joining=THREE[2:]))
+    assert growing.withdrawable() == THREE[2:]
+    tools.bytes[THREE[2]] = 5
+    with pytest.raises(NotPossible, match="cannot shrink"):
+        growing.withdrawable()
+
+
+def md(monkeypatch: pytest.MonkeyPatch, **states: str) -> list[str]:
+    """An array of two slots with these members. Returns the list of what is done to it."""
+    done: list[str] = []
+    monkeypatch.setattr(_assemble, "_states", lambda device: {n: set(words.split()) for n, words in states.items()})
+    monkeypatch.setattr(_assemble, "mirror", lambda device: (2, 0))
+    monkeypatch.setattr(_assemble, "run", lambda *command: done.append(" ".join(command[4:])))
+    monkeypatch.setattr(_assemble, "_set_state", lambda array, member, word: done.append(f"{word} {member}"))
+    return done
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "steps"),
+    [
+        ("in_sync", "", ""),
+        ("in_sync want_replacement", "spare replacement", "--fail N, --remove N, -want_replacement O"),
+        ("faulty", "in_sync", "--remove O, --add O"),
+        ("spare", "in_sync", "--replace N"),
+        ("in_sync", "faulty", "--remove N"),
+    ],
+)
+def test_a_cancelled_mirror_gives_up_the_new_lun_only_when_the_old_one_is_complete(
+    monkeypatch: pytest.MonkeyPatch, old: str, new: str, steps: str
+) -> None:
+    done = md(monkeypatch, sdb2="in_sync", sdc2=old, sdd2=new)
+    left = Assembly(replace(stack("md"), members=THREE, leaving=THREE[2:])).settle()
+    assert ", ".join(done).replace(THREE[1], "O").replace(THREE[2], "N") == steps
+    assert bool(left) is (new == "in_sync")
+
+
+def test_a_second_lun_for_one_slot_is_named_and_can_leave(monkeypatch: pytest.MonkeyPatch) -> None:
+    md(monkeypatch, sdb2="in_sync", sdc2="in_sync", sdd2="spare")
+    stuck = Assembly(replace(stack("md"), members=THREE, joining=THREE[1:]))
+    with pytest.raises(FsError, match="cancel-change"):
+        stuck.settle()
+    assert stuck.withdrawable() == THREE[2:]

@@ -9,17 +9,20 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
 
-from fencing import _format
+from fencing import _format, _lost_luns
 from fencing.errors import FencingError, FormatRefused
 from fencing.label import Disk, FoundLabel, Label
 from fencing.model import Identity
 from fencing.port import Lun
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_label
 from fencing.testing.faulty import Crash, Fault, faulty_lun
+from fs.errors import NotPossible
+from fs.stack import Stack
 from hactl.errors import HaError, RequestRefused
 from hactl.volume.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.luns import change as lun_change
@@ -127,18 +130,44 @@ class Node:
     async def on_service(self, call: Callable[[Any], T]) -> T:
         return call(self)
 
+    @property
+    def spec(self) -> SimpleNamespace:
+        """Of the service. The members have the names of their LUNs."""
+        return SimpleNamespace(stack=Stack.of("lvm", "v1", "0", tuple(self.luns.devices)))
+
     def settle(self) -> str:
         """Of the service: LVM takes the new LUN, then moves the data, then gives the old one up."""
         assert self.disk.handle is not None and self.disk.handle.label is not None
         label = self.disk.handle.label
         assert self.storage.data <= self.change.taken, "a LUN with data is not this node's"
-        for wwid in label.joining:
+        for wwid in set(label.wwids) - set(label.leaving):
             with self.storage.change():
                 self.storage.data.add(wwid)
         for wwid in label.leaving:
             with self.storage.change():
                 self.storage.data.discard(wwid)
         return ""
+
+
+@dataclass
+class FakeAssembly:
+    storage: Storage
+    stack: Stack
+
+    def withdrawable(self) -> tuple[str, ...]:
+        if not set(self.stack.leaving) <= self.storage.data:
+            raise NotPossible("v1", "too late", "let it finish")
+        return self.stack.joining
+
+    def settle(self) -> str:
+        with self.storage.change():
+            self.storage.data -= set(self.stack.leaving)
+        return ""
+
+
+def open_as(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (_format, _lost_luns):
+        monkeypatch.setattr(module, "open_lun", node.open)
 
 
 @pytest.fixture
@@ -152,7 +181,7 @@ def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
         with made.change():
             made.units[device.removeprefix("/dev/")].blocks.clear()
 
-    def make_partitions(device: str, *, with_data: bool) -> None:
+    def make_partitions(device: str, *, with_data: bool, at_least: int) -> None:
         with made.change():
             pass
 
@@ -163,7 +192,10 @@ def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
     def erase_labels(lun: Lun) -> None:
         blank(f"/dev/{lun.wwid}")
 
-    for module in (lun_change, _format):
+    monkeypatch.setattr(_format, "erase_labels", erase_labels)
+    monkeypatch.setattr(lun_change, "Assembly", lambda stack: FakeAssembly(made, stack))
+    for module in (lun_change, _lost_luns):
+        monkeypatch.setattr(module, "refuse_misfit", lambda *args: SIZE)
         monkeypatch.setattr(module, "blank", blank)
         monkeypatch.setattr(module, "partition_disk", make_partitions)
         monkeypatch.setattr(module, "refuse_full", refuse_full)
@@ -305,8 +337,8 @@ def test_a_mirror_gets_another_lun_for_one_that_is_gone_wherever_the_command_end
         take(storage, 1, folder, monkeypatch)
         lost = storage.units.pop("naa.2")
         by = Node(storage, 50, folder, storage.sets())
-        monkeypatch.setattr(_format, "open_lun", by.open)
-        replaced = partial(_format.replace_lost, ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.change.identity, floor=0)
+        open_as(by, monkeypatch)
+        replaced = partial(_lost_luns.replace_lost, ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.change.identity, floor=0)
         storage.left = steps
         with suppress(Crash):
             replaced(intent=lambda epoch: None)
@@ -334,14 +366,14 @@ def test_a_disk_that_another_node_uses_meanwhile_is_not_lost(
     take(storage, 1, tmp_path, monkeypatch)
     lost = storage.units.pop("naa.2")
     by = Node(storage, 50, tmp_path, storage.sets())
-    monkeypatch.setattr(_format, "open_lun", by.open)
+    open_as(by, monkeypatch)
 
     def return_and_serve(epoch: int) -> None:
         storage.units["naa.2"] = lost
         take(storage, 2, tmp_path, monkeypatch)
 
     with pytest.raises(FormatRefused, match="a node has taken volume v1 meanwhile"):
-        _format.replace_lost(
+        _lost_luns.replace_lost(
             ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.change.identity, floor=10, intent=return_and_serve
         )
     assert storage.sets().label.wwids == OLD
@@ -351,7 +383,7 @@ def test_a_removal_goes_on_wherever_it_ended(storage: Storage, tmp_path: Path, m
     """On some LUNs of a set there may be no label any more; none is reserved without one."""
     first = {wwid: replace(storage.units[wwid], blocks=dict(storage.units[wwid].blocks)) for wwid in OLD}
     by = Node(storage, 2, tmp_path, storage.sets())
-    monkeypatch.setattr(_format, "open_lun", by.open)
+    open_as(by, monkeypatch)
 
     def remove() -> None:
         devices = list(storage.sets().devices.values())
