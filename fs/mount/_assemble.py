@@ -11,7 +11,7 @@ from fs import stack as stacks
 from fs._tools import installed, load_modules, run
 from fs.errors import Busy, FsError, NotConfirmed, NotPossible
 from fs.mount import snapshots
-from fs.mount._device import busy, device_number, ensure_partition, is_free, mapped, mirror
+from fs.mount._device import busy, device_number, ensure_partition, io_done, is_free, mapped, mirror
 from fs.mount.snapshots import Group
 from fs.stack import KINDS, Stack
 
@@ -85,8 +85,15 @@ class Assembly:
         return note + self._rejoin() if KINDS[self.stack.kind].copies else note
 
     def _assemble(self) -> None:
+        """The kernel reads the whole exception table of each LVM snapshot, which can take many minutes."""
+        volume, next_action = self.stack.volume, "see also the kernel log (dmesg)"
+        if self.stack.lvm:
+            next_action += (
+                f". If a snapshot is the cause, run `hactl volume stop {volume}`, "
+                f"`hactl volume snapshot list {volume}` and `hactl volume snapshot remove {volume} NAME`"
+            )
         for command in self.stack.assemble():
-            run(self.stack.volume, *command)
+            run(volume, *command, next_action=next_action, progress=lambda: io_done(self.stack.members))
 
     def _rename_group(self) -> bool:
         """False if the volume group has the volume's name already."""

@@ -41,7 +41,7 @@ class Tools:
         monkeypatch.setattr(_assemble, "ensure_partition", lambda device: None)
         monkeypatch.setattr(_assemble, "is_free", lambda device: device != self.used)
 
-    def run(self, volume: str, *command: str) -> str:
+    def run(self, volume: str, *command: str, **options: object) -> str:
         self.ran.append(" ".join(command[:2]))
         if self.fails and self.fails in command:
             raise FsError(volume, f"{self.fails} failed", "look")
@@ -136,7 +136,7 @@ class Group(Tools):
         self.done = -1
         monkeypatch.setattr(_assemble, "device_number", lambda device: "254:1" if self.done >= 0 else None)
 
-    def run(self, volume: str, *command: str) -> str:
+    def run(self, volume: str, *command: str, **options: object) -> str:
         self.ran.append(command[1])
         match command[1], command[-1]:
             case "pvs", _:
@@ -255,3 +255,17 @@ def test_a_second_lun_for_one_slot_is_named_and_can_leave(monkeypatch: pytest.Mo
     with pytest.raises(FsError, match="cancel-change"):
         stuck.settle()
     assert stuck.withdrawable() == THREE[2:]
+
+
+def test_activation_may_take_as_long_as_the_members_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    tools, given = Tools(monkeypatch), {}
+    monkeypatch.setattr(_assemble, "io_done", len)
+
+    def run(volume: str, *command: str, **options: object) -> str:
+        given[command[1]] = options
+        return tools.run(volume, *command)
+
+    monkeypatch.setattr(_assemble, "run", run)
+    Assembly(stack("lvm")).assemble()
+    assert given["vgchange"]["progress"]() == len(PARTS)
+    assert "hactl volume snapshot remove my-vol" in given["vgchange"]["next_action"]
