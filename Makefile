@@ -7,6 +7,7 @@ HOURS ?= 1
 RUNS ?= 1
 SEED ?= $(shell date +%s)
 LAB ?= lab
+TOPOLOGY ?=
 # Labs at a time in lab-tests. Two take two cores whole: hosts that wait for a turn are taken for dead, and drills fail.
 LABS ?= 1
 
@@ -21,7 +22,7 @@ help:
 	@echo "make deb      the Debian package, in build/deb/"
 	@echo "make sim [SEEDS=N]     simulate N seeds of misfortune (default 1000); make test does 300"
 	@echo "make soak [HOURS=N]    simulate new seeds for hours"
-	@echo "make lab-soak [HOURS=N] [SEED=S]   random faults on real kernels until one breaks a promise (default: 1 hour)"
+	@echo "make lab-soak [HOURS=N] [SEED=S] [TOPOLOGY=NAME]   random faults on real kernels until one breaks a promise (default: 1 hour)"
 	@echo "make bench    client stalls, CPU and memory, beside the last release; appends to docs/bench.jsonl"
 	@echo "make bench-fence   how long fencing 1, 8 and 100 LUNs takes"
 	@echo "make down     take the lab down; leaves nothing behind"
@@ -68,7 +69,7 @@ lab-tests-long: setup
 	$(PY) -m pytest -m "lab and long" -vv --durations=0 -n 1
 
 lab-soak: setup
-	@$(PY) -m hwlab --lab $(LAB) soak --hours $(HOURS) --seed $(SEED)
+	@$(PY) -m hwlab --lab $(LAB) soak --hours $(HOURS) --seed $(SEED) $(if $(TOPOLOGY),--topology $(TOPOLOGY))
 
 test: setup
 	@echo "make test, part 1 of 3: lint, types, layers, unit tests; the lab's disk image, if there is none. Some 3 minutes."

@@ -79,6 +79,40 @@ class RecordRead:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MixedTurn:
+    """One turn of the mixed load: a file was compared with its model, and then changed by these operations.
+
+    `wrong` is a difference or an error. `last` marks the comparison at the end of the run."""
+
+    file: str
+    submit_ms: float
+    operations: tuple[str, ...] = ()
+    wrong: str = ""
+    last: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StatusCheck:
+    """One `hactl status --check` on a node. `status` is its exit code, or None if the node did not answer."""
+
+    node: str
+    submit_ms: float
+    done_ms: float
+    status: int | None = None
+    output: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StatusLog:
+    """What the nodes answered while the client was stalled. The client was still writing at `ended_ms`."""
+
+    volume: str
+    client: str
+    checks: tuple[StatusCheck, ...]
+    ended_ms: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ArpReply:
     """A kernel said that the served address is its own: which MAC, and the number of the newest question then."""
 
@@ -325,6 +359,10 @@ class RunHistory:
     reader: bool = False
     """A reader was there: without its reads nothing is proven."""
     reads: tuple[RecordRead, ...] | None = None
+    mixed: bool = False
+    """The mixed load ran, so its turns are required."""
+    mixed_turns: tuple[MixedTurn, ...] | None = None
+    status_log: StatusLog | None = None
     timing: tuple[PromisedPhase, ...] | None = None
     notices: tuple[Notice, ...] | None = None
     disk_writes: tuple[DiskWrite, ...] = ()

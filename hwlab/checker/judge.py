@@ -15,8 +15,8 @@ from hwlab.checker.lock import judge_lock
 from hwlab.checker.names import judge_names
 from hwlab.checker.notice import judge_notice
 from hwlab.checker.phases import judge_phases
-from hwlab.checker.records import judge_reads, judge_records, longest_gap
-from hwlab.checker.stalls import judge_stalls
+from hwlab.checker.records import judge_contents, judge_reads, judge_records, longest_gap
+from hwlab.checker.stalls import judge_outages, judge_stalls
 from hwlab.checker.timing import judge_timing
 
 SAMPLE_GAP_MS_MAX = 1000.0
@@ -36,11 +36,13 @@ def judge(history: RunHistory) -> Judgement:
         *judge_answers(history, judgement),
         *judge_reads(history, judgement),
         *judge_names(history, judgement),
+        *judge_contents(history, judgement),
         *judge_notice(history, judgement),
         *judge_lock(history, judgement),
         *judge_moves(history, judgement),
         *judge_timing(history, judgement),
         *judge_stalls(history, judgement),
+        *judge_outages(history, judgement),
         *judge_target_watch(history, judgement),
         *judge_conditions(history),
         *judge_end(history),

@@ -27,6 +27,16 @@ class Stall:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Outage:
+    """A stall of more than 5 s. `reported`: what the status said of the volume. `excused`: why it did not have to."""
+
+    start_ms: float
+    end_ms: float
+    reported: str
+    excused: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Compared:
     """One row of the table and what was seen of it, in ms after the fault, between `seen_low_ms` and `seen_high_ms`."""
 
@@ -54,6 +64,7 @@ class Judgement:
     stall_start_ms: float | None = None
     first_ack_ms: float | None = None
     stalls: tuple[Stall, ...] = ()
+    outages: tuple[Outage, ...] = ()
     acknowledged: int = 0
     unknown_outcome: int = 0
     lost: int = 0
@@ -75,6 +86,8 @@ class Judgement:
     name_errors: int = 0
     name_errors_excused: int = 0
     """Of neither: reported as done already by the server that replaced a lost one."""
+    mixed_operations: dict[str, int] | None = None
+    mixed_errors: int | None = None
     told_ms: tuple[float, float] | None = None
     """Earliest and latest, from the moment that counts until hactld knew of its loss; None: it never did."""
     served: tuple[Served, ...] = ()

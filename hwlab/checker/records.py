@@ -4,6 +4,7 @@ Writer and reader run on one host, so their times compare exactly.
 """
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterator
 from itertools import accumulate, pairwise
 
@@ -94,3 +95,23 @@ def reader_doubts(history: RunHistory, answered: list[RecordRead]) -> Iterator[R
         yield unknown("the reader tried nothing while records were acknowledged after the fault")
     elif not any(read.submit_ms > history.fault_ms for read in good):
         yield unknown("the reader read nothing after the fault")
+
+
+def judge_contents(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
+    """The mixed load: each file on the server equals its model (scripts/mixed.py)."""
+    if not history.mixed:
+        return
+    turns = history.mixed_turns
+    if turns is None:
+        yield unknown("the log of the mixed load is missing")
+        return
+    wrong = [turn for turn in turns if turn.wrong]
+    judgement.mixed_operations = dict(sorted(Counter(name for turn in turns for name in turn.operations).items()))
+    judgement.mixed_errors = len(wrong)
+    if wrong:
+        first = f"file {wrong[0].file} at {wrong[0].submit_ms - history.fault_ms:+.0f} ms: {wrong[0].wrong}"
+        yield invalid(f"{len(wrong)} wrong results of the mixed load: {first}")
+    if not any(turn.operations and turn.submit_ms < history.fault_ms for turn in turns):
+        yield unknown("the mixed load changed nothing before the fault")
+    if {turn.file for turn in turns} != {turn.file for turn in turns if turn.last}:
+        yield unknown("the mixed load did not compare all files at the end")

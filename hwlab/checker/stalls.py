@@ -1,14 +1,18 @@
 """The client's stalls, each with what it answers to: docs/drills.md, "Stalls". Pure."""
 
+import re
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
-from hwlab.checker.history import Mark, Reason, RunHistory, invalid, unknown
-from hwlab.checker.judgement import Judgement, Stall
+from hwlab.checker.history import Mark, Reason, RunHistory, StatusCheck, StatusLog, invalid, key_node, unknown
+from hwlab.checker.judgement import Judgement, Outage, Stall
 from hwlab.checker.timing import error_of
 
 DOINGS = ("fault", "command")
+UNREPORTED_MS_MAX = 5000.0
+NO_ANSWER = (None, 3, 4)
+"""The node did not answer `hactl status --check`, or the command failed because hactld did not."""
 
 
 def stalls_of(history: RunHistory) -> tuple[Stall, ...]:
@@ -43,3 +47,81 @@ def judge_stalls(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
     for mark in history.marks:
         if mark.stall_ms_max is not None and mark.what not in seen:
             yield unknown(f"{mark.what}: no record was acknowledged after it")
+
+
+def judge_outages(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
+    """A stall of more than 5 s must show in `hactl status --check`: docs/drills.md, "Outages are reported"."""
+    log = history.status_log
+    if log is None:
+        yield unknown("`hactl status --check` was not observed")
+        return
+    moments = [*(ack_ms for ack_ms in history.acks_ms if ack_ms < log.ended_ms), log.ended_ms]
+    for start_ms, end_ms in pairwise(moments):
+        if end_ms - start_ms <= UNREPORTED_MS_MAX:
+            continue
+        asked = [check for check in log.checks if check.submit_ms < end_ms and check.done_ms > start_ms]
+        checks = sorted((c for c in asked if start_ms <= c.submit_ms and c.done_ms <= end_ms), key=lambda c: c.done_ms)
+        said = next(filter(None, (complaint(check, log.volume) for check in checks)), "")
+        excuse = excuse_for(history, log, start_ms, end_ms)
+        judgement.outages += (Outage(start_ms=start_ms, end_ms=end_ms, reported=said, excused=excuse),)
+        if excuse:
+            continue
+        what = f"the client waited for {end_ms - start_ms:.0f} ms from {start_ms - history.fault_ms:+.0f} ms"
+        if not asked:
+            yield unknown(f"{what}, and no node was asked for its status")
+        elif check := first_unreported(history, log.volume, checks, start_ms):
+            result = f"exited with {check.status} and did not name {log.volume}"
+            at_ms = check.submit_ms - history.fault_ms
+            yield invalid(f"{what}, but at {at_ms:+.0f} ms `hactl status --check` on {check.node} {result}")
+
+
+def complaint(check: StatusCheck, volume: str) -> str:
+    """The first line below "Wrong:" that names the volume, if the command failed. The table above it does not count."""
+    lines = check.output.partition("Wrong:")[2].splitlines() if check.status else []
+    return next((line.strip() for line in lines if re.match(rf"\s*volume {re.escape(volume)}:", line)), "")
+
+
+def first_unreported(
+    history: RunHistory, volume: str, checks: Sequence[StatusCheck], start_ms: float
+) -> StatusCheck | None:
+    """The first answer of a node that has not reported the volume for too long.
+
+    The time counts from the start of the outage. After a node has reported the volume or could not answer, it counts
+    from that node's next answer: a client needs time to notice that the service is back.
+    """
+    silent_since_ms = dict.fromkeys(history.nodes.values(), start_ms)
+    for check in checks:
+        if complaint(check, volume) or cannot_know(history, check):
+            silent_since_ms.pop(check.node, None)
+        elif check.submit_ms - silent_since_ms.setdefault(check.node, check.done_ms) > UNREPORTED_MS_MAX:
+            return check
+    return None
+
+
+def cannot_know(history: RunHistory, check: StatusCheck) -> bool:
+    """Whether the node gave no status, failed for lack of a quorum, or ran the previous release."""
+    if check.status in NO_ANSWER or (check.status and "no quorum" in check.output):
+        return True
+    return in_effect(history, check.node, "previous-release", "this-release", check.submit_ms, check.done_ms)
+
+
+def excuse_for(history: RunHistory, log: StatusLog, start_ms: float, end_ms: float) -> str:
+    """Why a stall is no outage of the volume, or ""."""
+    if in_effect(history, log.client, "cut", "heal", start_ms, end_ms):
+        return "the client was cut off"
+    holders = [state.holder for state in history.reservations if state.holder and state.at_ms <= end_ms]
+    server = history.nodes.get(key_node(holders[-1]), "") if holders else ""
+    if any(in_effect(history, host, "lossy", "heal", start_ms, end_ms) for host in (server, log.client)):
+        return "packet loss delayed the client's TCP connection"
+    return ""
+
+
+def in_effect(history: RunHistory, host: str, fault: str, undo: str, start_ms: float, end_ms: float) -> bool:
+    """Whether the host had that fault at any time of an interval."""
+    since_ms = None
+    for mark in sorted(history.marks, key=lambda mark: mark.at_ms):
+        if mark.what == f"{fault} {host}" and since_ms is None:
+            since_ms = mark.at_ms
+        elif mark.what == f"{undo} {host}" and (mark.until_ms or mark.at_ms) < start_ms:
+            since_ms = None
+    return since_ms is not None and since_ms <= end_ms

@@ -11,8 +11,8 @@ SATURATING_WRITERS = 48
 def _on_served_volumes(command: str) -> str:
     """Run a command for each volume that the node has mounted, with the name in `$volume`."""
     return f"""served=
-for folder in /run/hactl/nfs/*; do
-    volume=${{folder##*/}}
+for directory in /run/hactl/nfs/*; do
+    volume=${{directory##*/}}
     mountpoint --quiet "/srv/$volume" || continue
     served=yes
     {command} || exit
@@ -21,7 +21,7 @@ done
 """
 
 
-STOP_NFSD = _on_served_volumes('echo 0 >"$folder/nfsd/threads"')
+STOP_NFSD = _on_served_volumes('echo 0 >"$directory/nfsd/threads"')
 DELETE_LINK = _on_served_volumes('ip -n "hactl-$volume" link del service')
 LINK_DOWN = _on_served_volumes('ip -n "hactl-$volume" link set service down')
 REMOVE_ADDRESS = _on_served_volumes('ip -n "hactl-$volume" address flush dev service')

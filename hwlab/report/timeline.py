@@ -66,6 +66,12 @@ def facts(history: RunHistory, judgement: Judgement) -> list[str]:
     excused = judgement.name_errors_excused
     more = f", {excused} done already when their server was lost" if excused else ""
     lines.append(f"names: {judgement.name_operations} operations, {judgement.name_errors} wrong{more}")
+    if judgement.mixed_operations is not None:
+        counts = ", ".join(f"{count} {name}" for name, count in judgement.mixed_operations.items())
+        lines.append(f"mixed load: {counts}; {judgement.mixed_errors} wrong")
+    for outage in judgement.outages:
+        said = outage.reported or outage.excused or "no node named the volume"
+        lines.append(f"outage of {outage.end_ms - outage.start_ms:.0f} ms: {said}")
     if len(judgement.stalls) > 1:
         lines.append("stalls: " + "; ".join(f"{each.cause} {each.stall_ms:.0f} ms" for each in judgement.stalls))
     if judgement.clients_back_ms is not None:

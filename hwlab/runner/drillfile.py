@@ -136,6 +136,9 @@ class LoadSettings:
     warm_up_records: int = 50
     reader: bool = False
     """A third client reads all the time what the first one writes."""
+    mixed: bool = False
+    """The client also runs the mixed load (scripts/mixed.py)."""
+    mixed_pause_ms: float = 50.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

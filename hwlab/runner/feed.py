@@ -15,6 +15,7 @@ from hwlab.errors import LabLost
 from hwlab.paths import PACKAGE_DIR
 
 SCRIPTS = PACKAGE_DIR / "scripts"
+PROBES = PACKAGE_DIR / "runner/probes"
 
 # Reads its own program from stdin, then goes on reading commands there: nothing has to be installed or removed.
 BOOT = "import json, sys; exec(compile(json.loads(sys.stdin.readline()), 'drill', 'exec'))"
@@ -119,7 +120,7 @@ EXCHANGES = 20
 
 def read_clock(start: StartFunction, host: str) -> clocks.BootClock:
     """LabLost if the host does not answer in time."""
-    feed = run_script(start, SCRIPTS / "clock.py")
+    feed = run_script(start, PROBES / "clock.py")
     try:
         started = feed.next("started", CLOCK_S)
         found: list[clocks.BootClock] = []

@@ -2,6 +2,7 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any
 
@@ -12,6 +13,7 @@ from hwlab.errors import LabError, LabLost
 from hwlab.machines.protocols import Stage
 from hwlab.runner.drillfile import LoadSettings
 from hwlab.runner.feed import SCRIPTS, Feed, read_clock, run_script, wait
+from hwlab.runner.status_watch import StatusWatch
 from hwlab.scripts.stamps import BLOCKS_PER_NODE
 
 LOGS = "/run/hactl-drill"
@@ -29,6 +31,9 @@ class NotReady(Exception):
 class Observers:
     """Everything that observes one run. Times in events are nanoseconds of the host's own clock."""
 
+    status: StatusWatch
+    """Exists after `start`."""
+
     def __init__(self, stage: Stage, load: LoadSettings, run: str, *, late: bool = False) -> None:
         """`late`: a node will write to blocks of its own besides (scripts/late_writer.py)."""
         self.run = run
@@ -37,6 +42,7 @@ class Observers:
         self._stage = stage
         self._settings = load
         self._late = late
+        self._closing = ExitStack()
         self._feeds: dict[str, Feed] = {}
         """By script: those of the client, and the newest on the target."""
         self._watches: list[tuple[Feed, clocks.BootClock]] = []
@@ -49,17 +55,21 @@ class Observers:
         with ThreadPoolExecutor(len(hosts)) as pool:
             read = pool.map(self._read_clock, hosts)
             self.clocks = {clock.host: HostClocks(before=clock, after=clock) for clock in read}
+        self.status = self._closing.enter_context(closing(StatusWatch(stage, self._stalled_ms)))
         self._watch_target(self.clocks[stage.target].before)
         link, served = share.client_link, share.source.partition(":")[0]
         self._on_client("arp_watch", link=link, address=share.arp_watch_address, served=served)
         load = {"directory": share.mount_point, "run": self.run}
         self._on_client("writer", **load, pause_ms=settings.record_pause_ms)
         self._on_client("names", **load, pause_ms=settings.names_pause_ms)
+        if settings.mixed:
+            self._on_client("mixed", **load, pause_ms=settings.mixed_pause_ms)
         mount = {"source": share.source, "options": share.options, "link": link, "run": self.run}
         self._on_client("lock_contender", **mount, address=share.contender_address, pause_ms=settings.lock_pause_ms)
         if settings.reader:
             self._on_client("reader", **mount, address=share.reader_address)
         self._warm_up(settings.warm_up_records)
+        self.status.begin(START_S)
 
     def _read_clock(self, host: str) -> clocks.BootClock:
         return read_clock(partial(self._stage.stream, host), host)
@@ -126,6 +136,7 @@ class Observers:
                 self.acknowledged() >= records
                 and self._lock_outcome() == "refused"
                 and ("reader" not in self._feeds or self.last("reader", "read") != {})
+                and ("mixed" not in self._feeds or self.last("mixed", "warm") != {})
                 and bool(self.answering())
                 and self.holder() != 0
             )
@@ -225,6 +236,10 @@ class Observers:
     def acknowledged(self) -> int:
         return int(self.last("writer", "ack").get("acknowledged", 0))
 
+    def _stalled_ms(self) -> float:
+        """The time since the writer last reported an acknowledgement, which it does five times a second."""
+        return clocks.now_ms() - float(self.last("writer", "ack")["received_ms"])
+
     def acks_since(self, since_ms: float) -> int:
         """Records acknowledged after a moment of the drill's clock, as far as is known."""
         clock = self.clocks[self._stage.client].before
@@ -270,8 +285,9 @@ class Observers:
             return bool(attempt["submit"] > since_ns)
 
         ask("names", "stop", "final")
-        if "reader" in self._feeds:
-            ask("reader", "stop", "final")
+        for script in ("reader", "mixed"):
+            if script in self._feeds:
+                ask(script, "stop", "final")
         if ended := ask("writer", "stop", "final"):
             wait(lambda: attempted(ended["at_ns"], taken=False), STOP_S)
         if released := ask("writer", "release", "released"):
@@ -287,6 +303,7 @@ class Observers:
 
     def close(self) -> None:
         """End every script, whatever state it is in."""
+        self._closing.close()
         feeds = [*self._feeds.values(), *(feed for _, feed in self._stampers), *(feed for feed, _ in self._watches)]
         for feed in dict.fromkeys(feeds):
             feed.close()

@@ -200,10 +200,13 @@ class DrillRun:
         self._marks.append(mark)
         if kind in ("kill", "reboot"):
             self._rebooted_ms[host] = at_ms
+        if kind in ("power-on", "reboot", "previous-release", "this-release"):
+            self._observers.status.renew(host)
         if kind in ("kill", "pause"):
             self._silent.add(host)
         if kind in ("power-on", "resume"):
             self._silent.discard(host)
+        self._observers.status.absent = frozenset(self._silent)
         if kind == "power-on" and host == self._stage.target:
             self._observers.watch_target_again()
 
@@ -308,6 +311,7 @@ class DrillRun:
         end = self._poll(self._status, lambda status: bool(status.server), END_S)
         # While both clients are there still.
         nfs_clients = self._nfs_clients(end.server) if end else None
+        status_log = observers.status.end()
         observers.stop_load()
         observers.stop_watching()
         ended_ms = clocks.now_ms()
@@ -338,6 +342,9 @@ class DrillRun:
             answers=gather.arp_log(log("arp_watch"), clock),
             reader=self._drill.load.reader,
             reads=gather.reads(log("reader"), clock),
+            mixed=self._drill.load.mixed,
+            mixed_turns=gather.logged(history.MixedTurn, log("mixed"), clock) if self._drill.load.mixed else None,
+            status_log=status_log,
             attempts=gather.logged(history.LockAttempt, log("lock_contender"), clock),
             distinct_clients=gather.distinct(nfs_clients, stage.share.contender_address),
             owner=next(iter(gather.things(history.LockOwner, writer, "released")), None),

@@ -110,6 +110,7 @@ def draw(seed: int, number: int, *, several_paths: bool = False, client_network:
         "title": " and ".join(f"{kind} {role}" for kind, role in chosen),
         "about": f"Round {number} of seed {seed}: {steps}",
         "prepare": [{"fault": "foreign-lun", "on": on} for on in (TARGET, "nodes")] if foreign else [],
+        "load": {"mixed": True},
         "step": steps,
         "end": {"server": "any", "recoveries_min": 0, "lease_lapse_s": 10},
     }

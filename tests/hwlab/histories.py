@@ -21,6 +21,8 @@ from hwlab.checker.history import (
     RunHistory,
     StampSeen,
     StampWrite,
+    StatusCheck,
+    StatusLog,
     TargetWatch,
 )
 
@@ -116,6 +118,14 @@ def answers(old_until: float = FAULT_MS + 900, new_from: float = BACK_MS - 100) 
     return ArpLog(asked_ms=asked, answers=tuple(told))
 
 
+def status_checks() -> tuple[StatusCheck, ...]:
+    """n3 names the volume whenever it is asked, so that a test may put a long stall anywhere."""
+    output = "Wrong:\n  volume v1: n1: suspended"
+    return tuple(
+        StatusCheck(node="n3", submit_ms=ms, done_ms=ms + 20, status=5, output=output) for ms in range(0, 20_000, 500)
+    )
+
+
 def recovery() -> Recovery:
     steps = (
         RecoveryPhase(name="detect", start_ms=9_950, end_ms=10_750),
@@ -148,6 +158,7 @@ def good() -> RunHistory:
         reservations=reservations(),
         names=names(),
         answers=answers(),
+        status_log=StatusLog(volume="v1", client="c1", checks=status_checks(), ended_ms=20_000.0),
         timing=(
             PromisedPhase(phase="detect", best_ms=600, worst_ms=800),
             PromisedPhase(phase="revocation confirmed", best_ms=600, worst_ms=1000),

@@ -21,6 +21,7 @@ NAMES = (
     "drift",
     "flap",
     "starved",
+    "saturated",
     "stop-node",
     "rolling-upgrade",
     # In QEMU.
@@ -32,7 +33,7 @@ NAMES = (
     "nvme-path-loss",
     "watchdog-fence",
 )
-SHORT_S = {"flap": 16.0, "starved": 60.0}
+SHORT_S = {"flap": 16.0, "starved": 60.0, "saturated": 40.0}
 """Drills that take a minute or ten are played shorter here; their own length is for `make drill`."""
 
 
@@ -45,7 +46,8 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
 @pytest.mark.parametrize(
     ("lab", "name"),
     [pytest.param(load_drill(name).topology or "default", name, id=name) for name in NAMES]
-    + [("nonvoters", name) for name in ("kill-primary", "stale-read", "planned-move")],
+    + [("nonvoters", name) for name in ("kill-primary", "stale-read", "planned-move")]
+    + [("xfs", name) for name in ("mixed-load", "volume-stays")],
     indirect=["lab"],
 )
 def test_a_drill_is_valid(lab: Lab, name: str) -> None:

@@ -112,6 +112,12 @@ def test_a_server_that_gives_its_volume_away_in_order_is_forgiven_nothing(histor
     assert judgement.name_errors == 1
 
 
+def test_an_nfsd_that_was_stopped_has_forgotten_only_what_was_under_way(history: Histories) -> None:
+    stopped = Mark(at_ms=FAULT_MS, until_ms=FAULT_MS + 100, what="stop-nfsd n1", kind="fault", node="n1")
+    assert judge(replace(after_kill(history), marks=(stopped,))).name_errors == 0
+    assert judge(replace(after_kill(history, submit_ms=FAULT_MS + 200), marks=(stopped,))).name_errors == 1
+
+
 def cut_and_back(history: Histories, *, fault: str = "cut-from-nodes n1", shut_ms: float = 5000) -> RunHistory:
     """The primary alone serves, before its address was shut and after; the operation was under way all that time."""
     back_ms = FAULT_MS + 900 + shut_ms

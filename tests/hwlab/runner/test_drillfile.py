@@ -35,6 +35,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "array-loss",
         "array-replace",
         "array-return",
+        "client-network-down",
         "cut-all",
         "cut-one-way",
         "cut-one-way-out",
@@ -49,6 +50,8 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "kill-primary",
         "late-write",
         "late-write-socket",
+        "mixed-load",
+        "nfsd-stopped",
         "nvme-fenced-event",
         "nvme-fenced-unplugged",
         "nvme-kill-primary",
@@ -64,6 +67,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "power-fence",
         "restart-all",
         "rolling-upgrade",
+        "saturated",
         "stale-leg",
         "stale-read",
         "starved",
@@ -72,6 +76,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "target-power-loss",
         "target-power-loss-volatile",
         "two-node-split",
+        "volume-stays",
         "watchdog-fence",
     ]
     for name in names():

@@ -1,0 +1,1 @@
+"""Scripts that run on a host and answer the requests of the runner."""
