@@ -20,10 +20,12 @@ from fs.address._peer_file import PeerFile, connected
 from fs.address._served import ServedAddress
 from fs.address.peers import NfsClient, Seen, TcpPeer
 from fs.errors import FsError, NotPossible
+from fs.health._inspector import Inspector
+from fs.health.faults import ServiceCheck
 from fs.model import GateMessages, GraceStatus, Interface, Mounted, Tracking, Usage, VolumeSpec
 from fs.mount import superblock
 from fs.mount._assemble import Assembly
-from fs.mount._device import io_done
+from fs.mount._device import enable_io_stats, io_done, try_ioctl
 from fs.mount._mount import MountPoint
 from fs.mount._private import PrivateFile
 from fs.mount._record import Record
@@ -41,6 +43,7 @@ from fs.nfs.access import MANAGE_GIDS
 from fs.nfs.clients import Client, ClientRow
 from fs.nfs.export import Export
 from fs.nfs.grace import QUIET_S
+from fs.nfs.recorded import with_returned
 from fs.stack import Stack
 
 # Besides the first time, at once: a lost frame costs the client seconds of TCP backoff, a repeated one nothing.
@@ -52,6 +55,7 @@ _PREPARED_S = 3.0
 _COUNT_REST = 20
 """After the clients were counted, for so many times as long as it took nobody counts them again."""
 _GROW_WITHIN_S = 600.0
+_FITHAW = 0xC0045878
 _PEERS_ROOM_BYTES = 512 << 10
 """Two copies of `peers.PEERS_MAX` IPv6 clients. The rest of the room is for those who may reclaim."""
 
@@ -75,6 +79,7 @@ class VolumeService:
         self._kerberos = Kerberos(spec.name, spec.clients)
         self._tls = Tls(spec.name, spec.clients)
         self._units = Units(spec.name)
+        self._inspector = Inspector(spec, self._server, self._tracker, self._mount, self.io_done)
         self._peers: frozenset[TcpPeer] = frozenset()
         self._peers_before: frozenset[TcpPeer] = frozenset()
         """One look earlier: the last one may have come after nfsd closed all connections."""
@@ -133,7 +138,9 @@ class VolumeService:
     def mount(self) -> str:
         """The caller holds the reservation of every disk. Replays the journal; returns a note on what was done."""
         self._namespace.enter()
+        enable_io_stats(self.spec.name, self._assembly.stack.members)
         assembled = self._assembly.assemble()
+        enable_io_stats(self.spec.name, [self.spec.device])
         note = "; ".join(filter(None, (assembled, self._mount.mount())))
         seen = self._peer_file.load()
         self._peers = frozenset(peer for peer in seen.peers if not self.spec.clients or self._export.admits(peer.host))
@@ -159,8 +166,7 @@ class VolumeService:
 
     def grow(self, kept_percent: int | None = None) -> tuple[int, int]:
         """The mounted file system takes all that its disks got since, while it is used, but for what is kept free for
-        snapshots. Returns its bytes before and afterwards. It can be repeated if it was interrupted."""
-        self._namespace.enter()
+        snapshots. Returns its bytes before and afterwards. It can be repeated if it was interrupted. Any thread."""
         before = self._mount.size_bytes()
         self._assembly.grow(kept_percent)
         run(self.spec.name, superblock.FILE_SYSTEMS[self.spec.fstype].grow, self.spec.device, within_s=_GROW_WITHIN_S)
@@ -168,7 +174,7 @@ class VolumeService:
 
     def settle(self) -> str:
         """A part of the way to where the data belong while LUNs join or leave; returns how far that is, "" when it is
-        done. What joins without taking another one's place makes the file system larger."""
+        done. What joins without taking another one's place makes the file system larger. Any thread."""
         left = self._assembly.settle()
         if not left and not self._assembly.stack.leaving and self._assembly.stack.lvm:
             self.grow()
@@ -190,6 +196,36 @@ class VolumeService:
         self._tracker.start()
         if self._server.threads():
             self._tracker.wait_ready(Tracking.ATTACHED)
+
+    def restart_tracking(self) -> None:
+        """Replaces a client-tracking daemon that died while nfsd runs. The kernel keeps its requests for 30 s."""
+        self._namespace.enter()
+        self._tracker.resume()
+        if self._tracker.pid() is None and (recorded := self._tracker.read()) is not None:
+            restored = with_returned(recorded, {client.name for client in self._server.clients() if client.confirmed})
+            if restored != recorded:
+                self._tracker.write(restored)
+        self.start_tracking()
+
+    def check(self, served: bool) -> ServiceCheck:
+        """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread."""
+        return self._inspector.check(self._namespace.links, self._address.routed, served=served)
+
+    def reset(self) -> bool:
+        """Begins a repair, after the gate was closed. Returns whether nfsd still runs; if not, it must be started.
+
+        A running nfsd keeps its state, and opening the gate restores the link, the floating IP and the routes."""
+        self._namespace.enter()
+        self._prepared_until_s = 0.0
+        if self.spec.clients and not (self._server.threads() and self._server.listening()):
+            return False
+        self.remove_address()
+        return True
+
+    def thaw(self) -> None:
+        """A frozen file system would keep nfsd from stopping. Any thread."""
+        if self._inspector.frozen:
+            try_ioctl(self._mount.path, _FITHAW, bytes(4))
 
     def start_nfsd(self) -> None:
         """Grace begins here, unless the server runs already. Nothing is done for a volume without clients."""
@@ -274,6 +310,7 @@ class VolumeService:
         """Only while the address is there: without it the connections seem gone. During grace the clients of the
         previous server stay in the file, since this one may fail, too."""
         self._namespace.enter()
+        enable_io_stats(self.spec.name, self._assembly.stack.members)  # a tuning tool may have switched them off
         in_grace = self._server.in_grace()
         found = self._count_clients(in_grace)
         if self._address.left_s() is not None and self._mount.mounted() is Mounted.OURS:
@@ -373,6 +410,7 @@ class VolumeService:
         self._namespace.enter()
         if self._server.threads() or self._server.listening():
             self._server.set_threads(0)
+        self._server.close_listener()
         self._responder.close()
         self._groups.close()
         self._notices.close()
@@ -396,6 +434,8 @@ class VolumeService:
         self._groups.close()
         self._notices.close()
         self._background.close()
+        self._inspector.close()
+        self._server.close_listener()
         self._tracker.dismiss_helper()
         self._address.close()
         self._namespace.leave()

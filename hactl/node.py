@@ -18,6 +18,7 @@ from typing import Any
 
 from fencing import label
 from hactl import __version__
+from hactl.api.errands import Errands
 from hactl.api.metrics import TakeoverCounts
 from hactl.background import Background
 from hactl.cluster import levels, messages, placement
@@ -147,6 +148,7 @@ class Node:
             changed=self.changed,
         )
         self.clients = Clients(volumes=self.volumes, background=self.background)
+        self.errands = Errands(config=paths.config)
         self.preflights = PreflightRelay(
             me=config.me,
             argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
@@ -425,6 +427,12 @@ class Node:
         """Of each revoked node, the state of each level of fencing, by the leader."""
         return dict(self._assign.fenced) if self._assign is not None and self.view.leader else {}
 
+    @property
+    def assignments(self) -> Mapping[str, messages.Assignment]:
+        """The table of the present leader; empty without one."""
+        assign = self._assign
+        return assign.volumes if assign is not None and self.view.leader and assign.term == self.view.term else {}
+
     def _all_read_labels(self, format: int) -> bool | None:
         return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)
 
@@ -466,6 +474,10 @@ class Node:
                 return await snapshots.carry_out(request, self.volumes)
             case ClientsRequest():
                 return await self.clients.carry_out(request)
+            case messages.AddressProbe():
+                return await self.errands.probe_address(request.address)
+            case messages.RecordStop():
+                return await self.errands.record_stop(request.volume, request.force)
             case _:
                 return await self.preflights.carry_out(request)
 

@@ -21,7 +21,8 @@ TOUCHING = {
 PURE_HACTL = (
     "api/keys", "api/node_status", "api/status", "cluster/explain", "cluster/leader", "cluster/levels",
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
-    "storage_checks/preflight", "volume/luns/sets", "volume/state_machine",
+    "storage_checks/preflight", "volume/health/backoff", "volume/health/verdict", "volume/luns/sets",
+    "volume/settings", "volume/state_machine",
 )  # fmt: skip
 
 

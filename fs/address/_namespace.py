@@ -39,12 +39,14 @@ class Link:
 
     name: str
     index: int
+    parent: int
+    """The index of the host's interface."""
     mac: bytes
     interfaces: tuple[Interface, ...]
 
 
 class Namespace:
-    """The namespace `hactl-VOLUME`. Every method must be called by the volume's worker thread."""
+    """The namespace `hactl-VOLUME`. All methods of one object must be called by the same thread."""
 
     netlink: NetlinkSocket
     _host_netlink: NetlinkSocket
@@ -81,6 +83,11 @@ class Namespace:
         _libc.unshare(_libc.CLONE_NEWUTS)
         socket.sethostname(self._scope)
         self.netlink = self._sockets.enter_context(contextlib.closing(NetlinkSocket()))
+
+    @property
+    def host_socket(self) -> socket.socket:
+        """A socket in the host's own network namespace."""
+        return self._host_netlink.socket
 
     def pin(self) -> None:
         """As `ip netns add` does, so that `ip netns exec` works, and the next hactld finds it."""
@@ -125,7 +132,7 @@ class Namespace:
             _quiet_ipv6(name)
             present[name] = parent
         names = {parent: name for name, parent in present.items()}
-        return tuple(self._link(names[parent], each) for parent, each in wanted.items())
+        return tuple(self._link(names[parent], parent, each) for parent, each in wanted.items())
 
     def _present(self) -> dict[str, Any]:
         found = {str(link.get_attr("IFLA_IFNAME")): link for link in self.netlink.dump(ifinfmsg(), rtnl.RTM_GETLINK)}
@@ -135,12 +142,12 @@ class Namespace:
         """The index of each link that is there, if only from an earlier hactld."""
         return {name: index for index, name in socket.if_nameindex() if name.startswith(LINK)}
 
-    def _link(self, name: str, interfaces: tuple[Interface, ...]) -> Link:
+    def _link(self, name: str, parent: int, interfaces: tuple[Interface, ...]) -> Link:
         found = self._get_link(name)
         if found is None:
             raise NotPossible(self.volume, f"its link {name} is missing", "try again")
         mac = bytes.fromhex(_mac(found).replace(":", ""))
-        return Link(name=name, index=int(found["index"]), mac=mac, interfaces=interfaces)
+        return Link(name=name, index=int(found["index"]), parent=parent, mac=mac, interfaces=interfaces)
 
     def set_up(self, name: str, up: bool = True) -> None:
         """Without a look at it first: decoding a link takes pyroute2 longer than the kernel needs to do nothing."""

@@ -57,6 +57,11 @@ class ServedAddress:
         self._gateways: dict[str, str] = {}
         """Of those links that have one."""
 
+    @property
+    def routed(self) -> frozenset[str]:
+        """The links that get a default route. May be read by any thread."""
+        return frozenset(self._gateways)
+
     def open_sockets(self) -> None:
         """In advance, since a takeover has no time for it. From now on the address is defended (IPv4 only)."""
         if self._packets is None or self._arp is None:

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import socket
 from pathlib import Path
 
@@ -32,13 +33,14 @@ _LEASES = Path("/proc/sys/fs/leases-enable")
 
 
 class Server:
-    """The NFS server in the volume's namespace. Worker thread only."""
+    """The NFS server in the volume's namespace. Only the worker thread may change it."""
 
     def __init__(self, spec: VolumeSpec) -> None:
         self.spec = spec
         self.run = RUN / spec.name
         self.control = self.run / "nfsd"
         self.pipefs = self.run / "pipefs"
+        self._listener: socket.socket | None = None
 
     def prepare(self) -> None:
         """Loads modules and mounts the control file systems."""
@@ -102,15 +104,36 @@ class Server:
         refuse_delegations()
 
     def listen(self) -> None:
-        """Gives the kernel a listening socket. The served address need not be there yet."""
-        if self.listening():
+        """Gives the kernel a listening socket. The floating IP need not be there yet.
+
+        hactld keeps the socket open too, so clients that reconnect while nfsd is stopped wait in its queue. A Linux
+        client whose connection is refused waits 3 s before it tries again (`call_connect_status` in
+        net/sunrpc/clnt.c). A restarted hactld adds a socket of its own beside the one that nfsd has."""
+        listening = self.listening()
+        if listening and self._listener is not None:
             return
+        try:
+            self._listener = self._listener or self._new_listener()
+        except OSError as error:
+            if listening and error.errno == errno.EADDRINUSE:  # hactl 0.1.0 did not set SO_REUSEPORT.
+                return
+            raise
+        self._write("portlist", str(self._listener.fileno()))
+
+    def _new_listener(self) -> socket.socket:
         family = socket.AF_INET if self.spec.interface.version == 4 else socket.AF_INET6
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             sock.bind(("", NFS_PORT))
             sock.listen(CONNECTIONS_MAX)  # at most net.core.somaxconn
-            self._write("portlist", str(sock.fileno()))
+            return sock.dup()
+
+    def close_listener(self) -> None:
+        """A running nfsd keeps its own reference. May be called by any thread."""
+        listener, self._listener = self._listener, None
+        if listener is not None:
+            listener.close()
 
     def set_threads(self, count: int) -> None:
         """The first threads start the server and its grace period; 0 stops it and frees all NFSv4 state."""

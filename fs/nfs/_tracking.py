@@ -20,6 +20,7 @@ from io import FileIO
 from pathlib import Path
 from typing import ClassVar
 
+from fs import _libc
 from fs.errors import FsError, NotConfirmed
 from fs.model import Tracking
 from fs.mount._record import Record
@@ -91,6 +92,22 @@ class Tracker:
         if self._adopted is not None and not self._is_ours(self._adopted):
             self._adopted = None
         return self._adopted
+
+    def works(self) -> bool:
+        """Whether the process that was started or found last is alive and not stopped. May be called by any thread."""
+        child = self._child
+        pid = child.pid if child is not None else self._adopted
+        try:
+            name, _, rest = _libc.read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
+        except OSError:
+            return False
+        return name == self.name and rest[0] not in "TZX"
+
+    def resume(self) -> None:
+        """Continues the process if a signal stopped it."""
+        if (pid := self.pid()) is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
 
     def _is_ours(self, pid: int) -> bool:
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import json
 import struct
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -78,6 +78,13 @@ def can_wait(old: Recorded, new: Recorded) -> bool:
     """Whether nfsd may go on before this change is written: clients have reclaimed, and grace goes on. A server that
     followed now would not ask who is done."""
     return new.before is not None and new.before == old.before and old.done.keys() <= new.done.keys()
+
+
+def with_returned(recorded: Recorded, connected: Collection[bytes]) -> Recorded:
+    """Restores what a recorder that was killed in grace had not written yet (`can_wait`). Without it, these clients
+    would be dropped from the record when grace ends, and would lose their locks at the next failover."""
+    returned = {name: principal for name, principal in (recorded.before or {}).items() if name in connected}
+    return recorded._replace(done={**returned, **recorded.done})
 
 
 def reply(request: bytes, status: int = 0, content: bytes | None = None) -> bytes:

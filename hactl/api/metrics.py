@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import product
 from typing import Any
 
+from hactl.cluster.messages import HANDED_OVER
 from hactl.monitor.exposition import Family, Histogram, Sample
 
 BUCKETS_S = (0.1, 0.25, 0.5, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 120.0)
@@ -79,6 +80,8 @@ def _volumes(volumes: list[dict[str, Any]], me: str) -> Iterator[Family]:
     yield each(
         "hactl_volume_down", "No node serves it, and one should", lambda v: not served(v) and v["wanted"] == "started"
     )
+    faults = [([volume["name"], volume["fault"]], 1) for volume in volumes if volume.get("fault")]
+    yield _gauges("hactl_volume_fault", "Why clients cannot use the volume on its primary", ["volume", "cause"], faults)
     yield each("hactl_volume_backup_ready", "Another node could take it", lambda v: v["next"] is not None)
     yield each("hactl_volume_epoch", "The epoch on the volume's label", lambda v: v["epoch"])
     aged = [([volume["name"]], volume["snapshot_age_s"]) for volume in volumes if volume["snapshot_age_s"] is not None]
@@ -121,6 +124,12 @@ def _disks(disks: dict[str, dict[str, Any]], me: str) -> Iterator[Family]:
     usages = {volume: each["usage"] for volume, each in disks.items() if each["usage"]}
     mirrors = {volume: usage["mirror"] for volume, usage in usages.items() if any(usage["mirror"])}
     paths = {volume: each["paths"] for volume, each in disks.items()}
+    repairs = [
+        Sample({"node": me, "volume": volume, "cause": cause}, count)
+        for volume, each in disks.items()
+        for cause, count in each.get("repairs", {}).items()
+    ]
+    yield Family("hactl_volume_repairs_total", "counter", "Repairs of the volume's service on this node", repairs)
     yield counted("hactl_volume_paths", "Paths of this node to the volume's disks", paths)
     yield counted("hactl_volume_mirror_disks", "Disks of a served mirror; lost: not up to date", mirrors)
     for key, name, text in (
@@ -165,6 +174,8 @@ def cause_of(takeover: Mapping[str, Any]) -> str:
     an exercise wanted it elsewhere."""
     if not takeover["from"] or takeover["cause"] == "started by an administrator":
         return "start"
+    if takeover["cause"].startswith(f"{takeover['from']} {HANDED_OVER}"):
+        return "failure"
     return "move" if any(step["name"] == "leave" for step in takeover["steps"]) else "failure"
 
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
+from fs.health.faults import ServiceFault
 from fs.nfs import grace
 from hactl.cluster import placement
 from hactl.cluster.members import ClusterFacts, MemberFacts
@@ -119,6 +120,8 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, 
     wanted = placement.wanted(plan, volume, facts)
     if report is not None:
         state = report.phase if report.phase in STATES else "starting"
+        if state == "starting" and report.fault == ServiceFault.NETWORK:
+            state = "suspended"
     else:
         state = "stopped" if wanted == "stopped" else "down"
     fit = placement.candidates(plan, volume, facts)
@@ -127,6 +130,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, 
         "name": volume,
         "state": state,
         "server": server or None,
+        "fault": report.fault or None if report is not None else None,
         "epoch": label.epoch,
         "key": f"0x{report.key:016x}" if report and report.key else None,
         "next": next((name for name in fit if name != server), None),
@@ -175,6 +179,10 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     if risk:
         problems.append(f"its storage breaks promises ({risk}); this risk was accepted, see docs/preflight.md")
     others = [name for name in fit if name != server]
+    if wanted == "started" and not server and not blocked:
+        problems.append("no node serves it")
+    if server and facts.nodes[server].daemon != "ok":
+        problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
     if wanted == "started" and not others:
         problems.append("no other node could take it now")
     elif wanted == "started" and server and (domain := facts.shared_domain(server, others[0])):
@@ -185,6 +193,8 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
         failed = wanted == "started" and not server and report.failed != ORDER_NONE
         if report.phase in ("stuck", "suspended") or (report.why and (failed or name == server or not report.ready)):
             problems.append(f"{name}: {report.why or report.phase}")
+        if report.recurring and (report.ready or report.holding):  # During its back-off, `why` has the cause.
+            problems.append(f"{name}: {report.recurring}")
         if report.degraded:
             problems.append(f"{name}: {report.degraded}" + (f" ({report.copy})" if report.copy else ""))
     return problems

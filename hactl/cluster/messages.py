@@ -32,6 +32,10 @@ class OrderNumber(FromAnyRelease):
 
 
 ORDER_NONE = OrderNumber(term=0, number=0)
+DELAYED = "delayed"
+"""A `VolumeReport.fault`: a failover, a move or a grace period takes longer than usual."""
+HANDED_OVER = "cannot serve it"
+"""Follows the node's name in the cause of an assignment that a `VolumeReport.hand_over` led to."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,6 +114,12 @@ class VolumeReport(FromAnyRelease):
     mirror: dict[str, str] = field(default_factory=dict)
     """The state of each LUN of a mirror with a witness; only the owner knows."""
     copy: CopyProgress | None = None
+    fault: str = ""
+    """Why clients cannot use the volume that this node holds: a `ServiceFault`, or `DELAYED`. `why` explains it."""
+    hand_over: bool = False
+    """Another node would serve it better."""
+    recurring: str = ""
+    """The cause of failures or repairs that keep recurring on this node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -350,7 +360,26 @@ class ClientsRequest(FromAnyRelease):
     """Only if it has sent nothing for so long."""
 
 
-NodeRequest = LeaderRequest | PreflightRequest | VolumeChange | SnapshotRequest | ClientsRequest
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddressProbe(FromAnyRelease):
+    """Asks a node for its addresses, and whether a host on its networks uses this one. Older releases drop it."""
+
+    ident: str
+    address: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordStop(FromAnyRelease):
+    """Asks a node to write "stopped" to the label of a volume that no node holds. Older releases drop it."""
+
+    ident: str
+    volume: str
+    force: bool
+
+
+NodeRequest = (
+    LeaderRequest | PreflightRequest | VolumeChange | SnapshotRequest | ClientsRequest | AddressProbe | RecordStop
+)
 """Carried out once, however often it comes with the same `ident`."""
 
 

@@ -9,7 +9,7 @@ Rules
       it (its lease then has a known end, which the taker waits for). A volume is assigned to a node only when every
       other configured node is cleared, and each revoked one is fenced as `levels.py` demands.
   P2  A planned move is two assignments: to nobody, so that the holder leaves, then to the target. In the same way a
-      volume leaves a node on standby, once another one is ready.
+      volume leaves a node that is on standby or asks for a handover, once another one is ready.
   P3  A node that failed to take a volume is not asked again before the others were tried and `RETRY_MS` passed.
   P4  A call into a kernel may hang for ever, so the leader waits for nobody without end. At any time one node has
       something to do for a volume: the assigned one, or else the one that is to leave it. Its reports show whether it
@@ -36,7 +36,7 @@ from typing import Any
 from hactl.cluster import levels
 from hactl.cluster.levels import FencingVerdict, Level
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import REPEAT_S, Assign, Assignment, OrderNumber, Report, VolumeReport
+from hactl.cluster.messages import HANDED_OVER, REPEAT_S, Assign, Assignment, OrderNumber, Report, VolumeReport
 from nodewatch.config.timing import TimingRow
 
 RETRY_MS = 5000
@@ -249,6 +249,9 @@ def _place(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Place
     if current is not None and current.node and not _vacant(plan, volume, current, facts):
         if _on_standby(current.node, facts) and candidates(plan, volume, facts):
             return release(plan, volume, current.node, f"{current.node} is on standby", facts), ""
+        if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):
+            plan = replace(plan, prefer={**plan.prefer, volume: others[0]})  # The last owner would rank first.
+            return release(plan, volume, current.node, f"{current.node} {HANDED_OVER}: {why}", facts), ""
         if _stalled(plan, volume, facts) and set(candidates(plan, volume, facts)) - {current.node}:
             return _withdraw(plan, volume, current, facts), ""
         return _shorten_wait(plan, volume, current, facts), ""
@@ -302,6 +305,15 @@ def _on_standby(name: str, facts: ClusterFacts) -> bool:
     """It wants its volumes to be moved away, and is able to release them in order."""
     node = facts.nodes.get(name)
     return node is not None and node.alive and not node.revoked and node.report is not None and node.report.standby
+
+
+def _handover_reason(volume: str, current: Assignment, facts: ClusterFacts) -> str | None:
+    """Why the assigned node asks to be relieved of the volume that it holds."""
+    node = facts.nodes[current.node]
+    report = node.report.volumes.get(volume) if node.report is not None and node.alive and not node.revoked else None
+    if report is None or not (report.hand_over and report.holding and report.order == current.order):
+        return None
+    return report.why or report.fault
 
 
 def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[PlacementPlan, str]:

@@ -28,7 +28,10 @@ def can_wait(before: Report, after: Report) -> bool:
     if replace(after, volumes=before.volumes) != before or after.volumes.keys() != before.volumes.keys():
         return False
     changed = ((before.volumes[name], each) for name, each in after.volumes.items() if each != before.volumes[name])
-    return all(new.phase in PASSING and new.holding and new.failed == old.failed for old, new in changed)
+    return all(
+        new.phase in PASSING and new.holding and (new.failed, new.fault) == (old.failed, old.fault)
+        for old, new in changed
+    )
 
 
 def _update(before: str, after: str, part: Report | Assign, gone: tuple[str, ...] = ()) -> Update:

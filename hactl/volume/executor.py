@@ -1,7 +1,8 @@
 """Carries out the steps of one volume, on its disks, its file system and its address.
 
-A blocked system call cannot be cancelled, so the volume has threads of its own: one for its disks, and one for its file
-system and export. A verification never waits for an unmount that hangs.
+A blocked system call cannot be cancelled, so the volume has threads of its own: one for its disks, one for its file
+system and export, one for long operations such as a resize, and one for health checks. A verification never waits for
+an unmount that hangs, and a repair never waits for a resize.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from threading import Lock
-from typing import TypeVar, assert_never
+from typing import Any, TypeVar, assert_never
 
 from fencing.errors import is_shortage
 from fs._service import VolumeService
 from fs._units import Units
+from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import Usage
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.nfs.grace import Reclaiming
@@ -34,11 +36,17 @@ FINISH_S = 2.0
 """How long the address waits for running requests of clients. They take milliseconds, unless the disk is slow or does
 not answer; all clients wait meanwhile."""
 FLUSH_LOOK_S = 1.0
+GRACE_LOOK_S = 0.5
+"""How long WATCH_GRACE waits for the service's thread. Only a silent disk may make that step overdue."""
 AWAITED_NAMED = 5
 """How many of the clients that are not back are named in reports."""
 UNITS_S = 30.0
 """How long the administrator's services may take to stop before a planned move, until they are killed. The address
 serves clients meanwhile."""
+
+
+def repair_advice(volume: str) -> str:
+    return f"run `hactl volume stop {volume}` and `hactl volume check {volume} --repair`"
 
 
 class NodeExhausted(Exception):
@@ -78,9 +86,13 @@ class Executor:
         self._gate = gate
         self._now_s = timeline.clock.monotonic_s
         self._reclaiming: Reclaiming | None = None
+        self._grace_look: asyncio.Future[bool] | None = None
+        self._long_calls: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
+        self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
+        self._health_thread = ThreadPoolExecutor(1, thread_name_prefix=f"health-{self._volume}")
 
     async def run(self, run: RunStep) -> StepDone | StepFailed:
         """Every exception becomes a StepFailed."""
@@ -107,7 +119,7 @@ class Executor:
                 await self.on_service(self._mount)
                 await self._move_records()
             case VolumeStep.TRACK:
-                self.clients, self._reclaiming = None, None
+                self.clients, self._reclaiming, self._grace_look = None, None, None
                 await self._timed(run.step, lambda service: service.start_tracking())
             case VolumeStep.EXPORT:
                 await self._timed(run.step, lambda service: service.start_nfsd())
@@ -119,8 +131,13 @@ class Executor:
                     await self._gate.open(self._volume, gate)
                 await self._timed("wake", lambda service: service.wake_clients())
                 await self._units(lambda service: service.start_units())
+            case VolumeStep.RESET:
+                await self._gate.shut(self._volume)
+                return await self.on_service(lambda service: service.reset())
             case VolumeStep.SHUT:
                 if not run.forced:
+                    await self._finish_long_calls()
+                    await self.on_service(lambda service: service.thaw())
                     await self._units(self._stop_units)
                     await self._flush()
                     await self._finish_requests()
@@ -129,12 +146,14 @@ class Executor:
                     await self.on_service(lambda service: service.remove_address())
                 self.clients = None
                 if run.forced:
+                    await self.on_service(lambda service: service.thaw())
                     await self._units(lambda service: service.stop_units(0))
             case VolumeStep.UNEXPORT:
                 await self._timed(run.step, lambda service: service.stop_nfsd())
             case VolumeStep.UNTRACK:
                 await self._timed(run.step, lambda service: service.stop_tracking())
             case VolumeStep.UNMOUNT:
+                await self._finish_long_calls()
                 await self._timed(run.step, lambda service: service.unmount(force=run.forced or service.damaged()))
                 await self.on_service(lambda _: self.disk.disassemble())
             case VolumeStep.RELEASE:
@@ -146,14 +165,15 @@ class Executor:
         return True
 
     def progress(self, running: VolumeStep | None) -> int:
-        """Changes while a step that may rightly take long makes progress: the replay of a journal and the flush before
-        an unmount take as long as there is to read and write, and the services get `UNITS_S` to stop."""
+        """Changes while a step that may rightly take long makes progress. A journal replay, a flush and a resize take
+        as long as there is to read and write, and the services get `UNITS_S` to stop."""
         if running is VolumeStep.ACQUIRE:
             return self.disk.answers
         if running in (VolumeStep.MOUNT, VolumeStep.UNMOUNT) and self._service is not None:
             return self._service.io_done()
         if running is VolumeStep.SHUT:
-            return round(min(self._now_s(), self._busy_until_s))
+            waited_for = self._service.io_done() if self._long_calls and self._service is not None else 0
+            return waited_for + round(min(self._now_s(), self._busy_until_s))
         return 0
 
     # -- threads -------------------------------------------------------------------------------------------------------
@@ -163,6 +183,35 @@ class Executor:
 
     async def on_service(self, call: Callable[[VolumeService], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._service_thread, lambda: call(self._made()))
+
+    async def on_long(self, call: Callable[[VolumeService], T]) -> T:
+        """For a call that may take minutes. A planned move waits for it while clients are still served."""
+        future = asyncio.get_running_loop().run_in_executor(self._long_thread, lambda: call(self._made()))
+        self._long_calls.add(future)
+        future.add_done_callback(self._long_calls.discard)
+        return await asyncio.shield(future)
+
+    @property
+    def busy(self) -> bool:
+        """A long call is running."""
+        return bool(self._long_calls)
+
+    async def _finish_long_calls(self) -> None:
+        while self._long_calls:
+            await asyncio.wait(self._long_calls)
+
+    async def check_service(self, served: bool) -> ServiceCheck:
+        service, was_open = self._service, self._gate.is_open(self._volume)
+        if service is None:
+            return ServiceCheck()
+        check = await asyncio.get_running_loop().run_in_executor(self._health_thread, service.check, served)
+        if not served or (was_open and self._gate.is_open(self._volume)):
+            return check
+        # Without BPF, node watch closes the gate by removing the floating IP.
+        gone = (ServiceFault.ADDRESS, ServiceFault.ROUTE)
+        faults = {fault: text for fault, text in check.faults.items() if fault not in gone}
+        blocked = "node watch blocks the floating IP; see `journalctl -u hactl-nodewatch`"
+        return replace(check, faults={**faults, ServiceFault.GATE: blocked})
 
     async def _timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
         with self.timeline.time(name):
@@ -226,14 +275,22 @@ class Executor:
     async def _check(self, step: VolumeStep) -> bool:
         """Is the handle good, and its file system, if one is mounted? While clients reclaim: are they done?"""
         await self.on_disk(self._verify)
-        return step is VolumeStep.VERIFY or await self.on_service(self._out_of_grace)
+        if step is VolumeStep.VERIFY:
+            return True
+        look = self._grace_look = self._grace_look or asyncio.ensure_future(self.on_service(self._out_of_grace))
+        await asyncio.wait([look], timeout=GRACE_LOOK_S)
+        if not look.done():
+            return False
+        self._grace_look = None
+        return look.result()
 
     def _verify(self) -> None:
         """The mount is checked on the disk's thread, too. That takes no disk I/O, while the service's thread may be
         waiting for a path with a write (the list of peers)."""
         self.disk.verify()
         if self._made().damaged():
-            raise FileSystemDamaged(f"volume {self._volume}: its file system shut itself down after an error")
+            what = f"volume {self._volume}: its file system shut itself down after an error"
+            raise FileSystemDamaged(f"{what}; if this recurs, {repair_advice(self._volume)}")
 
     def _out_of_grace(self, service: VolumeService) -> bool:
         """Ends the grace when `fs/nfs/grace.py` allows it."""
@@ -264,6 +321,7 @@ class Executor:
 
     async def tend_clients(self) -> None:
         """Records them for the next server, and counts them."""
+        await self.on_service(lambda _: self.disk.tend_labels())
         status = await self.on_service(lambda service: service.save_peers())
         if status.active is False and self._reclaiming is None:
             self.clients = ClientCounts(known=status.connected, back=status.connected, states=status.states)
@@ -277,7 +335,7 @@ class Executor:
             snapshot_unix_s, full = self._within(MAKE_WITHIN_S, service.snapshots.watch)
             return failed or full, snapshot_unix_s, service.usage()
 
-        return await self.on_service(look)
+        return await self.on_long(look)
 
     async def _units(self, do: Callable[[VolumeService], str]) -> None:
         """The administrator's services, which keep no volume from being served or left."""
@@ -294,7 +352,7 @@ class Executor:
 
     async def on_snapshots(self, call: Callable[[Snapshots], T]) -> T:
         """A planned move waits for it: that is progress, too."""
-        return await self.on_service(lambda service: self._within(MAKE_WITHIN_S, lambda: call(service.snapshots)))
+        return await self.on_long(lambda service: self._within(MAKE_WITHIN_S, lambda: call(service.snapshots)))
 
     def _within(self, limit_s: float, call: Callable[[], T]) -> T:
         self._busy_until_s = self._now_s() + limit_s

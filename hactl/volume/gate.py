@@ -55,6 +55,9 @@ class GateKeeper:
         self.nodewatch.ungate(volume)
         await self._until(volume, "")
 
+    def is_open(self, volume: str) -> bool:
+        return self._state(volume) == "open"
+
     def doubt(self, volume: str) -> None:
         """Shut it, without waiting."""
         self.nodewatch.ungate(volume)

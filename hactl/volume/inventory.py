@@ -39,7 +39,9 @@ from hactl.volume import state_machine
 from hactl.volume.executor import Executor
 from hactl.volume.fenced_disk import FencedDisk
 from hactl.volume.gate import GateKeeper
+from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.health.state_check import StateCheck
+from hactl.volume.health.verdict import REPAIRABLE
 from hactl.volume.local import READY_S, LocalVolume
 from hactl.volume.luns import sets as lun_sets
 from hactl.volume.luns.change import LunChange
@@ -222,8 +224,8 @@ class Inventory:
     def _drop(self, each: LocalVolume) -> None:
         """Its thread may be waiting for a disk that is no more: it closes what it opened when that is over."""
         del self.seen[each.label.volume]
-        if each.keeping is not None:
-            each.keeping.cancel()
+        for task in each.tasks:
+            task.cancel()
         self.background.start(each.runtime.executor.on_disk(each.disk.close))
         each.runtime.executor.close()
 
@@ -256,8 +258,9 @@ class Inventory:
             for run in runs:
                 each.runtime.launch(run)
         self.background.start(self._tend(each))
+        each.tasks.append(asyncio.create_task(each.monitor.run()))
         if isinstance(each.disk, MirroredDisk):
-            each.keeping = asyncio.create_task(each.disk.keep(each.runtime.executor, self.background))
+            each.tasks.append(asyncio.create_task(each.disk.keep(each.runtime.executor, self.background)))
         self.found(label.volume, each.runtime)
 
     def _make(self, luns: LunSet, order: OrderNumber) -> LocalVolume:
@@ -326,6 +329,7 @@ class Inventory:
             label=label,
             luns=luns,
             runtime=runtime,
+            monitor=HealthMonitor(runtime),
             disk=disk,
             change=change,
             claims=claims,
@@ -416,7 +420,8 @@ class Inventory:
             usage = asdict(each.usage) if each.usage is not None and served else None
             if usage and each.mirror:
                 usage["mirror"] = len(each.mirror) - len(each.lacking), len(each.lacking)
-            found[name] = {"paths": (each.paths.working, each.paths.lost), "usage": usage}
+            repairs = {fault.value: each.monitor.repairs[fault] for fault in REPAIRABLE}
+            found[name] = {"paths": (each.paths.working, each.paths.lost), "usage": usage, "repairs": repairs}
         return found
 
     async def _tend(self, each: LocalVolume) -> None:
@@ -435,7 +440,8 @@ class Inventory:
                     each.why, each.checked_s = "", self.clock.monotonic_s()  # its machine checks the disk all the time
                     with contextlib.suppress(Exception):
                         await executor.tend_clients()
-                    each.services, each.snapshot_unix_s, each.usage = await executor.inspect()
+                    if not executor.busy:
+                        each.services, each.snapshot_unix_s, each.usage = await executor.inspect()
                     self.background.start(self._change_luns(each))
                 elif each.runtime.machine.phase in TAKING:
                     with contextlib.suppress(Exception):  # the handle keeps what is found; the machine verifies it

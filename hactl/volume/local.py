@@ -7,9 +7,11 @@ from dataclasses import dataclass, field
 
 from fencing.label import MIRROR, Label, MemberState
 from fs.model import Usage
-from hactl.cluster.messages import ORDER_NONE, VolumeReport
+from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
 from hactl.volume import state_machine
+from hactl.volume.executor import repair_advice
 from hactl.volume.fenced_disk import FencedDisk
+from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.luns.change import LunChange
 from hactl.volume.luns.mirrored import MirroredDisk
 from hactl.volume.luns.redundancy import PathCount
@@ -29,6 +31,7 @@ class LocalVolume:
     label: Label
     luns: LunSet
     runtime: VolumeRuntime
+    monitor: HealthMonitor
     disk: FencedDisk
     change: LunChange
     claims: dict[str, str]
@@ -47,8 +50,8 @@ class LocalVolume:
     paths: PathCount = field(default_factory=PathCount)
     usage: Usage | None = None
     """Of its file system, when it was last served here."""
-    keeping: asyncio.Task[None] | None = None
-    """Of a mirror."""
+    tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    """The health checks and the upkeep of a mirror. They are cancelled when the volume is dropped."""
 
     @property
     def mirror(self) -> dict[str, str]:
@@ -80,7 +83,11 @@ class LocalVolume:
         if machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED) or (not why and machine.failed != ORDER_NONE):
             why = machine.failure
         if machine.phase in SERVED:
-            why = why or self.services
+            why = why or self.services or self._recorded_errors()
+        health = self.monitor.health
+        fault, explanation = self._fault()
+        if fault and not (fault == DELAYED and why):
+            why = explanation
         return VolumeReport(
             phase=str(machine.phase),
             holding=machine.holding or machine.phase is VolumePhase.LISTENING,
@@ -116,12 +123,35 @@ class LocalVolume:
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=self.degraded,
             mirror=self.mirror,
+            fault=fault,
+            hand_over=machine.holding and health.verdict.hand_over,
+            recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
             copy=self.disk.copy if isinstance(self.disk, MirroredDisk) else None,
         )
+
+    def _fault(self) -> tuple[str, str]:
+        """Returns why clients cannot use the volume that this node holds, as a keyword and as a sentence."""
+        machine, verdict = self.runtime.machine, self.monitor.health.verdict
+        if machine.phase is VolumePhase.STANDBY:
+            return "", ""
+        if verdict.fault is not None:
+            return verdict.fault.value, verdict.text
+        if not self.runtime.overdue:
+            return "", ""
+        if machine.phase is VolumePhase.RECLAIMING:
+            return DELAYED, f"new opens wait for clients to reclaim their state; see `hactl client list {machine.name}`"
+        return DELAYED, f"the volume is still in the phase {machine.phase}, and clients may be waiting"
+
+    def _recorded_errors(self) -> str:
+        if self.usage is None or not self.usage.errors:
+            return ""
+        return f"the file system has recorded errors; to repair it, {repair_advice(self.label.volume)}"
 
     def unready(self) -> str:
         """What the last check found, if it is not too old; "" = this node could take the volume."""
         if self.runtime.machine.phase is not VolumePhase.STANDBY:
             return ""
+        if blocker := self.monitor.health.blocker or self.runtime.backoff.blocker(self.runtime.now_ms()):
+            return blocker
         age_s = self.runtime.executor.timeline.clock.monotonic_s() - self.checked_s
         return self.why if age_s < READY_S else f"{self.awaits or 'it was not checked'} for {age_s:.0f} s"

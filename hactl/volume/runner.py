@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from hactl.background import Background
 from hactl.cluster.history import Takeover
@@ -18,6 +18,8 @@ from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.journal import CRITICAL, ERROR, INFO, NOTICE
 from hactl.volume import state_machine
 from hactl.volume.executor import Executor
+from hactl.volume.health.backoff import Backoff
+from hactl.volume.health.verdict import REPORT_MS
 from hactl.volume.state_machine import (
     Assigned,
     RunStep,
@@ -31,6 +33,8 @@ from hactl.volume.state_machine import (
 
 PRIORITIES = {VolumePhase.SERVING: NOTICE, VolumePhase.SUSPENDED: ERROR, VolumePhase.STUCK: ERROR}
 """Of the line that says that a volume entered that phase."""
+VOLUME_STEPS = frozenset({VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT, VolumeStep.RESET, VolumeStep.OPEN})
+"""A failure of these steps is likely to recur, so it counts for the back-off."""
 
 
 @dataclass(slots=True)
@@ -48,6 +52,11 @@ class VolumeRuntime:
     """This node's key and epoch."""
     forbid: Callable[[str, VolumeStep], Awaitable[str]]
     """Called just before each step: why it must not be done now, "" = it may."""
+    backoff: Backoff = field(default_factory=Backoff)
+    handover_cause: str | None = None
+    """Set while the service on this node is so faulty that it asks for a handover, which counts as a failure."""
+    _interrupted_ms: int | None = None
+    """Since when clients have been without full service."""
     _timer: asyncio.TimerHandle | None = None
     _unrecorded: bool = False
     """The order to leave the volume could not be recorded."""
@@ -60,6 +69,11 @@ class VolumeRuntime:
     def may_serve(self) -> bool:
         """As the machine's, also after a restart of hactld."""
         return self.machine.may_serve or (self.machine.holding and self._unrecorded)
+
+    @property
+    def overdue(self) -> bool:
+        """This node is responsible for the volume, and has kept clients waiting for longer than a usual failover."""
+        return self._interrupted_ms is not None and self.now_ms() - self._interrupted_ms >= REPORT_MS
 
     def progress(self) -> int:
         """For the leader (`messages.VolumeReport`)."""
@@ -74,7 +88,21 @@ class VolumeRuntime:
         for run in runs:
             self.launch(run)
         self._set_timer()
+        self._note_failures(before, event)
         self._tell_observers(before, event)
+
+    def _note_failures(self, before: Volume, event: VolumeEvent) -> None:
+        after = self.machine
+        if after.phase is before.phase:
+            return
+        if after.phase in (VolumePhase.SERVING, VolumePhase.STANDBY):
+            self._interrupted_ms = None
+        elif self._interrupted_ms is None:
+            self._interrupted_ms = self.now_ms()
+        if after.phase is VolumePhase.LEAVING and before.phase is not VolumePhase.STUCK and not after.stop:
+            recurs = isinstance(event, StepFailed) and (event.damaged or (event.silent and event.step in VOLUME_STEPS))
+            if cause := after.failure if recurs else self.handover_cause:
+                self.backoff = self.backoff.failed(cause, self.now_ms())
 
     def tick(self) -> None:
         self.feed(TimePassed(now_ms=self.now_ms()))
@@ -84,6 +112,9 @@ class VolumeRuntime:
         now_ms, holding = self.now_ms(), self.machine.holding
         if assignment.order > self.machine.order and mine and not holding:
             self.executor.timeline.begin(assignment)
+            self._interrupted_ms = now_ms - (assignment.outage_ms or 0)
+        if assignment.stop:  # The administrator has the chance to remove the cause, so the next start does not wait.
+            self.backoff = Backoff()
         if assignment.order > self.machine.order and not mine and holding:
             self._record_withdrawal(assignment.order)
         self.feed(TimePassed(now_ms=now_ms))

@@ -29,6 +29,8 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
   9. A step may hang for ever: a blocked call cannot be cancelled. Then the leader gives the volume to another node
      (`placement.py`), once this one reports that it cannot open the address any more (`may_serve`). What the step still
      does when it ends is undone by rule 4; what it still writes, the disk refuses.
+ 10. A broken service (`health/verdict.py`) is repaired behind a closed gate, and opened again under rules 2 and 3. It
+     stays closed while the client network is down: clients cannot renew their NFS leases then, so rule 3 must apply.
 """
 
 from __future__ import annotations
@@ -61,13 +63,14 @@ class VolumePhase(StrEnum):
     MOUNTING = "mounting"
     EXPORTING = "exporting"
     WAITING = "waiting"
-    """For the end of the old lease; everything else is ready."""
+    """For the end of the old lease, or for the client network; everything else is ready."""
     VERIFYING = "verifying"
     OPENING = "opening"
     RECLAIMING = "reclaiming"
     """Clients present the opens and locks that they had."""
     SERVING = "serving"
     SUSPENDED = "suspended"
+    REPAIRING = "repairing"
     LEAVING = "leaving"
     STUCK = "stuck"
     """An attempt to leave failed; it is repeated."""
@@ -91,6 +94,8 @@ class VolumeStep(StrEnum):
     OPEN = "open"
     """Give the gate to node watch, then wake the clients."""
     WATCH_GRACE = "watch-grace"
+    RESET = "reset"
+    """Close the gate and wait for that, BEFORE anything is repaired. Settled: nfsd still runs."""
     SHUT = "shut"
     UNEXPORT = "unexport"
     UNTRACK = "untrack"
@@ -153,7 +158,24 @@ class NoticeReceived:
     now_ms: int
 
 
-VolumeEvent = Assigned | StepDone | StepFailed | LeaseChanged | TimePassed | NoticeReceived
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepairWanted:
+    """`served_ms`: when clients were last known to reach the server."""
+
+    served_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NetworkChanged:
+    """The host's interface to the client network failed or came back. `served_ms`: as in `RepairWanted`."""
+
+    connected: bool
+    served_ms: int
+
+
+VolumeEvent = (
+    Assigned | StepDone | StepFailed | LeaseChanged | TimePassed | NoticeReceived | RepairWanted | NetworkChanged
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -194,6 +216,10 @@ class Volume:
     wait_until_ms: int = 0
     epoch_above: int = 0
     lease: bool = False
+    connected: bool = True
+    """The client network is up."""
+    broken_ms: int | None = None
+    """A repair is due, and clients may have been cut off since then."""
     running: VolumeStep | None = None
     asked_ms: int = 0
     """When the running step began."""
@@ -250,6 +276,11 @@ class Volume:
             case NoticeReceived():
                 now = replace(self, now_ms=event.now_ms)
                 return (replace(now._again(0), noticed=True) if now.phase in CHECKED_PHASES else now)._proceed()
+            case RepairWanted():
+                return self._broken(event.served_ms)._proceed()
+            case NetworkChanged():
+                changed = replace(self, connected=event.connected)
+                return (changed if event.connected else changed._broken(event.served_ms))._proceed()
             case StepDone() | StepFailed() if event.step is not self.running:
                 return self, ()  # it was asked for by an earlier life
             case StepDone():
@@ -275,6 +306,14 @@ class Volume:
             wait_until_ms=wait,
             epoch_above=max(event.epoch_above, self.epoch_above),
         )
+
+    def _broken(self, served_ms: int) -> Volume:
+        return replace(self, broken_ms=served_ms) if self.exposed and self.broken_ms is None else self
+
+    def _repair(self) -> tuple[Volume, tuple[RunStep, ...]]:
+        assert self.broken_ms is not None
+        since_ms = self.broken_ms if self.phase in SERVED else min(self.broken_ms, self.suspended_ms)
+        return replace(self, broken_ms=None, suspended_ms=since_ms)._run(VolumePhase.REPAIRING, VolumeStep.RESET)
 
     def _run(self, phase: VolumePhase, step: VolumeStep, *, forced: bool = False) -> tuple[Volume, tuple[RunStep, ...]]:
         exposed = self.exposed or step is VolumeStep.OPEN
@@ -327,8 +366,10 @@ class Volume:
                 return self, ()
             case _ if not self.mine:
                 return self._leave("assigned to another node" if not self.stop else "stopped")
+            case VolumePhase.WAITING | VolumePhase.RECLAIMING | VolumePhase.SERVING if self.broken_ms is not None:
+                return self._repair()
             case VolumePhase.WAITING:
-                if not self.lease or self.now_ms < self.wait_until_ms:
+                if not (self.lease and self.connected) or self.now_ms < self.wait_until_ms:
                     return self, ()
                 if self._shut_too_long():
                     return self._run(VolumePhase.EXPORTING, VolumeStep.UNEXPORT)
@@ -393,8 +434,12 @@ class Volume:
                 return self._run(*_TAKE[step])
             case (VolumePhase.EXPORTING, _):
                 return replace(self, phase=VolumePhase.WAITING, suspended_ms=self.now_ms)._proceed()
+            case (VolumePhase.REPAIRING, _) if event.settled:
+                return replace(self, phase=VolumePhase.WAITING)._proceed()
+            case (VolumePhase.REPAIRING, _):
+                return self._run(VolumePhase.EXPORTING, VolumeStep.TRACK)
             case (VolumePhase.VERIFYING, _):
-                if not self.lease or self.stale:
+                if not (self.lease and self.connected) or self.stale:
                     return replace(self, phase=VolumePhase.WAITING)._proceed()
                 return self._run(VolumePhase.OPENING, VolumeStep.OPEN)
             case (VolumePhase.OPENING, _) if self.stale:
@@ -404,6 +449,8 @@ class Volume:
                 return replace(self._again(GRACE_POLL_MS), phase=VolumePhase.RECLAIMING, open_failures=0)._proceed()
             case (VolumePhase.RECLAIMING, VolumeStep.WATCH_GRACE) if event.settled:
                 return replace(self, phase=VolumePhase.SERVING)._proceed()
+            case (VolumePhase.SUSPENDED, _) if self.broken_ms is not None:
+                return self._repair()
             case (VolumePhase.SUSPENDED, _) if self.lease and not self.stale:
                 if self._shut_too_long():
                     return self._run(VolumePhase.EXPORTING, VolumeStep.UNEXPORT)
@@ -421,7 +468,7 @@ class Volume:
         if step is not VolumeStep.FORGET:
             return self._run(VolumePhase.LEAVING, VolumeStep.FORGET)
         left = replace(self, phase=VolumePhase.STANDBY, stop=False, lost=False, stuck=False, leaving_for="")
-        return replace(left, doubt_ms=None, open_failures=0)._proceed()
+        return replace(left, doubt_ms=None, broken_ms=None, open_failures=0)._proceed()
 
     def _try_opening_again(self) -> bool:
         """An address that stayed shut because the lease was short comes up later; one that never does is a fault."""
@@ -431,6 +478,9 @@ class Volume:
         why = "after a notice: " if self.prompted else ""
         failed = replace(self, failure=f"{event.step}: {why}{event.text}")
         match self.phase:
+            case VolumePhase.LEAVING if event.step is VolumeStep.RELEASE:
+                # Nothing is mounted any more, and the disk may be gone for good. `hactl volume stop` records the stop.
+                return failed._run(VolumePhase.LEAVING, VolumeStep.FORGET)
             case VolumePhase.LEAVING:
                 again_ms = self.now_ms + STUCK_RETRY_MS
                 return replace(failed, phase=VolumePhase.STUCK, stuck=True, next_check_ms=again_ms), ()

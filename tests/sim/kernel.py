@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from fencing.errors import PortError
 from fencing.testing.fake import FakeLabels
 from fs.errors import Busy, NotPossible
+from fs.health.faults import ServiceCheck
 from fs.model import GateMessages, GraceStatus, VolumeSpec
 
 from .disk import SUPERBLOCK, Path, Write, pack, unpack
@@ -190,6 +191,12 @@ class SimVolumeService:
     def damaged(self) -> bool:
         mount = self._kernel.mounts.get(self._name)
         return mount is not None and mount.broken
+
+    def check(self, served: bool) -> ServiceCheck:
+        return ServiceCheck()
+
+    def thaw(self) -> None:
+        pass
 
     def io_done(self) -> int:
         return self._path.answered

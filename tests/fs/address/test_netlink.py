@@ -24,7 +24,8 @@ from fs.model import VolumeSpec
 def gate_messages(spec: VolumeSpec) -> tuple[bytes, bytes]:
     namespace = Namespace("v1")
     networks = {network: tuple(group) for network, group in groupby(spec.interfaces, lambda each: each.network)}
-    links = (Link(name="", index=index, mac=b"", interfaces=each) for index, each in enumerate(networks.values(), 5))
+    numbered = enumerate(networks.values(), 5)
+    links = (Link(name="", index=index, parent=2, mac=b"", interfaces=each) for index, each in numbered)
     namespace.links = tuple(links)
     served = ServedAddress(spec, namespace, cast(BackgroundThread, None))
     gate = served.gate()
@@ -98,7 +99,7 @@ def test_replies_leave_through_the_gateway_beside_the_address_that_the_client_us
         both = replace(spec, address_cidr="10.77.1.52/24,10.77.2.50/24").interfaces
         present = namespace.present()
         namespace.links = tuple(
-            Link(name=name, index=present[name], mac=b"", interfaces=(each,))
+            Link(name=name, index=present[name], parent=2, mac=b"", interfaces=(each,))
             for name, each in zip(("service", "service2"), both, strict=True)
         )
         served = ServedAddress(spec, namespace, cast(BackgroundThread, None))

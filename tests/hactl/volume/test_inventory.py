@@ -19,6 +19,7 @@ from fencing.mirror import members
 from fencing.model import Identity
 from fencing.port import Lun
 from fencing.testing.fake import FakeLogicalUnit, fake_lun
+from fs.health.faults import ServiceCheck
 from hactl.background import Background
 from hactl.cluster.messages import OrderNumber, VolumeChange
 from hactl.errors import HaError
@@ -36,6 +37,7 @@ from tests.fencing.conftest import CLUSTER, label_for
 T = TypeVar("T")
 WWIDS = ("naa.1", "naa.2")
 LABEL = replace(label_for(*WWIDS), stack="lvm")
+IDLE_SERVICE = {"prepare": lambda: None, "check": lambda served: ServiceCheck()}
 
 
 class Disks:
@@ -56,7 +58,7 @@ class Disks:
         monkeypatch.setattr(disks, "ANSWER_S", 0.05)
         monkeypatch.setattr(inventory, "open_lun", self.open)
         monkeypatch.setattr(inventory, "partition", lambda device, number: f"{device}{number}")
-        monkeypatch.setattr(inventory, "VolumeService", lambda spec: SimpleNamespace(prepare=lambda: None))
+        monkeypatch.setattr(inventory, "VolumeService", lambda spec: SimpleNamespace(**IDLE_SERVICE))
 
     def listed(self) -> list[Disk]:
         return [Disk(device=name, wwid=wwid, size_bytes=1 << 40, label=None) for wwid, name in self.names.items()]
@@ -101,7 +103,7 @@ def node(seen: Disks, tmp_path: Path) -> Inventory:
         config=config,  # type: ignore[arg-type]
         records=Records(tmp_path / "stable", tmp_path / "boot"),
         state_check=SimpleNamespace(trouble=""),  # type: ignore[arg-type]
-        gate=SimpleNamespace(),  # type: ignore[arg-type]
+        gate=SimpleNamespace(is_open=lambda volume: False),  # type: ignore[arg-type]
         clock=HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 0.0, pause_s=lambda seconds: None),
         log=lambda line: None,
         changed=lambda: None,

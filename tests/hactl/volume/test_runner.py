@@ -75,7 +75,7 @@ class Ports:
     def prepare(self) -> None:
         pass
 
-    ensure_prepared = assemble = disassemble = prepare
+    ensure_prepared = assemble = disassemble = thaw = prepare
     handle = None
 
     def mount(self) -> str:
@@ -102,6 +102,10 @@ class Ports:
 
     def flush(self) -> None:
         self._call("flush")
+
+    def reset(self) -> bool:
+        self._call("reset")
+        return True
 
     def start_tracking(self) -> None:
         self._call("track")

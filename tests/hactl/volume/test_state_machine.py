@@ -326,6 +326,16 @@ def test_a_stop_marks_the_label_before_the_handle_is_forgotten() -> None:
     assert asked[-2:] == [Step.RELEASE, Step.FORGET]
 
 
+def test_a_node_that_cannot_write_the_stop_to_the_label_releases_the_volume_anyway() -> None:
+    """Its disk may be gone for good, and the node would stay stuck."""
+    volume, _ = feed(serving(), others(stop=True))
+    while volume.running is not Step.RELEASE:
+        assert volume.running is not None
+        volume, _ = feed(volume, StepDone(step=volume.running))
+    volume, _ = feed(volume, StepFailed(step=Step.RELEASE, text="no path"), StepDone(step=Step.FORGET))
+    assert volume.phase is Phase.STANDBY
+
+
 def test_a_failed_acquisition_is_reported_and_not_repeated_on_the_same_word() -> None:
     volume, _ = feed(Volume(name="v1"), mine())
     volume, runs = feed(volume, StepFailed(step=Step.ACQUIRE, text="foreign key"))

@@ -1,0 +1,81 @@
+"""Checks one volume's service. It changes nothing, and it has a thread of its own, because the volume's worker thread
+may be waiting for the disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+
+from fs.address._namespace import Link, Namespace
+from fs.health import _network
+from fs.health._network import Finding
+from fs.health._probes import NfsProbe, WriteProbe
+from fs.health.faults import ServiceCheck, ServiceFault
+from fs.model import Mounted, VolumeSpec
+from fs.mount._mount import MountPoint
+from fs.nfs._nfsd import Server
+from fs.nfs._tracking import Tracker
+
+_FILE_SYSTEM_EVERY = 2
+"""The file system is checked at every second call: no repair depends on it."""
+
+
+class Inspector:
+    def __init__(
+        self, spec: VolumeSpec, server: Server, tracker: Tracker, mount: MountPoint, io_done: Callable[[], int]
+    ) -> None:
+        self._spec = spec
+        self._server = server
+        self._tracker = tracker
+        self._mount = mount
+        self._io_done = io_done
+        self._namespace = Namespace(spec.name, spec.first_name)
+        self._nfs = NfsProbe(spec.interface.version)
+        self._write = WriteProbe(mount.path)
+        self._file_system_due = 0
+
+    @property
+    def frozen(self) -> bool:
+        """May be read by any thread."""
+        return self._write.waiting
+
+    def check(self, links: Collection[Link], routed: Collection[str], *, served: bool) -> ServiceCheck:
+        """Of a volume that is not served here, only the host's network interfaces are checked."""
+        if not links:  # The volume was never prepared, and the reason is reported elsewhere.
+            return ServiceCheck()
+        self._namespace.enter()
+        faults = dict(_network.host_faults(self._namespace, links))
+        if not served:
+            self._nfs.close()
+            return ServiceCheck(faults=faults)
+        faults.update(_network.link_faults(self._namespace, links, routed))
+        if self._spec.clients:
+            faults.update(self._server_faults())
+        if self._file_system_due <= 0:
+            found = dict(self._file_system_faults())
+            self._file_system_due = 0 if found else _FILE_SYSTEM_EVERY
+            faults.update(found)
+        self._file_system_due -= 1
+        return ServiceCheck(faults=faults, io_done=self._io_done() if ServiceFault.NO_REPLY in faults else 0)
+
+    def _server_faults(self) -> Iterator[Finding]:
+        if not self._tracker.works():
+            yield ServiceFault.TRACKER, f"the client-tracking daemon {self._tracker.name} is not running"
+        if self._nfs.answered():
+            return
+        # The control files are read only now: they wait for a mutex that all NFS servers of the host share.
+        if self._server.threads() and self._server.listening():
+            yield ServiceFault.NO_REPLY, "nfsd does not reply"
+        else:
+            yield ServiceFault.NFSD, "nfsd is stopped"
+
+    def _file_system_faults(self) -> Iterator[Finding]:
+        path = self._mount.path
+        if self._mount.mounted() is not Mounted.OURS:
+            yield ServiceFault.MOUNT, f"the file system is no longer mounted on {path}"
+        elif not self._write.answered():
+            yield ServiceFault.FROZEN, f"the file system is frozen, and writes wait; next: `fsfreeze -u {path}`"
+
+    def close(self) -> None:
+        self._nfs.close()
+        self._write.close()
+        self._namespace.leave()

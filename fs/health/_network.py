@@ -1,0 +1,88 @@
+"""Checks the way between clients and a volume: the host's interface, the volume's link, floating IP and routes.
+
+The checks run twice a second, so they use ioctls and unconnected sockets. Decoding netlink dumps costs ten times more.
+No packet is sent.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import socket
+import struct
+from collections.abc import Collection, Iterable, Iterator
+
+from fs.address._namespace import Link, Namespace
+from fs.errors import NotPossible
+from fs.health.faults import ServiceFault
+from fs.model import Interface
+
+_SIOCGIFNAME, _SIOCGIFFLAGS = 0x8910, 0x8913
+_IFF_UP, _IFF_RUNNING = 0x1, 0x40
+_BY_INDEX, _FLAGS = struct.Struct("=16si20x"), struct.Struct("=16sH22x")
+"""Two views of `struct ifreq`."""
+_BEYOND_GATEWAY = {4: "240.0.0.1", 6: "100::1"}
+"""Reserved addresses, which only a default route covers."""
+_DISCARD_PORT = 9
+
+Finding = tuple[ServiceFault, str]
+
+
+def host_faults(namespace: Namespace, links: Iterable[Link]) -> Iterator[Finding]:
+    """Checks the host's interfaces that carry these links."""
+    for link in links:
+        network, found = link.interfaces[0].network, _interface(namespace.host_socket, link.parent)
+        if found is None:  # A VLAN or bond that was created again has another index.
+            try:
+                found = _interface(namespace.host_socket, namespace.parent(link.interfaces[0]))
+            except NotPossible:
+                pass
+        if found is None:
+            yield ServiceFault.NETWORK, f"no interface is in the client network {network}"
+        elif not found[1] & _IFF_UP:
+            yield ServiceFault.NETWORK, f"interface {found[0]} to the client network {network} is down"
+        elif not found[1] & _IFF_RUNNING:
+            yield ServiceFault.NETWORK, f"interface {found[0]} to the client network {network} has no carrier"
+
+
+def link_faults(namespace: Namespace, links: Iterable[Link], routed: Collection[str]) -> Iterator[Finding]:
+    """Checks these links from inside the namespace. `routed` names those that must have a default route."""
+    for link in links:
+        found = _interface(namespace.netlink.socket, link.index)
+        if found is None or not found[1] & _IFF_UP:
+            yield ServiceFault.LINK, f"link {link.name} in namespace {namespace.name} is missing or down"
+            continue
+        for interface in link.interfaces:
+            yield from _address_faults(interface, link.name in routed)
+
+
+def _address_faults(interface: Interface, routed: bool) -> Iterator[Finding]:
+    network = interface.network
+    neighbour = network[0] if interface.ip == network[1] else network[1]
+    family = socket.AF_INET if interface.version == 4 else socket.AF_INET6
+    with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        try:
+            probe.bind((str(interface.ip), 0))
+            probe.connect((str(neighbour), _DISCARD_PORT))
+            if routed:
+                probe.connect((_BEYOND_GATEWAY[interface.version], _DISCARD_PORT))
+        except OSError as error:
+            if error.errno == errno.EADDRNOTAVAIL:
+                yield ServiceFault.ADDRESS, f"the floating IP {interface.ip} is missing"
+            elif error.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH):
+                yield ServiceFault.ROUTE, f"a route from the floating IP {interface.ip} to clients is missing"
+            else:
+                raise
+
+
+def _interface(in_namespace: socket.socket, index: int) -> tuple[str, int] | None:
+    """Returns the name and flags of an interface in the socket's namespace, or None if it does not exist."""
+    try:
+        name, _ = _BY_INDEX.unpack(fcntl.ioctl(in_namespace, _SIOCGIFNAME, _BY_INDEX.pack(b"", index)))
+        _, flags = _FLAGS.unpack(fcntl.ioctl(in_namespace, _SIOCGIFFLAGS, _FLAGS.pack(name, 0)))
+    except OSError as error:
+        if error.errno != errno.ENODEV:
+            raise
+        return None
+    return name.partition(b"\0")[0].decode(errors="backslashreplace"), flags

@@ -1,0 +1,89 @@
+"""Requests that show whether nfsd and the file system respond. Each may stay unanswered without blocking its caller."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from pathlib import Path
+
+from fs.address.peers import NFS_PORT
+from fs.nfs.requests import NULL_CALL, NULL_REPLY_BYTES
+
+_WAIT_S = 0.05
+"""A reply that takes longer is collected by the next call."""
+_CALLS_PER_CONNECTION = 4
+"""A new connection also tests the listener, but costs more than a request."""
+
+
+class NfsProbe:
+    """Sends NFSv4 NULL requests over the loopback interface of the calling thread's network namespace.
+
+    An nfsd thread must be free to reply. Any other NFSv4.1 request needs a session, which would make hactld a client
+    that the next primary waits for."""
+
+    def __init__(self, ip_version: int) -> None:
+        self._server = ("127.0.0.1" if ip_version == 4 else "::1", NFS_PORT)
+        self._connection: socket.socket | None = None
+        self._calls = 0
+        self._missing_bytes = 0
+
+    def answered(self) -> bool:
+        """Sends a request unless one is waiting, and returns whether its reply has arrived."""
+        try:
+            if self._connection is None:
+                self._connection = socket.create_connection(self._server, timeout=_WAIT_S)
+            if not self._missing_bytes:
+                self._connection.sendall(NULL_CALL)
+                self._missing_bytes, self._calls = NULL_REPLY_BYTES, self._calls + 1
+            while self._missing_bytes:
+                received = self._connection.recv(self._missing_bytes)
+                if not received:
+                    raise ConnectionResetError
+                self._missing_bytes -= len(received)
+        except TimeoutError:
+            return False
+        except OSError:
+            self.close()
+            return False
+        if self._calls >= _CALLS_PER_CONNECTION:
+            self.close()
+        return True
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        self._calls = self._missing_bytes = 0
+        if connection is not None:
+            connection.close()
+
+
+class WriteProbe:
+    """Finds out whether a file system is frozen, without writing to it.
+
+    Linux has no call that reports this. rmdir(2) waits for write access to the mount before it looks the name up
+    (`mnt_want_write` in fs/namei.c), so removing a name that does not exist blocks exactly as a client's write does."""
+
+    def __init__(self, mount_point: Path) -> None:
+        self._missing = mount_point / ".hactl-write-probe"
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix=f"probe-{mount_point.name}")
+        self._request: Future[None] | None = None
+
+    @property
+    def waiting(self) -> bool:
+        """May be read by any thread."""
+        request = self._request
+        return request is not None and not request.done()
+
+    def answered(self) -> bool:
+        """Starts a request unless one is waiting, and returns whether it has ended."""
+        if self._request is None or self._request.done():
+            self._request = self._thread.submit(self._ask)
+        return bool(wait([self._request], _WAIT_S).done)
+
+    def _ask(self) -> None:
+        with contextlib.suppress(OSError):
+            os.rmdir(self._missing)
+
+    def close(self) -> None:
+        self._thread.shutdown(wait=False)

@@ -1,0 +1,38 @@
+"""What one check of a volume's service can find (pure)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+
+class ServiceFault(StrEnum):
+    """The values appear in JSON and in metrics. Of several faults, the earliest in this list is taken for the cause."""
+
+    NETWORK = "network"
+    """The host's interface to the client network is missing, is down, or has no carrier."""
+    LINK = "link"
+    """The volume's macvlan link is missing or down."""
+    TRACKER = "client-tracking"
+    NFSD = "nfsd"
+    ADDRESS = "floating-ip"
+    ROUTE = "route"
+    MOUNT = "mount"
+    FROZEN = "frozen"
+    """A request for write access to the file system is waiting."""
+    NO_REPLY = "no-reply"
+    """An NFS request to the volume's own server is waiting."""
+    GATE = "gate"
+    """Node watch blocks the floating IP."""
+    UNCHECKED = "unchecked"
+    """The check itself failed or has not finished."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceCheck:
+    """Each fault comes with a sentence for the administrator."""
+
+    faults: Mapping[ServiceFault, str] = field(default_factory=dict)
+    io_done: int = 0
+    """Changes while the disks complete I/O. It is read only while an NFS request is waiting."""

@@ -1,0 +1,93 @@
+"""Runs the checks of one volume on this node, and carries out what `verdict.py` decides."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass, field
+
+from fs.health.faults import ServiceCheck, ServiceFault
+from hactl.journal import ERROR, NOTICE, WARNING
+from hactl.volume.health.verdict import REPORT_MS, Health, HealthVerdict
+from hactl.volume.runner import VolumeRuntime
+from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted
+
+
+@dataclass(slots=True)
+class HealthMonitor:
+    """All methods run on the event loop."""
+
+    runtime: VolumeRuntime
+    health: Health = field(default_factory=Health)
+    repairs: Counter[ServiceFault] = field(default_factory=Counter)
+    """Since hactld started."""
+    _shown: tuple[object, ...] = ()
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        while True:
+            with self.runtime.background.attempt(f"checking the health of volume {self.runtime.name}"):
+                await self._check()
+            await asyncio.sleep(self.health.next_check_ms / 1000)
+
+    async def _check(self) -> None:
+        before = self.runtime.machine
+        served = before.phase in SERVED
+        checking = asyncio.ensure_future(self.runtime.executor.check_service(served))
+        while not (await asyncio.wait([checking], timeout=REPORT_MS / 1000))[0]:
+            self._judge(ServiceCheck(faults={ServiceFault.UNCHECKED: "the health check does not finish"}))
+        try:
+            check = checking.result()
+        except Exception as error:
+            check = ServiceCheck(faults={ServiceFault.UNCHECKED: f"the health check failed: {error}"})
+        after = self.runtime.machine
+        if served and (after.phase not in SERVED or after.progress != before.progress):
+            # The state machine took the service apart meanwhile.
+            network = check.faults.get(ServiceFault.NETWORK)
+            check = ServiceCheck(faults={ServiceFault.NETWORK: network} if network else {})
+        self._judge(check)
+
+    def _judge(self, check: ServiceCheck) -> None:
+        runtime, before = self.runtime, self.health.verdict
+        self.health = health = self.health.after(check, runtime.now_ms())
+        if health.verdict != before:
+            self._log(before, health.verdict)
+        if health.connected != runtime.machine.connected:
+            runtime.tick()
+            runtime.feed(NetworkChanged(connected=health.connected, served_ms=health.healthy_ms))
+        if health.verdict.repair:
+            self._repair(health.verdict)
+        own_fault = health.verdict.hand_over and health.connected
+        runtime.handover_cause = health.verdict.text if own_fault else None
+        shown = (health.verdict, health.blocker, runtime.overdue)
+        if shown != self._shown:
+            self._shown = shown
+            runtime.changed()
+
+    def _repair(self, verdict: HealthVerdict) -> None:
+        assert verdict.fault is not None
+        self.repairs[verdict.fault] += 1
+        if verdict.fault is ServiceFault.TRACKER:  # Clients continue meanwhile.
+            self.runtime.background.start(self._restart_tracking())
+        else:
+            self.runtime.tick()
+            self.runtime.feed(RepairWanted(served_ms=self.health.healthy_ms))
+
+    async def _restart_tracking(self) -> None:
+        try:
+            await self.runtime.executor.on_service(lambda service: service.restart_tracking())
+        except Exception as error:
+            self.runtime.log(f"{ERROR}volume={self.runtime.name} client tracking was not restarted: {error}")
+
+    def _log(self, before: HealthVerdict, verdict: HealthVerdict) -> None:
+        subject = f"volume={self.runtime.name}"
+        if verdict.fault is None:
+            if not before.repair:
+                self.runtime.log(f"{NOTICE}{subject} fault={before.fault} is no longer found")
+            return
+        action = ""
+        if verdict.repair:
+            action = "; repairing it"
+        elif verdict.hand_over and self.runtime.machine.holding:
+            action = "; the volume moves if another node is ready"
+        self.runtime.log(f"{WARNING}{subject} fault={verdict.fault}: {verdict.text}{action}")

@@ -1,0 +1,181 @@
+"""Decides what follows from the checks of a volume's service: nothing, a repair, a handover, or a report. Pure.
+
+Rules
+  H1  A fault counts only when consecutive checks have found it for its `confirm_ms`.
+  H2  What this node can restore is repaired in place. After `FREE_REPAIRS` within `REPAIR_WINDOW_MS`, further repairs
+      back off, and the node asks for a handover if the fault is likely to be its own.
+  H3  A handover is only a request. The leader grants it if another node is ready, so a fault that all nodes share
+      moves nothing. A node whose client network was down is not ready until that has been up for a while.
+  H4  A frozen file system is an administrator's decision, and it explains a server that does not reply. It is only
+      reported.
+  H5  A server that does not reply while its disks complete I/O is overloaded. Another node would be no faster, so this
+      is only reported. After `STALLED_MS` without a reply and without I/O, the node asks for a handover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum
+
+from fs.health.faults import ServiceCheck, ServiceFault
+
+CHECK_EVERY_MS = 500
+CONFIRM_MS = 50
+NETWORK_CONFIRM_MS = CHECK_EVERY_MS + 200
+"""When a common switch fails, the backup nodes have checked and reported their own interfaces within this time."""
+REPORT_MS = 2500
+"""A delay that is shorter is not worth a report. A report must be in `hactl status` within 5 s."""
+STALLED_MS = 20_000
+"""Longer than the 15 s for which nfsd waits for gssproxy."""
+FREE_REPAIRS = 3
+REPAIR_WINDOW_MS = 60_000
+REPAIR_PAUSE_MS, REPAIR_PAUSE_MAX_MS = 2000, 16_000
+SETTLE_MS, SETTLE_MAX_MS = 2000, 32_000
+"""How long the client network must be up before the node is ready. It doubles with each loss in `FLAP_WINDOW_MS`."""
+FLAP_WINDOW_MS = 30_000
+
+
+class Remedy(Enum):
+    REPAIR = "repair"
+    REPAIR_OR_HAND_OVER = "repair, or hand over if it recurs"
+    HAND_OVER = "hand over"
+    REPORT = "report"
+
+
+@dataclass(frozen=True, slots=True)
+class FaultPolicy:
+    confirm_ms: int
+    remedy: Remedy
+
+
+POLICIES = {
+    ServiceFault.NETWORK: FaultPolicy(NETWORK_CONFIRM_MS, Remedy.HAND_OVER),
+    ServiceFault.LINK: FaultPolicy(CONFIRM_MS, Remedy.REPAIR_OR_HAND_OVER),
+    ServiceFault.TRACKER: FaultPolicy(CONFIRM_MS, Remedy.REPAIR_OR_HAND_OVER),
+    ServiceFault.NFSD: FaultPolicy(CONFIRM_MS, Remedy.REPAIR_OR_HAND_OVER),
+    # Without BPF, a starved node loses these for a moment whenever it renews its lease late. That must not move it.
+    ServiceFault.ADDRESS: FaultPolicy(CHECK_EVERY_MS, Remedy.REPAIR),
+    ServiceFault.ROUTE: FaultPolicy(CHECK_EVERY_MS, Remedy.REPAIR),
+    ServiceFault.MOUNT: FaultPolicy(CHECK_EVERY_MS, Remedy.HAND_OVER),
+    ServiceFault.FROZEN: FaultPolicy(REPORT_MS, Remedy.REPORT),
+    ServiceFault.NO_REPLY: FaultPolicy(REPORT_MS, Remedy.REPORT),
+    ServiceFault.GATE: FaultPolicy(REPORT_MS, Remedy.REPORT),
+    ServiceFault.UNCHECKED: FaultPolicy(0, Remedy.REPORT),
+}
+REPAIRABLE = tuple(
+    fault for fault, policy in POLICIES.items() if policy.remedy in (Remedy.REPAIR, Remedy.REPAIR_OR_HAND_OVER)
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HealthVerdict:
+    """Without a fault the service is healthy. A fault with neither `repair` nor `hand_over` is only reported."""
+
+    fault: ServiceFault | None = None
+    text: str = ""
+    repair: bool = False
+    hand_over: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """What the checks of one volume on one node have shown so far. All times are on the node's monotonic clock."""
+
+    now_ms: int = 0
+    verdict: HealthVerdict = field(default_factory=HealthVerdict)
+    faults: Mapping[ServiceFault, str] = field(default_factory=dict)
+    since_ms: Mapping[ServiceFault, int] = field(default_factory=dict)
+    healthy_ms: int = 0
+    """When a check last found nothing that keeps clients from reaching the server."""
+    io_done: int = 0
+    io_ms: int = 0
+    """When `io_done` last changed, or no request was waiting."""
+    repairs: tuple[tuple[int, str], ...] = ()
+    """The time and the cause of each repair within `REPAIR_WINDOW_MS`."""
+    network_losses: int = 0
+    network_down_ms: int | None = None
+    """When the client network was last seen down."""
+
+    def after(self, check: ServiceCheck, now_ms: int) -> Health:
+        """Returns the state after this check. The caller must carry out a repair that the verdict asks for."""
+        faults = check.faults
+        if ServiceFault.UNCHECKED in faults and ServiceFault.NETWORK in self.faults:
+            faults = {**self.faults, **faults}  # An unknown outcome does not bring the network back.
+        stalled = ServiceFault.NO_REPLY in faults and ServiceFault.FROZEN not in faults
+        reachable = not faults.keys() & {ServiceFault.NETWORK, ServiceFault.UNCHECKED, *REPAIRABLE}
+        health = replace(
+            self._with_network(ServiceFault.NETWORK in faults, now_ms),
+            now_ms=now_ms,
+            faults=faults,
+            since_ms={fault: self.since_ms.get(fault, now_ms) for fault in faults},
+            healthy_ms=now_ms if reachable else self.healthy_ms,
+            io_done=check.io_done,
+            io_ms=self.io_ms if stalled and check.io_done == self.io_done else now_ms,
+            repairs=tuple(repair for repair in self.repairs if now_ms - repair[0] < REPAIR_WINDOW_MS),
+        )
+        verdict = health._judge()
+        if verdict.repair:  # The fault must be confirmed again before the next repair.
+            health = replace(health, repairs=(*health.repairs, (now_ms, verdict.text)), since_ms={})
+        return replace(health, verdict=verdict)
+
+    @property
+    def next_check_ms(self) -> int:
+        """How long to wait for the next check: less than usual if that can confirm a fault."""
+        left_ms = (since_ms + POLICIES[fault].confirm_ms - self.now_ms for fault, since_ms in self.since_ms.items())
+        return min([CHECK_EVERY_MS, *(each for each in left_ms if each > 0)])
+
+    @property
+    def connected(self) -> bool:
+        return self.verdict.fault is not ServiceFault.NETWORK
+
+    @property
+    def blocker(self) -> str | None:
+        """Why this node must not be given the volume (H3)."""
+        if text := self.faults.get(ServiceFault.NETWORK) or self.faults.get(ServiceFault.UNCHECKED):
+            return text
+        if self.network_down_ms is not None and self.now_ms - self.network_down_ms < self._settle_ms:
+            return "its client network has only just come back"
+        return None
+
+    @property
+    def recurring(self) -> str | None:
+        """The cause of repairs that recur, for as long as they do."""
+        if len(self.repairs) <= FREE_REPAIRS:
+            return None
+        return f"the service was repaired more than {FREE_REPAIRS} times in a minute; last cause: {self.repairs[-1][1]}"
+
+    @property
+    def _settle_ms(self) -> int:
+        return min(SETTLE_MS << min(self.network_losses - 1, 8), SETTLE_MAX_MS)
+
+    def _with_network(self, down: bool, now_ms: int) -> Health:
+        if not down:
+            return self
+        losses = self.network_losses
+        if ServiceFault.NETWORK not in self.faults:
+            recent = self.network_down_ms is not None and now_ms - self.network_down_ms < FLAP_WINDOW_MS
+            losses = losses + 1 if recent else 1
+        return replace(self, network_losses=losses, network_down_ms=now_ms)
+
+    def _judge(self) -> HealthVerdict:
+        for fault in ServiceFault:
+            if fault in self.faults and self.now_ms - self.since_ms[fault] >= POLICIES[fault].confirm_ms:
+                return self._verdict_on(fault)
+            if fault in self.faults and fault is ServiceFault.NETWORK:
+                break  # The link and its routes fail with the interface, and no repair would bring them back.
+        return HealthVerdict()
+
+    def _verdict_on(self, fault: ServiceFault) -> HealthVerdict:
+        verdict, remedy = HealthVerdict(fault=fault, text=self.faults[fault]), POLICIES[fault].remedy
+        if fault is ServiceFault.NO_REPLY:
+            if self.now_ms - self.io_ms < REPORT_MS:
+                return replace(verdict, text="nfsd is overloaded: requests wait for a thread while the disks are busy")
+            return replace(verdict, hand_over=self.now_ms - self.io_ms >= STALLED_MS)
+        if fault not in REPAIRABLE:
+            return replace(verdict, hand_over=remedy is Remedy.HAND_OVER)
+        excess = len(self.repairs) - FREE_REPAIRS
+        if excess < 0 or self.now_ms - self.since_ms[fault] >= min(REPAIR_PAUSE_MS << excess, REPAIR_PAUSE_MAX_MS):
+            return replace(verdict, repair=True)
+        text = f"{verdict.text} again after {len(self.repairs)} repairs"
+        return replace(verdict, text=text, hand_over=remedy is Remedy.REPAIR_OR_HAND_OVER)
