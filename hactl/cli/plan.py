@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from hactl.cli.blockers import move_warning
 from hactl.cli.client import Exit, ask, fail
 from hactl.errors import HaError
 
@@ -32,6 +33,9 @@ class Plan:
             stall = self.stall if isinstance(self.stall, str) else self.stall()
             for line in (*self.steps, stall, self._redundancy()):
                 click.echo(f"  {line}")
+            primary = self.volume["server"] if callable(self.stall) else None  # only a move looks its pause up
+            if primary and (warning := move_warning(self.volume["name"], primary)):
+                click.echo(f"  {warning}", err=True)
         if self.backups is not None and not self.backups and self.volume["ready"] and not force:
             what = f"no other node could take volume {self.volume['name']} over afterwards"
             fail(f"{what}; --force does it all the same. Nothing was changed", Exit.REFUSED)
