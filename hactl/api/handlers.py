@@ -7,6 +7,8 @@ import json
 import os
 import uuid
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,15 +17,26 @@ from fencing.errors import FencingError
 from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
+from hactl.api.errands import RECORD_STOP_S
 from hactl.api.keys import key_rows
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
 from hactl.api.server import Api, Args, Verb
 from hactl.api.status import cluster_status
+from hactl.api.stopping import stop_state
+from hactl.cluster import placement
 from hactl.cluster.history import COMMAND, TAKEOVER
-from hactl.cluster.messages import ClientsRequest, PreflightRequest, SnapshotRequest, VolumeChange
+from hactl.cluster.messages import (
+    AddressProbe,
+    ClientsRequest,
+    PreflightRequest,
+    RecordStop,
+    SnapshotRequest,
+    VolumeChange,
+)
 from hactl.config import changes
-from hactl.errors import HaError, RequestRefused
+from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
+from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
 from hactl.volume.local import LocalVolume
 from nodewatch.decode import structure
 
@@ -39,6 +52,7 @@ CHANGING = frozenset(
         "start-without",
         "trial",
         "set-volume",
+        "record-stop",
         "evict",
         "snapshot",
     }
@@ -51,6 +65,8 @@ SNAPSHOT_S = 600.0
 KEYS_S = 5.0
 """How long the disks of one volume may take to show their keys."""
 WATCH_S = 1.0
+PROBE_S = 5.0
+"""A node that has not answered an address probe after this time is taken for one of an older release."""
 
 
 def command_text(verb: str, args: Args) -> str:
@@ -89,12 +105,15 @@ class Handlers:
             "start-without": self.start_without,
             "trial": self.trial,
             "set-volume": self.set_volume,
+            "stop-state": self.stop_state,
+            "record-stop": self.record_stop,
+            "probe-address": self.probe_address,
             "snapshot": self.snapshot,
             "clients": self.clients,
             "evict": self.evict,
             **{verb: partial(self._node.command, verb) for verb in FOR_LEADER},
         }
-        verbs |= {verb: self._recorded(verb, verbs[verb]) for verb in CHANGING - {"trial", "snapshot"}}
+        verbs |= {verb: self._recorded(verb, verbs[verb]) for verb in CHANGING - {"trial", "snapshot", "record-stop"}}
         return await Api(verbs, {"watch": self.watch}, CHANGING).listen(path)
 
     async def metrics(self, args: Args) -> dict[str, Any]:
@@ -257,6 +276,48 @@ class Handlers:
             raise HaError(f"set-volume: {wrong}: are hactl and hactld of the same version?") from wrong
         within_s = GROW_S if change.grow or change.joins else CHANGE_S
         return await self._node.messenger.request(args["node"], change, within_s)
+
+    async def stop_state(self, args: Args) -> dict[str, Any]:
+        """A `stopping.StopState`. Any node can answer, because all of them receive the leader's orders."""
+        node, volume = self._node, args.get("volume", "")
+        facts, plan = node.facts(), node.leader.plan
+        state = stop_state(
+            volume,
+            facts,
+            has_leader=bool(node.view.leader),
+            order=node.assignments.get(volume),
+            wanted=placement.wanted(plan, volume, facts) if plan is not None and facts.reports_of(volume) else None,
+            fenced=node.fenced,
+        )
+        return asdict(state)
+
+    async def record_stop(self, args: Args) -> dict[str, Any]:
+        """Have a node write the stop of a volume that no node holds to its label."""
+        if args.get("node") not in self._node.config.numbers:
+            raise HaError(f"there is no node {args.get('node')!r}")
+        request = RecordStop(ident=uuid.uuid4().hex, volume=args.get("volume", ""), force=bool(args.get("force")))
+        return await self._node.messenger.request(args["node"], request, RECORD_STOP_S + PROBE_S)
+
+    async def probe_address(self, args: Args) -> dict[str, dict[str, Any]]:
+        """The `settings.NodeNetworks` of every node for a floating IP."""
+        nodes = self._node.config.cluster.nodes
+        found = await asyncio.gather(*(self._networks(each.name, args.get("address", "")) for each in nodes))
+        return {
+            each.name: {**networks, "heartbeat_addresses": each.addresses}
+            for each, networks in zip(nodes, found, strict=True)
+        }
+
+    async def _networks(self, name: str, address: str) -> dict[str, Any]:
+        node, seen = self._node, self._node.view.nodes.get(name)
+        if seen is not None and seen.state == "alive" and name not in node.config.votes_only:
+            with suppress(HaError):
+                try:
+                    probe = AddressProbe(ident=uuid.uuid4().hex, address=address)
+                    return await node.messenger.request(name, probe, PROBE_S)
+                except NoAnswer:  # An older release cannot probe, but it lists its addresses for `hactl doctor`.
+                    request = PreflightRequest(ident=uuid.uuid4().hex, session="", act=HOST_FACTS, wwid="", args={})
+                    return {"addresses": (await node.messenger.request(name, request, FACTS_S))["networks"]}
+        return {"answered": False}
 
     async def snapshot(self, args: Args) -> dict[str, Any]:
         """Have the node that serves a volume do something with its snapshots."""

@@ -1,13 +1,8 @@
-"""`hactl check` and `hactl volume add`: they work on the disks of this node, and hactld finds out afterwards."""
+"""`hactl check`, and `hactl volume add`, `check` and `remove`. `hactl/volume/offline.py` does the work on the disks."""
 
 from __future__ import annotations
 
-import ipaddress
-import re
-import subprocess
-import time
-from collections.abc import Collection, Mapping
-from contextlib import AbstractContextManager, closing
+from collections.abc import Collection
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -15,27 +10,21 @@ from typing import Any
 
 import click
 
-from fencing._format import FILE_SYSTEMS, format_volume, remove_volume, stopped_volume
-from fencing.acquisition.acquire import stamp
-from fencing.acquisition.handle import Handle
-from fencing.acquisition.timing import Stopwatch
-from fencing.devices._discover import disks, look_at
-from fencing.devices._disk import open_lun
+from fencing._format import FILE_SYSTEMS
 from fencing.devices._disk import wwid as wwid_of
-from fencing.devices._partitions import partition
-from fencing.label import MIRROR, SINCE, Label, VolumeSettings
-from fencing.mirror import members
-from fencing.model import PROBE_EPOCH
-from fencing.preflight.device_check import CheckResult, check_device
+from fencing.errors import some
+from fencing.label import MIRROR, SINCE, VolumeSettings
+from fencing.preflight.device_check import CheckResult
 from fencing.preflight.promises import Verdict, promise_of
 from fs.errors import FsError
 from fs.mount import superblock
 from fs.mount._assemble import Assembly
-from fs.nfs import _kerberos, _tls, grace
-from fs.nfs.access import chosen
+from fs.mount._check import CheckOutcome
+from fs.nfs import _kerberos, _tls
 from fs.stack import KINDS, Stack
+from hactl.api.stopping import StopState
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail, find
+from hactl.cli.client import Exit, ask, fail, find, wait_until
 from hactl.cli.options import (
     DISK,
     VOLUME,
@@ -43,6 +32,7 @@ from hactl.cli.options import (
     config_option,
     json_option,
     nodes_option,
+    probe_option,
     snapshot_space_option,
     threads_option,
     weight_option,
@@ -50,14 +40,19 @@ from hactl.cli.options import (
 from hactl.cli.plan import Plan, plan_option
 from hactl.config.settings import Config, load
 from hactl.storage_checks.results import PreflightResults
-from hactl.volume.luns import sets as lun_sets
-from hactl.volume.luns.sets import LunSet
-from hactl.volume.record import Records
+from hactl.volume import offline, settings
+from hactl.volume.offline import STABLE as STABLE
+from hactl.volume.offline import NoDisksSeen, StoppedVolume
+from hactl.volume.offline import epochs as epochs
+from hactl.volume.offline import seen_luns as seen_luns
+from nodewatch.decode import structure
 
-NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
 NOT_SERVED = "it is stopped, so no client waits"
 ACCEPT = "accept the risk permanently with --accept-risk"
-STABLE, BOOT = Path("/var/lib/hactl"), Path("/run/hactl")
+FORGET_S = 15.0
+DISCARD_WARNING = """\
+If the log cannot be replayed, it is discarded. THE MOST RECENT CHANGES ARE THEN LOST, including writes that clients
+have synced, and older files may be damaged. Take a snapshot of the LUNs on the storage first."""
 
 
 @click.group()
@@ -72,7 +67,8 @@ def volume() -> None:
 def check(device: str, config: Path, json_wanted: bool) -> None:
     """Is DEVICE fit for a volume? Tries every reservation operation with a scratch key and reads each back.
 
-    On a device in use, only what changes nothing is tried. Exit code 5 if a check failed.
+    A device that is in use or not empty is never reserved: only what changes nothing is tried.
+    Exit code 5 if a check failed.
     """
     results = checked_device(device, load(config))
     each = [asdict(result) for result in results]
@@ -81,17 +77,17 @@ def check(device: str, config: Path, json_wanted: bool) -> None:
         raise SystemExit(int(Exit.DEGRADED))
 
 
-def checked_device(device: str, cluster: Config) -> list[CheckResult]:
-    name = named_wwid(device)
-    with closing(open_lun(device)) as lun:
-        results = check_device(lun.port, cluster.identity.key(PROBE_EPOCH))
-    return [CheckResult(name="unique name", ok=True, detail=name), *results]
+def checked_device(device: str, cluster: Config, overwrite: bool = False) -> list[CheckResult]:
+    name = CheckResult(name="unique name", ok=True, detail=named_wwid(device))
+    return [name, *offline.check_disk(device, cluster, overwrite=overwrite)]
 
 
-def refuse_unfit(device: str, cluster: Config, purpose: str, force: bool, hint: str = "") -> list[str]:
+def refuse_unfit(
+    device: str, cluster: Config, purpose: str, force: bool, hint: str = "", *, overwrite: bool = False
+) -> list[str]:
     """Fails if the device did, unless it is forced: then returns the promises that it breaks, as the preflight names
-    them."""
-    failed = [each for each in checked_device(device, cluster) if not each.ok]
+    them. A disk that is not empty is reserved for the test only with `overwrite`."""
+    failed = [each for each in checked_device(device, cluster, overwrite) if not each.ok]
     if failed and not force:
         bad = "; ".join(f"{each.name}: {each.detail}" for each in failed)
         to_do = f"; use other storage, repair it, or {hint}" if hint else ""
@@ -126,6 +122,7 @@ def known_risks(device: str, accepted: bool) -> list[str]:
 @click.option("--stack", type=click.Choice([kind for kind in KINDS if kind]), help="Joins several disks to one volume.")
 @click.option("--witness", type=DISK, help="With --stack mirror: a small disk on a third array.")
 @click.option("--address", required=True, help="The address that clients mount, with its prefix: 192.0.2.50/24.")
+@probe_option
 @clients_option
 @click.option(
     "--export",
@@ -158,6 +155,7 @@ def volume_add(
     force: bool,
     accept_risk: bool,
     reuse_name: bool,
+    no_probe: bool,
     config: Path,
     **wanted: Any,
 ) -> None:
@@ -166,7 +164,7 @@ def volume_add(
     A disk is named by its WWID, as `hactl doctor` lists it, or by its device file.
     """
     cluster = load(config)
-    check_name(name)
+    settings.check_name(name)
     if export == "none" and wanted["clients"]:
         fail("--export none has no --clients", Exit.USAGE)
     if export == "nfs" and not wanted["clients"]:
@@ -178,7 +176,7 @@ def volume_add(
         wanted="started",
         fstype=fstype,
         stack=stack or "",
-        **times | checked_settings(times, cluster.numbers, **wanted),
+        **times | settings.checked_settings(times, cluster.numbers, **wanted),
     )
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
@@ -188,77 +186,97 @@ def volume_add(
     if witness:
         refuse_older_nodes()
         devices = (*devices, witness)
-    kept_percent = snapshot_percent or 0
-    if kept_percent and not new.stack.startswith("lvm"):
+    if snapshot_percent and not new.stack.startswith("lvm"):
         fail("--snapshot-space is for a volume on LVM: add --stack lvm", Exit.USAGE)
     _kerberos.require(name, new.clients)
     _tls.require(name, new.clients)
     _refuse_known(name, reuse_name)
+    new = replace(new, address=checked_address(name, new.address, new.nodes, ask("status"), probe=not no_probe))
     risks: dict[str, None] = {}
     for device in devices:
-        risks |= dict.fromkeys(refuse_unfit(device, cluster, "a volume", accept_risk, ACCEPT))
+        risks |= dict.fromkeys(refuse_unfit(device, cluster, "a volume", accept_risk, ACCEPT, overwrite=force))
         risks |= dict.fromkeys(known_risks(device, accept_risk))
     new = replace(new, risk=", ".join(risks))
-    label = format_volume(
-        devices,
-        new,
-        cluster.identity,
-        **epochs(name),
-        join=(lambda uuid, parts: Assembly(Stack.of(new.stack, name, uuid, parts), kept_percent))
-        if new.stack
-        else None,
-        witness=witness or "",
-        force=force,
-        say=lambda line: click.echo(f"  {line}"),
+    label = offline.create(
+        devices, new, cluster, witness=witness or "", snapshot_percent=snapshot_percent or 0, overwrite=force, say=say
     )
     ask("rescan", volume=name, after="volume add")
     click.echo(f"volume {name} is ready on {', '.join(devices)}, epoch {label.epoch}; it will be served in a moment")
     if new.clients:
-        click.echo(f"on a client: mount -t nfs4 -o vers=4.2,hard {new.address.partition('/')[0]}:/ /mnt")
+        click.echo(f"on a client: {settings.mount_command(new.address)}")
+
+
+def checked_address(name: str, address: str, nodes: Collection[str], state: dict[str, Any], *, probe: bool) -> str:
+    """The floating IP as the label is to store it. Fails if it is in use, or if none of `nodes` could serve it."""
+    answers = ask("probe-address", address=address)
+    networks = {node: structure(settings.NodeNetworks, each) for node, each in answers.items()}
+    volumes = {each["name"]: each["address"] for each in state["volumes"] if each["name"] != name}
+    servers = nodes or [node["name"] for node in state["nodes"] if not node["votes_only"]]
+    placed, warnings = settings.place_address(address, volumes, networks, servers)
+    for warning in warnings + (settings.refuse_answered(placed, networks) if probe else []):
+        click.echo(f"  warning: {warning}", err=True)
+    if placed != address:
+        say(f"using {placed}, with the prefix of the nodes' network")
+    return placed
+
+
+def say(line: str) -> None:
+    click.echo(f"  {line}")
+
+
+def stop_state(name: str) -> StopState:
+    return structure(StopState, ask("stop-state", volume=name))
+
+
+def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolume:
+    """Fails if the volume is not stopped, or if this node sees none of its disks."""
+    return StoppedVolume.find(name, load(config), partial(stop_state, name), say, force=force)
 
 
 @volume.command("check")
 @click.argument("name", type=VOLUME)
 @click.option("--repair", is_flag=True, help="Correct what is wrong with it. Files that are damaged may be lost.")
+@click.option(
+    "--discard-log", is_flag=True, help="With --repair: discard an XFS log that cannot be replayed. LOSES DATA."
+)
+@click.option("--yes", is_flag=True, help="Do not ask.")
 @plan_option
 @config_option
-def volume_check(name: str, repair: bool, planning: bool, config: Path) -> None:
+def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning: bool, config: Path) -> None:
     """Check the file system of a stopped volume from this node. Exit code 5 if it is damaged.
 
-    Do not start the volume before this ends.
+    The journal is replayed first if that is necessary. Do not start the volume before this command ends.
     """
-    cluster = load(config)
-    before, luns = _stopped(name, cluster)
-    parts = tuple(partition(device, 2) for device in luns.devices.values())
-    kind = superblock.FILE_SYSTEMS[luns.label.fstype]
-    tool = kind.repair if repair else kind.check
-    steps = (f"this node takes {luns.describe()} for itself, and runs `{' '.join(tool)}` on its file system",)
+    before = find("volume", name, ask("status")["volumes"])
+    stopped = find_stopped(name, config)
+    stopped.require_usable()
+    tools = superblock.FILE_SYSTEMS[stopped.luns.label.fstype]
+    if discard_log and not (repair and tools.discard_log):
+        fail("--discard-log needs --repair, and is only for XFS", Exit.USAGE)
+    steps = (
+        f"this node takes {stopped.luns.describe()} for itself, and replays the journal if necessary",
+        f"it runs `{' '.join(tools.repair if repair else tools.check)}` on the file system",
+        *[f"it runs `{' '.join(tools.discard_log)}` if the log cannot be replayed"] * discard_log,
+    )
     Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
-    with _owned(luns, cluster) as (label, handle):
-        stack = label.stack
-        if stack == MIRROR:
-            stack, parts = "", (partition(luns.devices[_leg_to_check(label, handle, repair)], 2),)
-        joined = Assembly(Stack.of(stack, name, label.volume_uuid, parts))
-        try:
-            joined.assemble()
-            status = subprocess.run([*tool, joined.stack.device], check=False).returncode
-        finally:
-            joined.disassemble()
-    if not repair and status == kind.damaged:
-        fail(f"volume {name} is damaged: see above, and repeat this with --repair", Exit.DEGRADED)
-    if status not in (kind.repaired if repair else (0,)):
-        fail(f"{tool[0]} failed with status {status}: see above. Volume {name} may be damaged", Exit.DEGRADED)
+    if discard_log:
+        click.echo(DISCARD_WARNING)
+        if not yes and not click.confirm(f"Discard the log of volume {name} if it cannot be replayed?"):
+            fail("nothing was changed", Exit.REFUSED)
+    try:
+        outcome, errors = stopped.check(repair=repair, discard_log=discard_log)
+    finally:
+        ask("rescan")
+    again = f"`hactl volume check {name} --repair"
+    if outcome is CheckOutcome.LOG_UNUSABLE and repair:
+        loss = "discards it, which loses the most recent changes"
+        fail(f"volume {name} is not repaired: its log cannot be replayed. {again} --discard-log` {loss}", Exit.DEGRADED)
+    if outcome is not CheckOutcome.CLEAN:
+        why = "see above" if outcome is CheckOutcome.DAMAGED else "its journal cannot be replayed"
+        fail(f"volume {name} is damaged: {why}, and repeat this with --repair", Exit.DEGRADED)
+    if errors:
+        say(f"its superblock records {errors} earlier errors; {again}` clears them")
     click.echo(f"volume {name} is in order; `hactl volume start {name}` serves it again")
-
-
-def _leg_to_check(label: Label, handle: Handle, repair: bool) -> str:
-    """After a repair the other one gets a full copy."""
-    if why := members.missing(label, label.wwids):
-        fail(f"volume {label.volume}: {why}", Exit.REFUSED)
-    leg = min(members.having(label, members.COMPLETE))
-    label = members.forgetting(label, members.legs(label) - {leg} if repair else ())
-    stamp(handle, replace(label, epoch=handle.epoch, seq=label.seq + 1), stopwatch=Stopwatch(time.monotonic))
-    return leg
 
 
 def refuse_older_nodes() -> None:
@@ -276,107 +294,55 @@ def refuse_older_nodes() -> None:
 def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path) -> None:
     """Make the disks of a stopped volume ordinary disks again: without label, without reservation.
 
-    Its file system stays on the second partition of each disk, unless --wipe is given.
+    Its file system stays on the second partition of each disk, unless --wipe is given. A volume that has lost some or
+    all of its LUNs can be removed, too.
     """
-    cluster = load(config)
-    before, luns = _stopped(name, cluster, removing=True)
-    devices = list(luns.devices.values())
-    what = "its data is lost" if wipe else "its data stays on them"
-    steps = (f"this node takes label and reservation off {luns.identify()}; {what}", "all nodes forget the volume")
-    Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
-    if not yes and not click.confirm(f"Volume {name} on {luns.identify()} will be no more, {what}. Go on?"):
-        fail("nothing was changed", Exit.REFUSED)
-    with _owned(luns, cluster, whole=False) as (_, handle):
-        remove_volume(handle, devices, with_data=wipe)
-    ask("rescan", volume=name, after="volume remove", removed=luns.label.volume_uuid)
-    click.echo(f"volume {name} is removed; {', '.join(devices)} may be used for something else")
-
-
-def _stopped(name: str, cluster: Config, *, removing: bool = False) -> tuple[dict[str, Any], LunSet]:
-    """A stopped volume and its disks. Fails if it is not stopped, or this node does not see all of them. `removing`:
-    some may have no label any more, since that was interrupted."""
-    before = find("volume", name, ask("status")["volumes"])
-    if before["state"] != "stopped":
-        fail(f"volume {name} is not stopped: `hactl volume stop {name}` first. Nothing was changed", Exit.REFUSED)
-    luns, blank = seen_luns(name, cluster)
-    if luns.gone and not (removing and set(luns.label.wwids) - set(luns.devices) <= blank):
-        fail(f"volume {name}: {luns.gone}. Nothing was changed", Exit.REFUSED)
-    return before, luns
-
-
-def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:
-    """The disks of a volume that this node sees, be it not all of them; and which disks have no label. Fails if there
-    are none, or two such volumes."""
-    seen = [look_at(disk.device) for disk in disks()]
-    found, _ = lun_sets.gather(seen, cluster.cluster.uuid)
-    mine = [luns for luns in found.values() if luns.label.volume == name]
-    if not mine:
-        again = "If it was removed already, restart hactld on the nodes that still report it"
-        fail(f"volume {name}: this node sees none of its disks. {again}. Nothing was changed", Exit.REFUSED)
-    if len(mine) > 1:
-        fail(
-            f"volume {name}: {len(mine)} volumes of this name are seen on this node. Nothing was changed", Exit.REFUSED
-        )
-    return mine[0], {disk.wwid for disk in seen if disk.label is None}
-
-
-def change_stopped(name: str, config: Path, settings: dict[str, Any]) -> None:
-    """Write other settings into the label of a stopped volume. Fails if that is refused."""
-    cluster = load(config)
-    _, luns = _stopped(name, cluster)
-    with _owned(luns, cluster) as (label, handle):
-        if "volume" in settings:
-            settings = settings | {"first_name": label.server_name}
-        changed = replace(label, epoch=handle.epoch, seq=label.seq + 1, **settings)
-        stamp(handle, changed, stopwatch=Stopwatch(time.monotonic))
-    ask("rescan", volume=name, after="volume set")
-
-
-def check_name(name: str) -> None:
-    """Of a new volume. Fails for a wrong one."""
-    if not NAME.fullmatch(name):
-        fail(f"{name!r}: use 1 to 15 lower-case letters, digits and dashes, beginning with a letter", Exit.USAGE)
-
-
-def checked_settings(
-    before: Mapping[str, Any],
-    known_nodes: Collection[str],
-    *,
-    clients: tuple[str, ...],
-    nodes: tuple[str, ...],
-    address: str | None,
-    lease_s: int | None,
-    grace_s: int | None,
-    weight: int | None,
-    threads: int | None,
-) -> dict[str, Any]:
-    """What was given, as the label has it. Fails for wrong input. `before`: the volume's present times."""
-    if unknown := [node for node in nodes if node not in known_nodes]:
-        fail(f"no node {unknown[0]!r}; there are {', '.join(sorted(known_nodes))}", Exit.USAGE)
+    known = ask("status")["volumes"]
     try:
-        networks = tuple(chosen(each) for each in clients)
-        if address is not None and ("/" not in address or ipaddress.ip_interface(address).network.prefixlen == 0):
-            raise ValueError(f"{address!r} has no prefix length")
-    except ValueError as wrong:
-        fail(f"{wrong}; write networks like 192.0.2.0/24, and the address like 192.0.2.50/24", Exit.USAGE)
-    times = {key: value for key, value in (("lease_s", lease_s), ("grace_s", grace_s)) if value is not None}
-    if times and (wrong_times := grace.violations(**{key: before[key] for key in ("lease_s", "grace_s")} | times)):
-        fail("; ".join(wrong_times), Exit.USAGE)
-    others = {"clients": networks, "nodes": nodes, "address": address}
-    numbers = {key: value for key, value in (("weight", weight), ("threads", threads)) if value is not None}
-    return times | numbers | {key: value for key, value in others.items() if value}
+        stopped = find_stopped(name, config)
+    except NoDisksSeen:
+        _forget(find("volume", name, known), wipe=wipe, yes=yes, planning=planning)
+        return
+    luns = stopped.luns
+    if not luns.gone:  # A node that starts without some LUN of a volume does not list the volume.
+        find("volume", name, known)
+    elif stopped.lost and stop_state(name).ready:
+        stopped.require_usable()
+    what = "its data is lost" if wipe else "its data stays on them"
+    lost = [f"{some(stopped.lost)} cannot be reached, and keeps its label, reservation and data"] * bool(stopped.lost)
+    legs = [] if wipe else offline.where_data_stays(luns.label, luns.devices)
+    steps = (f"this node takes label and reservation off {luns.identify()}; {what}", "all nodes forget the volume")
+    Plan(volume={}, steps=(*steps, *lost, *legs), stall=NOT_SERVED).agree(planning=planning)
+    for line in (*lost, *legs):
+        say(line)
+    data = "erase" if wipe else "keep"
+    if not yes and not click.confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?"):
+        fail("nothing was changed", Exit.REFUSED)
+    stopped.remove(wipe=wipe)
+    ask("rescan", volume=name, after="volume remove", removed=luns.label.volume_uuid)
+    click.echo(f"volume {name} is removed; {', '.join(luns.devices.values())} may be used for something else")
 
 
-def _owned(luns: LunSet, cluster: Config, whole: bool = True) -> AbstractContextManager[tuple[Label, Handle]]:
-    """The disks of a stopped volume, for this command alone."""
-    devices = list(luns.devices.values())
-    return stopped_volume(devices, cluster.identity, **epochs(luns.label.volume), whole=whole)
-
-
-def epochs(name: str) -> dict[str, Any]:
-    """`floor` and `intent` of `fencing.acquisition.acquire`, from the records of this node."""
-    records = Records(STABLE, BOOT)
-    return {"floor": records.floor(name), "intent": partial(records.intend, name)}
+def _forget(before: dict[str, Any], *, wipe: bool, yes: bool, planning: bool) -> None:
+    """Removes a volume whose disks are gone, or have lost their labels. A node that still sees one keeps the volume."""
+    name, unseen = before["name"], f"this node sees no disk of volume {before['name']}"
+    if ready := stop_state(name).ready:
+        fail(f"{unseen}; run this command on {ready[0]}. Nothing was changed", Exit.REFUSED)
+    if wipe:
+        fail(f"{unseen}, so it cannot erase the data. Without --wipe, the nodes forget the volume", Exit.REFUSED)
+    Plan(volume=before, steps=(unseen, "all nodes forget the volume"), stall=NOT_SERVED).agree(planning=planning)
+    if not yes and not click.confirm(f"No disk of volume {name} is seen on this node. Forget the volume?"):
+        fail("nothing was changed", Exit.REFUSED)
+    ask("rescan", volume=name, after="volume remove", removed=before["uuid"])
+    wait_until(
+        lambda state: not state.nodes,
+        read=partial(stop_state, name),
+        show=lambda state: f"known on {', '.join(state.nodes) or 'no node'}",
+        what=f"volume {name}",
+        timeout_s=FORGET_S,
+        hint=lambda state: "These nodes still see a disk of it: run this command there",
+    )
+    click.echo(f"volume {name} is removed; it reappears if one of its disks comes back with its label")
 
 
 def _refuse_known(name: str, reuse: bool) -> None:

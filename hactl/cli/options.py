@@ -28,6 +28,9 @@ clients_option = click.option(
     "With sec=krb5, krb5i or krb5p users need Kerberos tickets; with xprtsec=tls connections must be encrypted.",
 )
 nodes_option = click.option("--node", "nodes", multiple=True, help="Who may serve it, best first; if not given, all.")
+probe_option = click.option(
+    "--no-probe", is_flag=True, help="Accept the address although another host answers for it, as with proxy ARP."
+)
 weight_option = click.option(
     "--weight",
     type=click.IntRange(0, 1000),

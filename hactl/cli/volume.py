@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import json
 import time
 from collections.abc import Callable
@@ -14,9 +13,11 @@ import click
 
 from fencing.label import SINCE, format_of
 from fs._units import Units
+from hactl.api.errands import RECORD_STOP_S
+from hactl.api.stopping import StopState
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find, wait_until
-from hactl.cli.disk import NOT_SERVED, change_stopped, check_name, checked_settings, volume
+from hactl.cli.disk import NOT_SERVED, checked_address, find_stopped, stop_state, volume
 from hactl.cli.options import (
     NODE,
     VOLUME,
@@ -24,19 +25,28 @@ from hactl.cli.options import (
     config_option,
     json_option,
     nodes_option,
+    probe_option,
     threads_option,
     weight_option,
 )
 from hactl.cli.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
+from hactl.cli.volumes.restore import accept_restore
 from hactl.cli.volumes.snapshot import snapshot
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.volume.offline import require_stopped
+from hactl.volume.settings import check_name, check_second_address, checked_settings, without_address
 
 MOVE_LEAST_S = 0.4
 """No move has ended sooner. To ask meanwhile takes a processor from hactld, while clients wait for it."""
+READ_BACK_S = 10.0
+"""How long the nodes may take to read a stop from the label."""
+HUNG_S = 10.0
+"""How long `stop --force` lets a node try to release a volume."""
 NO_STALL = "no client waits"
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
+volume.add_command(accept_restore)
 volume.add_command(snapshot)
 _timeout = click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for the end.")
 
@@ -89,6 +99,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
 @threads_option
 @click.option("--grace-s", type=int, help="How long a takeover waits for clients.")
 @click.option("--address", help="Another address for clients, with its prefix. It has both until --drop-address.")
+@probe_option
 @click.option("--drop-address", metavar="ADDRESS", help="Give up one of its two addresses.")
 @click.option("--lease-s", type=int, help="NFSv4 lease, seconds.")
 @plan_option
@@ -96,7 +107,14 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
 @_timeout
 @config_option
 def volume_set(
-    name: str, drop_address: str | None, planning: bool, force: bool, timeout_s: float, config: Path, **wanted: Any
+    name: str,
+    drop_address: str | None,
+    no_probe: bool,
+    planning: bool,
+    force: bool,
+    timeout_s: float,
+    config: Path,
+    **wanted: Any,
 ) -> None:
     """Change a volume. What is given replaces what was set before.
 
@@ -106,19 +124,24 @@ def volume_set(
     change = checked_settings(before, [node["name"] for node in state["nodes"]], **wanted)
     if "address" in change and drop_address is not None:
         fail("give a volume its new address first, and drop the old one when no client uses it", Exit.USAGE)
-    if "address" in change:
-        change["address"] = _with_address(before, change["address"])
-    if drop_address is not None:
-        change["address"] = _without_address(before, drop_address)
-    if not change:
+    if not change and drop_address is None:
         fail("nothing to change was given; see `hactl volume set --help`", Exit.USAGE)
-    if before["state"] == "stopped":
+    stopped = _is_stopped(before)
+    if "address" in change:
+        if not stopped:
+            check_second_address(name, before["address"], change["address"])
+        nodes = change.get("nodes", before["nodes"])
+        address = checked_address(name, change["address"], nodes, state, probe=not no_probe)
+        change["address"] = address if stopped else f"{address},{before['address']}"
+    if drop_address is not None:
+        change["address"] = without_address(name, before["address"], drop_address)
+    if stopped:
         if change.get("grace_s", before["grace_s"]) < before["grace_s"]:
             what = f"clients that wait for the volume may need its grace_s of {before['grace_s']}"
             fail(f"{what}: `hactl volume start {name}` first. Nothing was changed", Exit.REFUSED)
         steps = (f"this node writes to the label of the stopped volume: {_listed(change)}",)
         Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
-        change_stopped(name, config, change)
+        _change_stopped(name, config, change)
     else:
         _change_served(state, before, change, planning=planning, force=force, timeout_s=timeout_s)
     click.echo(f"volume {name} is changed")
@@ -159,13 +182,29 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
     if (units := Units(name).wanted()) and Units(new).wanted() != units and not force:
         follow = f"`systemctl add-wants {Units(new).target} {' '.join(units)}` on every node first, or use --force"
         fail(f"these services would not follow it: {follow}. Nothing was changed", Exit.REFUSED)
-    if before["state"] == "stopped":
+    if _is_stopped(before):
         steps = ("this node writes the new name to the label of the stopped volume",)
         Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
-        change_stopped(name, config, {"volume": new})
+        _change_stopped(name, config, {"volume": new})
     else:
         _change_served(state, before, {"name": new}, planning=planning, force=force, timeout_s=timeout_s)
     click.echo(f"volume {name} is called {new} now")
+
+
+def _is_stopped(before: dict[str, Any]) -> bool:
+    """Only the leader's status shows a stop that the label does not record yet. Fails if the volume is neither stopped
+    nor served."""
+    name = before["name"]
+    if is_served(before):
+        return False
+    if before["state"] != "stopped":
+        require_stopped(name, stop_state(name))
+    return True
+
+
+def _change_stopped(name: str, config: Path, change: dict[str, Any]) -> None:
+    find_stopped(name, config).change(change)
+    ask("rescan", volume=name, after="volume set")
 
 
 def _change_served(
@@ -233,62 +272,103 @@ def _listed(change: dict[str, Any]) -> str:
     return ", ".join(f"{key} = {render.plain(value)}" for key, value in change.items())
 
 
-def _with_address(before: dict[str, Any], address: str) -> str:
-    """What the volume has while clients change to this one."""
-    name, present = before["name"], before["address"].split(",")
-    if before["state"] == "stopped":
-        return address
-    if len(present) > 1:
-        again = f"`hactl volume set {name} --drop-address` one of them first"
-        fail(f"volume {name} has two addresses already, {' and '.join(present)}: {again}", Exit.USAGE)
-    new, old = map(ipaddress.ip_interface, (address, present[0]))
-    if new.ip == old.ip:
-        fail(f"volume {name} has the address {new.ip} already", Exit.USAGE)
-    if new.version != old.version:
-        what = f"a volume that is served cannot have an IPv4 and an IPv6 address, {new} and {old}"
-        fail(f"{what}: `hactl volume stop {name}` first. Nothing was changed", Exit.REFUSED)
-    return f"{address},{present[0]}"
-
-
-def _without_address(before: dict[str, Any], address: str) -> str:
-    present: list[str] = before["address"].split(",")
-    left = [each for each in present if each.partition("/")[0] != address.partition("/")[0]]
-    if len(left) == len(present) or not left:
-        fail(
-            f"{address} is not one of two addresses of volume {before['name']}: it has {' and '.join(present)}",
-            Exit.USAGE,
-        )
-    return ",".join(left)
-
-
 @volume.command("stop")
 @click.argument("name", type=VOLUME)
+@click.option(
+    "--force", is_flag=True, help="Take the disks from a node that cannot unmount it. Its unsynced writes are lost."
+)
 @plan_option
 @_timeout
-def volume_stop(name: str, planning: bool, timeout_s: float) -> None:
+def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> None:
     """Stop serving a volume. It stays stopped, also after restarts, until `hactl volume start`."""
     state, before = look(name)
-    steps = (planned_move(before, "")[0], "its disk stays reserved")
+    leave = planned_move(before, "")[0] if before["server"] else "a node writes the stop to the volume's label"
     stall = f"clients wait until `hactl volume start {name}`"
-    Plan(volume=before, steps=steps, stall=stall).agree(planning=planning)
+    Plan(volume=before, steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
+    written_at = None
     with suppress(HaError):  # first, so that it stays stopped if its server fails before it has left
         server = able_server(state, before)
         ask("set-volume", node=server, change=json.dumps({"volume": name, "wanted": "stopped"}))
-    ask("stop", volume=name)
-
-    def served_again(one: dict[str, Any]) -> bool:
-        return one["epoch"] > before["epoch"] and is_served(one)
-
-    found = _wait(
-        name,
-        lambda one: (one["state"] == "stopped" and one["server"] is None) or served_again(one),
-        timeout_s,
-    )
-    if served_again(found):
-        fail(
-            f"{before['server']} failed meanwhile, and {found['server']} serves volume {name}: try again", Exit.REFUSED
-        )
+        written_at = before["epoch"]
+    stop = _order_stop(name, state["term"], force=force, written_at=written_at, timeout_s=timeout_s)
+    if stop.holders or not _is_written(stop, written_at):
+        _record_stop(name, stop, force)
     click.echo(f"volume {name} is stopped; its disk stays reserved. Start it with `hactl volume start {name}`")
+
+
+def _is_written(stop: StopState, written_at: int | None) -> bool:
+    """The primary wrote the stop in that epoch. A node that takes the volume afterwards writes "started" again."""
+    return written_at is not None and max(stop.epoch, stop.epoch_meant) == written_at
+
+
+def _order_stop(name: str, term: int, *, force: bool, written_at: int | None, timeout_s: float) -> StopState:
+    """Returns when no node holds the volume, or with `force`, when those that hold it are stuck."""
+    ask("stop", volume=name)
+    hung_at = time.monotonic() + min(HUNG_S, timeout_s / 2)
+
+    def read() -> tuple[dict[str, Any], StopState]:
+        nonlocal term
+        state = ask("status")
+        unreported = {"state": "not reported", "server": None, "problems": []}  # Reports begin anew with each leader.
+        one = next((each for each in state["volumes"] if each["name"] == name), unreported)
+        if state["term"] != term:  # The new leader does not know the order.
+            with suppress(HaError):
+                ask("stop", volume=name)
+                term = state["term"]
+        return one, stop_state(name)
+
+    def done(seen: tuple[dict[str, Any], StopState]) -> bool:
+        one, stop = seen
+        if stop.holders:
+            hung = one["state"] == "stuck" or time.monotonic() > hung_at
+            return force and hung and stop.stopped and not stop.doubt
+        return stop.stopped and (not stop.doubt or stop.recorded or _is_written(stop, written_at))
+
+    def hint(seen: tuple[dict[str, Any], StopState]) -> str:
+        one, stop = seen
+        reasons = "; ".join(filter(None, [stop.doubt, *one["problems"]])) or "No reason is known"
+        if not stop.holders or (stop.stopped and force):
+            return reasons
+        command = f"hactl volume stop {name} --force" if stop.stopped else f"hactl fence {stop.holders[0]}"
+        return f"{reasons}. If {stop.holders[0]} cannot release the volume, `{command}` takes it from that node"
+
+    def show(seen: tuple[dict[str, Any], StopState]) -> str:
+        return f"{seen[0]['state']} on {seen[0]['server'] or 'no node'}"
+
+    return wait_until(done, read, show, what=f"volume {name}", timeout_s=timeout_s, hint=hint)[1]
+
+
+def _record_stop(name: str, stop: StopState, force: bool) -> None:
+    """Asks one node after the other to write the stop to the label, or to find it there."""
+    failures = []
+    for node in sorted(stop.nodes, key=lambda node: node in stop.holders):
+        try:
+            ask("record-stop", RECORD_STOP_S + READ_BACK_S, volume=name, node=node, force="yes" if force else "")
+            break
+        except HaError as error:
+            failures.append(f"{node}: {error}")
+    else:
+        if stop.recorded and not stop.holders:
+            return
+        what = f"volume {name} is stopped only until the leader changes, because no node could write its label"
+        fail(f"{what} ({'; '.join(failures)}). Repeat this command when its disks are back", Exit.UNKNOWN)
+    ask("rescan")
+    wait_until(  # A new leader goes by the labels as the nodes last read them.
+        lambda now: now.recorded and not now.holders,
+        read=lambda: stop_state(name),
+        show=lambda now: "the nodes read the stop from the label",
+        what=f"volume {name}",
+        timeout_s=READ_BACK_S,
+    )
+
+
+@volume.command("record-stop", hidden=True)
+@click.argument("name")
+@click.option("--force", is_flag=True)
+@config_option
+def volume_record_stop(name: str, force: bool, config: Path) -> None:
+    """Write the stop of a volume to its label. hactld runs this for `hactl volume stop`."""
+    find_stopped(name, config, force=force).record_stop()
 
 
 @volume.command("start")

@@ -11,10 +11,11 @@ from fencing.acquisition.witness import WITNESS_FS
 from fencing.label import VolumeSettings
 from hactl.cli import render
 from hactl.cli.client import SOCKET, Exit, ask, fail
-from hactl.cli.disk import epochs, refuse_unfit
+from hactl.cli.disk import refuse_unfit
 from hactl.cli.options import DISK, config_option, json_option
 from hactl.cluster.witness import RECORD
 from hactl.config.settings import load
+from hactl.volume.offline import epochs
 
 WARNING = """\
 This node will take the witness over although another node claimed it last, and then serve. The disks stay fenced, so
@@ -44,7 +45,7 @@ def witness_show(json_wanted: bool) -> None:
 def witness_add(device: str, force: bool, config: Path) -> None:
     """Make the disk DEVICE a LUN of the witness. It can hold nothing else; 8 MiB are enough."""
     cluster = load(config)
-    refuse_unfit(device, cluster, "a witness", force)
+    refuse_unfit(device, cluster, "a witness", force, overwrite=force)
     new = VolumeSettings(volume="witness", cluster_name=cluster.cluster.name, fstype=WITNESS_FS, lease_s=1, grace_s=1)
     label = format_volume(
         [device], new, cluster.identity, **epochs(RECORD), force=force, say=lambda line: click.echo(f"  {line}")

@@ -109,3 +109,22 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused() -> None:
         ("set-volume n1 v1 grace_s=20", "alice on n1", ""),
         ("volume remove v1", "alice on n1", ""),
     ]
+
+
+def test_a_node_of_the_older_release_still_reports_its_networks() -> None:
+    """It drops the probe. A node that is unreachable is not waited for."""
+
+    async def request(node: str, message: object, timeout_s: float) -> dict[str, Any]:
+        assert node == "old"
+        if not isinstance(message, PreflightRequest):
+            raise NoAnswer("dropped")
+        return {"networks": ["192.0.2.11/24"]}
+
+    nodes = [SimpleNamespace(name=name, addresses=("198.51.100.1",)) for name in ("old", "off")]
+    daemon: Any = SimpleNamespace(
+        config=SimpleNamespace(cluster=SimpleNamespace(nodes=nodes), votes_only=()),
+        view=SimpleNamespace(nodes={"old": SimpleNamespace(state="alive"), "off": SimpleNamespace(state="overdue")}),
+        messenger=SimpleNamespace(request=request),
+    )
+    found = asyncio.run(Handlers(daemon).probe_address({"address": "192.0.2.50/24"}))
+    assert found["old"]["addresses"] == ["192.0.2.11/24"] and found["off"]["answered"] is False

@@ -15,6 +15,7 @@ from fencing.preflight.device_check import CheckResult
 from hactl.cli import disk, render
 from hactl.cluster.levels import reservations_hold
 from hactl.storage_checks.results import PreflightResult, PreflightResults
+from hactl.volume import offline
 from tests.fencing.conftest import label_for
 from tests.hactl.api.examples import status
 from tests.hactl.cli.examples import INIT, run
@@ -22,6 +23,11 @@ from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.hactl.storage_checks.fake_cluster import CONFIG
 
 WORDS = ("--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--format")
+ANSWERS: dict[str, Any] = {
+    "status": {"volumes": [], "nodes": [{"name": "n1", "votes_only": False}]},
+    "history": [],
+    "probe-address": {"n1": {"addresses": ["192.0.2.11/24"], "probed": True}},
+}
 
 
 @pytest.fixture
@@ -35,12 +41,13 @@ def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
         made.append(new)
         raise FormatRefused("not in a test", device="x", next_action="none")
 
-    monkeypatch.setattr(disk, "ask", lambda verb, **words: {"status": {"volumes": []}, "history": []}[verb])
+    monkeypatch.setattr(disk, "ask", lambda verb, **words: ANSWERS[verb])
     monkeypatch.setattr(disk, "STABLE", tmp_path)
+    monkeypatch.setattr(offline, "STABLE", tmp_path)
     monkeypatch.setattr(disk, "wwid_of", lambda device: "naa.1")
     monkeypatch.setattr(disk, "_check_stack", lambda new, disks: None)
-    monkeypatch.setattr(disk, "format_volume", format_volume)
-    monkeypatch.setattr(disk, "checked_device", lambda device, cluster: [CheckResult(name="a", ok=True, detail="")])
+    monkeypatch.setattr(offline, "format_volume", format_volume)
+    monkeypatch.setattr(disk, "checked_device", lambda *arguments: [CheckResult(name="a", ok=True, detail="")])
     monkeypatch.setattr("os.uname", lambda: SimpleNamespace(nodename="n1"))
 
     def add_volume(*words: str) -> Any:
@@ -83,7 +90,7 @@ def test_a_failed_check_needs_the_same_and_is_written_down_as_the_promise_it_bre
     """By those words it is known what such storage fences: nothing."""
     assert not reservations_hold(promise)
     failed = [CheckResult(name=check, ok=False, detail="no")]
-    monkeypatch.setattr(disk, "checked_device", lambda device, cluster: failed)
+    monkeypatch.setattr(disk, "checked_device", lambda *arguments: failed)
     assert add().made == [] and add("--force").made == []
     assert "--accept-risk" in add().output
     assert add("--accept-risk").made[0].risk == promise
@@ -94,7 +101,7 @@ def test_a_check_and_a_preflight_that_found_the_same_are_one_risk(
 ) -> None:
     names = ("persistence through power loss", "persistence through power loss is active")
     failed = [CheckResult(name=name, ok=False, detail="no") for name in names]
-    monkeypatch.setattr(disk, "checked_device", lambda device, cluster: failed)
+    monkeypatch.setattr(disk, "checked_device", lambda *arguments: failed)
     keep_result(tmp_path, "broken", "persistence")
     risk = add("--accept-risk").made[0].risk
     assert risk == "persistence" and reservations_hold(risk)
@@ -136,7 +143,7 @@ def test_the_status_shows_an_accepted_risk_for_as_long_as_the_volume_lives() -> 
 
 def test_a_name_that_was_served_before_is_not_given_again_by_mistake(add: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may only be masked: once it is back, two volumes have one name."""
-    served = {"status": {"volumes": []}, "history": [{"volume": "v1", "to": "n2"}]}
+    served = {**ANSWERS, "history": [{"volume": "v1", "to": "n2"}]}
     monkeypatch.setattr(disk, "ask", lambda verb, **words: served[verb])
     refused = add()
     assert (refused.exit_code, refused.made) == (2, [])
@@ -185,3 +192,9 @@ def test_a_host_that_is_no_node_is_told_which_there_are(tmp_path: Path) -> None:
     result = run("check", "/dev/null", "--config", str(tmp_path / "hactl.toml"))
     assert result.exit_code == 2
     assert "n1, n2" in result.output
+
+
+def test_a_host_prefix_becomes_that_of_the_nodes_and_an_address_in_use_is_refused(add: Any) -> None:
+    refused = add("--address", "192.0.2.11/24")
+    assert (refused.exit_code, refused.made) == (1, []) and "node n1" in refused.output
+    assert add("--address", "192.0.2.61/32").made[0].address == "192.0.2.61/24"

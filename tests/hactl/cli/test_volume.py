@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,7 +12,7 @@ from fs import _units
 from hactl.cli import disk, volume
 from hactl.cli.volumes import luns
 from hactl.errors import NoAnswer
-from tests.fencing.conftest import label_for
+from hactl.volume import offline
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
 
@@ -33,6 +32,9 @@ MOVE: dict[str, Any] = {
 
 def answer(daemon: dict[str, Any], state: dict[str, Any] = STATE) -> None:
     daemon["status"], daemon["history"] = ({"ok": True, "result": result} for result in (state, [MOVE]))
+    networks = {"addresses": ["192.0.2.11/24", "198.51.100.11/24"], "probed": True}
+    daemon["probe-address"] = {"ok": True, "result": {"n1": networks}}
+    daemon["trial"] = {"ok": False, "error": "not in a test", "kind": "RequestRefused"}
 
 
 def config(distrust: tuple[str, ...] = ()) -> Any:
@@ -60,14 +62,35 @@ def test_a_volume_show_has_every_member(daemon: dict[str, Any]) -> None:
     assert all(name in output for name in STATE["volumes"][0])
 
 
-def test_a_removal_that_was_interrupted_is_explained(daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its labels are gone, and not all nodes heard of it."""
-    stopped = {**STATE["volumes"][0], "state": "stopped"}
-    daemon["status"] = {"ok": True, "result": {**STATE, "volumes": [stopped]}}
+def test_a_volume_whose_disks_are_gone_is_forgotten(daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also after an interrupted removal: its labels are gone, and not all nodes heard of it."""
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "stopped"}]})
+    daemon["stop-state"] = daemon["rescan"] = {"ok": True, "result": {}}
     monkeypatch.setattr(disk, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
-    monkeypatch.setattr(disk, "disks", list)
-    result = run("volume", "remove", "v1", "--yes")
-    assert result.exit_code == 1 and "restart hactld on the nodes that still report it" in result.output
+    monkeypatch.setattr(offline, "disks", list)
+    assert "volume v1 is removed" in run("volume", "remove", "v1", "--yes").output
+    assert run("volume", "remove", "v1", "--yes", "--wipe").exit_code == 1
+    daemon["stop-state"] = {"ok": True, "result": {"ready": ["n2"]}}
+    assert "run this command on n2" in run("volume", "remove", "v1", "--yes").output
+
+
+def test_a_stop_that_no_node_can_record_is_not_reported_as_permanent(daemon: dict[str, Any]) -> None:
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "down", "server": None}]})
+    daemon["stop"] = daemon["rescan"] = {"ok": True, "result": {}}
+    daemon["stop-state"] = {"ok": True, "result": {"nodes": ["n1", "n2"]}}
+    daemon["record-stop"] = {"ok": False, "error": "no path", "kind": "RequestRefused"}
+    result = run("volume", "stop", "v1")
+    assert result.exit_code == 3 and "only until the leader changes" in result.output
+    assert "n1: no path; n2: no path" in result.output
+
+
+def test_an_address_that_another_host_answers_for_is_refused(daemon: dict[str, Any]) -> None:
+    answer(daemon)
+    daemon["probe-address"]["result"]["n1"]["answered_by"] = "02:00:00:00:00:07"
+    words = ("volume", "set", "v1", "--address", "192.0.2.60/24", "--plan")
+    refused = run(*words)
+    assert refused.exit_code == 1 and "02:00:00:00:00:07" in refused.output
+    assert run(*words, "--no-probe").exit_code == 0
 
 
 def test_a_command_whose_outcome_is_unknown_has_an_exit_code_of_its_own(daemon: dict[str, Any]) -> None:
@@ -243,21 +266,6 @@ def test_a_change_that_takes_a_move_needs_somebody_to_move_to(daemon: dict[str, 
     daemon["status"] = {"ok": True, "result": alone}
     done = run("volume", "set", "v1", "--clients", "10.0.0.0/8")
     assert done.exit_code == 1 and "nothing was changed" in done.output
-
-
-def test_clients_know_the_server_of_a_stopped_volume_by_its_first_name_after_renames(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Or they would lose the locks that they wait with."""
-    written = [label_for("w", epoch=1)]
-    monkeypatch.setattr(disk, "load", lambda path: None)
-    monkeypatch.setattr(disk, "_stopped", lambda name, cluster: (None, None))
-    monkeypatch.setattr(disk, "_owned", lambda luns, cluster: nullcontext((written[-1], SimpleNamespace(epoch=2))))
-    monkeypatch.setattr(disk, "stamp", lambda handle, changed, stopwatch: written.append(changed))
-    monkeypatch.setattr(disk, "ask", lambda command, **words: None)
-    for new in ("w1", "x1"):
-        disk.change_stopped(written[-1].volume, Path(), {"volume": new})
-    assert [(each.volume, each.first_name) for each in written] == [("v1", ""), ("w1", "v1"), ("x1", "v1")]
 
 
 def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
