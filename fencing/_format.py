@@ -13,20 +13,17 @@ import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import asdict, dataclass, replace
-from functools import partial
 from itertools import pairwise
 from typing import Protocol
 
-from fencing.acquisition import set_change
 from fencing.acquisition._threads import Threads
 from fencing.acquisition.acquire import Intent, Settle, fence, offer, stamp
-from fencing.acquisition.handle import Handle, label_of, must_be_good, read_labels, update_label
+from fencing.acquisition.handle import Handle, read_labels
 from fencing.acquisition.ownership import foreign_keys
 from fencing.acquisition.timing import Stopwatch
 from fencing.acquisition.witness import WITNESS_FS
 from fencing.devices._disk import LABEL_AREA_END, MIB, DiskLabels, label_on, open_lun, size_bytes
 from fencing.devices._partitions import (
-    blank,
     bytes_for,
     contents,
     data_bytes,
@@ -39,14 +36,12 @@ from fencing.devices._partitions import (
 )
 from fencing.errors import FencingError, FormatFailed, FormatRefused, some
 from fencing.foreign import describe_key
-from fencing.label import COPIES, MEMBERS_MAX, MIRROR, NO_MEMBER, Label, VolumeSettings, common_label, newest_label
+from fencing.label import MEMBERS_MAX, MIRROR, NO_MEMBER, Label, VolumeSettings, common_label, newest_label
 from fencing.mirror import members
 from fencing.mirror.members import MirrorMember
 from fencing.model import Identity, Key
 from fencing.port import Lun
 
-FORCED_EPOCHS = 1 << 16
-"""More owners than the rest of a mirror can have had without one leg: if that returns, its labels are older."""
 SMALL_BYTES = 64 << 30
 """Up to here mkfs.ext4 writes all metadata itself, and leaves nothing to the first mount, which may be a takeover."""
 
@@ -117,6 +112,8 @@ def format_volume(
             for device, lun in disks
         ]
         legs = sorted(set(devices) - {witness}, key=lambda device: (size_bytes(device), device)) if witness else []
+        for device in devices[1:] if new.stack.startswith("lvm") else ():
+            refuse_other_sectors(device, devices[0])
         if legs:
             refuse_other_sectors(*legs)
             refuse_full(witness, dict(disks)[witness], bytes_for(MIB), force=force)
@@ -230,72 +227,10 @@ def stopped_volume(
         yield label, handle
 
 
-def replace_lost(
-    devices: Sequence[str], lost: str, new: str, identity: Identity, *, floor: int, intent: Intent
-) -> None:
-    """Give a mirror that no node can serve, since the LUN `lost` is gone for good, an empty disk in its place.
-    `devices`: what is left of it. If this is interrupted, it can be repeated.
-
-    FormatRefused, LabelError, DeviceBusy, ForeignOwner: nothing was changed, but the disks may have been fenced. The
-    next owner takes them from there.
-    """
-    stopwatch = Stopwatch(time.monotonic)
-    with _opened(devices) as disks, closing(open_lun(new)) as added, closing(Threads()) as spread:
-        luns = [lun for _, lun in disks]
-
-        def read() -> Label:
-            label = newest_label(read_labels(luns, spread, stopwatch), identity)
-            if set(label.wwids) - {lun.wwid for lun in luns} != {lost}:
-                raise _refused(devices[0], f"volume {label.volume} lacks other LUNs than {lost}", "see `hactl status`")
-            return label
-
-        before = read()
-        if added.wwid not in before.loose:
-            refuse_full(new, added, before.size_of(lost))
-        floor = max(floor, before.epoch)
-        handle = fence(luns, identity, floor=floor, intent=intent, stopwatch=stopwatch, spread=spread)
-        label = read()
-        if label.epoch != before.epoch:  # so its owner had the lost LUN, too, and what it wrote last may be there alone
-            raise _refused(devices[0], f"a node has taken volume {label.volume} meanwhile", "see `hactl status`")
-        known = set_change.announced(label, [added.wwid])
-        stamp(handle, replace(known, epoch=handle.epoch, seq=label.seq + 1), stopwatch=stopwatch)
-        set_change.release(handle, added, identity, blank=lambda: blank(new), erase=lambda: erase_labels(added))
-        extend = partial(set_change.extended, new={added.wwid: added.size_bytes()}, lost=lost)
-        set_change.prepare(
-            handle,
-            added,
-            identity,
-            extend(label_of(handle)),
-            still_good=lambda: must_be_good(handle),
-            make_partitions=lambda: partition_disk(new, with_data=True),
-        )
-        for _ in range(COPIES):
-            update_label(handle, extend)
-
-
-def force_leg(device: str, agreed: Label, identity: Identity, *, floor: int, intent: Intent, settle: Settle) -> None:
-    """Make one leg of a mirror the whole volume, whatever it lacks. `agreed`: its label when that was decided."""
-    stopwatch = Stopwatch(time.monotonic)
-    with closing(open_lun(device)) as lun:
-
-        def refuse_changed() -> None:
-            if label_on(lun.labels)[0] != agreed:
-                raise _refused(device, f"a node uses volume {agreed.volume}", "see `hactl status`")
-
-        refuse_changed()
-        floor = max(floor, agreed.epoch) + FORCED_EPOCHS
-        handle = fence(
-            [lun], identity, floor=floor, intent=intent, stopwatch=stopwatch, settle=settle, served=agreed.epoch
-        )
-        refuse_changed()
-        label = replace(members.plain(agreed, lun.wwid), epoch=handle.epoch, seq=agreed.seq + 1, wanted="stopped")
-        stamp(handle, label, stopwatch=stopwatch)
-
-
 def refuse_other_sectors(device: str, other: str) -> None:
     if sector_bytes(device) != sector_bytes(other):
         what = f"its sectors have {sector_bytes(device)} bytes, those of {other} {sector_bytes(other)}"
-        raise _refused(device, what, "use legs with one size of sectors")
+        raise _refused(device, what, "use LUNs with the same sector size")
 
 
 def remove_volume(handle: Handle, devices: Sequence[str], *, with_data: bool) -> None:

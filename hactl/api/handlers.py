@@ -274,7 +274,7 @@ class Handlers:
             change = structure(VolumeChange, {"ident": uuid.uuid4().hex, **json.loads(args["change"])})
         except (KeyError, ValueError) as wrong:
             raise HaError(f"set-volume: {wrong}: are hactl and hactld of the same version?") from wrong
-        within_s = GROW_S if change.grow or change.joins else CHANGE_S
+        within_s = GROW_S if change.grow or change.joins or change.cancel else CHANGE_S
         return await self._node.messenger.request(args["node"], change, within_s)
 
     async def stop_state(self, args: Args) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from fencing.acquisition.restored import refuse_restored
 from fencing.acquisition.timing import Stopwatch
 from fencing.devices._discover import disks, look_at
 from fencing.devices._disk import label_on, open_lun
-from fencing.devices._partitions import contents, partition
+from fencing.devices._partitions import contents, extend_data, partition
 from fencing.errors import FencingError, some
 from fencing.label import COPIES, MIRROR, Label, VolumeSettings
 from fencing.mirror import members
@@ -178,6 +178,8 @@ class StoppedVolume:
             found = read_labels(handle.luns, handle.spread, Stopwatch(time.monotonic))
             refuse_restored(label, found, handle.luns, handle.spread)
             leg = min(members.having(label, members.COMPLETE) & self.luns.devices.keys())
+            if label.stack == MIRROR:  # An earlier release may have made the partition too small.
+                extend_data(self.luns.devices[leg], label.data_bytes)
             before_write = partial(self._give_up_other_legs, handle, leg)
             joined = Assembly(self._stack(label, leg))
             try:

@@ -60,6 +60,7 @@ def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
         monkeypatch.setattr(module, "open_lun", lambda device: fake_lun(made.units[device], b"n1"))
     monkeypatch.setattr(offline, "STABLE", tmp_path)
     monkeypatch.setattr(offline, "disks", lambda: map(made.disk, made.units))
+    monkeypatch.setattr(offline, "extend_data", lambda device, at_least: None)
     monkeypatch.setattr(offline, "look_at", made.disk)
     monkeypatch.setattr(offline, "partition", lambda device, number: f"{device}{number}")
     monkeypatch.setattr(_format, "erase_labels", lambda lun: made.units[lun.wwid].blocks.clear())
