@@ -303,3 +303,29 @@ tests:
             exp_annotations:
               summary: "The newest snapshot of volume v1 is older than two days"
               action: "Run `journalctl -u hactl-snapshot@v1` on the nodes. If nobody needs the snapshot, remove it: it slows writes down."
+
+  - name: a frozen file system, a long grace period, and a repair
+    interval: 5s
+    input_series:
+      - {series: 'hactl_quorum{instance="n1"}', values: "1x21"}
+      - {series: 'hactl_volume_fault{volume="v1", cause="frozen", instance="n1"}', values: "_ 1x20"}
+      - {series: 'hactl_volume_fault{volume="v2", cause="delayed", instance="n1"}', values: "1x21"}
+      - {series: 'hactl_volume_repairs_total{node="n1", volume="v1", cause="nfsd", instance="n1"}', values: "0x5 1x15"}
+      - {series: 'hactl_volume_repairs_total{node="n1", volume="v1", cause="link", instance="n1"}', values: "2x21"}
+    alert_rule_test:
+      - {eval_time: 10s, alertname: HactlVolumeUnusable}
+      - {eval_time: 10s, alertname: HactlVolumeRepaired}
+      - eval_time: 30s
+        alertname: HactlVolumeUnusable
+        exp_alerts:
+          - exp_labels: {severity: critical, volume: v1, cause: frozen}
+            exp_annotations:
+              summary: "Clients cannot use volume v1; the cause is: frozen"
+              action: "Run `hactl status` on any node. It explains the cause under Wrong."
+      - eval_time: 60s
+        alertname: HactlVolumeRepaired
+        exp_alerts:
+          - exp_labels: {severity: info, node: n1, volume: v1, cause: nfsd}
+            exp_annotations:
+              summary: "Node n1 repaired the service of volume v1; the cause was: nfsd"
+              action: "Run `journalctl -t hactld -g fault=` on that node, and find out what changed the service."

@@ -22,6 +22,20 @@ groups:
         annotations:
           summary: "{{ with $labels.volume }}Volume {{ . }} is wanted, but nobody serves it{{ else }}No hactld answers: whether volumes are served is not known{{ end }}"
           action: "Run `hactl status` on any node: under Wrong it lists why each node cannot take the volume."
+      - alert: HactlVolumeUnusable
+        # A slow failover raises HactlVolumeDown, and a grace period has a limit of its own.
+        expr: max by (cluster, volume, cause) (hactl_volume_fault{cause!="delayed"} and on (cluster, instance) hactl_quorum > 0) > 0
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients cannot use volume {{ $labels.volume }}; the cause is: {{ $labels.cause }}"
+          action: "Run `hactl status` on any node. It explains the cause under Wrong."
+      - alert: HactlVolumeRepaired
+        expr: max by (cluster, node, volume, cause) (increase(hactl_volume_repairs_total[5m])) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "Node {{ $labels.node }} repaired the service of volume {{ $labels.volume }}; the cause was: {{ $labels.cause }}"
+          action: "Run `journalctl -t hactld -g fault=` on that node, and find out what changed the service."
       - alert: HactlProbeFailing
         expr: min by (cluster, volume) (hactl_probe_success_age_seconds) > 60
         labels: {severity: critical}

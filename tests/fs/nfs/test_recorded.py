@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fs.nfs._recorder import DEFER_S, Registry
-from fs.nfs.recorded import BYTES_MAX, Question, Recorded, answer, decode, encode
+from fs.nfs.recorded import BYTES_MAX, Question, Recorded, answer, decode, encode, with_returned
 
 A, B = b"Linux NFSv4.2 a", b"Linux NFSv4.2 b\0\xff"
 HASH = bytes(range(32))
@@ -139,3 +139,9 @@ def test_whenever_the_server_fails_the_next_one_finds_who_may_reclaim() -> None:
             registry.answer([question], 0)
             assert (disk.has.may_reclaim, disk.has.before) == (known.may_reclaim, known.before)
             assert disk.has.done.keys() <= known.done.keys()
+
+
+def test_clients_that_came_back_before_the_recorder_was_killed_stay_on_the_record() -> None:
+    on_disk = Recorded(done={b"a": b""}, before={b"a": b"", b"b": b"principal", b"gone": b""})
+    restored = with_returned(on_disk, {b"a", b"b", b"new"})
+    assert restored == Recorded(done={b"a": b"", b"b": b"principal"}, before=on_disk.before)

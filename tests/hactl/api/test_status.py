@@ -15,6 +15,8 @@ from hactl.monitor.exposition import Sample
 from tests.hactl.api.examples import status
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, volume
 
+FIRST_ORDER = OrderNumber(term=3, number=1)
+
 
 def test_a_healthy_cluster_has_nothing_wrong_and_a_next_node() -> None:
     state = status(**SERVED)
@@ -44,6 +46,29 @@ def test_a_node_that_could_not_take_over_is_not_ready_and_says_why() -> None:
     assert "node n2: v1: no PR OUT" in text
     assert "node n3: unreachable" in text
     assert "volume v1: no other node could take it now" in text
+
+
+def test_a_fault_of_the_service_is_in_the_status_and_in_the_metrics() -> None:
+    cut_off = volume("waiting", fault="network", why="interface eth1 is down")
+    state = status(**SERVED | {"n1": node(cut_off)})
+    assert (state["volumes"][0]["state"], state["volumes"][0]["fault"]) == ("suspended", "network")
+    assert render.wrong(state) == ["volume v1: n1: interface eth1 is down"]
+    disks = {"v1": {"paths": (1, 0), "usage": None, "repairs": {"nfsd": 2}}}
+    answer = {"status": state, "version": "1", "disks": disks, "takeovers": metrics.TakeoverCounts().families()}
+    samples = {family.name: list(family.samples) for family in metrics.families(answer)}
+    assert samples["hactl_volume_fault"] == [Sample({"volume": "v1", "cause": "network"}, 1)]
+    assert samples["hactl_volume_repairs_total"] == [Sample({"node": state["me"], "volume": "v1", "cause": "nfsd"}, 2)]
+
+
+def test_a_volume_that_no_node_serves_is_a_problem_even_if_all_nodes_are_ready() -> None:
+    assert render.wrong(status(n1=node(), n2=node(), n3=node())) == ["volume v1: no node serves it"]
+
+
+def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
+    seen = facts(**SERVED | {"n1": node(volume("waiting", hand_over=True, why="no carrier", order=FIRST_ORDER))})
+    released = placement.decide(PlacementPlan(), seen).table["v1"]
+    assert (released.node, released.cause) == ("", "n1 cannot serve it: no carrier")
+    assert metrics.cause_of({"from": "n1", "cause": released.cause, "steps": [{"name": "leave"}]}) == "failure"
 
 
 def test_a_lost_path_is_a_problem_of_a_volume_that_is_served() -> None:

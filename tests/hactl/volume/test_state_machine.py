@@ -13,7 +13,9 @@ from hactl.volume import state_machine
 from hactl.volume.state_machine import (
     Assigned,
     LeaseChanged,
+    NetworkChanged,
     NoticeReceived,
+    RepairWanted,
     RunStep,
     StepDone,
     StepFailed,
@@ -68,6 +70,33 @@ def serving() -> Volume:
     volume, _ = run_all(volume)
     assert volume.phase is Phase.SERVING
     return volume
+
+
+def test_a_repair_keeps_a_running_server_and_opens_only_after_a_new_verification() -> None:
+    volume, _ = feed(serving(), RepairWanted(served_ms=1000))
+    volume, asked = run_all(volume)
+    assert asked[:3] == [Step.RESET, Step.VERIFY, Step.OPEN] and volume.phase is Phase.SERVING
+
+
+def test_a_stopped_server_is_started_behind_the_closed_gate() -> None:
+    volume, _ = feed(serving(), RepairWanted(served_ms=1000), StepDone(step=Step.RESET, settled=False))
+    assert run_all(volume)[1][:4] == [Step.TRACK, Step.EXPORT, Step.VERIFY, Step.OPEN]
+
+
+def test_clients_get_a_new_grace_period_after_the_client_network_was_down_for_long() -> None:
+    volume, _ = feed(serving(), NetworkChanged(connected=False, served_ms=1000))
+    volume, asked = run_all(volume)
+    volume, runs = feed(volume, TimePassed(now_ms=60_000))
+    assert (asked, runs, volume.phase) == ([Step.RESET], [], Phase.WAITING)
+    volume, _ = feed(volume, NetworkChanged(connected=True, served_ms=60_000))
+    assert run_all(volume)[1][:5] == [Step.UNEXPORT, Step.TRACK, Step.EXPORT, Step.VERIFY, Step.OPEN]
+
+
+def test_a_repair_does_not_shorten_the_wait_for_the_old_lease() -> None:
+    volume, _ = state_machine.adopting(Volume(name="v1", lease=True), order(1), wait_until_ms=5000, now_ms=0)
+    volume, _ = feed(volume, RepairWanted(served_ms=0))
+    volume, asked = run_all(volume)
+    assert Step.RESET in asked and Step.OPEN not in asked
 
 
 def test_a_word_told_again_never_lengthens_the_wait() -> None:
@@ -559,7 +588,7 @@ class World:
             assert self.handle, "opened without a handle"
             assert self.mounted, "opened without the file system"
             self.open = True
-        elif step is Step.SHUT:
+        elif step in (Step.SHUT, Step.RESET):
             self.open = False
         elif step is Step.UNMOUNT:
             assert not self.open, "unmounted under an open address"
@@ -587,6 +616,9 @@ def test_random_histories_keep_the_order_of_handle_mount_and_address(seed: int) 
                 event = StepDone(step=step, settled=rng.random() < 0.7)
             else:
                 event = StepFailed(step=step, text="x", lost=step is Step.VERIFY and rng.random() < 0.5)
+        elif rng.random() < 0.15:
+            network = NetworkChanged(connected=rng.random() < 0.7, served_ms=now)
+            event = rng.choice([RepairWanted(served_ms=now), network])
         elif rng.random() < 0.4:
             number += rng.choice([0, 1])
             event = Assigned(
@@ -605,6 +637,7 @@ def test_random_histories_keep_the_order_of_handle_mount_and_address(seed: int) 
         if runs and runs[0].step is not Step.DOUBT:
             world.looking = runs[0].step is Step.VERIFY
             if runs[0].step is Step.OPEN:
+                assert volume.connected, "opening while the client network is down"
                 assert world.verified_since_lease, "opening without a look at the disk since the lease came back"
         assert check(volume) == []
         assert volume.may_serve or not world.open, "reports that it can't serve, and the address is open"
