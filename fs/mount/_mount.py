@@ -14,6 +14,7 @@ from pathlib import Path
 
 from fs import _libc
 from fs.errors import FsError, NotConfirmed, NotPossible
+from fs.health._ext4_errors import CONTINUE, Ext4Errors
 from fs.model import Mounted, Usage, VolumeSpec
 from fs.mount import _device, _flusher, _private, durability, mountinfo, superblock
 from fs.nfs.access import ROOT_SQUASH
@@ -40,7 +41,7 @@ class MountPoint:
         self.export = self.path / "export"
         self.private = self.path / ".ha"
         self.database = self.private / "nfsdcld"
-        self._errors_note = run / "errors_at_mount"
+        self._errors = Ext4Errors(spec.device, run)
         self._flags = FLAGS & ~_libc.MS_NOSYMFOLLOW if spec.records_apart else FLAGS
         self._protection = durability.protection(spec.fstype, os.uname().release, spec.access)
 
@@ -64,7 +65,7 @@ class MountPoint:
             size_bytes=found.f_blocks * found.f_frsize,
             free_bytes=found.f_bavail * found.f_frsize,
             files_free=found.f_favail,
-            errors=self._errors(),
+            errors=self._errors.count(),
             mirror=_device.mirror(self.spec.device),
         )
 
@@ -73,29 +74,13 @@ class MountPoint:
         found = self._find()
         if found is None:
             return False
-        if found.options & {"ro", "shutdown", "emergency_ro"} or self._errors() > self._errors_at_mount():
+        if found.options & {"ro", "shutdown", "emergency_ro"} or self._errors.stopped_file_system():
             return True
         try:
             os.close(os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
         except OSError as error:
             return error.errno == errno.EIO  # how a file system that was shut down answers
         return False
-
-    def _errors(self) -> int:
-        """ext4's own count. Since "ext4: don't set SB_RDONLY after filesystem errors" (6.12, and 6.1 stable)
-        an aborted journal is not shown in the mount options any more; "emergency_ro" came with 6.15."""
-        try:
-            name = os.path.basename(os.readlink(f"/sys/dev/block/{_device.device_number(self.spec.device)}"))
-            return int(_libc.read_text(f"/sys/fs/ext4/{name}/errors_count"))
-        except (OSError, ValueError):
-            return 0
-
-    def _errors_at_mount(self) -> int:
-        """The superblock also counts older errors. Without our note of their number, none is taken for new."""
-        try:
-            return int(_libc.read_text(self._errors_note))
-        except (OSError, ValueError):
-            return self._errors()
 
     def _find(self) -> mountinfo.Mount | None:
         return mountinfo.at(_device.mounts(), str(self.path))
@@ -124,8 +109,8 @@ class MountPoint:
             _libc.mount(self.spec.device, str(self.path), self.spec.fstype, flags, kind.options)
         except OSError as error:
             raise self._mount_failed(error) from error
-        self._errors_note.parent.mkdir(parents=True, exist_ok=True)
-        self._errors_note.write_text(str(self._errors()))
+        if self._errors.note_mount():
+            _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | flags, CONTINUE)
         self._start_flusher()
         note = found.describe(_device.bytes_read(self.spec.device) - before)
         return "; ".join((note, *self._make_directories()))

@@ -1,0 +1,102 @@
+"""Faults of a volume's service on a real kernel: what is repaired in place, and what a damaged inode causes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+from hwlab.cluster.faults import inject
+from hwlab.cluster.setup import status, wait_until, wait_until_serving
+from hwlab.machines.protocols import Lab
+from hwlab.machines.topology import HostRole
+from tests.lab.labs import WritingClient, assert_all_there, locks, served_lab, server
+
+pytestmark = pytest.mark.lab
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    with served_lab("health", "clientnet") as made:
+        yield made
+
+
+def volume(lab):
+    return status(lab.with_role(HostRole.NODE))["volumes"][0]
+
+
+def settle(lab):
+    wait_until_serving(lab.topology.volume, lab.with_role(HostRole.NODE))
+
+
+def repairs(node, cause):
+    return node.sh("journalctl --no-pager --unit hactld --grep 'repairing it'", check=False).count(f"fault={cause}:")
+
+
+def client_can_write(lab):
+    lab.hosts["c1"].sh("timeout 30 dd if=/dev/zero of=/mnt/v1/probe bs=4k count=1 conv=fsync", timeout_s=40)
+
+
+@pytest.mark.parametrize(
+    "faults",
+    [
+        {"kill-recorder": "client-tracking", "delete-link": "link", "remove-routes": "route"},
+        {"link-down": "link", "remove-address": "floating-ip", "stop-nfsd": "nfsd"},
+    ],
+    ids="+".join,
+)
+def test_faults_are_repaired_in_place_and_the_lock_survives_the_next_move(lab, faults):
+    primary, epoch = server(lab), volume(lab)["epoch"]
+    writer = WritingClient(lab.hosts["c1"])
+    for fault, cause in faults.items():
+        before = repairs(primary, cause)
+        inject(fault, primary)
+        wait_until(lambda cause=cause, before=before: repairs(primary, cause) > before, f"the repair of {fault}", 30)
+        client_can_write(lab)
+    assert volume(lab)["epoch"] == epoch
+    primary.sh("hactl volume move v1")
+    settle(lab)
+    assert locks(server(lab)) == 1
+    assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
+
+
+def test_a_frozen_volume_can_be_stopped(lab):
+    primary = server(lab)
+    inject("freeze-fs", primary)
+    wait_until(lambda: volume(lab)["fault"] == "frozen", "the report of the frozen file system", 30)
+    primary.sh("hactl volume stop v1 && hactl volume start v1", timeout_s=120)
+    primary.sh("rm /run/hwlab-frozen")
+    client_can_write(lab)
+
+
+def test_a_damaged_inode_causes_one_failover_and_is_reported_until_it_is_repaired(lab):
+    client, owner = lab.hosts["c1"], server(lab)
+    client.sh("touch /mnt/v1/bad")
+    partition = owner.sh("findmnt -no SOURCE /srv/v1").strip()
+    owner.sh(f'hactl volume stop v1 && debugfs -w -R "clri /export/bad" {partition} && hactl volume start v1')
+    settle(lab)
+    epoch = volume(lab)["epoch"]
+
+    def touch_the_damage():
+        client.sh("echo 3 >/proc/sys/vm/drop_caches; ! ls -l /mnt/v1/bad", timeout_s=60)
+
+    def errors():
+        return int(server(lab).sh("cat /sys/fs/ext4/sd*/errors_count"))
+
+    touch_the_damage()
+    wait_until(lambda: "recorded errors" in json.dumps(now := volume(lab)) and now["epoch"] > epoch, "a failover", 60)
+    before = errors()
+    for _ in range(5):
+        touch_the_damage()
+        client_can_write(lab)
+        checked = server(lab).command.run(["hactl", "status", "--check"], check=False)
+        assert checked.status == 5 and "`hactl volume check v1 --repair`" in checked.text
+    assert errors() > before
+    assert volume(lab)["epoch"] == epoch + 1
+
+    server(lab).sh("hactl volume stop v1 && hactl volume check v1 --repair && hactl volume start v1", timeout_s=120)
+    settle(lab)
+    client_can_write(lab)
+    assert errors() == 0
+    wait_until(lambda: volume(lab)["problems"] == [], "a status without problems", 30)
