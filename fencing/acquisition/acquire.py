@@ -205,28 +205,28 @@ def survey_state(lun: Lun, identity: Identity, *, force: bool = False) -> Reserv
     return state
 
 
-def stamp(handle: Handle, label: Label, *, stopwatch: Stopwatch, accept_restored: bool = False) -> None:
+def stamp(handle: Handle, label: Label, *, stopwatch: Stopwatch) -> None:
     """Write a label with the handle's epoch to both copies on every device, and read each back.
 
     LostRace if a label there is as new as the handle, or if the device refuses the write. A LUN that was restored to an
-    earlier state stays recognizable, unless `accept_restored`.
+    earlier state stays recognizable.
     """
     if label.epoch != handle.epoch:
         raise ValueError(f"a label of epoch {label.epoch} under a handle of epoch {handle.epoch}")
     label = replace(label, round=0)
     if has_rounds(label):
-        _stamp_set(handle, label, stopwatch, accept_restored)
+        _stamp_set(handle, label, stopwatch)
     else:
         handle.spread([partial(stamp_one, lun, label, label.epoch - 1, stopwatch) for lun in handle.luns])
     handle.label = label
 
 
-def _stamp_set(handle: Handle, label: Label, stopwatch: Stopwatch, accept_restored: bool) -> None:
+def _stamp_set(handle: Handle, label: Label, stopwatch: Stopwatch) -> None:
     """The first copy is round 0 and the second copy round 1 (`restored.py`)."""
     found = read_labels(handle.luns, handle.spread, stopwatch)
     for wwid, each in found.items():
         _refuse_newer(wwid, each, label, label.epoch - 1)
-    marked = () if accept_restored else restored(found)
+    marked = restored(found)
     whole = set(label.wwids) <= found.keys()
 
     def write(lun: Lun, copy: int, number: int) -> None:

@@ -14,16 +14,16 @@ round `RESTORED` first, and keep it until an administrator accepts the restore.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from fencing.acquisition.handle import Handle, read_labels, write_copy
+from fencing.acquisition.handle import Handle, label_of, read_labels, write_copy
 from fencing.acquisition.ownership import Lost
 from fencing.acquisition.spread import Spread
 from fencing.acquisition.timing import Stopwatch
 from fencing.errors import LabelError, LabelProblem, LostRace, some
-from fencing.label import MIRROR, RESTORED, FoundLabel, Label, recency
+from fencing.label import COPIES, MIRROR, RESTORED, FoundLabel, Label, recency
 from fencing.port import Lun
 
 ROUND_EVERY_S = 4.0
@@ -66,6 +66,13 @@ def refuse_restored(label: Label, found: Found, luns: Sequence[Lun], spread: Spr
             next_action="undo the restore, or restore all LUNs from one consistent snapshot. To use the LUNs as they "
             f"are, run `hactl volume stop {name}` and `hactl volume accept-restore {name}`",
         )
+
+
+def accept(handle: Handle, wwids: Collection[str]) -> None:
+    """Removes the mark from restored LUNs. The caller has just written the handle's epoch to all LUNs (`stamp`)."""
+    for lun in handle.luns:
+        for slot in range(COPIES) if lun.wwid in wwids else ():
+            write_copy(lun, replace(label_of(handle), round=1), slot)
 
 
 def next_round(handle: Handle, spread: Spread) -> None:

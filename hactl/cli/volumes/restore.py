@@ -6,14 +6,12 @@ from pathlib import Path
 
 import click
 
-from fencing._format import stopped_volume
 from fencing.errors import some
 from fs.stack import KINDS
-from hactl.cli.client import Exit, ask, fail, find
-from hactl.cli.disk import epochs, seen_luns
+from hactl.cli.client import Exit, ask, fail
+from hactl.cli.disk import find_stopped
 from hactl.cli.options import VOLUME, config_option
-from hactl.config.settings import load
-from hactl.volume.luns import stopped
+from hactl.volume.luns.stopped import StoppedSet
 
 
 @click.command("accept-restore")
@@ -26,13 +24,8 @@ def accept_restore(name: str, yes: bool, config: Path) -> None:
     On LVM the file system is then a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. On md the restored LUN
     is overwritten with a full copy of the current data.
     """
-    cluster = load(config)
-    if find("volume", name, ask("status")["volumes"])["state"] != "stopped":
-        fail(f"volume {name} is not stopped: `hactl volume stop {name}` first. Nothing was changed", Exit.REFUSED)
-    luns, _ = seen_luns(name, cluster)
-    if luns.gone:
-        fail(f"volume {name}: {luns.gone}. Nothing was changed", Exit.REFUSED)
-    copies = KINDS[luns.label.stack].copies
+    stopped = StoppedSet.of(find_stopped(name, config))
+    copies = KINDS[stopped.luns.label.stack].copies
     question = (
         "Overwrite the restored LUN with the current data of the other LUNs?"
         if copies
@@ -40,11 +33,10 @@ def accept_restore(name: str, yes: bool, config: Path) -> None:
     )
     if not yes and not click.confirm(question):
         fail("nothing was changed", Exit.REFUSED)
-    with stopped_volume(list(luns.devices.values()), cluster.identity, **epochs(name)) as (label, handle):
-        wwids = stopped.accept_restore(label, handle, luns.devices)
+    wwids = stopped.accept_restore()
     ask("rescan", volume=name, after="volume accept-restore")
     if not wwids:
-        click.echo(f"No LUN of volume {name} is older than the others. Nothing was changed.")
+        click.echo(f"No LUN of volume {name} is older than the others. No data was changed.")
     elif copies:
         click.echo(f"{some(wwids)} gets a full copy after `hactl volume start {name}`.")
     else:

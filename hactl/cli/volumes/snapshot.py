@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import click
 
-from fencing._format import stopped_volume
-from fencing.label import SINCE, Label
+from fencing.label import SINCE
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find
-from hactl.cli.disk import epochs, seen_luns
+from hactl.cli.disk import find_stopped
 from hactl.cli.options import VOLUME, config_option, json_option
-from hactl.config.settings import load
-from hactl.volume.luns import stopped
+from hactl.volume.luns.stopped import StoppedSet
 
 WAIT_S = 610.0
 """hactld itself ends the attempt a little earlier."""
@@ -55,8 +51,7 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
     The usage is not known while the volume is stopped.
     """
     if _is_stopped(volume):
-        with _fenced(volume, config) as (label, devices):
-            found = stopped.list_snapshots(label, devices)
+        found = StoppedSet.of(find_stopped(volume, config)).list_snapshots()
         rows, no_usage = [asdict(each) | {"mounted": False, "active": False} for each in found], "unknown"
     else:
         rows, no_usage = _ask(volume, "list")["snapshots"], "LOST: it ran full"
@@ -79,8 +74,7 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
 def snapshot_remove(volume: str, name: str, config: Path) -> None:
     """Remove the snapshot NAME of VOLUME. If the snapshot keeps the volume from starting, stop the volume first."""
     if _is_stopped(volume):
-        with _fenced(volume, config) as (label, devices):
-            stopped.remove_snapshot(label, devices, name)
+        StoppedSet.of(find_stopped(volume, config)).remove_snapshot(name)
     else:
         _ask(volume, "remove", name)
     click.echo(f"snapshot {name} of volume {volume} is removed")
@@ -108,17 +102,6 @@ def snapshot_unmount(volume: str) -> None:
 
 def _is_stopped(volume: str) -> bool:
     return bool(find("volume", volume, ask("status")["volumes"])["state"] == "stopped")
-
-
-@contextmanager
-def _fenced(volume: str, config: Path) -> Iterator[tuple[Label, Mapping[str, str]]]:
-    """The label and the devices of a stopped LVM volume, for this command alone."""
-    cluster = load(config)
-    luns, _ = seen_luns(volume, cluster)
-    if blocker := luns.gone or ("" if luns.label.stack.startswith("lvm") else "only a volume on LVM has snapshots"):
-        fail(f"volume {volume}: {blocker}. Nothing was changed", Exit.REFUSED)
-    with stopped_volume(list(luns.devices.values()), cluster.identity, **epochs(volume)) as (label, _):
-        yield label, luns.devices
 
 
 def _ask(volume: str, verb: str, name: str = "", *, keep: int = 0, here: bool = False) -> dict[str, Any]:

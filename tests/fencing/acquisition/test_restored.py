@@ -13,7 +13,7 @@ from fencing.acquisition import set_change
 from fencing.acquisition.acquire import fence, stamp
 from fencing.acquisition.handle import Handle, update_label, verify
 from fencing.acquisition.ownership import Lost
-from fencing.acquisition.restored import next_round
+from fencing.acquisition.restored import accept, next_round
 from fencing.acquisition.spread import in_turn
 from fencing.acquisition.timing import Stopwatch
 from fencing.errors import LabelError, LostRace
@@ -39,11 +39,12 @@ def rounds(handle: Handle, number: int) -> None:
         next_round(handle, in_turn)
 
 
-def stamp_stopped(node: Node, *, accept: bool = False) -> None:
+def stamp_stopped(node: Node) -> Handle:
     """What a command does that changes a stopped volume."""
     label, stopwatch = max(map(label_on, node.units), key=age), Stopwatch(lambda: 0.0)
     handle = fence(node.luns(), node.identity, floor=label.epoch, intent=node.record, stopwatch=stopwatch)
-    stamp(handle, replace(label, epoch=handle.epoch, seq=label.seq + 1), stopwatch=stopwatch, accept_restored=accept)
+    stamp(handle, replace(label, epoch=handle.epoch, seq=label.seq + 1), stopwatch=stopwatch)
+    return handle
 
 
 def crash_after(writes: int, action: Callable[[], object]) -> None:
@@ -116,7 +117,7 @@ def test_only_an_administrator_makes_a_restored_lun_acceptable(trio: Cluster, wr
     crash_after(writes, lambda: stamp_stopped(trio.nodes[1]))
     with pytest.raises(LabelError, match=r"naa\.2 has older data"):
         trio.nodes[2].acquire()
-    stamp_stopped(trio.nodes[1], accept=True)
+    accept(stamp_stopped(trio.nodes[1]), ["naa.2"])
     rounds(trio.nodes[2].acquire(), 3)
 
 
