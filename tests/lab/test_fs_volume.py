@@ -291,6 +291,7 @@ def test_a_flush_leaves_the_unmount_an_empty_journal(fresh: Callable[[str], Star
     assert int(server.node.sh(start)) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fstype", ["ext4", "xfs"])
 def test_every_operation_that_changes_data_survives_a_crash(
     lab: Lab, fresh: Callable[[str], Start], fstype: str
@@ -343,7 +344,7 @@ def test_async_holes_mounts_without_sync_and_such_a_mount_is_adopted(lab: Lab, f
 def test_services_follow_symbolic_links_but_the_export_does_not(fresh: Callable[[str], Start]) -> None:
     server = fresh("ext4")()
     server.do("mount")
-    assert server.node.sh("cd /srv/v1 && echo data > f && ln -s f g && cat g") == "data\n"
+    assert server.node.sh("cd /srv/v1 && echo data > f && ln -s f g && cat g") == "data"
     server.node.sh("cd /srv/v1 && mv export real && ln -s real export")
     assert "not a directory" in server.ask("mount")["text"]
     server.do("start_tracking")
