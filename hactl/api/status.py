@@ -21,6 +21,8 @@ from nodewatch.ipc.view import NodeView, View
 UNREACHABLE = "unreachable"
 STATES = ("serving", "reclaiming", "suspended", "leaving", "stuck")
 """Of a volume: phases that the status shows as they are. All others are steps of "starting"."""
+_SETTLED = ("serving", "reclaiming", "suspended", "stuck")
+"""In all other phases, the volume is being started or released."""
 
 
 def cluster_status(
@@ -181,6 +183,9 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     others = [name for name in fit if name != server]
     if wanted == "started" and not server and not blocked:
         problems.append("no node serves it")
+    held = facts.reports_of(volume).get(server)
+    if wanted == "started" and held is not None and not held.why and held.phase not in _SETTLED:
+        problems.append(f"its failover or move is not complete: it is in the phase {held.phase} on {server}")
     if server and facts.nodes[server].daemon != "ok":
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
     if wanted == "started" and not others:
