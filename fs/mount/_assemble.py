@@ -161,6 +161,7 @@ class Assembly:
         for old in stack.leaving:
             if states[old] and "faulty" not in states[old] and old in lacking:
                 run(volume, *stack.fail(old))
+                return "the copy is stopped"  # md needs a moment until it lets go of the member
             if states[old]:
                 run(volume, *stack.drop(old))
         for member in set(stack.members) - set(stack.leaving):
@@ -235,9 +236,9 @@ class Assembly:
 
     def _refuse_absent_data(self) -> None:
         volume, stack = self.stack.volume, self.stack
-        with tempfile.TemporaryDirectory() as folder:
-            run(volume, *stack.save_metadata(f"{folder}/metadata"))
-            metadata = Path(folder, "metadata").read_text()
+        with tempfile.TemporaryDirectory() as directory:
+            run(volume, *stack.save_metadata(f"{directory}/metadata"))
+            metadata = Path(directory, "metadata").read_text()
         if stacks.needs_absent(run(volume, *stack.list_segments()), metadata):
             again = "make that LUN available, start the volume, and cancel the change while the volume is served"
             raise NotPossible(volume, "some of its data are on the new LUN alone", again)

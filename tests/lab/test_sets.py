@@ -168,14 +168,9 @@ def switch_lun(lab: Lab, name: str, *, there: bool) -> None:
 
 
 def await_down(lab: Lab) -> Host:
-    """Returns a node that has released the volume's LUNs."""
-
-    def down() -> bool:
-        one = volume(lab)
-        return one["state"] == "down" and not one["ready"] and set(one["phases"].values()) == {"standby"}
-
-    wait_until(down, "the volume to be down", 90)
-    return lab.hosts["n1"]
+    """Returns a backup node. The last server keeps the volume mounted until it is fenced."""
+    wait_until(lambda: (one := volume(lab))["state"] == "down" and not one["ready"], "the volume to be down", 90)
+    return lab.hosts[min(name for name, phase in volume(lab)["phases"].items() if phase == "standby")]
 
 
 def test_a_lun_that_does_not_fit_is_refused_untouched(lab: Lab) -> None:

@@ -32,6 +32,7 @@ from hactl.cli.options import DISK, VOLUME, config_option, snapshot_space_option
 from hactl.cli.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
 from hactl.cli.volume import NO_STALL, able_server, is_served, look
 from hactl.config.settings import load
+from hactl.errors import RequestRefused
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
 from hactl.volume.luns import mirror_cancel
 from hactl.volume.luns.sets import LunSet, devices_of
@@ -159,7 +160,7 @@ def refuse_misfits(one: dict[str, Any], disks: tuple[str, ...], old: str) -> Non
 
 
 def _require_joined(name: str, disks: Collection[str]) -> None:
-    """A change also ends when somebody cancels it."""
+    """A change also ends when it is cancelled."""
     for disk in disks:
         label = _discover.look_at(disk).label
         if not isinstance(label, Label) or label.volume != name or named_wwid(disk) in label.leaving:
@@ -213,7 +214,12 @@ def _carry_on(name: str) -> None:
         return look(name)[1]
 
     while (one := wait_until(settled, read, show, what=f"volume {name}", timeout_s=math.inf))["change"] is not None:
-        ask("move", volume=name, node=one["change"]["next"][0], cause="its LUNs change")
+        try:
+            ask("move", volume=name, node=one["change"]["next"][0], cause="its LUNs change")
+        except RequestRefused as refused:  # the command that began a change and the one that cancels it both move it
+            now = read()
+            if (now["server"], now["state"]) == (one["server"], one["state"]) and "already" not in str(refused):
+                raise
         moved = partial(_is_served_after, one["epoch"])
         wait_until(moved, read, show, what=f"volume {name}", timeout_s=MOVE_S)
 
@@ -366,6 +372,6 @@ def _refuse_stale(name: str, staying: list[str], new: list[str], yes: bool) -> N
     if not max(counts) or max(newer, default=0) > max(counts) + 1:
         fail(f"the newest data of volume {name} are on the new LUN alone. Nothing was changed", Exit.REFUSED)
     if min(counts) + 1 < max(counts) and not newer and not yes:
-        question = "md gave up one of the old LUNs. If it went on with the new LUN alone, those writes are lost. Go on?"
+        question = "md gave up one of the old LUNs. Writes that reached only the new LUN are lost. Continue?"
         if not click.confirm(question):
             fail("nothing was changed", Exit.REFUSED)

@@ -68,13 +68,13 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
 
 
 def _refuse_short_partition(one: dict[str, Any], leaving: str) -> None:
-    """A server of this release extends the partition of the leg that stays. An older one does not."""
+    """A server that is up to date extends the partition of the leg that stays. An older one does not."""
     complete = {wwid for wwid, state in one["mirror"].items() if state == members.COMPLETE} - {leaving}
     for device in (disk.device for disk in disks() if disk.wwid in complete):
         label = look_at(device).label
         if isinstance(label, Label) and known_data_bytes(device) < label.data_bytes:
             fail(
-                f"the data partition of {device} is smaller than the file system. A node of this release extends it "
+                f"the data partition of {device} is smaller than the file system. An up-to-date node extends it "
                 "within seconds of serving the volume, if the LUN has room. Nothing was changed",
                 Exit.REFUSED,
             )

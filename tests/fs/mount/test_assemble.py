@@ -234,7 +234,8 @@ def md(monkeypatch: pytest.MonkeyPatch, **states: str) -> list[str]:
     ("old", "new", "steps"),
     [
         ("in_sync", "", ""),
-        ("in_sync want_replacement", "spare replacement", "--fail N, --remove N, -want_replacement O"),
+        ("in_sync want_replacement", "spare replacement", "--fail N"),
+        ("in_sync want_replacement", "faulty", "--remove N, -want_replacement O"),
         ("faulty", "in_sync", "--remove O, --add O"),
         ("spare", "in_sync", "--replace N"),
         ("in_sync", "faulty", "--remove N"),
@@ -246,7 +247,7 @@ def test_a_cancelled_mirror_gives_up_the_new_lun_only_when_the_old_one_is_comple
     done = md(monkeypatch, sdb2="in_sync", sdc2=old, sdd2=new)
     left = Assembly(replace(stack("md"), members=THREE, leaving=THREE[2:])).settle()
     assert ", ".join(done).replace(THREE[1], "O").replace(THREE[2], "N") == steps
-    assert bool(left) is (new == "in_sync")
+    assert bool(left) is (new not in ("", "faulty"))
 
 
 def test_a_second_lun_for_one_slot_is_named_and_can_leave(monkeypatch: pytest.MonkeyPatch) -> None:
