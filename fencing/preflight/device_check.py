@@ -1,6 +1,6 @@
 """Is a device fit for a volume? Every reservation command with a scratch key, each read back. Nothing stays.
 
-The commands are tried only on a device that nobody is registered with, and that the caller found empty. Any other
+The commands are tried only on a device without registrations that the caller found empty. Any other
 device is only read, and gets the harmless probe.
 """
 

@@ -102,7 +102,7 @@ def _unconfirmed(stop: Assignment | None, reports: Mapping[str, VolumeReport]) -
 def _unfenced(
     volume: str, facts: ClusterFacts, fenced: Mapping[str, Mapping[str, str]], holding: Mapping[str, VolumeReport]
 ) -> str | None:
-    """Where the storage does not enforce reservations, taking the disks stops nobody from writing."""
+    """Where the storage does not enforce reservations, taking the disks stops no node from writing."""
     if facts.reserves(volume):
         return None
     for name, node in sorted(facts.nodes.items()):

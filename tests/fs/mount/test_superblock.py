@@ -79,3 +79,23 @@ def test_a_repair_of_ext4_resets_the_error_count(tmp_path: Path) -> None:
     assert checker.recorded_errors() == 3
     assert checker.repair(discard_log=False) is CheckOutcome.CLEAN
     assert checker.recorded_errors() == 0
+
+
+def test_ext4_is_judged_after_its_journal_is_replayed(tmp_path: Path) -> None:
+    """The root directory is good only in the journal."""
+    disk, block = tmp_path / "disk", tmp_path / "block"
+    make(disk, "ext4", 16)
+
+    def debugfs(script: str) -> str:
+        command = ["debugfs", "-w", "-f", "-", str(disk)]
+        return subprocess.run(command, input=script, check=True, capture_output=True, text=True).stdout
+
+    number = int(debugfs("blocks /").split()[-1])
+    size = 1024 << disk.read_bytes()[1024 + 24]
+    block.write_bytes(disk.read_bytes()[number * size :][:size])
+    debugfs(f"zap_block {number}\njournal_open\njournal_write -b {number} {block}\njournal_close")
+    assert subprocess.run([*superblock.FILE_SYSTEMS["ext4"].check, disk], capture_output=True, check=False).returncode
+    writes: list[bool] = []
+    checker = Checker(volume="v1", fstype="ext4", device=str(disk), say=print)
+    assert checker.check(before_write=lambda: writes.append(True)) is CheckOutcome.CLEAN
+    assert writes == [True]
