@@ -101,5 +101,5 @@ async def _grow(volume: LocalVolume, wanted: VolumeChange, volumes: Inventory) -
     for device in volume.luns.devices.values():
         await asyncio.to_thread(grow_data, device)  # may wait for a path, which the disk's own thread must not
     volumes.relabel(volume, await executor.on_disk(volume.disk.record_sizes))
-    before, after = await executor.on_service(lambda service: service.grow(wanted.snapshot_percent))
+    before, after = await executor.on_long(lambda service: service.grow(wanted.snapshot_percent))
     return {"bytes_before": before, "bytes_after": after}

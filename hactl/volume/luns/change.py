@@ -165,7 +165,7 @@ class LunChange:
             unused = assembly.withdrawable()
             return tuple(wwid for wwid, part in self._parts(assembly.stack).items() if part in unused)
 
-        new = await self.executor.on_service(withdrawable)
+        new = await self.executor.on_long(withdrawable)
         await self._update(partial(set_change.cancelled, wwids=new))
         return new
 
@@ -237,9 +237,9 @@ class LunChange:
         if not (label.joining or label.leaving) or self.waits() or label.stack == MIRROR:
             return ""
         if set_change.is_cancelled(label):  # the service has the stack as it was when the volume was mounted
-            self._copied = await self.executor.on_service(lambda service: self._assembly(service, label).settle())
+            self._copied = await self.executor.on_long(lambda service: self._assembly(service, label).settle())
         else:
-            self._copied = await self.executor.on_service(lambda service: service.settle())
+            self._copied = await self.executor.on_long(lambda service: service.settle())
         if not self._copied:
             await self._update(set_change.settled)
         return ""

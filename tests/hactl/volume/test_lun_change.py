@@ -127,7 +127,7 @@ class Node:
     async def on_disk(self, call: Callable[[], T]) -> T:
         return call()
 
-    async def on_service(self, call: Callable[[Any], T]) -> T:
+    async def on_long(self, call: Callable[[Any], T]) -> T:
         return call(self)
 
     @property
