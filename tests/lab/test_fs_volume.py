@@ -341,6 +341,7 @@ def test_async_holes_mounts_without_sync_and_such_a_mount_is_adopted(lab: Lab, f
     assert "sync" in again.node.sh(options).strip().split(",")
 
 
+@pytest.mark.long
 def test_services_follow_symbolic_links_but_the_export_does_not(fresh: Callable[[str], Start]) -> None:
     server = fresh("ext4")()
     server.do("mount")
@@ -353,6 +354,7 @@ def test_services_follow_symbolic_links_but_the_export_does_not(fresh: Callable[
     assert "/srv/v1/export" in exported and "/srv/v1/real" not in exported
 
 
+@pytest.mark.long
 def test_a_copy_of_the_mount_does_not_delay_the_unmount_and_other_users_are_named(
     fresh: Callable[[str], Start],
 ) -> None:
