@@ -13,10 +13,11 @@ import time
 from pathlib import Path
 
 from fs import _libc
+from fs.durability import _flusher, policy
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.health._ext4_errors import CONTINUE, Ext4Errors
 from fs.model import Mounted, Usage, VolumeSpec
-from fs.mount import _device, _flusher, _private, durability, mountinfo, superblock
+from fs.mount import _device, _private, mountinfo, superblock
 from fs.nfs.access import ROOT_SQUASH
 from fs.nfs.export import NOBODY
 
@@ -43,7 +44,7 @@ class MountPoint:
         self.database = self.private / "nfsdcld"
         self._errors = Ext4Errors(spec.device, run)
         self._flags = FLAGS & ~_libc.MS_NOSYMFOLLOW if spec.records_apart else FLAGS
-        self._protection = durability.protection(spec.fstype, os.uname().release, spec.access)
+        self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
 
     def mounted(self) -> Mounted:
         found = self._find()

@@ -21,7 +21,7 @@ TLS = "xprtsec=tls"
 MANAGE_GIDS = "manage_gids"
 """The nodes know which groups users are in. It counts for all clients, since the kernel asks without naming one."""
 ASYNC_HOLES = "async_holes"
-"""A crash may undo the edges of a hole that was just punched (`fs/mount/durability.py`). It takes effect only if every
+"""A crash may undo the edges of a hole that was just punched (`fs/durability/policy.py`). It takes effect only if every
 network that may write has it."""
 
 

@@ -309,7 +309,8 @@ def _order_stop(name: str, term: int, *, force: bool, written_at: int | None, ti
     def read() -> tuple[dict[str, Any], StopState]:
         nonlocal term
         state = ask("status")
-        unreported = {"state": "not reported", "server": None, "problems": []}  # Nodes report again to a new leader.
+        # Nodes report again to a new leader.
+        unreported: dict[str, Any] = {"state": "not reported", "server": None, "problems": []}
         one = next((each for each in state["volumes"] if each["name"] == name), unreported)
         if state["term"] != term:  # The new leader does not know the order.
             with suppress(HaError):

@@ -13,9 +13,9 @@ from fs.errors import FsError
 from fs.model import interfaces
 from hactl.cluster.messages import VolumeChange
 from hactl.errors import HaError, RequestRefused
-from hactl.volume.fenced_disk import HandleLost
 from hactl.volume.inventory import Inventory
 from hactl.volume.local import LocalVolume
+from hactl.volume.luns.fenced_disk import HandleLost
 from hactl.volume.luns.mirrored import MirroredDisk
 from hactl.volume.state_machine import VolumePhase
 

@@ -37,7 +37,6 @@ from hactl.errors import HaError, RequestRefused
 from hactl.journal import WARNING
 from hactl.volume import state_machine
 from hactl.volume.executor import Executor
-from hactl.volume.fenced_disk import FencedDisk
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.health.state_check import StateCheck
@@ -46,6 +45,7 @@ from hactl.volume.local import READY_S, LocalVolume
 from hactl.volume.luns import sets as lun_sets
 from hactl.volume.luns.change import LunChange
 from hactl.volume.luns.disks import Disks
+from hactl.volume.luns.fenced_disk import FencedDisk
 from hactl.volume.luns.mirrored import MirroredDisk, device_of
 from hactl.volume.luns.redundancy import PathCounter
 from hactl.volume.luns.sets import LunSet

@@ -10,9 +10,9 @@ from fs.model import Usage
 from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
 from hactl.volume import state_machine
 from hactl.volume.executor import repair_advice
-from hactl.volume.fenced_disk import FencedDisk
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.luns.change import LunChange
+from hactl.volume.luns.fenced_disk import FencedDisk
 from hactl.volume.luns.mirrored import MirroredDisk
 from hactl.volume.luns.redundancy import PathCount
 from hactl.volume.luns.sets import LunSet

@@ -12,8 +12,8 @@ from fs.mount import snapshots
 from fs.mount._snapshots import Snapshots
 from hactl.cluster.messages import SnapshotRequest
 from hactl.errors import HaError, RequestRefused
-from hactl.volume.fenced_disk import HandleLost
 from hactl.volume.inventory import Inventory
+from hactl.volume.luns.fenced_disk import HandleLost
 
 
 async def carry_out(wanted: SnapshotRequest, volumes: Inventory) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from hactl.cli.plan import Plan, backups, plan_option, planned_move, stall_of_mo
 from hactl.cli.volume import NO_STALL, able_server, is_served, look
 from hactl.cli.volumes.luns import change_mirror, refuse_misfits, refuse_servable, wwid_or_name
 from hactl.config.settings import load
-from hactl.volume.fenced_disk import SETTLE_S
+from hactl.volume.luns.fenced_disk import SETTLE_S
 
 LOSS: dict[str, str] = {
     members.COMPLETE: "if the volume was served without this leg after it failed, ALL WRITES SINCE THEN ARE LOST",

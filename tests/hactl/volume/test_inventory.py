@@ -24,9 +24,9 @@ from hactl.background import Background
 from hactl.cluster.messages import OrderNumber, VolumeChange
 from hactl.errors import HaError
 from hactl.volume import admin, inventory
-from hactl.volume.fenced_disk import HandleLost
 from hactl.volume.inventory import Inventory
 from hactl.volume.luns import disks
+from hactl.volume.luns.fenced_disk import HandleLost
 from hactl.volume.luns.sets import LunSet
 from hactl.volume.record import Held, Records
 from hactl.volume.runner import VolumeRuntime

@@ -1,4 +1,4 @@
-"""Flushes a file system soon after nfsd has executed an operation that leaves data dirty (`durability.py`)."""
+"""Flushes a file system soon after nfsd has executed an operation that leaves data dirty (`policy.py`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 
 from fs import _libc
-from fs.mount.durability import count_operations
+from fs.durability.policy import count_operations
 
 POLL_S = 0.05
 

@@ -1,0 +1,1 @@
+"""Keeps the changes that nfsd acknowledges before they are on the disk."""
