@@ -7,6 +7,8 @@
     data      no read older than an acknowledged write; no acknowledged write overwritten by an older one
     messages  terms only grow; one leader and one vote per term; votes and promises are durable before they are sent
 
+`outages.py` checks that the status reports every outage.
+
 A disk without persistence that loses its power is open to everybody until it is acquired again (docs/limits.md): then
 the checks of that disk and its data end, and all others continue.
 """

@@ -34,6 +34,8 @@ class Client:
         self._sent_at = 0.0
         self._waits = False
         self.answered_at = 0.0
+        self.served_at = 0.0
+        """When the last reply came, even one to a request that it had repeated since."""
 
     def start(self) -> None:
         self._world.after(self._world.random.uniform(0, EVERY_MS), self._turn)
@@ -94,6 +96,7 @@ class Client:
 
     def _answered(self, request: int) -> None:
         """The reply to the newest request ends the wait."""
+        self.served_at = self._world.now
         if request == self._request:
             self._waits = False
             self.answered_at = self._world.now

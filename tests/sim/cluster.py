@@ -31,6 +31,7 @@ from .disk import Path, SimLabels, Unit, open_lun
 from .host import FOREIGN_DEVICE, Host
 from .kernel import Kernel, SimVolumeService
 from .network import Network
+from .outages import Outages
 from .process import KEY, DaemonProcess, SimClient, WatchProcess
 from .world import World
 
@@ -87,6 +88,8 @@ class Cluster:
         self.volumes = [f"v{index}" for index in range(1, volumes + 1)]
         self.renamed: dict[str, str] = {}
         """New name -> the one in `volumes`, by which everything here knows it."""
+        self.damaged: set[str] = set()
+        """Volumes with damage that no journal replay repairs."""
         self.numbers = {node.name: node.number for node in self.config.nodes}
         self.checker = Checker(self)
         self.network = Network(self)
@@ -98,6 +101,7 @@ class Cluster:
         for index, volume in enumerate(self.volumes):
             self._format(volume, list(self.units.values())[index], self.hosts[index % nodes + 1])
         self.clients = Clients(self)
+        self.outages = Outages(self)
 
     def _unit(self, name: str, persists: bool) -> Unit:
         return Unit(self.world, self.checker, name, persists=persists)
@@ -166,6 +170,7 @@ class Cluster:
             self.world.after(self.world.random.uniform(0, 200), host.watch.start)
             self.world.after(self.world.random.uniform(100, 500), host.daemon.start)
         self.clients.start()
+        self.outages.start()
 
     def leader(self) -> Host | None:
         """Of several, the one with the newest term."""
@@ -267,14 +272,15 @@ class SimHistory(History):
 class NoApi:
     """Administrators call `Node.command` instead."""
 
-    def __init__(self, node: object) -> None:
-        pass
+    def __init__(self, process: DaemonProcess) -> None:
+        self._process = process
 
     async def listen(self, path: object) -> NoApi:
+        self._process.listening = True
         return self
 
     def close(self) -> None:
-        pass
+        self._process.listening = False
 
 
 class NoNotices:
@@ -309,7 +315,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.daemon.NvmeNotices": NoNotices,
             "hactl.node.Records": SimRecords,
             "hactl.node.History": SimHistory,
-            "hactl.daemon.Handlers": NoApi,
+            "hactl.daemon.Handlers": lambda node: NoApi(process().host.daemon),
             "hactl.volume.record.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),

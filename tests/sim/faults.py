@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from .cluster import Cluster
     from .disk import Path
     from .host import Host
+    from .kernel import Mount
 
 STORM_MS = 4500.0
 CALM_MS = 3500.0
@@ -29,6 +30,9 @@ CALM_MS = 3500.0
 
 GIVE_UP_MS = (None, 5000.0, 8000.0)
 """When an initiator fails commands that hang. Never before hactl doubts the disk (3 s): docs/administration.md."""
+
+SERVICE_FACTOR = 2
+"""Faults of the service last longer than others, so that many exceed the time in which they must be reported."""
 
 MOMENT_WAIT_MS = 4000.0
 """A fault that waits for a moment strikes after this time all the same."""
@@ -88,6 +92,15 @@ KINDS = {
     "foreign-disk": 3,
     "same-name": 2,
     "late-commands": 3,
+    "client-network-down": 3,
+    "client-switch-down": 2,
+    "stop-nfsd": 2,
+    "delete-link": 2,
+    "remove-address": 2,
+    "kill-recorder": 2,
+    "freeze-file-system": 2,
+    "overload": 2,
+    "damage": 2,
 }
 LASTING = frozenset({"silent-storage", "refuse-state", "foreign-disk"})
 """Kinds that may be without end."""
@@ -407,6 +420,46 @@ class Faults:
         for path in host.paths.values():
             path.log_in(new_nexus=True)
 
+    def _client_network_down(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.kernel.connected = False
+        self._after(lasts * SERVICE_FACTOR, lambda: setattr(host.kernel, "connected", True))
+
+    def _client_switch_down(self, host: Host, lasts: float, dice: random.Random) -> None:
+        for each in self._cluster.hosts.values():
+            self._client_network_down(each, lasts, dice)
+
+    def _volume_on(self, host: Host, dice: random.Random) -> str:
+        return dice.choice(sorted(host.kernel.mounts) or self._cluster.volumes)
+
+    def _stop_nfsd(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.kernel.exported.discard(self._volume_on(host, dice))
+
+    def _delete_link(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.kernel.delete_link(self._volume_on(host, dice))
+
+    def _remove_address(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.kernel.without_address.add(self._volume_on(host, dice))
+
+    def _kill_recorder(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.kernel.tracked.discard(self._volume_on(host, dice))
+
+    def _freeze_file_system(self, host: Host, lasts: float, dice: random.Random) -> None:
+        self._hold(host.kernel.mounts.get(self._volume_on(host, dice)), "frozen", lasts)
+
+    def _overload(self, host: Host, lasts: float, dice: random.Random) -> None:
+        self._hold(host.kernel.mounts.get(self._volume_on(host, dice)), "overloaded", lasts)
+
+    def _hold(self, mount: Mount | None, condition: str, lasts: float) -> None:
+        if mount is not None:
+            setattr(mount, condition, True)
+            self._after(lasts * SERVICE_FACTOR, lambda: setattr(mount, condition, False))
+
+    def _damage(self, host: Host, lasts: float, dice: random.Random) -> None:
+        """The file system shuts down after every mount, on any node, until clients stop touching the damaged part."""
+        volume = self._volume_on(host, dice)
+        self._cluster.damaged.add(volume)
+        self._after(lasts * SERVICE_FACTOR, lambda: self._cluster.damaged.discard(volume))
+
     def _move(self, host: Host, lasts: float, dice: random.Random) -> None:
         target = dice.choice(["", *self._cluster.numbers])
         volume = dice.choice(self._cluster.volumes)
@@ -444,7 +497,11 @@ class Faults:
         self._cluster.foreign.blocks.clear()
         self._cluster.checker.forget_moments()
         self._calm()
+        self._cluster.damaged.clear()
         for host in self._cluster.hosts.values():
+            host.kernel.connected = True
+            for mount in host.kernel.mounts.values():
+                mount.frozen = mount.overloaded = False
             host.files.slow = False
             if host.name not in self.excused:
                 host.files.accept()

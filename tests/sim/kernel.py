@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from fencing.errors import PortError
 from fencing.testing.fake import FakeLabels
 from fs.errors import Busy, NotPossible
-from fs.health.faults import ServiceCheck
+from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import GateMessages, GraceStatus, VolumeSpec
 
 from .disk import SUPERBLOCK, Path, Write, pack, unpack
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 GRACE_MS = 300
 FIRST_DATA_BLOCK = 100
 UNMOUNT_PATIENCE_MS = 2000
+DAMAGE_FOUND_MS = 2000
+"""This long after each mount, a client touches the damaged part of a file system."""
 
 
 class Mount:
@@ -35,6 +37,11 @@ class Mount:
         self.cache = cache
         self.queued = 0
         self.broken = False
+        self.since = path.world.now
+        self.frozen = False
+        """By `fsfreeze`: writes wait, and reads are answered."""
+        self.overloaded = False
+        """Other work occupies all threads of nfsd: requests wait while the disk completes I/O."""
         self._under_way: set[int] = set()
         self._waiting: dict[int, list[Callable[[bool], None]]] = {}
 
@@ -81,11 +88,16 @@ class Kernel:
         self.given_up: set[str] = set()
         self.refusing: set[str] = set()
         """Their requests are answered, and no new ones accepted."""
+        self.connected = True
+        """The interface to the client network has a carrier. A reboot does not change that."""
+        self.without_link: set[str] = set()
+        self.without_address: set[str] = set()
 
     def crash(self) -> None:
         self.mounts, self.dying = {}, []
         self.exported, self.tracked, self.given_up, self.refusing = set(), set(), set(), set()
         self.grace_since, self._shut_at = {}, {}
+        self.without_link, self.without_address = set(), set()
 
     def thawed(self) -> None:
         """The timers that ran out meanwhile come first."""
@@ -120,13 +132,44 @@ class Kernel:
     def admits(self, volume: str) -> bool:
         return self.serves(volume) and volume not in self.refusing
 
+    def delete_link(self, volume: str) -> None:
+        self.without_link.add(volume)
+        self.without_address.add(volume)
+
+    def add_address(self, volume: str) -> bool:
+        """Returns False if the link is missing."""
+        volume = self.host.cluster.first_name(volume)
+        if volume in self.without_link:
+            return False
+        self.without_address.discard(volume)
+        return True
+
+    def reachable(self, volume: str) -> bool:
+        """Whether packets pass between the clients and the floating IP."""
+        return self.connected and volume not in self.without_address and self.gate_open(volume)
+
+    def _replies(self, volume: str) -> bool:
+        return self.admits(volume) and self.reachable(volume) and not self.mounts[volume].overloaded
+
+    def takes_reads(self, volume: str) -> bool:
+        """Readers stand for new clients, which nfsd accepts only after the client-tracking daemon has recorded them."""
+        return self._replies(volume) and volume in self.tracked
+
+    def takes_writes(self, volume: str) -> bool:
+        return self._replies(volume) and not (self.mounts[volume].broken or self.mounts[volume].frozen)
+
     def read(self, volume: str, number: int) -> int | None:
-        return self.mounts[volume].cache.get(number, 0) if self.admits(volume) else None
+        return self.mounts[volume].cache.get(number, 0) if self.takes_reads(volume) else None
 
     def write(self, volume: str, number: int, value: int, done: Callable[[bool], None]) -> None:
         """`done` is called with the outcome, unless the reply cannot leave this host."""
-        if self.admits(volume) and not self.mounts[volume].broken:
-            self.mounts[volume].write(number, value, lambda good: done(good) if self.serves(volume) else None)
+        if not self.takes_writes(volume):
+            return
+        mount = self.mounts[volume]
+        if volume in self.host.cluster.damaged and self.world.now - mount.since >= DAMAGE_FOUND_MS:
+            mount.broken = True
+            return
+        mount.write(number, value, lambda good: done(good) if self.serves(volume) and self.reachable(volume) else None)
 
     def in_use(self, unit: str) -> str:
         if any(mount.path.unit.name == unit for mount in self.mounts.values()):
@@ -134,6 +177,11 @@ class Kernel:
         if any(mount.path.unit.name == unit and mount.queued for _, mount in self.dying):
             return "writes that wait"
         return ""
+
+
+class NoSnapshots:
+    def watch(self) -> tuple[int, str]:
+        return 0, ""
 
 
 class SimVolumeService:
@@ -145,6 +193,7 @@ class SimVolumeService:
         self._path = host.paths[spec.device]
         self._name = host.cluster.first_name(spec.name)
         self.spec = spec
+        self.snapshots = NoSnapshots()
 
     def _work(self, low_ms: float, high_ms: float) -> None:
         draw = self._host.world.random
@@ -153,6 +202,7 @@ class SimVolumeService:
 
     def prepare(self) -> None:
         self._kernel.refusing.discard(self._name)
+        self._kernel.without_link.discard(self._name)
 
     ensure_prepared = prepare
 
@@ -193,13 +243,44 @@ class SimVolumeService:
         return mount is not None and mount.broken
 
     def check(self, served: bool) -> ServiceCheck:
-        return ServiceCheck()
+        kernel, name = self._kernel, self._name
+        faults = {} if kernel.connected else {ServiceFault.NETWORK: "the interface to the client network is down"}
+        if not served:
+            return ServiceCheck(faults=faults)
+        mount = kernel.mounts.get(name)
+        if name in kernel.without_link:
+            faults[ServiceFault.LINK] = "the link is missing or down"
+        elif name in kernel.without_address or not (self._host.exact or kernel.gate_open(name)):
+            faults[ServiceFault.ADDRESS] = "the floating IP is missing"
+        if name not in kernel.tracked:
+            faults[ServiceFault.TRACKER] = "the client-tracking daemon is not running"
+        if name not in kernel.exported:
+            faults[ServiceFault.NFSD] = "nfsd is stopped"
+        elif mount is not None and mount.overloaded:
+            faults[ServiceFault.NO_REPLY] = "nfsd does not reply"
+        if mount is None:
+            faults[ServiceFault.MOUNT] = "the file system is no longer mounted"
+        elif mount.frozen:
+            faults[ServiceFault.FROZEN] = "the file system is frozen, and writes wait"
+        return ServiceCheck(faults=faults, io_done=self.io_done() if ServiceFault.NO_REPLY in faults else 0)
+
+    def reset(self) -> bool:
+        if self._name not in self._kernel.exported:
+            return False
+        self.remove_address()
+        return True
 
     def thaw(self) -> None:
-        pass
+        if mount := self._kernel.mounts.get(self._name):
+            mount.frozen = False
 
     def io_done(self) -> int:
-        return self._path.answered
+        mount = self._kernel.mounts.get(self._name)
+        busy = mount is not None and mount.overloaded and not self._path.cuts
+        return self._path.answered + (int(self._host.world.now) if busy else 0)
+
+    def restart_tracking(self) -> None:
+        self.start_tracking()
 
     def start_tracking(self) -> None:
         self._must_be_mounted()
@@ -208,7 +289,7 @@ class SimVolumeService:
 
     def start_nfsd(self) -> None:
         self._must_be_mounted()
-        if self._name not in self._kernel.tracked:
+        if self._name not in self._kernel.tracked | self._kernel.exported:
             raise NotPossible(self._name, "nobody tracks the clients", "start the tracking")
         self._work(1, 10)
         if self._name not in self._kernel.exported:
@@ -223,14 +304,15 @@ class SimVolumeService:
     def answered_elsewhere(self) -> bool:
         self.prepare()
         pause(self._host.world.current, 80)
-        return any(
-            other.kernel.gate_open(self._name) and not other.frozen
+        return self._kernel.connected and any(
+            other.kernel.reachable(self._name) and not other.frozen
             for other in self._host.cluster.hosts.values()
             if other is not self._host
         )
 
     def wake_clients(self) -> None:
-        self._host.cluster.clients.announced(self._host, self._name)
+        if self._kernel.connected:
+            self._host.cluster.clients.announced(self._host, self._name)
 
     def gate(self) -> GateMessages:
         self.prepare()
@@ -270,6 +352,8 @@ class SimVolumeService:
         self._kernel.close_gate(self._name)
 
     def stop_nfsd(self) -> None:
+        while (mount := self._kernel.mounts.get(self._name)) and mount.frozen and self._name in self._kernel.exported:
+            pause(self._host.world.current, 50)  # Its threads wait for write access.
         self._work(1, 10)
         self._kernel.exported.discard(self._name)
 

@@ -10,6 +10,8 @@ from unittest.mock import patch
 from fencing.acquisition import acquire
 from fencing.acquisition.ownership import Preempt
 from fencing.model import Key
+from fs.health.faults import ServiceCheck
+from hactl.volume.executor import Executor
 from hactl.volume.gate import GateKeeper
 from nodewatch.config.timing import Timing
 from tests.nodewatch.broken_cores import QuickLeaseTooLong, VotesBeforeTheDisk
@@ -84,6 +86,17 @@ def name_trusted() -> Iterator[dict[str, Any]]:
         yield {"often": "same-name"}
 
 
+@contextlib.contextmanager
+def health_check_blind() -> Iterator[dict[str, Any]]:
+    """The check of the service never finds a fault."""
+
+    async def check_service(self: Executor, served: bool) -> ServiceCheck:
+        return ServiceCheck()
+
+    with patch.object(Executor, "check_service", check_service):
+        yield {"often": "client-switch-down"}
+
+
 PLANTED: dict[str, Plant] = {
     plant.__name__: plant
     for plant in (
@@ -93,5 +106,6 @@ PLANTED: dict[str, Plant] = {
         epoch_reused,
         gate_left_open,
         name_trusted,
+        health_check_blind,
     )
 }

@@ -239,6 +239,7 @@ class WatchProcess(Process):
     def take_gate(self, link: Link, volume: str) -> None:
         if link is self._link:
             self._gates.add(volume)
+            self.host.kernel.add_address(volume)
             self.feed(ev.GateGiven(now_ms=self.host.clock_ms(), volume=volume, exact=self.host.exact))
 
     def give_gate_back(self, link: Link, volume: str) -> None:
@@ -315,6 +316,8 @@ class WatchProcess(Process):
     def _renew(self, volume: str, effect: ev.RenewGates) -> bool:
         host = self.host
         if volume not in self._gates or host.clock_ms() > effect.not_after_ms:
+            return False
+        if not (host.exact or host.kernel.add_address(volume)):  # Without BPF, each renewal adds the address.
             return False
         host.kernel.refusing.discard(volume)
         lifetime_ends_ms = host.clock() + host.cluster.config.timing.gate_ms
@@ -477,6 +480,8 @@ class DaemonProcess(Process):
         self.loop: VirtualLoop | None = None
         self.node: Node | None = None
         self.link: Link | None = None
+        self.listening = False
+        """Its socket for administrators is open."""
         self._tasks: list[asyncio.Task[Any]] = []
 
     def run(self, action: Action) -> None:
@@ -495,6 +500,7 @@ class DaemonProcess(Process):
         if self.alive or not self.host.up:
             return
         self.begin()
+        self.listening = False
         self.loop = VirtualLoop(self)
         self.note("started")
         self.when_running(self._boot)

@@ -14,6 +14,7 @@ CAUGHT_BY = {
     "epoch_reused": ("no recovery", "which was used before"),
     "gate_left_open": ("has the address of",),
     "name_trusted": ("believes to own", "foreign lost its owner"),
+    "health_check_blind": ("does not name it",),
 }
 SEEDS = 60
 

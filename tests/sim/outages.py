@@ -1,0 +1,85 @@
+"""The invariant that no outage is silent.
+
+Whenever clients cannot use a volume for more than `SILENT_MS`, `hactl status --check` must fail and name the volume, on
+every node whose hactld can answer. A volume that an administrator stopped is exempt. The status is computed only during
+such an outage.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from fencing.testing.fake import FakeLabels
+from hactl.api.handlers import Handlers
+from hactl.cli.render import wrong
+
+if TYPE_CHECKING:
+    from .cluster import Cluster
+    from .host import Host
+
+SILENT_MS = 5000
+LOOK_EVERY_MS = 100
+
+
+def complaints(host: Host) -> list[str] | None:
+    """Returns the lines that make `hactl status --check` fail on this host, or None if its hactld cannot answer."""
+    daemon, lines = host.daemon, []
+    if host.frozen or daemon.paused or not daemon.ready or not daemon.listening:
+        return None
+    daemon.run(lambda: lines.extend(wrong(Handlers(daemon.node).state())))
+    return lines
+
+
+class Outages:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._usable_at = dict.fromkeys(cluster.volumes, 0.0)
+        self._clients = {
+            volume: [client for client in cluster.clients.all if client.volume == volume] for volume in cluster.volumes
+        }
+
+    def start(self) -> None:
+        self._world.after(LOOK_EVERY_MS, self._look)
+
+    def _look(self) -> None:
+        now = self._world.now
+        self._world.after(LOOK_EVERY_MS, self._look)
+        for volume, clients in self._clients.items():
+            served_at = min(client.served_at for client in clients)
+            if now - served_at < LOOK_EVERY_MS:
+                continue
+            if self._usable(volume):
+                self._usable_at[volume] = now
+            elif (outage_ms := now - max(served_at, self._usable_at[volume])) > SILENT_MS:
+                self._must_be_reported(volume, outage_ms)
+
+    def _usable(self, volume: str) -> bool:
+        """Whether any request would succeed now. A client that has yet to repeat its request is not in an outage."""
+        units = self._cluster.units_of(volume)
+        for host in self._cluster.hosts.values():
+            if not host.frozen and host.kernel.takes_reads(volume) and host.kernel.takes_writes(volume):
+                paths = [path for path in host.paths.values() if path.unit in units]
+                if not any(path.cuts or path.lose_request or path.lose_reply for path in paths):
+                    return True
+        return False
+
+    def _stopped(self, volume: str) -> bool:
+        found = FakeLabels(self._cluster.units_of(volume)[0], b"checker").read()
+        return found is not None and found.label.wanted == "stopped"
+
+    def _must_be_reported(self, volume: str, outage_ms: float) -> None:
+        if self._stopped(volume):
+            self._usable_at[volume] = self._world.now
+            return
+        for host in self._cluster.hosts.values():
+            lines = complaints(host)
+            if lines is None:
+                continue
+            words = {self._cluster.first_name(word) for line in lines for word in re.findall(r"[\w-]+", line)}
+            if volume not in words:
+                self._world.fail(
+                    f"clients cannot use {volume} for {outage_ms:.0f} ms, "
+                    f"and the status on {host.name} does not name it: {lines or 'nothing is wrong'}"
+                )

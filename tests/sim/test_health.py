@@ -1,0 +1,207 @@
+"""Faults of the service, one at a time: what is repaired, what moves, and what is only reported."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+import pytest
+
+from fencing.label import Label
+from fs.errors import FsError
+from fs.health.faults import ServiceFault
+
+from . import kernel
+from .cluster import Cluster, seams
+from .host import Host
+from .kernel import Kernel, SimVolumeService
+from .loop import pause
+from .outages import complaints
+from .planted import health_check_blind
+from .world import Violation, World
+
+RESIZE_MS = 30_000
+
+
+@pytest.fixture
+def idle() -> Iterator[Cluster]:
+    world = World(1, trace=True)
+    with seams(world):
+        cluster = Cluster(world, writers=1)
+        yield cluster
+        cluster.checker.nothing_unhandled()
+        cluster.bury()
+
+
+@pytest.fixture
+def cluster(idle: Cluster) -> Cluster:
+    """Three nodes that serve one volume, and report nothing."""
+    idle.start()
+    run(idle, 6000)
+    assert [complaints(host) for host in idle.hosts.values()] == [[], [], []]
+    return idle
+
+
+def run(cluster: Cluster, ms: float) -> None:
+    cluster.world.run_until(cluster.world.now + ms)
+
+
+def server(cluster: Cluster) -> Host:
+    found = cluster.server("v1")
+    assert found is not None
+    return found
+
+
+def clients_are_served(cluster: Cluster) -> bool:
+    since = cluster.world.now
+    run(cluster, 1200)
+    return all(client.answered_at > since for client in cluster.clients.all)
+
+
+def reported_everywhere(cluster: Cluster, text: str) -> bool:
+    statuses = [complaints(host) or [] for host in cluster.hosts.values()]
+    return all(any(line.startswith("volume v1:") and text in line for line in lines) for lines in statuses)
+
+
+def test_a_volume_leaves_a_primary_whose_client_network_is_down(cluster: Cluster) -> None:
+    old = server(cluster)
+    old.kernel.connected = False
+    run(cluster, 2000)
+    assert server(cluster) is not old and server(cluster).kernel.takes_writes("v1")
+    assert clients_are_served(cluster)
+    assert f"node {old.name}: v1: the interface to the client network is down" in (complaints(server(cluster)) or [])
+
+
+def test_nothing_moves_when_the_client_network_is_down_everywhere(cluster: Cluster) -> None:
+    primary, takeovers = server(cluster), cluster.checker.takeovers
+    for host in cluster.hosts.values():
+        host.kernel.connected = False
+    run(cluster, 12_000)
+    assert reported_everywhere(cluster, f"{primary.name}: the interface to the client network is down")
+    back_at = cluster.world.now
+    for host in cluster.hosts.values():
+        host.kernel.connected = True
+    run(cluster, 1000)
+    assert clients_are_served(cluster)
+    assert primary.kernel.grace_since["v1"] > back_at
+    run(cluster, 4000)
+    assert (server(cluster), cluster.checker.takeovers, complaints(primary)) == (primary, takeovers, [])
+
+
+BREAK: dict[ServiceFault, Callable[[Kernel], None]] = {
+    ServiceFault.NFSD: lambda kernel: kernel.exported.discard("v1"),
+    ServiceFault.LINK: lambda kernel: kernel.delete_link("v1"),
+    ServiceFault.ADDRESS: lambda kernel: kernel.without_address.add("v1"),
+    ServiceFault.TRACKER: lambda kernel: kernel.tracked.discard("v1"),
+}
+
+
+@pytest.mark.parametrize("fault", BREAK)
+def test_a_fault_is_repaired_in_place_logged_and_counted(cluster: Cluster, fault: ServiceFault) -> None:
+    primary, takeovers = server(cluster), cluster.checker.takeovers
+    assert primary.exact and primary.daemon.node is not None
+    BREAK[fault](primary.kernel)
+    assert not (primary.kernel.takes_reads("v1") and primary.kernel.takes_writes("v1"))
+    run(cluster, 1500)
+    assert clients_are_served(cluster)
+    assert (server(cluster), cluster.checker.takeovers) == (primary, takeovers)
+    assert primary.daemon.node.volumes.seen["v1"].monitor.repairs == {fault: 1}
+    assert sum(f"fault={fault}:" in line and "repairing it" in line for line in cluster.world.story()) == 1
+
+
+def test_the_fourth_stop_of_nfsd_within_a_minute_moves_the_volume(cluster: Cluster) -> None:
+    primary, stayed = server(cluster), []
+    for _ in range(4):
+        primary.kernel.exported.discard("v1")
+        run(cluster, 2000)
+        assert clients_are_served(cluster)
+        stayed.append(server(cluster) is primary)
+    assert stayed == [True, True, True, False]
+
+
+@pytest.mark.parametrize("condition", ["frozen", "overloaded"])
+def test_a_frozen_or_overloaded_server_keeps_its_volume_and_is_reported(cluster: Cluster, condition: str) -> None:
+    primary, takeovers = server(cluster), cluster.checker.takeovers
+    setattr(primary.kernel.mounts["v1"], condition, True)
+    run(cluster, 30_000)
+    assert reported_everywhere(cluster, condition)
+    assert not clients_are_served(cluster)
+    setattr(primary.kernel.mounts["v1"], condition, False)
+    assert clients_are_served(cluster)
+    assert (server(cluster), cluster.checker.takeovers, complaints(primary)) == (primary, takeovers, [])
+
+
+def test_a_frozen_file_system_does_not_hold_up_a_planned_move(cluster: Cluster) -> None:
+    primary = server(cluster)
+    primary.kernel.mounts["v1"].frozen = True
+    run(cluster, 3000)
+    cluster.command("move", volume="v1", node="")
+    run(cluster, 1000)
+    assert server(cluster) is not primary and not primary.kernel.mounts
+
+
+def test_lasting_damage_backs_off_and_the_status_names_the_repair(cluster: Cluster) -> None:
+    cluster.damaged.add("v1")
+    run(cluster, 20_000)
+    takeovers = [cluster.checker.takeovers]
+    for _ in range(2):
+        for _ in range(50):
+            run(cluster, 1000)
+            assert reported_everywhere(cluster, "hactl volume check v1 --repair")
+            assert reported_everywhere(cluster, "shut itself down after an error")
+        takeovers.append(cluster.checker.takeovers)
+    # Without a back-off, there is a failover every 3 s.
+    assert takeovers[2] - takeovers[1] <= 3 < takeovers[1] - takeovers[0] <= 9
+
+
+def test_a_blind_health_check_breaks_the_invariant(cluster: Cluster) -> None:
+    server(cluster).kernel.exported.discard("v1")
+    with health_check_blind(), pytest.raises(Violation, match="does not name it: nothing is wrong"):
+        run(cluster, 5200)
+
+
+def test_a_stopped_volume_is_no_outage(cluster: Cluster) -> None:
+    cluster.command("stop", volume="v1")
+    run(cluster, 8000)
+    assert cluster.server("v1") is None
+    assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
+@pytest.fixture
+def resize(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """A LUN is joining, and grace is long. Returns the node that did each second of the resize."""
+    seconds: list[str] = []
+    plain = Cluster._label
+
+    def joining(self: Cluster, volume: str, wwid: str, owner: str) -> Label:
+        return replace(plain(self, volume, wwid, owner), joining=(wwid,), sizes=(1 << 30,))
+
+    def settle(self: SimVolumeService) -> str:
+        path = self._path
+        while len(seconds) < RESIZE_MS // 1000:
+            pause(path.world.current, 1000)
+            if not path.run("read", False, lambda: path.unit.may_write(path.nexus)):
+                raise FsError("v1", "resize2fs failed", "")
+            seconds.append(path.host.name)
+        return ""
+
+    monkeypatch.setattr(kernel, "GRACE_MS", 6700)
+    monkeypatch.setattr(SimVolumeService, "settle", settle, raising=False)
+    monkeypatch.setattr(Cluster, "_label", joining)
+    return seconds
+
+
+@pytest.mark.parametrize("move", [False, True])
+def test_a_long_resize_causes_no_failover(resize: list[str], idle: Cluster, move: bool) -> None:
+    idle.start()
+    run(idle, 12_000)
+    primary = server(idle)
+    assert resize
+    if move:
+        idle.command("move", volume="v1", node="")
+    while len(resize) < RESIZE_MS // 1000 - 2:
+        assert clients_are_served(idle) and server(idle) is primary and idle.world.now < 2 * RESIZE_MS
+    run(idle, 5000)
+    assert resize == [primary.name] * (RESIZE_MS // 1000)
+    assert clients_are_served(idle)
+    assert (server(idle) is not primary, idle.checker.takeovers) == (move, 1 + move)
