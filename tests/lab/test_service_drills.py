@@ -9,7 +9,7 @@ import pytest
 from hwlab.machines.protocols import Lab
 from tests.lab.labs import assert_valid, served_lab
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")
