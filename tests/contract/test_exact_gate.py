@@ -44,7 +44,7 @@ class Guarded:
 
     def __init__(self) -> None:
         self.own = Loopback("v1")
-        self.own.links = (Link(name="lo", index=1, mac=b"", interfaces=SPEC.interfaces),)
+        self.own.links = (Link(name="lo", index=1, parent=1, mac=b"", interfaces=SPEC.interfaces),)
         _libc.unshare(_libc.CLONE_NEWNET)
         self.own.netlink = NetlinkSocket()
         self.own.set_up("lo")
