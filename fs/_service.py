@@ -224,7 +224,7 @@ class VolumeService:
 
     def thaw(self) -> None:
         """A frozen file system would keep nfsd from stopping. Any thread."""
-        if self._inspector.frozen:
+        if self._inspector.frozen():
             try_ioctl(self._mount.path, _FITHAW, bytes(4))
 
     def start_nfsd(self) -> None:

@@ -33,10 +33,9 @@ class Inspector:
         self._write = WriteProbe(mount.path)
         self._file_system_due = 0
 
-    @property
     def frozen(self) -> bool:
-        """May be read by any thread."""
-        return self._write.waiting
+        """May be called by any thread."""
+        return not self._write.answered()
 
     def check(self, links: Collection[Link], routed: Collection[str], *, served: bool) -> ServiceCheck:
         """Of a volume that is not served here, only the host's network interfaces are checked."""

@@ -69,12 +69,6 @@ class WriteProbe:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix=f"probe-{mount_point.name}")
         self._request: Future[None] | None = None
 
-    @property
-    def waiting(self) -> bool:
-        """May be read by any thread."""
-        request = self._request
-        return request is not None and not request.done()
-
     def answered(self) -> bool:
         """Starts a request unless one is waiting, and returns whether it has ended."""
         if self._request is None or self._request.done():

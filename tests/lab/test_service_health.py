@@ -62,11 +62,7 @@ def test_faults_are_repaired_in_place_and_the_lock_survives_the_next_move(lab, f
 
 
 def test_a_frozen_volume_can_be_stopped(lab):
-    primary = server(lab)
-    inject("freeze-fs", primary)
-    wait_until(lambda: volume(lab)["fault"] == "frozen", "the report of the frozen file system", 30)
-    primary.sh("hactl volume stop v1 && hactl volume start v1", timeout_s=120)
-    primary.sh("rm /run/hwlab-frozen")
+    server(lab).sh("fsfreeze --freeze /srv/v1 && hactl volume stop v1 && hactl volume start v1", timeout_s=120)
     client_can_write(lab)
 
 
