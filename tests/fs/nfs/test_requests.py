@@ -105,7 +105,7 @@ def test_the_messages_of_a_gate_hold_requests_back_and_let_them_in_again(spec: V
 
     def refuse_and_admit() -> int:
         own = Loopback("v1")
-        own.links = (Link(name="lo", index=1, mac=b"", interfaces=spec.interfaces),)
+        own.links = (Link(name="lo", index=1, parent=1, mac=b"", interfaces=spec.interfaces),)
         _libc.unshare(_libc.CLONE_NEWNET)
         own.netlink = NetlinkSocket()
         own.set_up("lo")
