@@ -29,7 +29,7 @@ FORCED_EPOCHS = 1 << 16
 def replace_lost(
     devices: Sequence[str], lost: str, new: str, identity: Identity, *, floor: int, intent: Intent
 ) -> None:
-    """Give a mirror that no node can serve, since the LUN `lost` is gone for good, an empty disk in its place.
+    """Give a mirror that no node can serve, since the LUN `lost` is gone permanently, an empty disk in its place.
     `devices`: what is left of it. `new` may be the LUN that was replacing `lost` when that failed. If this is
     interrupted, it can be repeated.
 

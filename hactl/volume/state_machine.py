@@ -479,7 +479,7 @@ class Volume:
         failed = replace(self, failure=f"{event.step}: {why}{event.text}")
         match self.phase:
             case VolumePhase.LEAVING if event.step is VolumeStep.RELEASE:
-                # Nothing is mounted any more, and the disk may be gone for good. `hactl volume stop` records the stop.
+                # Nothing is mounted, and the disk may be gone permanently. `hactl volume stop` records the stop.
                 return failed._run(VolumePhase.LEAVING, VolumeStep.FORGET)
             case VolumePhase.LEAVING:
                 again_ms = self.now_ms + STUCK_RETRY_MS

@@ -128,9 +128,10 @@ def volume(lab: Lab) -> dict[str, Any]:
 
 
 def hactl(node: Host, words: str, *, refused: bool = False) -> str:
-    said = node.sh(f"{'!' if refused else ''} hactl volume {words} 2>&1", timeout_s=150)
-    print(f"{node.name}# hactl volume {words}\n{said}")
-    return said
+    done = node.command.run(["sh", "-c", f"hactl volume {words} 2>&1"], timeout_s=150, check=False)
+    print(f"{node.name}# hactl volume {words}\n{done.text}")
+    assert bool(done.status) == refused, done.text
+    return done.text
 
 
 def assert_empty(lab: Lab, name: str) -> None:
