@@ -200,6 +200,9 @@ class Stack:
         """For `needs_absent`."""
         return self._lvm("vgcfgbackup", "--file", path, self.name)
 
+    def restore_metadata(self, path: str) -> CommandLine:
+        return self._lvm("vgcfgrestore", "--file", path, self.name)
+
     def drop_absent(self) -> CommandLine:
         """LVM: removes physical volumes that are not among the members. It refuses if they have data."""
         return self._lvm("vgreduce", "--removemissing", self.name)

@@ -7,6 +7,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from fs import lvm_metadata
 from fs import stack as stacks
 from fs._tools import installed, load_modules, run
 from fs.errors import Busy, FsError, NotConfirmed, NotPossible
@@ -224,8 +225,7 @@ class Assembly:
         try:
             if stack.lvm:
                 self._rename_group()
-                self._refuse_absent_data()
-                run(volume, *stack.abort_copy())
+                self._undo_move()
                 run(volume, *stack.drop_absent())
             else:
                 for command in stack.assemble(insist=True):
@@ -234,14 +234,21 @@ class Assembly:
         finally:
             self.disassemble()
 
-    def _refuse_absent_data(self) -> None:
+    def _undo_move(self) -> None:
         volume, stack = self.stack.volume, self.stack
+        again = "make that LUN available, start the volume, and cancel the change while the volume is served"
         with tempfile.TemporaryDirectory() as directory:
-            run(volume, *stack.save_metadata(f"{directory}/metadata"))
-            metadata = Path(directory, "metadata").read_text()
-        if stacks.needs_absent(run(volume, *stack.list_segments()), metadata):
-            again = "make that LUN available, start the volume, and cancel the change while the volume is served"
-            raise NotPossible(volume, "some of its data are on the new LUN alone", again)
+            saved = Path(directory, "metadata")
+            run(volume, *stack.save_metadata(str(saved)))
+            if stacks.needs_absent(run(volume, *stack.list_segments()), saved.read_text()):
+                raise NotPossible(volume, "some of its data are on the new LUN alone", again)
+            try:
+                restored = lvm_metadata.without_move(saved.read_text())
+            except ValueError as error:
+                raise NotPossible(volume, f"the move to the new LUN cannot be undone: {error}", again) from error
+            if restored is not None:
+                saved.write_text(restored)
+                run(volume, *stack.restore_metadata(str(saved)))
 
     def disassemble(self) -> None:
         """Afterwards no member is in use on this node."""
