@@ -9,8 +9,8 @@ from typing import Any
 
 import click
 
-from hactl.cli.blockers import move_warning
 from hactl.cli.client import Exit, ask, fail
+from hactl.cli.volumes.blockers import move_warning
 from hactl.errors import HaError
 
 COUNTED = 10
