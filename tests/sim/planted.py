@@ -16,6 +16,19 @@ from hactl.volume.gate import GateKeeper
 from nodewatch.config.timing import Timing
 from tests.nodewatch.broken_cores import QuickLeaseTooLong, VotesBeforeTheDisk
 
+from .faults import Fault
+
+COLD_START_WITH_A_NAMESAKE = {
+    "nodes": 3,
+    "volumes": 1,
+    "non_voters": 0,
+    "schedule": [
+        Fault(3500, "same-name", "n1", 11_000, 1),
+        *(Fault(4000, "crash", node, 500, 1) for node in ("n1", "n2", "n3")),
+    ],
+}
+"""Only a node that has forgotten which volume it knew can choose the wrong one. Random schedules rarely do that."""
+
 Plant = Callable[[], contextlib.AbstractContextManager[dict[str, Any]]]
 """The defect exists in the context, which gives arguments for `run_seed`."""
 
@@ -83,7 +96,7 @@ def gate_left_open() -> Iterator[dict[str, Any]]:
 def name_trusted() -> Iterator[dict[str, Any]]:
     """A volume is identified by its name alone, even if two disks have it."""
     with patch("hactl.cluster.members.contested", lambda reports: {}):
-        yield {"often": "same-name"}
+        yield COLD_START_WITH_A_NAMESAKE
 
 
 @contextlib.contextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from .planted import PLANTED
+from .planted import COLD_START_WITH_A_NAMESAKE, PLANTED
 from .run import run_seed
 
 CAUGHT_BY = {
@@ -29,3 +29,7 @@ def test_a_planted_fault_is_caught(name: str) -> None:
                 return
             assert not outcome.violation, f"seed {seed} breaks another promise: {outcome.violation}"
     pytest.fail(f"{name} is not caught within {SEEDS} seeds")
+
+
+def test_the_shipped_code_survives_the_schedule_that_catches_a_trusted_name() -> None:
+    assert run_seed(0, **COLD_START_WITH_A_NAMESAKE).violation == ""
