@@ -138,6 +138,7 @@ class Handlers:
             plan=node.leader.plan,
             fenced=node.fenced,
             problems=self._problems(),
+            view_age_ms=node.view_age_ms(),
         )
         state["exercise"] = node.exerciser.show() if node.exerciser is not None else None
         state["witness"] = node.witness.show(view.witness) if view.witness else None

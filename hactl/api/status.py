@@ -21,8 +21,8 @@ from nodewatch.ipc.view import NodeView, View
 UNREACHABLE = "unreachable"
 STATES = ("serving", "reclaiming", "suspended", "leaving", "stuck")
 """Of a volume: phases that the status shows as they are. All others are steps of "starting"."""
-_SETTLED = ("serving", "reclaiming", "suspended", "stuck")
-"""In all other phases, the volume is being started or released."""
+STALE_VIEW_MS = 2500
+"""Node watch sends a view at least once a second."""
 
 
 def cluster_status(
@@ -33,6 +33,7 @@ def cluster_status(
     plan: PlacementPlan | None,
     fenced: Mapping[str, Mapping[str, str]],
     problems: list[str],
+    view_age_ms: int = 0,
 ) -> dict[str, Any]:
     """The whole cluster as this node sees it. Only the leader knows `plan`."""
     if not view.quorum:
@@ -46,6 +47,11 @@ def cluster_status(
         for name, number in sorted(config.numbers.items(), key=lambda item: item[1])
         if name in view.nodes  # node watch may not have the newest configuration yet
     ]
+    volumes = [_volume(name, facts, plan) for name in facts.volumes()]
+    if view_age_ms >= STALE_VIEW_MS:
+        problems = [f"node watch on {view.me} is silent; see `systemctl status hactl-nodewatch`", *problems]
+        for volume in volumes:
+            volume["problems"].append(f"its state is unknown, because {view.me} has no current view of the cluster")
     return {
         "schema": 1,
         "cluster": config.cluster.name,
@@ -55,7 +61,7 @@ def cluster_status(
         "quorum": view.quorum,
         "nodes": nodes,
         "non_voters": sorted(config.cluster.non_voters),
-        "volumes": [_volume(name, facts, plan) for name in facts.volumes()],
+        "volumes": volumes,
         "problems": problems,
     }
 
@@ -174,6 +180,13 @@ def _age_s(report: VolumeReport, facts: ClusterFacts) -> int | None:
     return max(0, facts.now_unix_ms // 1000 - report.snapshot_unix_s) if report.snapshot_unix_s else None
 
 
+def _in_transit(report: VolumeReport) -> bool:
+    """The volume is being started or released. A start ends when the new primary has first counted its clients."""
+    if report.phase == "reclaiming":
+        return report.nfs is None
+    return report.phase not in ("serving", "suspended", "stuck")
+
+
 def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: list[str], blocked: str) -> list[str]:
     rivals = facts.contested.get(volume)
     problems = [text for text in (rivals, blocked) if text]
@@ -184,7 +197,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     if wanted == "started" and not server and not blocked:
         problems.append("no node serves it")
     held = facts.reports_of(volume).get(server)
-    if wanted == "started" and held is not None and not held.why and held.phase not in _SETTLED:
+    if wanted == "started" and held is not None and not held.why and _in_transit(held):
         problems.append(f"its failover or move is not complete: it is in the phase {held.phase} on {server}")
     if server and facts.nodes[server].daemon != "ok":
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")

@@ -68,6 +68,7 @@ def status(
     plan: PlacementPlan | None = None,
     contested: Mapping[str, str] | None = None,
     domains: Mapping[str, str] | None = None,
+    view_age_ms: int = 0,
     **nodes: MemberFacts,
 ) -> dict[str, Any]:
     """Of a cluster of these nodes; n2 leads."""
@@ -85,4 +86,5 @@ def status(
         plan=plan,
         fenced={},
         problems=[],
+        view_age_ms=view_age_ms,
     )

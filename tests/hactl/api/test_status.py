@@ -9,7 +9,7 @@ from hactl.api import metrics
 from hactl.cli import render
 from hactl.cluster import placement
 from hactl.cluster.members import SAME_NAME
-from hactl.cluster.messages import OrderNumber
+from hactl.cluster.messages import ClientCounts, OrderNumber
 from hactl.cluster.placement import PlacementPlan
 from hactl.monitor.exposition import Sample
 from tests.hactl.api.examples import status
@@ -62,6 +62,16 @@ def test_a_fault_of_the_service_is_in_the_status_and_in_the_metrics() -> None:
 
 def test_a_volume_that_no_node_serves_is_a_problem_even_if_all_nodes_are_ready() -> None:
     assert render.wrong(status(n1=node(), n2=node(), n3=node())) == ["volume v1: no node serves it"]
+
+
+def test_a_node_whose_node_watch_is_silent_does_not_call_a_volume_healthy() -> None:
+    assert render.wrong(status(view_age_ms=1100, **SERVED)) == []
+    assert "volume v1: its state is unknown" in render.wrong(status(view_age_ms=3000, **SERVED))[-1]
+
+
+def test_a_failover_is_incomplete_until_the_new_primary_has_counted_its_clients() -> None:
+    assert "is not complete" in render.wrong(status(**SERVED | {"n1": node(volume("reclaiming"))}))[0]
+    assert render.wrong(status(**SERVED | {"n1": node(volume("reclaiming", nfs=ClientCounts()))})) == []
 
 
 def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
