@@ -221,11 +221,11 @@ class WritingClient:
         return result
 
 
-def assert_valid(lab: Lab, drill: str, duration_s: float | None = None) -> None:
+def assert_valid(lab: Lab, drill: str, duration_s: float | None = None, runs: int = 1) -> None:
     """Play a drill and judge it; its reports stay in build/drills, by the process that ran the test."""
     out = Path("build/drills", os.environ.get("PYTEST_XDIST_WORKER", ""))
     for _ in range(TRIES):
-        code = run_drill(load_drill(drill, duration_s=duration_s), runs=1, stage=LabStage(lab), out_dir=out)
+        code = run_drill(load_drill(drill, duration_s=duration_s), runs=runs, stage=LabStage(lab), out_dir=out)
         if code is not DrillExit.UNKNOWN:
             break
     # Where not a single run could begin there is no report of it: the output shows why.

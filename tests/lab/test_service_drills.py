@@ -18,6 +18,11 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
-@pytest.mark.parametrize("name", ["nfsd-stopped", "client-network-down", "volume-stays", "mixed-load"])
+@pytest.mark.parametrize("name", ["nfsd-stopped", "client-network-down"])
+def test_the_median_pause_of_three_runs_meets_the_goal(lab: Lab, name: str) -> None:
+    assert_valid(lab, name, runs=3)
+
+
+@pytest.mark.parametrize("name", ["volume-stays", "mixed-load"])
 def test_a_drill_is_valid(lab: Lab, name: str) -> None:
     assert_valid(lab, name)
