@@ -82,9 +82,11 @@ def restarts(history: RunHistory) -> Iterator[tuple[float, float]]:
         if before.mac != after.mac or after.at_ms - before.at_ms < REGRACE_MS:
             continue
         shut_ms = min(asked_ms for asked_ms in history.answers.asked_ms if asked_ms > before.at_ms)
+        # The address came back between two questions, and a client may be served before the second one is answered.
+        last_unanswered_ms = history.answers.asked_ms[after.ask - 2]
         cause = cause_of(history, names.get(after.mac, ""), float("-inf"), after.at_ms)
         if cause is not None:
-            yield shut_ms + error_ms, after.at_ms - error_ms
+            yield shut_ms + error_ms, last_unanswered_ms - error_ms
 
 
 def stopped_servers(history: RunHistory) -> Iterator[tuple[float, float]]:

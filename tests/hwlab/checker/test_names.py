@@ -140,6 +140,14 @@ def test_a_server_that_was_cut_off_and_begins_anew_has_forgotten_its_answers(his
     assert (found.name_errors, found.name_errors_excused) == (0, 1)
 
 
+@pytest.mark.parametrize(("before_first_reply_ms", "wrong"), [(50, 0), (150, 1)])
+def test_a_restarted_server_may_answer_a_client_before_the_next_arp_request(history, before_first_reply_ms, wrong):
+    run = cut_and_back(history)
+    *others, last = run.names
+    early = replace(last, done_ms=FAULT_MS + 5900 - before_first_reply_ms)
+    assert len(list(judge_names(replace(run, names=(*others, early)), Judgement()))) == wrong
+
+
 @pytest.mark.parametrize("changes", [{"shut_ms": 2000}, {"fault": "hang-controller n1"}, {"fault": "stop-node n1"}])
 def test_a_server_that_serves_on_is_forgiven_nothing(history: Histories, changes: dict[str, Any]) -> None:
     found = Judgement()
