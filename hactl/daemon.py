@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from fencing.devices._disk import RawDisk
+from fs.health._link_events import watch_links
 from fs.mount._io_stats import own_io
 from hactl.api.handlers import Handlers
 from hactl.cluster.messages import REPEAT_S
@@ -81,7 +82,7 @@ class Hactld:
                 # nobody renews it, and the kernel shuts it when the old lease ends.
                 await asyncio.sleep(node.config.cluster.timing.lease_ms / 1000)
             tasks += [loop.create_task(work) for work in (self._react(), self._repeat(), node.state_check.watch())]
-            await node.volumes.scan()
+            await asyncio.gather(node.volumes.scan(), self._load_expected())
             server = await Handlers(node).listen(self._paths.boot / "hactl.sock")
             stack.callback(server.close)
             notices = NvmeNotices(node.volumes.running, node.journal.say)
@@ -95,12 +96,17 @@ class Hactld:
             for first in done:
                 first.result()
 
+    async def _load_expected(self) -> None:
+        with self.node.background.attempt("reading the list of started volumes"):
+            await self.node.expected.load()
+
     def _optional(self) -> list[Coroutine[Any, Any, None]]:
         node, repeat = self.node, self.node.background.repeat
         work = [
             repeat("bringing paths back", node.volumes.bring_paths_back, REPEAT_S),
             repeat("exchanging the history", node.complete_history, EXCHANGE_S),
             repeat("looking at the paths", node.volumes.count_paths, COUNT_PATHS_S),
+            repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
         ]
         if agents(node.config.cluster):
             work.append(repeat("checking the fence agents", node.fencer.check_agents, CHECK_AGENTS_S))

@@ -57,6 +57,7 @@ from hactl.storage_checks.results import PreflightResults
 from hactl.volume import admin, snapshots
 from hactl.volume.clients import Clients
 from hactl.volume.gate import GateKeeper
+from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
@@ -70,6 +71,8 @@ from nodewatch.ipc.view import View
 
 COMMAND_S = 10.0
 """How long the leader may take to answer a command."""
+STALE_VIEW_MS = 2500
+"""Node watch sends a view at least once a second."""
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
 
@@ -94,6 +97,7 @@ class Node:
         self.history = History(paths.stable / "cluster-history.jsonl", self.files, paths.stable / "history.jsonl")
         self.takeovers = TakeoverCounts()
         self.state_check = StateCheck(self.records, say, self.changed)
+        self.expected = ExpectedVolumes(self.records, self.files)
         self.nodewatch = NodeWatchClient()
         self.messenger = Messenger(
             me=config.me,
@@ -185,6 +189,7 @@ class Node:
         self._resumed = (0, 0)
         """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
         self._seen_ms = 0
+        self._trusted_ms = 0
         self._lease = False
         self._gates: dict[str, str] = {}
 
@@ -197,6 +202,10 @@ class Node:
 
     def view_age_ms(self) -> int:
         return self.clock.now_ms() - self._seen_ms
+
+    def view_is_current(self) -> bool:
+        """After a pause, node watch reads the heartbeats that waited, and takes their senders for alive for a while."""
+        return self.view_age_ms() < STALE_VIEW_MS and self.clock.now_ms() >= self._trusted_ms
 
     @property
     def leads(self) -> bool:
@@ -215,6 +224,8 @@ class Node:
     # -- what comes in ------------------------------------------------------------------------------------------
 
     def _on_view(self, view: View) -> None:
+        if self._seen_ms and self.view_age_ms() >= STALE_VIEW_MS:
+            self._trusted_ms = self.clock.now_ms() + self.config.cluster.silence_ms
         self._seen_ms = self.clock.now_ms()
         self.gate.note()
         if view.restore_token in (None, f"{self.boot}.{self._restores}"):
@@ -252,7 +263,7 @@ class Node:
             case Assign():
                 self._take_assign(sender, message)
             case Rescan():
-                self.volumes.rescan(message.removed)
+                self._rescan_here(message.removed)
             case messages.ChangeProposal() | messages.ChangeDetails() | messages.ChangeQuery():
                 self.changes.take(sender, message, self.view)
             case TakeoverFinished():
@@ -269,6 +280,7 @@ class Node:
         if sender != self.config.me:
             self.leader.kept_out = frozenset(assign.kept_out)  # in case this node leads next
         self._assign = assign
+        self.expected.follow(assign.volumes)
         self.dirty.set()  # a leader that was restarted waits for a report with its `base`
         for name, each in list(self.volumes.seen.items()):
             self._follow(assign, name, each.runtime)
@@ -351,6 +363,9 @@ class Node:
                 if node is not None and node.revoked and node.state == "alive":
                     self._restore(name)
         self.changes.tend(self.view)
+        if self.expected.unseen(self.volumes.seen):
+            for gone in outdated(self.expected.uuids, self.facts()):
+                self.expected.forget(gone)
 
     def _report(self) -> Report:
         term, assign = self.view.term, self._assign
@@ -365,6 +380,7 @@ class Node:
             label_format=label.FORMAT,
             history=self._history,
             deltas=True,
+            unseen=self.expected.unseen(self.volumes.seen),
         )
 
     def _restore(self, name: str) -> None:
@@ -511,8 +527,12 @@ class Node:
 
     def rescan(self, removed: str) -> None:
         """Scan the disks of all nodes."""
-        self.volumes.rescan(removed)
+        self._rescan_here(removed)
         self.messenger.send("*", Rescan(removed=removed))
+
+    def _rescan_here(self, removed: str) -> None:
+        self.expected.forget(removed)
+        self.volumes.rescan(removed)
 
     async def close(self) -> None:
         self.nodewatch.close()  # first: what follows may take time, and node watch waits for the next hactld

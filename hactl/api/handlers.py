@@ -37,6 +37,7 @@ from hactl.config import changes
 from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
+from hactl.volume.health.expected import unreported
 from hactl.volume.local import LocalVolume
 from nodewatch.decode import structure
 
@@ -130,15 +131,16 @@ class Handlers:
 
     def state(self) -> dict[str, Any]:
         node = self._node
-        view = node.view
+        view, facts = node.view, node.facts()
         state = cluster_status(
             node.config,
             view,
-            node.facts(),
+            facts,
             plan=node.leader.plan,
             fenced=node.fenced,
             problems=self._problems(),
-            view_age_ms=node.view_age_ms(),
+            view_is_current=node.view_is_current(),
+            missing=unreported(node.expected.uuids, facts),
         )
         state["exercise"] = node.exerciser.show() if node.exerciser is not None else None
         state["witness"] = node.witness.show(view.witness) if view.witness else None

@@ -26,7 +26,7 @@ def families(answer: Mapping[str, Any]) -> Iterator[Family]:
     yield _gauges("hactl_build_info", "Always 1", ["node", "version"], [([me, answer["version"]], 1)])
     yield from _cluster(status)
     yield from _nodes(status["nodes"])
-    yield from _volumes(status["volumes"], me)
+    yield from _volumes(status["volumes"], [each["name"] for each in status.get("missing_volumes", [])], me)
     yield from _disks(answer["disks"], me)
     takeovers, steps = map(Family.of, answer["takeovers"])
     yield _with_zeros(takeovers, [volume["name"] for volume in status["volumes"]])
@@ -69,7 +69,7 @@ def _nodes(nodes: list[dict[str, Any]]) -> Iterator[Family]:
     yield each("hactl_node_unfit", "Its state directory is not writable", lambda node: bool(node["unfit"]))
 
 
-def _volumes(volumes: list[dict[str, Any]], me: str) -> Iterator[Family]:
+def _volumes(volumes: list[dict[str, Any]], missing: list[str], me: str) -> Iterator[Family]:
     def each(name: str, text: str, value: Callable[[dict[str, Any]], float]) -> Family:
         return _gauges(name, text, ["volume"], [([volume["name"]], value(volume)) for volume in volumes])
 
@@ -77,9 +77,9 @@ def _volumes(volumes: list[dict[str, Any]], me: str) -> Iterator[Family]:
         return volume["state"] in ("serving", "reclaiming")
 
     yield each("hactl_volume_serving", "This node serves the volume", lambda v: served(v) and v["server"] == me)
-    yield each(
-        "hactl_volume_down", "No node serves it, and one should", lambda v: not served(v) and v["wanted"] == "started"
-    )
+    down = [([volume["name"]], not served(volume) and volume["wanted"] == "started") for volume in volumes]
+    down += [([name], True) for name in missing]
+    yield _gauges("hactl_volume_down", "No node serves it, and one should", ["volume"], down)
     faults = [([volume["name"], volume["fault"]], 1) for volume in volumes if volume.get("fault")]
     yield _gauges("hactl_volume_fault", "Why clients cannot use the volume on its primary", ["volume", "cause"], faults)
     yield each("hactl_volume_backup_ready", "Another node could take it", lambda v: v["next"] is not None)

@@ -21,8 +21,6 @@ from nodewatch.ipc.view import NodeView, View
 UNREACHABLE = "unreachable"
 STATES = ("serving", "reclaiming", "suspended", "leaving", "stuck")
 """Of a volume: phases that the status shows as they are. All others are steps of "starting"."""
-STALE_VIEW_MS = 2500
-"""Node watch sends a view at least once a second."""
 
 
 def cluster_status(
@@ -33,9 +31,13 @@ def cluster_status(
     plan: PlacementPlan | None,
     fenced: Mapping[str, Mapping[str, str]],
     problems: list[str],
-    view_age_ms: int = 0,
+    view_is_current: bool = True,
+    missing: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
-    """The whole cluster as this node sees it. Only the leader knows `plan`."""
+    """The whole cluster as this node sees it. Only the leader knows `plan`. `missing` has the UUID of each started
+    volume that no node reports."""
+    missing = missing or {}
+    problems = [*map(_missing, missing), *problems]
     if not view.quorum:
         problems = ["no quorum: this node reaches no majority of the nodes, so it may serve nothing", *problems]
     elif view.leader is None:
@@ -48,8 +50,11 @@ def cluster_status(
         if name in view.nodes  # node watch may not have the newest configuration yet
     ]
     volumes = [_volume(name, facts, plan) for name in facts.volumes()]
-    if view_age_ms >= STALE_VIEW_MS:
-        problems = [f"node watch on {view.me} is silent; see `systemctl status hactl-nodewatch`", *problems]
+    for volume in volumes:
+        if volume["wanted"] == "started" and volume["ready"] and not (view.quorum and view.leader):
+            volume["problems"].append("it cannot fail over until a leader is elected")
+    if not view_is_current:
+        problems = [f"node watch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
         for volume in volumes:
             volume["problems"].append(f"its state is unknown, because {view.me} has no current view of the cluster")
     return {
@@ -62,8 +67,16 @@ def cluster_status(
         "nodes": nodes,
         "non_voters": sorted(config.cluster.non_voters),
         "volumes": volumes,
+        "missing_volumes": [{"name": name, "uuid": uuid} for name, uuid in missing.items()],
         "problems": problems,
     }
+
+
+def _missing(volume: str) -> str:
+    return (
+        f"volume {volume}: it was started, but no node reports its disks; check the storage, "
+        f"or run `hactl volume remove {volume}` if they are gone permanently"
+    )
 
 
 def _node(view: NodeView, facts: MemberFacts | None) -> dict[str, Any]:

@@ -297,7 +297,8 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     Its file system stays on the second partition of each disk, unless --wipe is given. A volume that has lost some or
     all of its LUNs can be removed, too.
     """
-    known = ask("status")["volumes"]
+    state = ask("status")
+    known = state["volumes"] + state.get("missing_volumes", [])
     try:
         stopped = find_stopped(name, config)
     except NoDisksSeen:

@@ -152,6 +152,8 @@ class Report(FromAnyRelease):
     history: HistoryState = HistoryState()
     deltas: bool = False
     """Its release reads an `Update`, and knows non-voters."""
+    unseen: tuple[str, ...] | None = None
+    """The UUIDs of started volumes whose disks it does not see (`volume/health/expected.py`). None: not known."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -422,6 +424,7 @@ _ADDED = {
     "witness",
     "snapshot_percent",
     "threads",
+    "unseen",
     "version",
     "weight",
 }

@@ -116,6 +116,10 @@ class Inventory:
                     self._disks.assume(replace(disk, label=label.on(disk.wwid)))
             self._add(luns)
 
+    def check_health(self) -> None:
+        for each in self.seen.values():
+            each.monitor.wake()
+
     def rescan(self, removed: str = "") -> None:
         """Have the disks read soon. `removed`: the UUID of a volume that an administrator made no more. Any other whose
         labels are gone stays known, and is a problem."""

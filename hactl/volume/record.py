@@ -4,6 +4,7 @@
   the epoch: so an epoch is never used twice, even if label and reservation were lost together. A corrupt file is an
   error, not zero.
 - The handles of this boot (below /run): the next hactld adopts them; a reboot forgets them.
+- The names of the started volumes (`health/expected.py`). Only the status uses them, so a corrupt file is ignored.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -18,6 +20,7 @@ from fencing.label import Label, from_json, to_json
 from fs._atomic_file import write_atomic
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
 from hactl.errors import HaError
+from nodewatch.decode import DecodeError, structure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +88,16 @@ class Records:
         """A volume has another name now: what was used under the former one counts."""
         if (epoch := self.floor(former)) > self.floor(volume):
             self._write_floor(volume, epoch)
+
+    def expected(self) -> dict[str, str]:
+        """The UUID of each started volume, by name."""
+        try:
+            return structure(dict[str, str], json.loads((self.directory / "started-volumes.json").read_text()))
+        except (FileNotFoundError, ValueError, DecodeError):
+            return {}
+
+    def expect(self, uuids: Mapping[str, str]) -> None:
+        write_atomic(self.directory / "started-volumes.json", json.dumps(uuids), stable=True)
 
     def hold(self, volume: str, held: Held) -> None:
         body = asdict(held) | {"label": to_json(held.label)}

@@ -3,6 +3,7 @@ shipped code (`seams`)."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import zlib
 from collections.abc import Container, Iterator
@@ -313,6 +314,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.node.NodeWatchClient": lambda: SimClient(process()),
             "hactl.node.clock_ms": lambda: process().host.clock_ms(),
             "hactl.daemon.NvmeNotices": NoNotices,
+            "hactl.daemon.watch_links": lambda changed: asyncio.Event().wait(),
             "hactl.node.Records": SimRecords,
             "hactl.node.History": SimHistory,
             "hactl.daemon.Handlers": lambda node: NoApi(process().host.daemon),

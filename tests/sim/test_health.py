@@ -167,6 +167,47 @@ def test_a_stopped_volume_is_no_outage(cluster: Cluster) -> None:
     assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
 
 
+def reboot_without_disks(cluster, hosts):
+    for host in hosts:
+        host.crash()
+        host.paths.clear()
+        host.boot()
+    run(cluster, 8000)
+
+
+def test_a_volume_is_named_after_all_nodes_rebooted_without_their_storage(cluster):
+    reboot_without_disks(cluster, cluster.hosts.values())
+    assert reported_everywhere(cluster, "no node reports its disks")
+
+
+def test_a_stopped_volume_is_not_missed_after_a_reboot(cluster):
+    cluster.command("stop", volume="v1")
+    run(cluster, 3000)
+    reboot_without_disks(cluster, cluster.hosts.values())
+    assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
+def test_a_node_that_missed_the_removal_of_a_volume_forgets_it(cluster):
+    absent, *others = sorted(cluster.hosts.values(), key=lambda host: host is server(cluster))
+    absent.crash()
+    run(cluster, 4000)
+    cluster.command("stop", volume="v1")
+    run(cluster, 3000)
+    reboot_without_disks(cluster, [*others, absent])
+    assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
+def test_a_node_that_was_paused_does_not_trust_the_heartbeats_that_waited(cluster):
+    backup = next(host for host in cluster.hosts.values() if host is not server(cluster))
+    backup.watch.pause()
+    run(cluster, 3000)
+    backup.watch.resume()
+    run(cluster, 200)
+    assert any(line.startswith("volume v1: its state is unknown") for line in complaints(backup))
+    run(cluster, 6000)
+    assert complaints(backup) == []
+
+
 @pytest.fixture
 def resize(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """A LUN is joining, and grace is long. Returns the node that did each second of the resize."""

@@ -22,13 +22,21 @@ class HealthMonitor:
     repairs: Counter[ServiceFault] = field(default_factory=Counter)
     """Since hactld started."""
     _shown: tuple[object, ...] = ()
+    _woken: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
         while True:
+            self._woken.clear()
             with self.runtime.background.attempt(f"checking the health of volume {self.runtime.name}"):
                 await self._check()
-            await asyncio.sleep(self.health.next_check_ms / 1000)
+            due = asyncio.get_running_loop().call_later(self.health.next_check_ms / 1000, self.wake)
+            await self._woken.wait()
+            due.cancel()
+
+    def wake(self) -> None:
+        """Has the next check run now."""
+        self._woken.set()
 
     async def _check(self) -> None:
         before = self.runtime.machine
@@ -66,10 +74,10 @@ class HealthMonitor:
 
     def _repair(self, verdict: HealthVerdict) -> None:
         assert verdict.fault is not None
-        self.repairs[verdict.fault] += 1
         if verdict.fault is ServiceFault.TRACKER:  # Clients continue meanwhile.
             self.runtime.background.start(self._restart_tracking())
         else:
+            self.repairs[verdict.fault] += 1
             self.runtime.tick()
             self.runtime.feed(RepairWanted(served_ms=self.health.healthy_ms))
 
@@ -78,6 +86,8 @@ class HealthMonitor:
             await self.runtime.executor.on_service(lambda service: service.restart_tracking())
         except Exception as error:
             self.runtime.log(f"{ERROR}volume={self.runtime.name} client tracking was not restarted: {error}")
+        else:
+            self.repairs[ServiceFault.TRACKER] += 1
 
     def _log(self, before: HealthVerdict, verdict: HealthVerdict) -> None:
         subject = f"volume={self.runtime.name}"

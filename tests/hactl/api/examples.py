@@ -68,7 +68,9 @@ def status(
     plan: PlacementPlan | None = None,
     contested: Mapping[str, str] | None = None,
     domains: Mapping[str, str] | None = None,
-    view_age_ms: int = 0,
+    view_is_current: bool = True,
+    leader: str | None = "n2",
+    missing: Mapping[str, str] | None = None,
     **nodes: MemberFacts,
 ) -> dict[str, Any]:
     """Of a cluster of these nodes; n2 leads."""
@@ -81,10 +83,11 @@ def status(
     )
     return cluster_status(
         config,
-        replace(VIEW, leader="n2", nodes=seen),
+        replace(VIEW, leader=leader, nodes=seen),
         replace(facts(**nodes), contested=contested or {}, domains=domains or {}),
         plan=plan,
         fenced={},
         problems=[],
-        view_age_ms=view_age_ms,
+        view_is_current=view_is_current,
+        missing=missing,
     )

@@ -65,8 +65,26 @@ def test_a_volume_that_no_node_serves_is_a_problem_even_if_all_nodes_are_ready()
 
 
 def test_a_node_whose_node_watch_is_silent_does_not_call_a_volume_healthy() -> None:
-    assert render.wrong(status(view_age_ms=1100, **SERVED)) == []
-    assert "volume v1: its state is unknown" in render.wrong(status(view_age_ms=3000, **SERVED))[-1]
+    assert "volume v1: its state is unknown" in render.wrong(status(view_is_current=False, **SERVED))[-1]
+
+
+def test_without_a_leader_each_started_volume_is_named():
+    assert render.wrong(status(leader=None, **SERVED))[-1] == "volume v1: it cannot fail over until a leader is elected"
+
+
+def test_a_started_volume_that_no_node_reports_is_down():
+    state = status(missing={"v2": "uuid-2"}, **SERVED)
+    assert state["missing_volumes"] == [{"name": "v2", "uuid": "uuid-2"}]
+    assert [line.partition(":")[0] for line in render.wrong(state)] == ["volume v2"]
+    answer = {"status": state, "version": "1", "disks": {}, "takeovers": metrics.TakeoverCounts().families()}
+    (down,) = (family for family in metrics.families(answer) if family.name == "hactl_volume_down")
+    assert list(down.samples) == [Sample({"volume": "v1"}, 0), Sample({"volume": "v2"}, 1)]
+
+
+def test_the_name_of_an_awaited_client_cannot_control_the_terminal():
+    clients = ClientCounts(known=1, awaited=("evil\x1b[2J",), grace_left_s=5)
+    text = render.status(status(**SERVED | {"n1": node(volume("reclaiming", nfs=clients))}))
+    assert "awaited: evil\\x1b[2J" in text
 
 
 def test_a_failover_is_incomplete_until_the_new_primary_has_counted_its_clients() -> None:

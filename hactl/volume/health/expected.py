@@ -1,0 +1,71 @@
+"""Remembers the started volumes across a reboot.
+
+A volume is known only from the labels on its disks. If all nodes restart while the storage is away, no node finds the
+volume, and without this record `hactl status` would have nothing to complain about. No failover depends on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from hactl.cluster.members import ClusterFacts
+from hactl.cluster.messages import Assignment
+from hactl.file_thread import FileThread
+from hactl.volume.record import Records
+
+
+def unreported(expected: Mapping[str, str], facts: ClusterFacts) -> dict[str, str]:
+    """Returns the expected volumes (name -> UUID) that no node reports, under any name."""
+    names = facts.volumes()
+    uuids = {report.uuid for name in names for report in facts.reports_of(name).values()}
+    return {name: uuid for name, uuid in sorted(expected.items()) if name not in names and uuid not in uuids}
+
+
+def outdated(expected: Mapping[str, str], facts: ClusterFacts) -> set[str]:
+    """Returns the UUIDs of volumes that were removed while this node was away: no other node sees or misses them."""
+    missed: set[str] = set()
+    others = [node.report if node.alive else None for name, node in facts.nodes.items() if name != facts.me]
+    for report in others:
+        if report is None or report.unseen is None:
+            return set()
+        missed.update(report.unseen)
+    return set(unreported(expected, facts).values()) - missed if others else set()
+
+
+@dataclass(slots=True)
+class ExpectedVolumes:
+    """All methods run on the event loop."""
+
+    records: Records
+    files: FileThread
+    uuids: dict[str, str] = field(default_factory=dict)
+    """The UUID of each volume, by name."""
+    _loaded: bool = False
+    _removed: set[str] = field(default_factory=set)
+
+    async def load(self) -> None:
+        self.uuids = await self.files.result(self.records.expected)
+        self._loaded = True
+
+    def unseen(self, seen: Mapping[str, object]) -> tuple[str, ...] | None:
+        """Returns the UUIDs of the volumes that are not among these names, or None before `load`."""
+        return tuple(sorted(uuid for name, uuid in self.uuids.items() if name not in seen)) if self._loaded else None
+
+    def follow(self, assignments: Mapping[str, Assignment]) -> None:
+        """A volume is expected from its first assignment to a node until it is stopped."""
+        ordered = {name: each for name, each in assignments.items() if each.uuid and (each.node or each.stop)}
+        started = {name: each.uuid for name, each in ordered.items() if not each.stop}
+        decided = {each.uuid for each in ordered.values()}
+        self._keep({name: uuid for name, uuid in self.uuids.items() if uuid not in decided} | started)
+
+    def forget(self, uuid: str) -> None:
+        self._removed.add(uuid)
+        self._keep(self.uuids)
+
+    def _keep(self, uuids: Mapping[str, str]) -> None:
+        kept = {name: uuid for name, uuid in uuids.items() if uuid not in self._removed}
+        if self._loaded and kept != self.uuids:
+            self.uuids = kept
+            self.files.write("the list of started volumes", partial(self.records.expect, kept))
