@@ -11,9 +11,10 @@ from typing import Any
 
 from fs.health.faults import ServiceFault
 from fs.nfs import grace
+from fs.nfs.clients import printable
 from hactl.cluster import placement
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import ORDER_NONE, VolumeReport
+from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.settings import Config
 from nodewatch.ipc.view import NodeView, View
@@ -169,7 +170,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, 
         "grace_s_max": grace.longest_s(label.grace_s),
         "owner": label.owner or None,
         "snapshot_age_s": _age_s(report, facts) if report is not None else None,
-        "nfs": asdict(report.nfs) if report is not None and report.nfs is not None else None,
+        "nfs": _clients(report.nfs) if report is not None and report.nfs is not None else None,
         "mirror": dict(report.mirror) if report is not None else {},
         "copy": asdict(report.copy) if report is not None and report.copy is not None else None,
         "devices": {node: each.device for node, each in reports if each.device},
@@ -177,6 +178,11 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, 
         "phases": {node: each.phase for node, each in reports},
         "problems": _problems(volume, facts, wanted, server, fit, plan.blocked.get(volume, "")),
     }
+
+
+def _clients(counts: ClientCounts) -> dict[str, Any]:
+    """A primary of release 0.1.0 reports the names as the clients sent them."""
+    return asdict(counts) | {"awaited": tuple(map(printable, counts.awaited))}
 
 
 def _change(server: VolumeReport | None, reports: Mapping[str, VolumeReport], fit: list[str]) -> dict[str, Any] | None:

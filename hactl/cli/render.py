@@ -9,8 +9,6 @@ from typing import Any
 
 import click
 
-from fs.nfs.clients import printable
-
 Rows = list[dict[str, Any]]
 
 
@@ -80,7 +78,7 @@ def reclaiming(rows: Rows) -> list[str]:
                 f"and locks; others may open files in {nfs['grace_left_s']} s at the latest"
             )
             if left := nfs["known"] - nfs["back"]:
-                names = printable(", ".join(nfs["awaited"])) + (", ..." if left > len(nfs["awaited"]) else "")
+                names = ", ".join(nfs["awaited"]) + (", ..." if left > len(nfs["awaited"]) else "")
                 lines.append(f"  awaited: {names}. If one is dead: `hactl client evict {row['name']} CLIENT`")
     return lines
 
