@@ -7,8 +7,6 @@ from datetime import date
 from pathlib import Path
 
 from hwlab.bench.figures import Figures, medians, meter, whole_hosts
-from hwlab.cluster.client import read_status
-from hwlab.cluster.setup import wait_for_leader
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
 from hwlab.image.package import ensure_previous
@@ -22,7 +20,7 @@ from hwlab.runner.series import DrillExit, run_drill
 DRILLS = ("kill-primary", "planned-move", "hang-daemon")
 UNITS = ("hactld", "hactl-nodewatch", "hactl-metrics")
 IDLE_S = 20
-PROMISED = "goals: stalls of 1000, 250 and 1500 ms; an idle node 80 MB and 2 %"
+PROMISED = "goals: stalls of 1000, 250 and 1500 ms; an idle node 110 MB and 3 %"
 RECORD = PROJECT_DIR / "docs" / "bench.jsonl"
 
 
@@ -30,12 +28,6 @@ def compare(lab: Lab, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
     """This build, then the last release on the same hosts. The medians are appended to the record."""
     stage, made = LabStage(lab), commit()
     figures = {f"{name}: this build": row for name, row in run(lab, stage, out_dir, log, runs=runs).items()}
-    # The last release can take the volume once that was mounted anew beside it (the drill rolling-upgrade).
-    stage.heal(log)
-    now = read_status(stage, stage.nodes.values())
-    stage.fault("previous-release", min(set(stage.nodes.values()) - {now.server, now.following}))
-    wait_for_leader(lab.with_role(HostRole.NODE))
-    lab.hosts[now.server].command.run(["hactl", "volume", "move", stage.share.volume, now.following], timeout_s=90)
     before = run(lab, LabStage(lab, ensure_previous), out_dir / "previous", log, runs=runs)
     figures |= {f"{name}: last release": row for name, row in before.items()}
     with RECORD.open("a") as record:

@@ -19,7 +19,7 @@ SOURCES = ("deploy", "docs", "fencing", "fs", "hactl", "nodewatch")
 KEPT = 3
 INSTALL_S = 180.0
 """On a machine that has little time for the lab. It restarts the daemons."""
-PREVIOUS = "716710b117606f61b4fc69ac87ed08cc29b30781"
+PREVIOUS = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
 """The commit of the release before this one: nodes of both work in one cluster, as the drill rolling-upgrade proves."""
 
 
