@@ -13,7 +13,7 @@ from hactl.errors import HaError
 
 COMMANDS = {
     "check": "disk",
-    "client": "volumes.nfs_clients",
+    "client": "nfs_clients",
     "corosync-conf": "hosts.init",
     "doctor": "hosts.doctor",
     "explain": "show",
@@ -31,7 +31,7 @@ COMMANDS = {
     "timing": "cluster",
     "unfence": "cluster",
     "upgrade": "hosts.upgrade",
-    "volume": "volumes.mirror",
+    "volume": "volume",
     "watch": "show",
     "witness": "witness",
 }

@@ -37,7 +37,7 @@ What the five commands of the README print on three hosts of the lab that had ss
 
 """
 CHANGING = {
-    r"\+lab\.\w+": "",
+    r"hactl \d[\w.~+]+": "hactl VERSION",
     r"after [\d.]+ s": "after SECONDS s",
     r"running  [\d.]+": "running  SPEED",
     r"0x\w+": "KEY",
@@ -174,12 +174,11 @@ def test_fence_agents_work_beside_hactl(lab: Lab) -> None:
 def test_another_release_comes_to_one_node_after_the_other_while_a_client_writes(lab: Lab) -> None:
     """Back to the previous one, and to this one again."""
     first, previous = lab.hosts["n1"], ensure_previous(print)
-    first.sh("hactl volume set v1 --clients 10.77.1.0/24,no_root_squash", timeout_s=60)  # or it cannot read the label
+    first.sh("hactl volume set v1 --clients 10.77.1.0/24,no_root_squash", timeout_s=60)  # The client writes as root.
     client = WritingClient(lab.hosts["c1"])
     first.command.put({"/root/previous.deb": previous.file.read_bytes()})
     inject("previous-release", lab.hosts["n3"])
-    # Or n3 could not take it: hactl's records of the clients are where that release does not look.
-    first.sh("hactl volume move v1; until hactl status --check; do sleep 0.5; done", timeout_s=90)
+    first.sh("until hactl status --check; do sleep 0.5; done", timeout_s=90)
     for package in ("previous.deb", "hactl_VERSION_all.deb"):
         print(first.sh(f"hactl upgrade --check && hactl upgrade /root/{package}", timeout_s=500))
         versions = {

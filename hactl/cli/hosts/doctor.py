@@ -12,8 +12,8 @@ import click
 
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, trial
+from hactl.cli.hosts.blockers import blockers_on
 from hactl.cli.options import json_option
-from hactl.cli.volumes.blockers import blockers_on
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks
 from hactl.errors import HaError
 from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS

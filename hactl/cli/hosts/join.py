@@ -26,13 +26,13 @@ import click
 from cryptography.fernet import Fernet, InvalidToken
 
 from hactl.cli.client import Exit, fail
-from hactl.cli.disk import STABLE
 from hactl.cli.hosts.over_ssh import Remote, start, wait_until_complete
 from hactl.cli.node import change_members, prepared
 from hactl.cli.options import config_option
 from hactl.config.files import ConfigFile
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.volume.offline import STABLE
 from nodewatch.config.rules import DEFAULT_PORT
 
 CONFIG = Path("/etc/hactl/hactl.toml")

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from hactl.cli.client import CommandFailed
-from hactl.cli.volumes import luns
+from hactl.cli.volume import luns
 
 
 def test_the_answer_of_an_older_server_is_no_success(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,6 +13,7 @@ from fencing.errors import FormatRefused
 from fencing.label import decode, encode
 from fencing.preflight.device_check import CheckResult
 from hactl.cli import disk, render
+from hactl.cli.volume import create
 from hactl.cluster.levels import reservations_hold
 from hactl.storage_checks.results import PreflightResult, PreflightResults
 from hactl.volume import offline
@@ -41,11 +42,11 @@ def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
         made.append(new)
         raise FormatRefused("not in a test", device="x", next_action="none")
 
-    monkeypatch.setattr(disk, "ask", lambda verb, **words: ANSWERS[verb])
+    monkeypatch.setattr(create, "ask", lambda verb, **words: ANSWERS[verb])
     monkeypatch.setattr(disk, "STABLE", tmp_path)
     monkeypatch.setattr(offline, "STABLE", tmp_path)
     monkeypatch.setattr(disk, "wwid_of", lambda device: "naa.1")
-    monkeypatch.setattr(disk, "_check_stack", lambda new, disks: None)
+    monkeypatch.setattr(create, "_check_stack", lambda new, disks: None)
     monkeypatch.setattr(offline, "format_volume", format_volume)
     monkeypatch.setattr(disk, "checked_device", lambda *arguments: [CheckResult(name="a", ok=True, detail="")])
     monkeypatch.setattr("os.uname", lambda: SimpleNamespace(nodename="n1"))
@@ -144,7 +145,7 @@ def test_the_status_shows_an_accepted_risk_for_as_long_as_the_volume_lives() -> 
 def test_a_name_that_was_served_before_is_not_given_again_by_mistake(add: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may only be masked: once it is back, two volumes have one name."""
     served = {**ANSWERS, "history": [{"volume": "v1", "to": "n2"}]}
-    monkeypatch.setattr(disk, "ask", lambda verb, **words: served[verb])
+    monkeypatch.setattr(create, "ask", lambda verb, **words: served[verb])
     refused = add()
     assert (refused.exit_code, refused.made) == (2, [])
     assert "n2 served a volume v1 before" in refused.output and "--reuse-name" in refused.output

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from fs import _units
-from hactl.cli import disk, volume
-from hactl.cli.volumes import luns
+from hactl.cli.volume import change as change_commands
+from hactl.cli.volume import luns
+from hactl.cli.volume import stopped as stopped_commands
 from hactl.errors import NoAnswer
 from hactl.volume import offline
 from tests.hactl.cli.examples import STATE as BY_NODES
@@ -66,7 +67,7 @@ def test_a_volume_whose_disks_are_gone_is_forgotten(daemon: dict[str, Any], monk
     """Also after an interrupted removal: its labels are gone, and not all nodes heard of it."""
     answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "stopped"}]})
     daemon["stop-state"] = daemon["rescan"] = {"ok": True, "result": {}}
-    monkeypatch.setattr(disk, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
+    monkeypatch.setattr(stopped_commands, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
     monkeypatch.setattr(offline, "disks", list)
     assert "volume v1 is removed" in run("volume", "remove", "v1", "--yes").output
     assert run("volume", "remove", "v1", "--yes", "--wipe").exit_code == 1
@@ -129,7 +130,7 @@ def test_every_change_of_a_served_volume_has_a_plan(
     """hactld is asked for nothing but what it knows: the test's would not answer."""
     answer(daemon)
     monkeypatch.setattr(luns, "named_wwid", lambda device: "naa.9")
-    monkeypatch.setattr(volume, "load", lambda path: config())
+    monkeypatch.setattr(change_commands, "load", lambda path: config())
     planned = run("volume", *args, "--plan")
     assert planned.exit_code == 0 and says in planned.output, planned.output
 
@@ -215,7 +216,7 @@ def test_a_name_that_something_else_depends_on_is_not_changed(
     why: str,
 ) -> None:
     answer(daemon)
-    monkeypatch.setattr(volume, "load", lambda path: config(distrust))
+    monkeypatch.setattr(change_commands, "load", lambda path: config(distrust))
     monkeypatch.setattr(_units.Units, "wanted", lambda self: units.get(self.target[13:-7], []))
     refused = run("volume", "rename", "v1", new)
     assert refused.exit_code in (1, 2) and why in refused.output, refused.output

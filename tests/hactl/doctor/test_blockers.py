@@ -3,7 +3,7 @@
 import pytest
 
 from fs.mount import mountinfo
-from hactl.cli.volumes import blockers
+from hactl.cli.hosts import blockers
 from hactl.doctor.rules import Weight, findings
 from hactl.errors import RequestRefused
 

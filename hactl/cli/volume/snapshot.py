@@ -11,8 +11,8 @@ import click
 from fencing.label import SINCE
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find
-from hactl.cli.disk import find_stopped
 from hactl.cli.options import VOLUME, config_option, json_option
+from hactl.cli.volume.stopped import find_stopped
 from hactl.volume.luns.stopped import StoppedSet
 
 WAIT_S = 610.0

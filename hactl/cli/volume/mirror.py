@@ -15,13 +15,14 @@ from fencing.devices._partitions import known_data_bytes
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
 from hactl.cli.client import Exit, ask, fail
-from hactl.cli.disk import epochs, refuse_older_nodes, seen_luns, volume
 from hactl.cli.options import DISK, VOLUME, config_option
-from hactl.cli.plan import Plan, backups, plan_option, planned_move, stall_of_move
-from hactl.cli.volume import NO_STALL, able_server, is_served, look
-from hactl.cli.volumes.luns import change_mirror, refuse_misfits, refuse_servable, wwid_or_name
+from hactl.cli.volume.change import NO_STALL, able_server, is_served, look
+from hactl.cli.volume.create import refuse_older_nodes
+from hactl.cli.volume.luns import change_mirror, refuse_misfits, refuse_servable, wwid_or_name
+from hactl.cli.volume.plan import Plan, backups, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
 from hactl.volume.luns.fenced_disk import SETTLE_S
+from hactl.volume.offline import epochs, seen_luns
 
 LOSS: dict[str, str] = {
     members.COMPLETE: "if the volume was served without this leg after it failed, ALL WRITES SINCE THEN ARE LOST",
@@ -31,7 +32,7 @@ LOSS: dict[str, str] = {
 }
 
 
-@volume.command("add-leg")
+@click.command("add-leg")
 @click.argument("name", type=VOLUME)
 @click.argument("disk", type=DISK)
 @click.option("--witness", type=DISK, required=True, help="A small, empty disk on a third array.")
@@ -48,7 +49,7 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
     click.echo(f"volume {name} is a mirror; `hactl status` shows the copy until {disk} is complete")
 
 
-@volume.command("remove-leg")
+@click.command("remove-leg")
 @click.argument("name", type=VOLUME)
 @click.argument("disk")
 @plan_option
@@ -92,7 +93,7 @@ def _plan_with_move(name: str, step: str, planning: bool) -> dict[str, Any]:
     return one
 
 
-@volume.command("set-mirror")
+@click.command("set-mirror")
 @click.argument("name", type=VOLUME)
 @click.option("--site", "sites", nargs=2, multiple=True, metavar="DISK DOMAIN", help="Its nodes read from this leg.")
 @click.option("--copy-mb-s", type=click.IntRange(1, 100_000), help="How fast a leg may catch up; 100 at first.")
@@ -110,7 +111,7 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
     click.echo(f"volume {name} is changed")
 
 
-@volume.command("force")
+@click.command("force")
 @click.argument("name", type=VOLUME)
 @click.option("--leg", type=DISK, required=True, help="The one that is left.")
 @click.option("--yes", is_flag=True, help="Do not ask.")

@@ -17,7 +17,6 @@ from hactl.api.errands import RECORD_STOP_S
 from hactl.api.stopping import StopState
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find, wait_until
-from hactl.cli.disk import NOT_SERVED, checked_address, find_stopped, stop_state, volume
 from hactl.cli.options import (
     NODE,
     VOLUME,
@@ -29,9 +28,9 @@ from hactl.cli.options import (
     threads_option,
     weight_option,
 )
-from hactl.cli.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
-from hactl.cli.volumes.restore import accept_restore
-from hactl.cli.volumes.snapshot import snapshot
+from hactl.cli.volume.create import checked_address
+from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
+from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.errors import HaError
 from hactl.volume.offline import require_stopped
@@ -46,12 +45,10 @@ HUNG_S = 10.0
 NO_STALL = "no client waits"
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
-volume.add_command(accept_restore)
-volume.add_command(snapshot)
 _timeout = click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for the end.")
 
 
-@volume.command("list")
+@click.command("list")
 @json_option
 def volume_list(json_wanted: bool) -> None:
     """Every volume: where it is, its epoch and key, and who would take it next."""
@@ -59,7 +56,7 @@ def volume_list(json_wanted: bool) -> None:
     render.show(each, render.volumes(each), json_wanted)
 
 
-@volume.command("show")
+@click.command("show")
 @click.argument("name", type=VOLUME)
 @json_option
 def volume_show(name: str, json_wanted: bool) -> None:
@@ -69,7 +66,7 @@ def volume_show(name: str, json_wanted: bool) -> None:
     render.show(one, text, json_wanted)
 
 
-@volume.command("move")
+@click.command("move")
 @click.argument("name", type=VOLUME)
 @click.argument("node", required=False, type=NODE)
 @plan_option
@@ -91,7 +88,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
     click.echo(f"volume {name} is served by {goal} after {time.monotonic() - began:.1f} s")
 
 
-@volume.command("set")
+@click.command("set")
 @click.argument("name", type=VOLUME)
 @clients_option
 @nodes_option
@@ -153,7 +150,7 @@ def volume_set(
         click.echo(f"When all did: hactl volume set {name} --drop-address {old}")
 
 
-@volume.command("rename")
+@click.command("rename")
 @click.argument("name", type=VOLUME)
 @click.argument("new")
 @plan_option
@@ -272,7 +269,7 @@ def _listed(change: dict[str, Any]) -> str:
     return ", ".join(f"{key} = {render.plain(value)}" for key, value in change.items())
 
 
-@volume.command("stop")
+@click.command("stop")
 @click.argument("name", type=VOLUME)
 @click.option(
     "--force", is_flag=True, help="Take the disks from a node that cannot unmount it. Its unsynced writes are lost."
@@ -363,7 +360,7 @@ def _record_stop(name: str, stop: StopState, force: bool) -> None:
     )
 
 
-@volume.command("record-stop", hidden=True)
+@click.command("record-stop", hidden=True)
 @click.argument("name")
 @click.option("--force", is_flag=True)
 @config_option
@@ -372,7 +369,7 @@ def volume_record_stop(name: str, force: bool, config: Path) -> None:
     find_stopped(name, config, force=force).record_stop()
 
 
-@volume.command("start")
+@click.command("start")
 @click.argument("name", type=VOLUME)
 @_timeout
 def volume_start(name: str, timeout_s: float) -> None:

@@ -27,22 +27,23 @@ from fs.errors import FsError
 from fs.mount._assemble import Assembly
 from fs.stack import Stack, events, ran_without_others
 from hactl.cli.client import Exit, ask, fail, trial, wait_until
-from hactl.cli.disk import epochs, known_risks, named_wwid, refuse_unfit, seen_luns, volume
+from hactl.cli.disk import known_risks, named_wwid, refuse_unfit
 from hactl.cli.options import DISK, VOLUME, config_option, snapshot_space_option
-from hactl.cli.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
-from hactl.cli.volume import NO_STALL, able_server, is_served, look
+from hactl.cli.volume.change import NO_STALL, able_server, is_served, look
+from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
 from hactl.errors import RequestRefused
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
 from hactl.volume.luns import mirror_cancel
 from hactl.volume.luns.sets import LunSet, devices_of
+from hactl.volume.offline import epochs, seen_luns
 
 GROW_S = 620.0
 """hactld itself ends the attempt a little earlier."""
 MOVE_S = 60.0
 
 
-@volume.command("grow")
+@click.command("grow")
 @click.argument("name", type=VOLUME)
 @click.argument("disks", metavar="[DISKS]...", nargs=-1, type=DISK)
 @snapshot_space_option
@@ -78,7 +79,7 @@ def volume_grow(
     )
 
 
-@volume.command("replace-lun")
+@click.command("replace-lun")
 @click.argument("name", type=VOLUME)
 @click.argument("old")
 @click.argument("new", type=DISK)
@@ -273,7 +274,7 @@ def _is_complete(name: str, left: list[str]) -> bool:
     return all(ran_without_others(run(name, "mdadm", "--examine", partition(device, 2))) for device in left)
 
 
-@volume.command("cancel-change")
+@click.command("cancel-change")
 @click.argument("name", type=VOLUME)
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @plan_option

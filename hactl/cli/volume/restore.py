@@ -9,8 +9,8 @@ import click
 from fencing.errors import some
 from fs.stack import KINDS
 from hactl.cli.client import Exit, ask, fail
-from hactl.cli.disk import find_stopped
 from hactl.cli.options import VOLUME, config_option
+from hactl.cli.volume.stopped import find_stopped
 from hactl.volume.luns.stopped import StoppedSet
 
 

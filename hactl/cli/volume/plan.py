@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from hactl.cli.client import Exit, ask, fail
-from hactl.cli.volumes.blockers import move_warning
+from hactl.cli.hosts.blockers import move_warning
 from hactl.errors import HaError
 
 COUNTED = 10

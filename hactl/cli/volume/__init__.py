@@ -1,0 +1,32 @@
+"""`hactl volume` and its commands."""
+
+import click
+
+from hactl.cli.volume import change, create, luns, mirror, restore, snapshot, stopped
+
+volume = click.Group(
+    "volume",
+    help="The volumes of the cluster.",
+    commands=[
+        create.volume_add,
+        change.volume_list,
+        change.volume_show,
+        change.volume_move,
+        change.volume_set,
+        change.volume_rename,
+        change.volume_stop,
+        change.volume_record_stop,
+        change.volume_start,
+        stopped.volume_check,
+        stopped.volume_remove,
+        restore.accept_restore,
+        luns.volume_grow,
+        luns.volume_replace_lun,
+        luns.volume_cancel_change,
+        mirror.volume_add_leg,
+        mirror.volume_remove_leg,
+        mirror.volume_set_mirror,
+        mirror.volume_force,
+        snapshot.snapshot,
+    ],
+)

@@ -1,0 +1,166 @@
+"""`hactl volume add`. `hactl/volume/offline.py` does the work on the disks."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+
+from fencing._format import FILE_SYSTEMS
+from fencing.label import MIRROR, SINCE, VolumeSettings
+from fs.errors import FsError
+from fs.mount._assemble import Assembly
+from fs.nfs import _kerberos, _tls
+from fs.stack import KINDS, Stack
+from hactl.cli.client import Exit, ask, fail
+from hactl.cli.disk import ACCEPT, known_risks, refuse_unfit
+from hactl.cli.options import (
+    DISK,
+    clients_option,
+    config_option,
+    nodes_option,
+    probe_option,
+    snapshot_space_option,
+    threads_option,
+    weight_option,
+)
+from hactl.cli.volume.stopped import say
+from hactl.config.settings import load
+from hactl.volume import offline, settings
+from nodewatch.decode import structure
+
+
+@click.command("add")
+@click.argument("name")
+@click.argument("devices", metavar="DISKS...", nargs=-1, required=True, type=DISK)
+@click.option("--stack", type=click.Choice([kind for kind in KINDS if kind]), help="Joins several disks to one volume.")
+@click.option("--witness", type=DISK, help="With --stack mirror: a small disk on a third array.")
+@click.option("--address", required=True, help="The address that clients mount, with its prefix: 192.0.2.50/24.")
+@probe_option
+@clients_option
+@click.option(
+    "--export",
+    type=click.Choice(["nfs", "none"]),
+    default="nfs",
+    show_default=True,
+    help="none: only for services that run where the volume is (docs/administration.md).",
+)
+@click.option("--fs", "fstype", type=click.Choice(list(FILE_SYSTEMS)), default="ext4", show_default=True)
+@snapshot_space_option
+@nodes_option
+@weight_option
+@threads_option
+@click.option("--lease-s", default=10, show_default=True, help="NFSv4 lease, seconds.")
+@click.option("--grace-s", type=int, help="How long a takeover waits for clients; the lease if not given.")
+@click.option("--format", "formatting", is_flag=True, help="Write partition table, label and file system.")
+@click.option("--force", is_flag=True, help="Also on disks that are not empty: ALL DATA ON THEM IS LOST.")
+@click.option("--accept-risk", is_flag=True, help="Also on storage that failed `preflight` or `check`.")
+@click.option("--reuse-name", is_flag=True, help="The disk of an earlier volume NAME is gone permanently.")
+@config_option
+def volume_add(
+    name: str,
+    devices: tuple[str, ...],
+    stack: str | None,
+    witness: str | None,
+    export: str,
+    fstype: str,
+    snapshot_percent: int | None,
+    formatting: bool,
+    force: bool,
+    accept_risk: bool,
+    reuse_name: bool,
+    no_probe: bool,
+    config: Path,
+    **wanted: Any,
+) -> None:
+    """Create the volume NAME on whole disks, and serve it. Several disks need --stack.
+
+    A disk is named by its WWID, as `hactl doctor` lists it, or by its device file.
+    """
+    cluster = load(config)
+    settings.check_name(name)
+    if export == "none" and wanted["clients"]:
+        fail("--export none has no --clients", Exit.USAGE)
+    if export == "nfs" and not wanted["clients"]:
+        fail("name who may mount it: --clients 192.0.2.0/24, or --export none", Exit.USAGE)
+    times = {"lease_s": wanted["lease_s"], "grace_s": wanted["lease_s"]}
+    new = VolumeSettings(
+        volume=name,
+        cluster_name=cluster.cluster.name,
+        wanted="started",
+        fstype=fstype,
+        stack=stack or "",
+        **times | settings.checked_settings(times, cluster.numbers, **wanted),
+    )
+    if not formatting:
+        fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
+    _check_stack(new, devices)
+    if (stack == MIRROR) != bool(witness) or (witness and len(devices) != 2):
+        fail("--stack mirror takes two disks and a --witness, and nothing else takes one", Exit.USAGE)
+    if witness:
+        refuse_older_nodes()
+        devices = (*devices, witness)
+    if snapshot_percent and not new.stack.startswith("lvm"):
+        fail("--snapshot-space is for a volume on LVM: add --stack lvm", Exit.USAGE)
+    _kerberos.require(name, new.clients)
+    _tls.require(name, new.clients)
+    _refuse_known(name, reuse_name)
+    new = replace(new, address=checked_address(name, new.address, new.nodes, ask("status"), probe=not no_probe))
+    risks: dict[str, None] = {}
+    for device in devices:
+        risks |= dict.fromkeys(refuse_unfit(device, cluster, "a volume", accept_risk, ACCEPT, overwrite=force))
+        risks |= dict.fromkeys(known_risks(device, accept_risk))
+    new = replace(new, risk=", ".join(risks))
+    label = offline.create(
+        devices, new, cluster, witness=witness or "", snapshot_percent=snapshot_percent or 0, overwrite=force, say=say
+    )
+    ask("rescan", volume=name, after="volume add")
+    click.echo(f"volume {name} is ready on {', '.join(devices)}, epoch {label.epoch}; it will be served in a moment")
+    if new.clients:
+        click.echo(f"on a client: {settings.mount_command(new.address)}")
+
+
+def checked_address(name: str, address: str, nodes: Collection[str], state: dict[str, Any], *, probe: bool) -> str:
+    """The floating IP as the label is to store it. Fails if it is in use, or if none of `nodes` could serve it."""
+    answers = ask("probe-address", address=address)
+    networks = {node: structure(settings.NodeNetworks, each) for node, each in answers.items()}
+    volumes = {each["name"]: each["address"] for each in state["volumes"] if each["name"] != name}
+    servers = nodes or [node["name"] for node in state["nodes"] if not node["votes_only"]]
+    placed, warnings = settings.place_address(address, volumes, networks, servers)
+    for warning in warnings + (settings.refuse_answered(placed, networks) if probe else []):
+        click.echo(f"  warning: {warning}", err=True)
+    if placed != address:
+        say(f"using {placed}, with the prefix of the nodes' network")
+    return placed
+
+
+def refuse_older_nodes() -> None:
+    nodes = [node for node in ask("status")["nodes"] if not node["votes_only"]]
+    if behind := [node["name"] for node in nodes if node["label_format"] < SINCE["states"]]:
+        fail(f"{', '.join(behind)}: unreachable, or of a release without mirrors. Nothing was changed", Exit.REFUSED)
+
+
+def _refuse_known(name: str, reuse: bool) -> None:
+    """Fails if there is a volume of that name, or was one whose disk may come back."""
+    if name in [each["name"] for each in ask("status")["volumes"]]:
+        fail(f"there is a volume {name} already; choose another name", Exit.USAGE)
+    served = [] if reuse else ask("history", volume=name)
+    if served:
+        what = f"{served[-1]['to']} served a volume {name} before, and its disk may come back"
+        fail(f"{what}. Choose another name, or use --reuse-name if that disk is gone permanently", Exit.USAGE)
+
+
+def _check_stack(new: VolumeSettings, disks: tuple[str, ...]) -> None:
+    """Fails if these disks cannot be joined like this, or this node lacks the tools for it."""
+    if len(disks) > 1 and not new.stack:
+        choices = "; ".join(f"--stack {kind}: {each.about}" for kind, each in KINDS.items() if kind)
+        fail(f"{len(disks)} disks need something that joins them: {choices}", Exit.USAGE)
+    try:
+        Assembly(Stack.of(new.stack, new.volume, "", disks)).prepare()
+    except ValueError as wrong:
+        fail(str(wrong), Exit.USAGE)
+    except FsError as wrong:
+        fail(f"{wrong}. Nothing was written", Exit.REFUSED)

@@ -1,0 +1,150 @@
+"""`hactl volume check` and `remove`, which need a stopped volume. `hactl/volume/offline.py` does the work."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from fencing.errors import some
+from fs.mount import superblock
+from fs.mount._check import CheckOutcome
+from hactl.api.stopping import StopState
+from hactl.cli.client import Exit, ask, fail, find, wait_until
+from hactl.cli.options import (
+    VOLUME,
+    config_option,
+)
+from hactl.cli.volume.plan import Plan, plan_option
+from hactl.config.settings import load
+from hactl.volume import offline
+from hactl.volume.offline import NoDisksSeen, StoppedVolume
+from nodewatch.decode import structure
+
+NOT_SERVED = "it is stopped, so no client waits"
+FORGET_S = 15.0
+DISCARD_WARNING = """\
+If the log cannot be replayed, it is discarded. THE MOST RECENT CHANGES ARE THEN LOST, including writes that clients
+have synced, and older files may be damaged. Take a snapshot of the LUNs on the storage first."""
+
+
+def say(line: str) -> None:
+    click.echo(f"  {line}")
+
+
+def stop_state(name: str) -> StopState:
+    return structure(StopState, ask("stop-state", volume=name))
+
+
+def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolume:
+    """Fails if the volume is not stopped, or if this node sees none of its disks."""
+    return StoppedVolume.find(name, load(config), partial(stop_state, name), say, force=force)
+
+
+@click.command("check")
+@click.argument("name", type=VOLUME)
+@click.option("--repair", is_flag=True, help="Correct what is wrong with it. Files that are damaged may be lost.")
+@click.option(
+    "--discard-log", is_flag=True, help="With --repair: discard an XFS log that cannot be replayed. LOSES DATA."
+)
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@plan_option
+@config_option
+def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning: bool, config: Path) -> None:
+    """Check the file system of a stopped volume from this node. Exit code 5 if it is damaged.
+
+    The journal is replayed first if that is necessary. Do not start the volume before this command ends.
+    """
+    before = find("volume", name, ask("status")["volumes"])
+    stopped = find_stopped(name, config)
+    stopped.require_usable()
+    tools = superblock.FILE_SYSTEMS[stopped.luns.label.fstype]
+    if discard_log and not (repair and tools.discard_log):
+        fail("--discard-log needs --repair, and is only for XFS", Exit.USAGE)
+    steps = (
+        f"this node takes {stopped.luns.describe()} for itself, and replays the journal if necessary",
+        f"it runs `{' '.join(tools.repair if repair else tools.check)}` on the file system",
+        *[f"it runs `{' '.join(tools.discard_log)}` if the log cannot be replayed"] * discard_log,
+    )
+    Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
+    if discard_log:
+        click.echo(DISCARD_WARNING)
+        if not yes and not click.confirm(f"Discard the log of volume {name} if it cannot be replayed?"):
+            fail("nothing was changed", Exit.REFUSED)
+    try:
+        outcome, errors = stopped.check(repair=repair, discard_log=discard_log)
+    finally:
+        ask("rescan")
+    again = f"`hactl volume check {name} --repair"
+    if outcome is CheckOutcome.LOG_UNUSABLE and repair:
+        loss = "discards it, which loses the most recent changes"
+        fail(f"volume {name} is not repaired: its log cannot be replayed. {again} --discard-log` {loss}", Exit.DEGRADED)
+    if outcome is not CheckOutcome.CLEAN:
+        why = "see above" if outcome is CheckOutcome.DAMAGED else "its journal cannot be replayed"
+        fail(f"volume {name} is damaged: {why}, and repeat this with --repair", Exit.DEGRADED)
+    if errors:
+        say(f"its superblock records {errors} earlier errors; {again}` clears them")
+    click.echo(f"volume {name} is in order; `hactl volume start {name}` serves it again")
+
+
+@click.command("remove")
+@click.argument("name", type=VOLUME)
+@click.option("--wipe", is_flag=True, help="Also what is on it: ALL ITS DATA IS LOST.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@plan_option
+@config_option
+def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path) -> None:
+    """Make the disks of a stopped volume ordinary disks again: without label, without reservation.
+
+    Its file system stays on the second partition of each disk, unless --wipe is given. A volume that has lost some or
+    all of its LUNs can be removed, too.
+    """
+    state = ask("status")
+    known = state["volumes"] + state.get("missing_volumes", [])
+    try:
+        stopped = find_stopped(name, config)
+    except NoDisksSeen:
+        _forget(find("volume", name, known), wipe=wipe, yes=yes, planning=planning)
+        return
+    luns = stopped.luns
+    if not luns.gone:  # A node that starts without some LUN of a volume does not list the volume.
+        find("volume", name, known)
+    elif stopped.lost and stop_state(name).ready:
+        stopped.require_usable()
+    what = "its data is lost" if wipe else "its data stays on them"
+    lost = [f"{some(stopped.lost)} cannot be reached, and keeps its label, reservation and data"] * bool(stopped.lost)
+    legs = [] if wipe else offline.where_data_stays(luns.label, luns.devices)
+    steps = (f"this node takes label and reservation off {luns.identify()}; {what}", "all nodes forget the volume")
+    Plan(volume={}, steps=(*steps, *lost, *legs), stall=NOT_SERVED).agree(planning=planning)
+    for line in (*lost, *legs):
+        say(line)
+    data = "erase" if wipe else "keep"
+    if not yes and not click.confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?"):
+        fail("nothing was changed", Exit.REFUSED)
+    stopped.remove(wipe=wipe)
+    ask("rescan", volume=name, after="volume remove", removed=luns.label.volume_uuid)
+    click.echo(f"volume {name} is removed; {', '.join(luns.devices.values())} may be used for something else")
+
+
+def _forget(before: dict[str, Any], *, wipe: bool, yes: bool, planning: bool) -> None:
+    """Removes a volume whose disks are gone, or have lost their labels. A node that still sees one keeps the volume."""
+    name, unseen = before["name"], f"this node sees no disk of volume {before['name']}"
+    if ready := stop_state(name).ready:
+        fail(f"{unseen}; run this command on {ready[0]}. Nothing was changed", Exit.REFUSED)
+    if wipe:
+        fail(f"{unseen}, so it cannot erase the data. Without --wipe, the nodes forget the volume", Exit.REFUSED)
+    Plan(volume=before, steps=(unseen, "all nodes forget the volume"), stall=NOT_SERVED).agree(planning=planning)
+    if not yes and not click.confirm(f"No disk of volume {name} is seen on this node. Forget the volume?"):
+        fail("nothing was changed", Exit.REFUSED)
+    ask("rescan", volume=name, after="volume remove", removed=before["uuid"])
+    wait_until(
+        lambda state: not state.nodes,
+        read=partial(stop_state, name),
+        show=lambda state: f"known on {', '.join(state.nodes) or 'no node'}",
+        what=f"volume {name}",
+        timeout_s=FORGET_S,
+        hint=lambda state: "These nodes still see a disk of it: run this command there",
+    )
+    click.echo(f"volume {name} is removed; it reappears if one of its disks comes back with its label")

@@ -1,1 +1,0 @@
-"""Who uses a volume, and its snapshots: commands of `hactl`."""
