@@ -8,13 +8,15 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from hactl.api.metrics import families
-from hactl.monitor._server import Unavailable, listen, serve
-from hactl.monitor.exposition import Family, Sample, render
+from prometheus_client import CollectorRegistry, Metric
+from prometheus_client.registry import Collector
+
+from hactl.api.metrics import counters, families, gauges
+from hactl.monitor._server import MetricsServer, Unavailable
 
 SOCKET = "/run/hactl/hactl.sock"
 KEY = Path("/etc/hactl/cluster.key")
@@ -43,35 +45,45 @@ def ask(path: str) -> dict[str, Any]:
     return dict(answer["result"])
 
 
-class Page:
-    """What a scrape gets: a text that is `FRESH_S` old at most."""
+class NodeCollector(Collector):
+    """What it returns is `FRESH_S` old at most."""
 
     def __init__(self, path: str, address: list[Any]) -> None:
         self._path, self._address = path, address
-        self._made_s, self._text = 0.0, b""
+        self._made_s = 0.0
+        self._metrics: list[Metric] = []
 
-    def __call__(self) -> bytes:
-        if not self._text or time.monotonic() - self._made_s > FRESH_S:
+    def collect(self) -> list[Metric]:
+        if not self._metrics or time.monotonic() - self._made_s > FRESH_S:
             answer = ask(self._path)
             if answer["listen"] != self._address:
                 os._exit(0)  # hactl.toml has changed: systemd starts the next one
             found = [*families(answer), *_key_age(), *processes({**answer["pids"], "hactl-metrics": os.getpid()})]
-            self._text = render(found, {"cluster": answer["status"]["cluster"]})
+            self._metrics = of_cluster(found, answer["status"]["cluster"])
             self._made_s = time.monotonic()
-        return self._text
+        return self._metrics
 
 
-def _key_age() -> Iterator[Family]:
+def of_cluster(metrics: Iterable[Metric], cluster: str) -> list[Metric]:
+    """Adds the label `cluster` to every sample, and leaves out metrics without samples."""
+    found = [metric for metric in metrics if metric.samples]
+    for metric in found:
+        for sample in metric.samples:
+            sample.labels["cluster"] = cluster
+    return found
+
+
+def _key_age() -> Iterator[Metric]:
     try:
         changed = KEY.stat().st_mtime
     except OSError:
         return
     text = "When the cluster's key last changed on this node, Unix time"
-    yield Family("hactl_key_change_time_seconds", "gauge", text, [Sample({}, changed)])
+    yield gauges("hactl_key_change_time_seconds", text, [], [([], changed)])
 
 
-def processes(pids: Mapping[str, int], proc: Path = Path("/proc")) -> list[Family]:
-    """Under the names that every exporter gives them."""
+def processes(pids: Mapping[str, int], proc: Path = Path("/proc")) -> list[Metric]:
+    """The library's `ProcessCollector` has the same names, but no label that tells several processes apart."""
     cpu, memory, start = [], [], []
     booted = next(int(line[6:]) for line in (proc / "stat").read_text().splitlines() if line.startswith("btime "))
     for name, pid in pids.items():
@@ -79,14 +91,13 @@ def processes(pids: Mapping[str, int], proc: Path = Path("/proc")) -> list[Famil
             fields = (proc / str(pid) / "stat").read_text().rpartition(")")[2].split()
         except OSError:
             continue  # it has just ended
-        labels = {"process": name}
-        cpu.append(Sample(labels, (int(fields[11]) + int(fields[12])) / _TICKS_S))
-        start.append(Sample(labels, booted + int(fields[19]) / _TICKS_S))
-        memory.append(Sample(labels, int(fields[21]) * _PAGE_BYTES))
+        cpu.append(([name], (int(fields[11]) + int(fields[12])) / _TICKS_S))
+        start.append(([name], booted + int(fields[19]) / _TICKS_S))
+        memory.append(([name], int(fields[21]) * _PAGE_BYTES))
     return [
-        Family("process_cpu_seconds_total", "counter", "User and system time", cpu),
-        Family("process_resident_memory_bytes", "gauge", "Resident memory", memory),
-        Family("process_start_time_seconds", "gauge", "When it began, Unix time", start),
+        counters("process_cpu_seconds_total", "User and system time", ["process"], cpu),
+        gauges("process_resident_memory_bytes", "Resident memory", ["process"], memory),
+        gauges("process_start_time_seconds", "When it began, Unix time", ["process"], start),
     ]
 
 
@@ -100,12 +111,14 @@ def main() -> None:
             time.sleep(RETRY_S)
     if address is None:
         raise SystemExit(NOT_NEEDED)
+    registry = CollectorRegistry()
+    registry.register(NodeCollector(SOCKET, address))
     try:
-        listener = listen(*address)
+        server = MetricsServer(address[0], address[1], registry)
     except OSError as wrong:
         raise SystemExit(f"hactl-metrics: {address[0]}:{address[1]}: {wrong.strerror}") from wrong
     print(f"hactl-metrics: {address[0]}:{address[1]}", file=sys.stderr, flush=True)
-    serve(listener, Page(SOCKET, address))
+    server.serve_forever(poll_interval=60)
 
 
 if __name__ == "__main__":

@@ -16,9 +16,10 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+
 from hactl.monitor._client import OPERATIONS
-from hactl.monitor._server import listen, serve
-from hactl.monitor.exposition import Family, Histogram, Sample, render
+from hactl.monitor._server import MetricsServer
 
 MOUNT_POINT = "/run/hactl-probe"
 PORT = 9748
@@ -42,25 +43,41 @@ class Source(NamedTuple):
         return cls(volume, path)
 
 
+class ProbeMetrics:
+    def __init__(self) -> None:
+        self.registry = registry = CollectorRegistry()
+        self.times = Histogram(
+            "hactl_probe_operation_seconds",
+            "How long a client waits for an operation",
+            ["volume", "operation"],
+            buckets=BUCKETS_S,
+            registry=registry,
+        )
+        self.failures = Counter("hactl_probe_failures", "Rounds that failed", ["volume"], registry=registry)
+        age = "Time since all operations last succeeded, by the probe's own clock"
+        self.age = Gauge("hactl_probe_success_age_seconds", age, ["volume"], registry=registry)
+
+
 class ProbedVolume:
     """What became known of one volume."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Source, metrics: ProbeMetrics) -> None:
         self.source = source
-        self._times = {each: Histogram(BUCKETS_S) for each in OPERATIONS}
-        self._failures = 0
+        self._times = {each: metrics.times.labels(source.volume, each) for each in OPERATIONS}
+        self._failures = metrics.failures.labels(source.volume)
         self._worked_s = time.monotonic()
         """Or when the probe began."""
+        metrics.age.labels(source.volume).set_function(lambda: time.monotonic() - self._worked_s)
 
     def take(self, line: bytes) -> None:
         """What `_client.py` printed."""
         done = json.loads(line)
         if "error" in done:
-            self._failures += 1
+            self._failures.inc()
             print(f"hactl-probe: {self.source.volume}: {done['error']}", file=sys.stderr, flush=True)
             return
         for each in OPERATIONS:
-            self._times[each].add(done[each])
+            self._times[each].observe(done[each])
         self._worked_s = time.monotonic()
 
     def run(self, argv: Sequence[str], hang_s: float = HANG_S) -> None:
@@ -75,28 +92,6 @@ class ProbedVolume:
             self.take(json.dumps({"error": f"no answer for {hang_s:g} s; mounting it again"}).encode())
             client.kill()
 
-    def samples(self) -> tuple[list[Sample], Sample, Sample]:
-        """Of each operation; the failures; and how long ago it last worked."""
-        labels = {"volume": self.source.volume}
-        times = [
-            sample
-            for operation, histogram in self._times.items()
-            for sample in histogram.samples({**labels, "operation": operation})
-        ]
-        return times, Sample(labels, self._failures), Sample(labels, time.monotonic() - self._worked_s)
-
-
-def page(probes: Sequence[ProbedVolume]) -> bytes:
-    found = [probe.samples() for probe in probes]
-    times = [sample for each, _, _ in found for sample in each]
-    age = "Since all operations last succeeded; by the probe's own clock, so that it need not agree with Prometheus'"
-    families = (
-        Family("hactl_probe_operation_seconds", "histogram", "How long a client waits for an operation", times),
-        Family("hactl_probe_failures_total", "counter", "Rounds that ended with an error", [each[1] for each in found]),
-        Family("hactl_probe_success_age_seconds", "gauge", age, [each[2] for each in found]),
-    )
-    return render(families, {})
-
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="hactl-probe", description=__doc__.partition("\n")[0])
@@ -105,7 +100,8 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=PORT, help=f"the port for scrapes (default: {PORT})")
     parser.add_argument("--every", type=float, default=EVERY_S, help=f"seconds between rounds (default: {EVERY_S:g})")
     wanted = parser.parse_args()
-    probes = [ProbedVolume(source) for source in wanted.volumes]
+    metrics = ProbeMetrics()
+    probes = [ProbedVolume(source, metrics) for source in wanted.volumes]
 
     def watch(probe: ProbedVolume) -> None:
         client = (sys.executable, "-P", "-m", "hactl.monitor._client", probe.source.path, MOUNT_POINT)
@@ -116,7 +112,7 @@ def main() -> None:
 
     for each in probes:
         threading.Thread(target=watch, args=(each,), daemon=True).start()
-    serve(listen(wanted.listen, wanted.port), lambda: page(probes))
+    MetricsServer(wanted.listen, wanted.port, metrics.registry).serve_forever(poll_interval=60)
 
 
 if __name__ == "__main__":

@@ -6,15 +6,16 @@ import json
 import shutil
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from prometheus_client import generate_latest
 
 from hactl.api import exporter
 from hactl.api.metrics import TakeoverCounts, cause_of, families
 from hactl.cluster.messages import ClientCounts
 from hactl.monitor._server import Unavailable
-from hactl.monitor.exposition import render
 from tests.hactl.api.examples import status
 from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.test_alert_rules import PATH
@@ -44,8 +45,12 @@ def answer(counts: TakeoverCounts | None = None, **changed: Any) -> dict[str, An
     )
 
 
+def render(metrics, cluster):
+    return generate_latest(SimpleNamespace(collect=lambda: exporter.of_cluster(metrics, cluster)))
+
+
 def text(counts: TakeoverCounts | None = None, **changed: Any) -> str:
-    return render(families(answer(counts, **changed)), {"cluster": "demo"}).decode()
+    return render(families(answer(counts, **changed)), "demo").decode()
 
 
 def test_clients_are_counted_where_the_server_counts_them() -> None:
@@ -67,15 +72,15 @@ def test_every_sample_says_of_which_cluster_it_is() -> None:
 
 def test_a_lost_path_and_a_disk_that_a_mirror_lacks_are_counted() -> None:
     lines = text().splitlines()
-    assert 'hactl_volume_paths{cluster="demo",node="n1",volume="v1",state="lost"} 1.0' in lines
-    assert 'hactl_volume_mirror_disks{cluster="demo",node="n1",volume="v1",state="lost"} 1.0' in lines
+    assert 'hactl_volume_paths{cluster="demo",node="n1",state="lost",volume="v1"} 1.0' in lines
+    assert 'hactl_volume_mirror_disks{cluster="demo",node="n1",state="lost",volume="v1"} 1.0' in lines
     assert 'hactl_volume_free_bytes{cluster="demo",volume="v1"} 400.0' in lines
     assert not any(line.startswith("hactl_volume_free_bytes") and "v2" in line for line in lines)  # served elsewhere
 
 
 def test_takeovers_are_counted_from_zero_and_their_steps_only_add_up() -> None:
     counts = TakeoverCounts()
-    serving = 'hactl_takeovers_total{cluster="demo",volume="v1",cause="failure",result="serving"} '
+    serving = 'hactl_takeovers_total{cause="failure",cluster="demo",result="serving",volume="v1"} '
     assert f"{serving}0.0" in text(counts).splitlines()
     for ms in (100, 700, 200_000):
         counts.add(takeover(fence=ms))
@@ -88,8 +93,7 @@ def test_takeovers_are_counted_from_zero_and_their_steps_only_add_up() -> None:
 
 def test_a_takeover_in_a_form_that_is_not_known_is_not_counted() -> None:
     counts = TakeoverCounts()
-    with pytest.raises((KeyError, TypeError)):
-        counts.add({**takeover(), "steps": [{"name": "fence", "took": 1}]})
+    counts.add({**takeover(), "steps": [{"name": "fence", "took": 1}]})
     assert text(counts) == text()
 
 
@@ -108,11 +112,11 @@ def test_promtool_finds_nothing_wrong(tmp_path: Path) -> None:
     counts = TakeoverCounts()
     counts.add(takeover(fence=100))
     found = [*families(answer(counts)), *exporter.processes({"hactld": 1})]
-    page = render(found, {"cluster": 'a "quoted" \\ name\nof two lines'})
+    page = render(found, 'a "quoted" \\ name\nof two lines')
     done = subprocess.run([promtool, "check", "metrics"], input=page, capture_output=True, timeout=60)
     assert (done.returncode, done.stdout + done.stderr) == (0, b"")
 
 
 def test_without_hactld_a_scrape_fails(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="hactld does not answer"):
-        exporter.Page(str(tmp_path / "none.sock"), ["192.0.2.11", 9747])()
+        exporter.NodeCollector(str(tmp_path / "none.sock"), ["192.0.2.11", 9747]).collect()

@@ -11,11 +11,14 @@ from hactl.cluster import placement
 from hactl.cluster.members import SAME_NAME
 from hactl.cluster.messages import ClientCounts, OrderNumber
 from hactl.cluster.placement import PlacementPlan
-from hactl.monitor.exposition import Sample
 from tests.hactl.api.examples import status
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, volume
 
 FIRST_ORDER = OrderNumber(term=3, number=1)
+
+
+def samples_of(metric):
+    return [(sample.labels, sample.value) for sample in metric.samples]
 
 
 def test_a_healthy_cluster_has_nothing_wrong_and_a_next_node() -> None:
@@ -30,12 +33,12 @@ def test_the_age_of_a_volumes_newest_snapshot_is_shown_and_measured() -> None:
     made = SERVED | {"n1": node(volume("serving", snapshot_unix_s=1))}
     assert [status(**each)["volumes"][0]["snapshot_age_s"] for each in (SERVED, made)] == [None, 99]
 
-    def measured(state: dict[str, Any]) -> list[Sample]:
+    def measured(state: dict[str, Any]) -> list[Any]:
         answer = {"status": state, "version": "1", "disks": {}, "takeovers": metrics.TakeoverCounts().families()}
         (age,) = (each for each in metrics.families(answer) if each.name == "hactl_volume_snapshot_age_seconds")
-        return list(age.samples)
+        return samples_of(age)
 
-    assert [measured(status(**each)) for each in (SERVED, made)] == [[], [Sample({"volume": "v1"}, 99)]]
+    assert [measured(status(**each)) for each in (SERVED, made)] == [[], [({"volume": "v1"}, 99)]]
 
 
 def test_a_node_that_could_not_take_over_is_not_ready_and_says_why() -> None:
@@ -55,9 +58,9 @@ def test_a_fault_of_the_service_is_in_the_status_and_in_the_metrics() -> None:
     assert render.wrong(state) == ["volume v1: n1: interface eth1 is down"]
     disks = {"v1": {"paths": (1, 0), "usage": None, "repairs": {"nfsd": 2}}}
     answer = {"status": state, "version": "1", "disks": disks, "takeovers": metrics.TakeoverCounts().families()}
-    samples = {family.name: list(family.samples) for family in metrics.families(answer)}
-    assert samples["hactl_volume_fault"] == [Sample({"volume": "v1", "cause": "network"}, 1)]
-    assert samples["hactl_volume_repairs_total"] == [Sample({"node": state["me"], "volume": "v1", "cause": "nfsd"}, 2)]
+    samples = {family.name: samples_of(family) for family in metrics.families(answer)}
+    assert samples["hactl_volume_fault"] == [({"volume": "v1", "cause": "network"}, 1)]
+    assert samples["hactl_volume_repairs"] == [({"node": state["me"], "volume": "v1", "cause": "nfsd"}, 2)]
 
 
 def test_a_volume_that_no_node_serves_is_a_problem_even_if_all_nodes_are_ready() -> None:
@@ -78,7 +81,7 @@ def test_a_started_volume_that_no_node_reports_is_down():
     assert [line.partition(":")[0] for line in render.wrong(state)] == ["volume v2"]
     answer = {"status": state, "version": "1", "disks": {}, "takeovers": metrics.TakeoverCounts().families()}
     (down,) = (family for family in metrics.families(answer) if family.name == "hactl_volume_down")
-    assert list(down.samples) == [Sample({"volume": "v1"}, 0), Sample({"volume": "v2"}, 1)]
+    assert samples_of(down) == [({"volume": "v1"}, 0), ({"volume": "v2"}, 1)]
 
 
 def test_the_name_of_an_awaited_client_cannot_control_the_terminal():

@@ -7,18 +7,18 @@ import sys
 from pathlib import Path
 
 from hactl.monitor import _client
-from hactl.monitor.probe import ProbedVolume, Source, page
+from hactl.monitor.probe import ProbedVolume, ProbeMetrics, Source
 
 ROUND = json.dumps(dict.fromkeys(_client.OPERATIONS, 0.002))
 
 
-def made() -> ProbedVolume:
-    return ProbedVolume(Source.parse("v1=192.0.2.50:/"))
+def made():
+    metrics = ProbeMetrics()
 
+    def shown(name, **labels):
+        return metrics.registry.get_sample_value(name, {"volume": "v1", **labels})
 
-def shown(probe: ProbedVolume, name: str) -> float:
-    [line] = [line for line in page([probe]).decode().splitlines() if line.startswith(name)]
-    return float(line.rpartition(" ")[2])
+    return ProbedVolume(Source.parse("v1=192.0.2.50:/"), metrics), shown
 
 
 def test_a_round_times_every_operation_and_leaves_one_file(tmp_path: Path) -> None:
@@ -29,15 +29,15 @@ def test_a_round_times_every_operation_and_leaves_one_file(tmp_path: Path) -> No
 
 
 def test_rounds_are_counted_and_an_error_is_a_failure() -> None:
-    probe = made()
+    probe, shown = made()
     probe.run([sys.executable, "-c", f"print('{ROUND}'); print('{ROUND}'); print('{json.dumps({'error': 'stale'})}')"])
-    count = 'hactl_probe_operation_seconds_count{volume="v1",operation="fsync"}'
-    assert (shown(probe, count), shown(probe, "hactl_probe_failures_total")) == (2, 1)
+    assert shown("hactl_probe_operation_seconds_count", operation="fsync") == 2
+    assert shown("hactl_probe_failures_total") == 1
 
 
 def test_a_client_that_hangs_is_killed_and_its_volume_ages() -> None:
-    probe = made()
+    probe, shown = made()
     hangs = f"import time; print('{ROUND}', flush=True); time.sleep(600)"
     probe.run([sys.executable, "-c", hangs], hang_s=0.5)  # returns
-    assert shown(probe, "hactl_probe_failures_total") == 1
-    assert shown(probe, "hactl_probe_success_age_seconds") >= 0.5
+    assert shown("hactl_probe_failures_total") == 1
+    assert shown("hactl_probe_success_age_seconds") >= 0.5

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import threading
 import urllib.error
@@ -9,15 +10,18 @@ import urllib.request
 from collections.abc import Callable
 
 import pytest
+from prometheus_client import CollectorRegistry, Gauge
 
 from hactl.monitor import _server
 
 
-def serving(page: Callable[[], bytes]) -> int:
+def serving(value: Callable[[], float] = lambda: 1) -> int:
     """The port of a server that lasts as long as the tests."""
-    listener = _server.listen("127.0.0.1", 0)
-    threading.Thread(target=_server.serve, args=(listener, page), daemon=True).start()
-    return int(listener.getsockname()[1])
+    registry = CollectorRegistry()
+    Gauge("page", "", registry=registry).set_function(value)
+    server = _server.MetricsServer("127.0.0.1", 0, registry)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return server.server_port
 
 
 def fetch(port: int) -> bytes:
@@ -30,24 +34,30 @@ def connect(port: int) -> socket.socket:
 
 
 def test_idle_connections_keep_no_scrape_out_and_the_oldest_are_closed() -> None:
-    port = serving(lambda: b"page")
+    port = serving()
     idle = [connect(port) for _ in range(3 * _server.CONNECTIONS_MAX)]
-    assert fetch(port) == b"page"
+    assert b"page 1.0" in fetch(port)
     assert idle[0].recv(1) == b""
     for each in idle:
         each.close()
-    assert fetch(port) == b"page"
+    assert b"page 1.0" in fetch(port)
 
 
 def test_a_connection_ends_in_time_whatever_it_sends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_server, "CONNECTION_S", 0.1)
-    with connect(serving(lambda: b"page")) as slow:
+    with connect(serving()) as slow:
         slow.sendall(b"GET /metrics HTTP/1.1\r\nX-Slow: ")
         assert slow.recv(1) == b""
 
 
+def test_a_long_request_gets_no_answer():
+    with connect(serving()) as link, contextlib.suppress(ConnectionResetError):
+        link.sendall(b"GET /metrics HTTP/1.1\r\nX-Long: " + b"x" * 2 * _server.REQUEST_BYTES_MAX + b"\r\n\r\n")
+        assert link.recv(1) == b""
+
+
 def test_what_is_not_available_is_a_scrape_that_fails() -> None:
-    def page() -> bytes:
+    def page() -> float:
         raise _server.Unavailable("hactld is away")
 
     with pytest.raises(urllib.error.HTTPError) as failed:
