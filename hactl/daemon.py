@@ -24,11 +24,12 @@ from fencing.devices._disk import RawDisk
 from fs.health._link_events import watch_links
 from fs.mount._io_stats import own_io
 from hactl.api.handlers import Handlers
+from hactl.cluster.history.store import BOOT
 from hactl.cluster.messages import REPEAT_S
-from hactl.config.settings import Config, load
+from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError
 from hactl.journal import NOTICE, WARNING, JournalHandler
-from hactl.node import Node, Paths
+from hactl.node import Node
 from hactl.volume.clients import LOOK_EVERY_S, agents
 from hactl.volume.luns.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
@@ -100,11 +101,23 @@ class Hactld:
         with self.node.background.attempt("reading the list of started volumes"):
             await self.node.expected.load()
 
+    async def _record_reboot(self) -> None:
+        """Runs until it is cancelled, like all background work."""
+        node = self.node
+        while node.view.leader is None:  # The entry must be numbered after those that the other nodes have made.
+            await asyncio.sleep(EXCHANGE_S)
+        await asyncio.sleep(EXCHANGE_S)
+        with node.background.attempt("recording the boot of this node"):
+            if await node.files.result(lambda: node.records.note_boot(boot_id())):
+                node.replica.record(BOOT, {"node": node.config.me, "cause": ""})
+        await asyncio.Event().wait()
+
     def _optional(self) -> list[Coroutine[Any, Any, None]]:
         node, repeat = self.node, self.node.background.repeat
         work = [
             repeat("bringing paths back", node.volumes.bring_paths_back, REPEAT_S),
-            repeat("exchanging the history", node.complete_history, EXCHANGE_S),
+            repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
+            self._record_reboot(),
             repeat("looking at the paths", node.volumes.count_paths, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
         ]
@@ -139,12 +152,18 @@ class Hactld:
             self.node.repeat()
 
 
+def boot_id() -> str:
+    return Path("/proc/sys/kernel/random/boot_id").read_text()
+
+
 def main() -> None:
     """`python -m hactl.daemon --config FILE`: exit code 2 for a configuration that is refused, `NOT_NEEDED` on a node
     that only votes."""
     parser = argparse.ArgumentParser(prog="hactld", description="hactl's recovery controller")
     parser.add_argument("--config", type=Path, default=Paths.config)
-    paths = Paths(config=parser.parse_args().config)
+    for name in ("stable", "boot"):  # Options of release e040837.
+        parser.add_argument(f"--{name}", type=Path, default=getattr(Paths, name), help=argparse.SUPPRESS)
+    paths = Paths(**vars(parser.parse_args()))
     try:
         config = load(paths.config)
     except HaError as wrong:

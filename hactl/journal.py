@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -23,11 +24,12 @@ class Journal:
         self._log = log
         self._unix_ms = unix_ms
         self._lines: deque[dict[str, Any]] = deque(maxlen=KEPT)
+        self._numbers = itertools.count(1)
         self._wake = asyncio.Event()
 
     def say(self, text: str) -> None:
         shown = text[3:] if text.startswith("<") else text
-        self._lines.append({"unix_ms": int(self._unix_ms()), "text": shown})
+        self._lines.append({"number": next(self._numbers), "unix_ms": int(self._unix_ms()), "text": shown})
         wake, self._wake = self._wake, asyncio.Event()
         wake.set()
         with contextlib.suppress(OSError, ValueError):  # a full disk, or a log that nobody reads

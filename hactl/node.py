@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import uuid
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -22,8 +22,9 @@ from hactl.api.errands import Errands
 from hactl.api.metrics import TakeoverCounts
 from hactl.background import Background
 from hactl.cluster import levels, messages, placement
-from hactl.cluster.explain import explain
-from hactl.cluster.history import TAKEOVER, History, Takeover, log_line
+from hactl.cluster.explain import explain_losses
+from hactl.cluster.history.replica import HistoryReplica
+from hactl.cluster.history.store import TAKEOVER, History
 from hactl.cluster.leader import Leader
 from hactl.cluster.members import ClusterFacts, MemberReports
 from hactl.cluster.messages import (
@@ -46,7 +47,7 @@ from hactl.cluster.updates import Updates, can_wait
 from hactl.cluster.witness import Witness
 from hactl.config.changes import VERBS, Changes
 from hactl.config.files import ConfigFile
-from hactl.config.settings import Config
+from hactl.config.settings import Config, Paths
 from hactl.errors import HaError, RequestRefused
 from hactl.file_thread import FileThread
 from hactl.journal import INFO, WARNING, Journal
@@ -65,7 +66,6 @@ from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, LeaseChanged, VolumeStep
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
-from nodewatch.config.quorum import majority
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 from nodewatch.ipc.view import View
 
@@ -75,13 +75,6 @@ STALE_VIEW_MS = 2500
 """Node watch sends a view at least once a second."""
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Paths:
-    config: Path = Path("/etc/hactl/hactl.toml")
-    stable: Path = Path("/var/lib/hactl")
-    boot: Path = Path("/run/hactl")
 
 
 class Node:
@@ -105,6 +98,9 @@ class Node:
             receive=self._handle,
             carry_out=self._serve,
             background=self.background,
+        )
+        self.replica = HistoryReplica(
+            history=self.history, send=self.messenger.send, log=say, unix_ms=clock.unix_ms, count=self.takeovers.add
         )
         self.members = MemberReports(me=config.me, overdue_ms=config.cluster.silence_ms)
         self.fencer = Fencer(
@@ -130,9 +126,9 @@ class Node:
             clock=clock,
             log=say,
             changed=self.changed,
-            finished=self._finished,
+            finished=lambda takeover: self.replica.record(TAKEOVER, takeover.as_json()),
             found=self._found,
-            forbid=self._forbid,
+            forbid=self.veto_reason,
             all_read_labels=self._all_read_labels,
             background=self.background,
         )
@@ -183,7 +179,6 @@ class Node:
         self._held: asyncio.TimerHandle | None = None
         self._history = HistoryState()
         """As it was reported a second ago: an entry more must not cause a report."""
-        self._asked = 0
         self._restoring: frozenset[str] = frozenset()
         self._restores = 0
         self._resumed = (0, 0)
@@ -257,7 +252,7 @@ class Node:
         match message := self.updates.take(sender, received):
             case Report():
                 node = self.view.nodes.get(sender)
-                self.history.heard(message.history)
+                self.replica.heard(sender, message.history)
                 if node is not None and self.members.add(sender, node.generation, message):
                     self.dirty.set()
             case Assign():
@@ -266,11 +261,8 @@ class Node:
                 self._rescan_here(message.removed)
             case messages.ChangeProposal() | messages.ChangeDetails() | messages.ChangeQuery():
                 self.changes.take(sender, message, self.view)
-            case TakeoverFinished():
-                self._keep(message.takeover, ended_now=not message.asked)
-            case HistoryQuery():
-                for entry in self.history.lacking(message.known):
-                    self.messenger.send(sender, TakeoverFinished(takeover=entry, asked=True))
+            case TakeoverFinished() | HistoryQuery():
+                self.replica.take(sender, message)
 
     def _take_assign(self, sender: str, assign: Assign) -> None:
         """An assignment of an older term is ignored: the new leader relies on that."""
@@ -349,7 +341,7 @@ class Node:
         self.leader.decide(facts, repeat=repeat)
         with self.background.attempt("noting in the history what happened to the nodes"):
             for kind, change in list(self.history.changes(self.view, facts, self.leader.kept_out)):
-                self.record(kind, change)
+                self.replica.record(kind, change)
 
     def repeat(self) -> None:
         """Once a second: for what only time changes, and for messages that were lost."""
@@ -392,37 +384,6 @@ class Node:
         self.updates.publish(assign)
         self._handle(self.config.me, assign)
 
-    def _finished(self, takeover: Takeover) -> None:
-        self.record(TAKEOVER, takeover.as_json())
-
-    def record(self, kind: str, body: Mapping[str, Any]) -> None:
-        """Into the history of every node, and into the log of this one."""
-        entry = self.history.make(kind, body, self.clock.unix_ms())
-        self.journal.say(log_line(entry))
-        if not self._keep(entry):
-            self.journal.say(f"{WARNING}the history refused this node's own entry; please report it: {entry!r:.500}")
-        self.messenger.send("*", TakeoverFinished(takeover=entry))
-
-    async def complete_history(self) -> None:
-        """Ask a node that has other entries for those that this one lacks: each time another one, until all have the
-        same."""
-        await self.history.load()
-        mine = self.history.state().digest
-        others = [
-            name
-            for name, node in self.view.nodes.items()
-            if name != self.config.me and node.state == "alive" and self.members.history(name).digest not in ("", mine)
-        ]
-        if others:
-            self._asked += 1
-            self.messenger.send(others[self._asked % len(others)], HistoryQuery(known=self.history.known()))
-
-    def _keep(self, entry: dict[str, Any], ended_now: bool = True) -> bool:
-        if ended_now:
-            with contextlib.suppress(KeyError, TypeError):  # it is no takeover
-                self.takeovers.add(entry)
-        return self.history.add(entry)
-
     # -- what is known ------------------------------------------------------------------------------------------
 
     def facts(self) -> ClusterFacts:
@@ -452,7 +413,7 @@ class Node:
     def _all_read_labels(self, format: int) -> bool | None:
         return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)
 
-    async def _forbid(self, volume: str, step: VolumeStep) -> str:
+    async def veto_reason(self, volume: str, step: VolumeStep) -> str:
         """Why this node must not begin to write the volume now; "" = it may.
 
         Without a lease no disk is taken: the order may have waited while this node was frozen, and the volume may have
@@ -507,16 +468,9 @@ class Node:
         return self.leader.request(verb, args, self.facts())
 
     def explain(self, args: dict[str, str]) -> dict[str, Any]:
-        """`lost`: nodes, with a comma between them, of which it says what would happen without them."""
-        view, facts, votes = self.view, self.facts(), self.config.cluster.votes
-        lost = set(args.get("lost", "").split(",")) - {""}
-        if unknown := lost - view.nodes.keys():
-            raise RequestRefused(f"no node {min(unknown)!r}; there are {', '.join(sorted(view.nodes))}")
-        plan = self.leader.plan or placement.begin(view.term, facts, self.leader.kept_out)
-        uncounted = lost | self.config.cluster.non_voters
-        left = sum(node.state == "alive" for name, node in view.nodes.items() if name not in uncounted)
-        left += bool(self.config.cluster.witness)
-        return {**explain(plan, facts, lost), "votes_left": left, "votes_needed": majority(votes)}
+        facts = self.facts()
+        plan = self.leader.plan or placement.begin(facts.term, facts, self.leader.kept_out)
+        return explain_losses(args.get("lost", ""), plan, facts, self.view, self.config.cluster)
 
     def stand_by(self, wanted: bool) -> None:
         """Have the leader move this node's volumes away and assign none to it, until `wanted` is false again or hactld

@@ -18,7 +18,9 @@ from hwlab.machines import topology
 from hwlab.machines.open import all_labs, open_lab, remove_lab
 from hwlab.machines.protocols import Host, Lab, PowerState
 
-BENCH_DIR = Path("build/bench")
+bench_out = click.option(
+    "--out", default=Path("build/bench"), show_default=True, type=click.Path(path_type=Path), help="For the results."
+)
 
 
 class ExitStatus(IntEnum):
@@ -48,10 +50,10 @@ class Context:
         elif text:
             click.echo(text)
 
-    def show_figures(self, name: str, figures: Figures, legend: str) -> None:
+    def show_figures(self, file: Path, figures: Figures, legend: str) -> None:
         """Print a benchmark's table; its JSON is also kept in a file."""
-        BENCH_DIR.mkdir(parents=True, exist_ok=True)
-        (BENCH_DIR / f"{name}.json").write_text(as_json(figures) + "\n")
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(as_json(figures) + "\n")
         click.echo(as_json(figures) if self.as_json else f"{as_text(figures)}\nmedian (min to max). {legend}")
 
 
@@ -203,33 +205,52 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
 
 @cli.command()
 @click.option("--runs", default=9, show_default=True, type=click.IntRange(min=1))
+@bench_out
 @click.pass_obj
-def bench(context: Context, runs: int) -> None:
+def bench(context: Context, runs: int, out: Path) -> None:
     """Measure client stalls and what an idle cluster costs, beside the last release."""
     from hwlab.bench import takeover
 
-    figures = takeover.compare(open_lab(context.lab), BENCH_DIR, context.log, runs=runs)
-    context.show_figures("bench", figures, takeover.PROMISED)
+    figures = takeover.compare(open_lab(context.lab), out, context.log, runs=runs)
+    context.show_figures(out / "bench.json", figures, takeover.PROMISED)
 
 
 @cli.command("bench-engines")
+@click.option("--windows", default=5, show_default=True, type=click.IntRange(min=1), help="Measurements of idle cost.")
+@click.option("--window-s", default=15.0, show_default=True, help="Length of each measurement, in seconds.")
+@click.option("--kills", default=5, show_default=True, type=click.IntRange(min=1), help="Nodes to detect as lost.")
+@bench_out
 @click.pass_obj
-def bench_engines(context: Context) -> None:
+def bench_engines(context: Context, windows: int, window_s: float, kills: int, out: Path) -> None:
     """Node watch and corosync side by side: detection time, packets, and CPU of an idle node."""
     from hwlab.bench import engines
 
-    context.show_figures("engines", engines.run(open_lab(context.lab, "engines"), context.log), "Per node.")
+    effort = engines.Effort(windows=windows, window_s=window_s, kills=kills)
+    figures = engines.run(open_lab(context.lab, "engines"), context.log, effort)
+    context.show_figures(out / "engines.json", figures, "Per node.")
 
 
 @cli.command("bench-fence")
+@click.option("--rounds", default=20, show_default=True, type=click.IntRange(min=2), help="Takeovers for each size.")
+@click.option(
+    "--luns",
+    "sizes",
+    multiple=True,
+    default=(1, 8, 100),
+    show_default=True,
+    type=click.IntRange(1, 128),
+    help="Number of LUNs; repeatable.",
+)
+@bench_out
 @click.pass_obj
-def bench_fence(context: Context) -> None:
+def bench_fence(context: Context, rounds: int, sizes: tuple[int, ...], out: Path) -> None:
     """How long it takes to fence the owner of 1, 8 and 100 LUNs."""
     from hwlab.bench import fencing
 
     lab = open_lab(context.lab)
-    figures = fencing.run(lab if lab.exists() else open_lab(context.lab, "small"), context.log)
-    context.show_figures("fence", figures, fencing.LEGEND)
+    lab = lab if lab.exists() else open_lab(context.lab, "small")
+    figures = fencing.run(lab, context.log, rounds=rounds, sizes=sizes)
+    context.show_figures(out / "fence.json", figures, fencing.LEGEND)
     sys.exit(ExitStatus.OK if fencing.kept(figures) else ExitStatus.FAILED)
 
 

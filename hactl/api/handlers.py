@@ -17,6 +17,7 @@ from fencing.errors import FencingError
 from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
+from hactl.api import aliases
 from hactl.api.errands import RECORD_STOP_S
 from hactl.api.keys import key_rows
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
@@ -24,7 +25,8 @@ from hactl.api.server import Api, Args, Verb
 from hactl.api.status import cluster_status
 from hactl.api.stopping import stop_state
 from hactl.cluster import placement
-from hactl.cluster.history import COMMAND, TAKEOVER
+from hactl.cluster.history.events import subscribe
+from hactl.cluster.history.store import COMMAND, TAKEOVER
 from hactl.cluster.messages import (
     AddressProbe,
     ClientsRequest,
@@ -115,7 +117,7 @@ class Handlers:
             **{verb: partial(self._node.command, verb) for verb in FOR_LEADER},
         }
         verbs |= {verb: self._recorded(verb, verbs[verb]) for verb in CHANGING - {"trial", "snapshot", "record-stop"}}
-        return await Api(verbs, {"watch": self.watch}, CHANGING).listen(path)
+        return await Api(verbs, {"watch": self.watch, "events": self.events}, CHANGING).listen(path)
 
     async def metrics(self, args: Args) -> dict[str, Any]:
         """What `exporter.py` shows to scrapers, and where."""
@@ -147,7 +149,7 @@ class Handlers:
         state["lease_left_ms"] = view.lease_left_ms
         state["config"] = changes.progress(view, node.config.cluster)
         state["watchdog"] = view.watchdog
-        return state
+        return state | aliases.of_status(state)
 
     def _problems(self) -> list[str]:
         """Those of this node and of the whole cluster; volumes and nodes have their own."""
@@ -172,9 +174,9 @@ class Handlers:
     async def nodes(self, args: Args) -> list[dict[str, Any]]:
         """Each node, and what its state is based on."""
         view, state = self._node.view, self.state()
-        return [
-            node_status(view, row, state["volumes"], seen_ms_ago=self._node.view_age_ms()) for row in state["nodes"]
-        ]
+        age_ms = self._node.view_age_ms()
+        nodes = [node_status(view, row, state["volumes"], seen_ms_ago=age_ms) for row in state["nodes"]]
+        return [node | aliases.of_node(node) for node in nodes]
 
     async def history(self, args: Args) -> list[dict[str, Any]]:
         """Takeovers, or entries of all kinds."""
@@ -200,7 +202,7 @@ class Handlers:
         if command := command_text(verb, args):
             by = f"{args['by']} on {self._node.config.me}"
             entry = {"command": command, "volume": args.get("volume", ""), "by": by, "cause": outcome}
-            self._node.record(COMMAND, entry)
+            self._node.replica.record(COMMAND, entry)
 
     async def explain(self, args: Args) -> dict[str, Any]:
         """By the leader, which alone knows what was tried; without one, as far as this node knows."""
@@ -360,3 +362,7 @@ class Handlers:
             state["events"] = self._node.journal.last()
             yield state
             await self._node.journal.changed(WATCH_S)
+
+    async def events(self, args: Args) -> AsyncIterator[dict[str, Any] | None]:
+        async for event in subscribe(self._node.history, args.get("after", ""), args.get("follow") == "yes"):
+            yield None if event is None else asdict(event)

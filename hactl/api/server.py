@@ -1,7 +1,7 @@
 """The local API: one JSON object a line on a Unix socket, answered with one or more JSON objects.
 
 A request is `{"verb": NAME, "args": {…}}`. An answer is `{"ok": true, "result": …}` or `{"ok": false, "error":
-TEXT, "kind": NAME}`; a verb that streams (`watch`) sends answers until the client closes the connection.
+TEXT, "kind": NAME}`; a verb that streams (`watch`, `events`) sends answers until the client closes the connection.
 Everybody with access to the socket may read, and only root may change anything: the kernel says who asks.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import select
 import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -25,6 +26,7 @@ from nodewatch.ipc._server import peer_uid
 Args = dict[str, str]
 Verb = Callable[[Args], Awaitable[Any]]
 Stream = Callable[[Args], AsyncIterator[Any]]
+"""A stream that has nothing to send yields None now and then. It ends there if its client has left."""
 REQUEST_BYTES_MAX = 65536
 REQUEST_S = 10.0
 """How long a client may take to send its request."""
@@ -110,11 +112,21 @@ class Api:
             request.args["by"] = given_by(client)
         if request.verb in self._streams:
             async for item in self._streams[request.verb](request.args):
-                yield item
+                if item is not None:
+                    yield item
+                elif _hung_up(client):
+                    return
         elif request.verb in self._verbs:
             yield await self._verbs[request.verb](request.args)
         else:
             raise HaError(f"this hactld has no verb {request.verb!r}: are hactl and hactld of the same version?")
+
+
+def _hung_up(client: Any) -> bool:
+    """A client that has closed only its sending side is still reading."""
+    poll = select.poll()
+    poll.register(client, select.POLLHUP)
+    return bool(poll.poll(0))
 
 
 def given_by(client: Any) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from hactl import __version__
+from hactl.cli.aliases import with_aliases
 from hactl.cli.client import Exit
 from hactl.errors import HaError
 
@@ -16,6 +17,7 @@ COMMANDS = {
     "client": "nfs_clients",
     "corosync-conf": "hosts.init",
     "doctor": "hosts.doctor",
+    "events": "show",
     "explain": "show",
     "fence": "cluster",
     "history": "show",
@@ -66,7 +68,7 @@ class Lazy(click.Group):
             return None
         module = import_module(f".{COMMANDS[cmd_name]}", "hactl.cli")
         found: click.Command = getattr(module, cmd_name.replace("-", "_"))
-        return found
+        return with_aliases(found)
 
 
 @click.group(cls=Lazy, context_settings={"help_option_names": ["-h", "--help"]})

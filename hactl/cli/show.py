@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from collections.abc import Iterator
@@ -41,6 +42,24 @@ def watch(json_wanted: bool) -> None:
                 click.clear()
             events = "\n".join(render.event(entry) for entry in state["events"])
             render.show(state, f"{render.status(state)}\n\n{events}", json_wanted)
+
+
+@click.command()
+@click.option("--follow", is_flag=True, help="Wait for new events, until Ctrl-C.")
+@click.option("--after", metavar="CURSOR", default="", help="Start after this event. `now` skips all past events.")
+@click.option("--json", "json_wanted", is_flag=True, help="Print one JSON object per line.")
+def events(follow: bool, after: str, json_wanted: bool) -> None:
+    """Print events of nodes and volumes, for applications.
+
+    Each event has a cursor. Pass the last one to --after to resume without a gap. With --follow, the exit code is 4 if
+    hactld stops.
+    """
+    with suppress(KeyboardInterrupt):
+        for event in stream("events", after=after, follow="yes" if follow else "no"):
+            click.echo(json.dumps(event) if json_wanted else f"{render.event(event)}  [{event['cursor']}]")
+            after = event["cursor"]
+        if follow:
+            fail("hactld has stopped" + (f"; resume with --after {after}" if after else ""), Exit.UNREACHABLE)
 
 
 @click.command()
@@ -140,6 +159,8 @@ def row(entry: Entry) -> dict[str, str]:
             what, by = f"{entry['volume']}: {entry['from'] or '-'} -> {entry['to']}{failed}", entry.get("leader", "")
         case "node":
             what = f"{entry['node']} {entry['state']}"
+        case "boot":
+            what = f"{entry['node']} rebooted"
         case "leader":
             what = f"{entry['node']} leads"
         case "command":

@@ -12,6 +12,23 @@ from hactl.cluster import placement
 from hactl.cluster.levels import Level, Power, Proof
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.placement import PREFERRED, PlacementPlan
+from hactl.errors import RequestRefused
+from nodewatch.config.cluster import ClusterConfig
+from nodewatch.config.quorum import majority
+from nodewatch.ipc.view import View
+
+
+def explain_losses(
+    names: str, plan: PlacementPlan, facts: ClusterFacts, view: View, cluster: ClusterConfig
+) -> dict[str, Any]:
+    """Returns `explain` with the votes that are left without these nodes. `names` is separated by commas."""
+    lost = set(names.split(",")) - {""}
+    if unknown := lost - view.nodes.keys():
+        raise RequestRefused(f"no node {min(unknown)!r}; there are {', '.join(sorted(view.nodes))}")
+    uncounted = lost | cluster.non_voters
+    left = sum(node.state == "alive" for name, node in view.nodes.items() if name not in uncounted)
+    left += bool(cluster.witness)
+    return {**explain(plan, facts, lost), "votes_left": left, "votes_needed": majority(cluster.votes)}
 
 
 def successors(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> list[dict[str, str]]:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from hactl.cluster.levels import NO_PROOF, Level, Proof, reservations_hold
-from hactl.cluster.messages import HistoryState, Report, VolumeReport
+from hactl.cluster.messages import Report, VolumeReport
 from nodewatch.ipc.view import NodeView
 
 SAME_NAME = "another volume has the same name"
@@ -176,9 +176,6 @@ class MemberReports:
         """True if it is different from the node's last one."""
         before, self._reports[node] = self._reports.get(node), (generation, report)
         return before != (generation, report)
-
-    def history(self, node: str) -> HistoryState:
-        return self._reports[node][1].history if node in self._reports else HistoryState()
 
     def read_labels(self, nodes: Collection[str], format: int) -> bool | None:
         """Can all these nodes read labels of that format? None: as far as it is known, since some have not reported."""

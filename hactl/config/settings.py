@@ -12,6 +12,13 @@ from nodewatch.config.cluster import ClusterConfig, ConfigError
 from nodewatch.config.parser import parse_config
 
 
+@dataclass(frozen=True, kw_only=True)
+class Paths:
+    config: Path = Path("/etc/hactl/hactl.toml")
+    stable: Path = Path("/var/lib/hactl")
+    boot: Path = Path("/run/hactl")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """The cluster's configuration and this node's place in it."""

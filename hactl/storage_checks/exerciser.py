@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from fs._atomic_file import write_atomic
 from hactl.background import Background
-from hactl.cluster.history import History
+from hactl.cluster.history.store import History
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement import PlacementPlan
 from hactl.errors import HaError, RequestRefused

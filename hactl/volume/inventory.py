@@ -30,7 +30,7 @@ from fs.mount.record import Room
 from fs.nfs import grace
 from fs.stack import Stack
 from hactl.background import Background
-from hactl.cluster.history import Takeover
+from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import ORDER_NONE, OrderNumber, VolumeReport
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused

@@ -99,6 +99,14 @@ class Records:
     def expect(self, uuids: Mapping[str, str]) -> None:
         write_atomic(self.directory / "started-volumes.json", json.dumps(uuids), stable=True)
 
+    def note_boot(self, boot_id: str) -> bool:
+        """Stores the kernel's id of this boot, and returns whether an earlier hactld ran in another boot."""
+        path = self.directory / "boot-id"
+        before = path.read_text(errors="replace") if path.exists() else None
+        if before != boot_id:
+            write_atomic(path, boot_id, stable=True)
+        return before not in (None, boot_id)
+
     def hold(self, volume: str, held: Held) -> None:
         body = asdict(held) | {"label": to_json(held.label)}
         write_atomic(self._handles / f"{volume}.json", json.dumps(body), stable=False)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from hactl.background import Background
-from hactl.cluster.history import Takeover
+from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.journal import CRITICAL, ERROR, INFO, NOTICE
 from hactl.volume import state_machine

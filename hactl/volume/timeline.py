@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from fencing.acquisition.timing import StepTime
 from hactl.cluster.forecast import reclaimed
-from hactl.cluster.history import Takeover, TimedStep
+from hactl.cluster.history.store import Takeover, TimedStep
 from hactl.cluster.messages import Assignment, ClientCounts
 from hactl.volume.state_machine import VolumePhase
 

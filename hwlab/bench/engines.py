@@ -25,9 +25,6 @@ from hwlab.machines.topology import LAN
 from hwlab.paths import LogFunction
 from hwlab.runner.feed import Feed, wait
 
-WINDOWS = 5
-WINDOW_S = 15.0
-KILLS = 5
 TOKENS_MS = (250, 350, 500)
 SETTLE_S = 3.0
 TIMEOUT_S = 90.0
@@ -75,18 +72,25 @@ def when_logged(journal: Feed, pattern: str, since_ms: float, timeout_s: float =
     return times()[0]
 
 
-def run(lab: Lab, log: LogFunction) -> Figures:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Effort:
+    windows: int
+    window_s: float
+    kills: int
+
+
+def run(lab: Lab, log: LogFunction, effort: Effort) -> Figures:
     """By engine and token; LabError if something does not come about."""
     lab.up(log)
     hosts = list(lab.hosts.values())
     setup.install(hosts, log)
     setup.configure(lab, hosts, log)
     in_parallel(stop, hosts)
-    figures = {"node watch": measure(BUILTIN, hosts, log)}
+    figures = {"node watch": measure(BUILTIN, hosts, log, effort)}
     for token_ms in TOKENS_MS:
         for host in hosts:
             host.sh(f"hactl corosync-conf --token {token_ms} && sync")
-        figures[f"corosync, token {token_ms}"] = measure(COROSYNC, hosts, log)
+        figures[f"corosync, token {token_ms}"] = measure(COROSYNC, hosts, log, effort)
     return figures
 
 
@@ -95,7 +99,7 @@ def stop(host: Host) -> None:
     host.sh(f"systemctl stop {units}; systemctl --quiet disable {units}", check=False)
 
 
-def measure(engine: MeasuredEngine, hosts: Sequence[Host], log: LogFunction) -> dict[str, list[float]]:
+def measure(engine: MeasuredEngine, hosts: Sequence[Host], log: LogFunction, effort: Effort) -> dict[str, list[float]]:
     """One figure per node and window, or per survivor and kill."""
     log(f"{engine.unit}: starting")
     with following(hosts[:-1], engine.unit) as journals:
@@ -104,25 +108,25 @@ def measure(engine: MeasuredEngine, hosts: Sequence[Host], log: LogFunction) -> 
         for journal in journals:
             when_logged(journal, engine.returned, since_ms)
     time.sleep(SETTLE_S)
-    figures: dict[str, list[float]] = {"detection, ms": detect(engine, hosts, log)}
-    argv = meter(hosts[0].interfaces.get(LAN, LAN), WINDOW_S, engine.unit)
-    for _ in range(WINDOWS):
-        for done in in_parallel(lambda host: host.command.run(argv, timeout_s=WINDOW_S + TIMEOUT_S), hosts):
+    figures: dict[str, list[float]] = {"detection, ms": detect(engine, hosts, log, effort.kills)}
+    argv = meter(hosts[0].interfaces.get(LAN, LAN), effort.window_s, engine.unit)
+    for _ in range(effort.windows):
+        for done in in_parallel(lambda host: host.command.run(argv, timeout_s=effort.window_s + TIMEOUT_S), hosts):
             for quantity, value in json.loads(done.stdout)[engine.unit].items():
                 figures.setdefault(quantity, []).append(value)
-    figures |= whole_hosts(hosts, WINDOW_S)
+    figures |= whole_hosts(hosts, effort.window_s)
     in_parallel(stop, hosts)
     return figures
 
 
-def detect(engine: MeasuredEngine, hosts: Sequence[Host], log: LogFunction) -> list[float]:
+def detect(engine: MeasuredEngine, hosts: Sequence[Host], log: LogFunction, kills: int) -> list[float]:
     """Kill the last host's kernel several times; ms until each survivor logs it.
 
     A survivor whose ring just broke by itself (a machine without a processor to spare) has lost the victim before it
     is killed, and logs nothing: that kill does not count.
     """
     found = list[float]()
-    for number in range(KILLS):
+    for number in range(kills):
         try:
             # Where in its interval the victim is should not be the same each time.
             took = kill_once(engine, hosts, 2.0 + 0.037 * number)

@@ -14,8 +14,6 @@ from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
 from hwlab.paths import LogFunction
 
-ROUNDS = 20
-SIZES = (1, 8, 100)
 SIZE_MB = 8
 SERIAL = "bea7"
 PREEMPT_MS_MAX = 10.0
@@ -29,16 +27,16 @@ acquire: with surveys, durable epoch, labels, last look.
 promised: preempt {PREEMPT_MS_MAX:.0f} ms; fence 100 LUNs {SET_MS_MAX:.0f} ms. fence_scsi takes 1500 to 2500 for one"""
 
 
-def run(lab: Lab, log: LogFunction) -> Figures:
+def run(lab: Lab, log: LogFunction, *, rounds: int, sizes: tuple[int, ...]) -> Figures:
     """By number of LUNs: milliseconds of each takeover."""
     lab.up(log)
     nodes = lab.with_role(HostRole.NODE)[:2]
     setup.install(nodes, log)
     figures: dict[str, dict[str, list[float]]] = {}
-    with farm(lab, max(SIZES), SIZE_MB, SERIAL, log) as wwids:
-        for count in SIZES:
+    with farm(lab, max(sizes), SIZE_MB, SERIAL, log) as wwids:
+        for count in sizes:
             name = f"{count} LUNs"
-            log(f"{name}: {ROUNDS} takeovers")
+            log(f"{name}: {rounds} takeovers")
             row: dict[str, list[float]] = {quantity: [] for quantity in QUANTITIES}
             figures[name] = row
             with ExitStack() as stack:
@@ -48,7 +46,7 @@ def run(lab: Lab, log: LogFunction) -> Figures:
                 must(takers[0].ask(do="make"))
                 # Not counted: it starts threads, opens descriptors, gets UNIT ATTENTIONs.
                 must(takers[1].ask(do="acquire"))
-                for number in range(ROUNDS):
+                for number in range(rounds):
                     taker = takers[number % 2]
                     took = must(taker.ask(do="acquire"))
                     row["preempt_ms"] += took["preempt_ms"]
@@ -59,6 +57,6 @@ def run(lab: Lab, log: LogFunction) -> Figures:
 
 
 def kept(figures: Figures) -> bool:
-    """Are the promised times kept?"""
-    preempt_ms, fence_ms = figures["1 LUNs"]["preempt_ms"], figures["100 LUNs"]["fence_ms"]
-    return statistics.median(preempt_ms) <= PREEMPT_MS_MAX and statistics.median(fence_ms) <= SET_MS_MAX
+    """Are the promised times kept, for the sizes that were measured?"""
+    limits = (("1 LUNs", "preempt_ms", PREEMPT_MS_MAX), ("100 LUNs", "fence_ms", SET_MS_MAX))
+    return all(statistics.median(figures[size][name]) <= limit for size, name, limit in limits if size in figures)

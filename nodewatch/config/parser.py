@@ -110,10 +110,11 @@ def _check_nodes(config: ClusterConfig, tables: list[dict[str, Any]], text: str)
     for index, node in enumerate(nodes):
         values = [("name", node.name), ("number", node.number), *((keys[index], each) for each in node.addresses)]
         for key, value in values:
-            if value in first:
-                problem = f"{value!r} is already used at line {_line(text, 'node', *first[value])}"
+            used = key == "name", value  # A node may be named by its address.
+            if used in first:
+                problem = f"{value!r} is already used at line {_line(text, 'node', *first[used])}"
                 raise Wrong("node", key, problem, "give every node its own, on each link", index=index)
-            first[value] = index, key
+            first[used] = index, key
         if len(node.addresses) != len(nodes[0].addresses):
             problem = f"{len(node.addresses)} addresses, but {nodes[0].name} has {len(nodes[0].addresses)}"
             action = "give every node one address on each heartbeat link, in the same order"

@@ -13,4 +13,4 @@ def test_a_log_that_takes_no_lines_stops_nobody() -> None:
 
     journal = Journal(full, unix_ms=lambda: 5.0)
     journal.say("<4>lease lost")
-    assert journal.last() == [{"unix_ms": 5, "text": "lease lost"}]
+    assert journal.last() == [{"number": 1, "unix_ms": 5, "text": "lease lost"}]

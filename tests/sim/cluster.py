@@ -17,7 +17,7 @@ from fencing.errors import FencingError
 from fencing.label import Disk, Label
 from fencing.model import Identity
 from fencing.testing.fake import own, seed_label
-from hactl.cluster.history import History
+from hactl.cluster.history.store import History
 from hactl.config.settings import Config
 from hactl.volume.record import Held, Records
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
@@ -315,6 +315,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.node.clock_ms": lambda: process().host.clock_ms(),
             "hactl.daemon.NvmeNotices": NoNotices,
             "hactl.daemon.watch_links": lambda changed: asyncio.Event().wait(),
+            "hactl.daemon.boot_id": lambda: str(process().host.boots),
             "hactl.node.Records": SimRecords,
             "hactl.node.History": SimHistory,
             "hactl.daemon.Handlers": lambda node: NoApi(process().host.daemon),

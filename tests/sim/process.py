@@ -12,9 +12,10 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from hactl.config.settings import Paths
 from hactl.daemon import Hactld
 from hactl.errors import HaError
-from hactl.node import Node, Paths
+from hactl.node import Node
 from hactl.volume.timeline import HostClock
 from nodewatch import events as ev
 from nodewatch.consensus.membership import change_from

@@ -10,6 +10,7 @@ import pytest
 from fencing.label import Label
 from fs.errors import FsError
 from fs.health.faults import ServiceFault
+from hactl.cluster.history.events import events_of
 
 from . import kernel
 from .cluster import Cluster, seams
@@ -246,3 +247,16 @@ def test_a_long_resize_causes_no_failover(resize: list[str], idle: Cluster, move
     assert resize == [primary.name] * (RESIZE_MS // 1000)
     assert clients_are_served(idle)
     assert (server(idle) is not primary, idle.checker.takeovers) == (move, 1 + move)
+
+
+def test_a_reboot_is_an_event_and_a_restart_of_hactld_is_none(cluster):
+    rebooted, restarted = (host for host in cluster.hosts.values() if host is not server(cluster))
+    run(cluster, 3000)
+    restarted.daemon.kill(restart=True)
+    run(cluster, 3000)
+    rebooted.crash()
+    rebooted.boot()
+    run(cluster, 12_000)
+    history = server(cluster).daemon.node.history
+    found = [event for ident in history.known() for event in events_of(history.entry(ident))]
+    assert [event.node for event in found if event.type == "node-rebooted"] == [rebooted.name]

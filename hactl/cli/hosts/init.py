@@ -145,6 +145,12 @@ def _write(path: Path, content: str | bytes, mode: int = 0o644) -> None:
         fail(f"{path}: {wrong.strerror}", Exit.USAGE)
 
 
+def refuse_foreign_conf(directory: Path, force: bool) -> None:
+    path = directory / "corosync.conf"
+    if not force and path.exists() and not corosync.replaceable(path.read_text(errors="replace")):
+        fail(f"{path} was not written by hactl; --force replaces it. Nothing was written", Exit.USAGE)
+
+
 @click.command("corosync-conf")
 @config_option
 @click.option("--dir", "directory", type=click.Path(path_type=Path), default=Path("/etc/corosync"), show_default=True)
@@ -158,8 +164,7 @@ def corosync_conf(config: Path, directory: Path, token: int | None, force: bool)
     except (OSError, ConfigError, keyring.BadKeys) as wrong:
         fail(f"{config}: {wrong}", Exit.USAGE)
     path, key_file = directory / "corosync.conf", directory / "authkey"
-    if not force and path.exists() and not corosync.replaceable(path.read_text(errors="replace")):
-        fail(f"{path} was not written by hactl; --force replaces it. Nothing was written", Exit.USAGE)
+    refuse_foreign_conf(directory, force)
     token = token or corosync.bridged_token(cluster.timing)
     broken = corosync.violations(cluster.timing, corosync.recommended(token))
     if broken and cluster.engine == COROSYNC:

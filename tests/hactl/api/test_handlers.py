@@ -93,7 +93,7 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused() -> None:
             if failure is not None:
                 raise failure
 
-        node: Any = SimpleNamespace(config=SimpleNamespace(me="n1"), record=record)
+        node: Any = SimpleNamespace(config=SimpleNamespace(me="n1"), replica=SimpleNamespace(record=record))
         with suppress(HaError):
             asyncio.run(Handlers(node)._recorded(verb, do)({**args, "by": "alice"}))
 

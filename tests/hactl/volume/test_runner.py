@@ -16,7 +16,7 @@ import pytest
 from fencing.acquisition.timing import StepTime
 from fs.model import GraceStatus
 from hactl.background import Background
-from hactl.cluster.history import History, Takeover
+from hactl.cluster.history.store import History, Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.volume import executor
 from hactl.volume.executor import Executor

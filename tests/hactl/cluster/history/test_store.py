@@ -9,8 +9,8 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from hactl.cluster import history
-from hactl.cluster.history import History, Takeover, TimedStep
+from hactl.cluster.history import store as history
+from hactl.cluster.history.store import History, Takeover, TimedStep
 from hactl.cluster.levels import Power, Proof
 from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.volume.timeline import HostClock, Timeline
@@ -78,7 +78,7 @@ def test_what_is_no_entry_is_left_out(tmp_path: Path) -> None:
 
 
 def exchange(one: History, other: History) -> None:
-    """As `Node.complete_history`."""
+    """As `HistoryReplica.catch_up`."""
     if one.state() != other.state():
         one.heard(other.state())
         for entry in other.lacking(one.known()):
@@ -92,6 +92,7 @@ def test_nodes_that_missed_some_entries_get_them_and_the_order_is_the_same(tmp_p
     monkeypatch.setattr(history, "SPARE_BYTES", 1000)
     chance = random.Random(1)
     nodes = [at(tmp_path / str(number)) for number in range(3)]
+    assert [read(each, kind="") for each in nodes] == [[], [], []]
     made = []
     for number in range(120):
         maker = chance.choice(nodes)

@@ -40,7 +40,7 @@ SPARE_BYTES = 100_000
 """The file is written anew when it is longer than this and twice what is kept."""
 SENT_MAX = 30
 """Entries that one query gets. Who lacks more asks again."""
-TAKEOVER, COMMAND, LEADER, NODE = "takeover", "command", "leader", "node"
+TAKEOVER, COMMAND, LEADER, NODE, BOOT = "takeover", "command", "leader", "node", "boot"
 """Kinds of entries."""
 
 
@@ -85,7 +85,7 @@ class Takeover:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Entry(FromAnyRelease):
-    """What every entry has. The release before this one knows only takeovers, without a number and a date."""
+    """What every entry has. Release e040837 knows only takeovers, without a number and a date."""
 
     cause: str
     kind: str = TAKEOVER
@@ -119,8 +119,16 @@ def _begin_ms(takeover: dict[str, Any]) -> int:
     return int(min((step["start_unix_ms"] for step in takeover.get("steps", ())), default=0))
 
 
+def _text(entry: object, *, allow_nan: bool = True) -> str:
+    return json.dumps(entry, sort_keys=True, separators=(",", ":"), allow_nan=allow_nan)
+
+
+def _ident(text: str) -> str:
+    return sha256(text.encode()).hexdigest()[:10]
+
+
 def _whole(ident: str, entry: dict[str, Any]) -> dict[str, Any]:
-    """With what an entry of the release before this one does not have."""
+    """With what an entry of release e040837 does not have."""
     return {"id": ident, "kind": TAKEOVER, "number": 0, "unix_ms": _begin_ms(entry), "stall_ms": None, **entry}
 
 
@@ -130,16 +138,17 @@ Place = tuple[int, int, str]
 
 @dataclass(slots=True)
 class History:
-    """All entries are kept in memory, as text. `former`: the file of the release before this one, which knows nothing
-    but takeovers."""
+    """All entries are kept in memory, as text. `former`: the file of release e040837, which has only takeovers."""
 
     path: Path
     files: FileThread
     former: Path
     _loaded: bool = False
+    _loading: asyncio.Lock = field(default_factory=asyncio.Lock)
     _places: list[Place] = field(default_factory=list)
     _texts: dict[str, str] = field(default_factory=dict)
-    """By id."""
+    """By id, in the order of their arrival at this node. The file keeps that order."""
+    _grown: asyncio.Event = field(default_factory=asyncio.Event)
     _newest: int = 0
     """The highest number that was heard of."""
     _digest: int = 0
@@ -154,7 +163,19 @@ class History:
         """Returns at once. False: it is known already or is no entry, and was left out."""
         if text := self._insert(entry):
             self.files.write(f"{self.path}: an entry of the history", partial(self._append, text))
+            grown, self._grown = self._grown, asyncio.Event()
+            grown.set()
         return bool(text)
+
+    async def grows(self, within_s: float) -> bool:
+        """Waits for the next entry, and returns whether one came."""
+        grown = self._grown
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(grown.wait(), within_s)
+        return grown.is_set()
+
+    def entry(self, ident: str) -> dict[str, Any] | None:
+        return _whole(ident, json.loads(self._texts[ident])) if ident in self._texts else None
 
     async def read(self, most: int = ENTRIES_MAX, kind: str = TAKEOVER) -> list[dict[str, Any]]:
         """The last entries of that kind ("" = of all), the newest last. Raises HaError if the disk with those of before
@@ -165,10 +186,16 @@ class History:
 
     async def load(self) -> None:
         """Once, what was kept before the start."""
-        if not self._loaded:
+        async with self._loading:
+            if self._loaded:
+                return
+            stored = []
             for entry in await self.files.result(self._read_files):
                 self._insert(entry)
+                stored.append(_ident(_text(entry)))
                 await asyncio.sleep(0)  # a thousand of them would keep the event loop for too long
+            # Entries that arrived meanwhile come after the stored ones.
+            self._texts = {ident: self._texts[ident] for ident in stored if ident in self._texts} | self._texts
             self._loaded = True
 
     # -- exchange with other nodes -------------------------------------------------------------------------------------
@@ -199,11 +226,11 @@ class History:
                 checked: _Entry = structure(_TakeoverEntry, {**entry, "source": entry["from"], "target": entry["to"]})
             else:
                 checked = structure(_Entry, entry)
-            text = json.dumps(entry, sort_keys=True, separators=(",", ":"), allow_nan=False)
+            text = _text(entry, allow_nan=False)
             datetime.fromtimestamp(checked.unix_ms / 1000)
         except (KeyError, ValueError, OverflowError, OSError):
             return ""
-        ident = sha256(text.encode()).hexdigest()[:10]
+        ident = _ident(text)
         place = checked.number, checked.unix_ms or _begin_ms(entry), ident
         full = len(self._places) >= ENTRIES_MAX
         if ident in self._texts or len(text) > ENTRY_BYTES_MAX or (full and place < self._places[0]):
@@ -224,7 +251,7 @@ class History:
     def _append(self, text: str) -> None:
         path, kept = self.path, list(self._texts.values())
         path.parent.mkdir(parents=True, exist_ok=True)
-        if path.exists() and path.stat().st_size > SPARE_BYTES + 2 * sum(map(len, kept)):
+        if self._loaded and path.exists() and path.stat().st_size > SPARE_BYTES + 2 * sum(map(len, kept)):
             write_atomic(path, "".join(f"{each}\n" for each in kept), stable=False)
             return
         with open(path, "ab+") as file:

@@ -1,0 +1,114 @@
+"""Command lines of release e040837 that later releases write differently. They work, and no help text shows them.
+
+`hactl/api/aliases.py` has the JSON fields of that release. docs/upgrade.md lists what could not be kept.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import click
+
+from hactl.cli import render
+from hactl.cli.client import ask
+from hactl.cli.options import DISK, json_option
+
+
+@cache
+def with_aliases(command: click.Command) -> click.Command:
+    """Returns a command of the top level that also accepts its earlier forms."""
+    if command.name == "init":
+        _init(command)
+    elif command.name == "volume" and isinstance(command, click.Group):
+        _volume_add(command.commands["add"])
+        _volume_move(command.commands["move"])
+    elif command.name == "history" and isinstance(command, click.Group):
+        return _History(
+            command.name,
+            command.commands,
+            params=command.params,
+            callback=command.callback,
+            help=command.help,
+            invoke_without_command=True,
+        )
+    return command
+
+
+def _init(command: click.Command) -> None:
+    """`init --cluster NAME`. With `--engine corosync`, this form also writes the files of corosync."""
+    from hactl.cli.hosts.init import corosync_conf, refuse_foreign_conf
+
+    command.params += [
+        click.Option(["--corosync-dir"], type=click.Path(path_type=Path), default=Path("/etc/corosync"), hidden=True),
+        click.Option(["--force"], is_flag=True, hidden=True),
+    ]
+    init = _callback(command)
+
+    def init_with_corosync(corosync_dir: Path, force: bool, **values: Any) -> None:
+        context = click.get_current_context()
+        writes_conf = values["engine"] == "corosync" and context.params["cluster_option"]
+        if writes_conf:
+            refuse_foreign_conf(corosync_dir, force)
+        init(**values)
+        if writes_conf:
+            config = values["directory"] / "hactl.toml"
+            context.invoke(corosync_conf, config=config, directory=corosync_dir, token=values["token"], force=force)
+
+    command.callback = init_with_corosync
+    _option_for_argument(command, "--cluster", "cluster")
+
+
+def _volume_add(command: click.Command) -> None:
+    """`volume add NAME --device DISK`"""
+    _option_for_argument(command, "--device", "devices", type=DISK, multiple=True)
+
+
+def _volume_move(command: click.Command) -> None:
+    """`volume move NAME --to NODE`"""
+    _option_for_argument(command, "--to", "node")
+
+
+def _option_for_argument(command: click.Command, flag: str, name: str, **settings: Any) -> None:
+    """Adds a hidden option that supplies the value of the argument `name`."""
+    argument = next(param for param in command.params if param.name == name)
+    required, argument.required = argument.required, False
+    command.params.append(click.Option([flag, f"{name}_option"], hidden=True, **settings))
+    callback = _callback(command)
+
+    def merged(**values: Any) -> None:
+        positional, option = values[name], values.pop(f"{name}_option")
+        if argument.nargs == -1:
+            values[name] = (*positional, *option)
+        elif positional and option and positional != option:
+            raise click.UsageError(f"{flag} {option} contradicts the argument {positional}")
+        else:
+            values[name] = positional or option
+        if required and values[name] in (None, ()):
+            raise click.MissingParameter(ctx=click.get_current_context(), param=argument)
+        callback(**values)
+
+    command.callback = merged
+
+
+def _callback(command: click.Command) -> Callable[..., Any]:
+    assert command.callback is not None
+    return command.callback
+
+
+class _History(click.Group):
+    """`history VOLUME` lists the takeovers of that volume."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        from hactl.cli.show import table
+
+        @click.command(cmd_name, hidden=True)
+        @json_option
+        def takeovers(json_wanted: bool) -> None:
+            found = ask("history", volume=cmd_name)
+            text = table(found) if found else f"no takeover of a volume {cmd_name!r} is on record"
+            render.show(found, text, json_wanted or ctx.params["json_wanted"])
+
+        return super().get_command(ctx, cmd_name) or (None if cmd_name.startswith("-") else takeovers)
