@@ -1,0 +1,150 @@
+"""What programs receive from a simulated cluster that loses a node: socket replies, `--json` output and metrics."""
+
+import asyncio
+import json
+import re
+import tempfile
+from pathlib import Path
+from unittest.mock import patch
+
+from click.testing import CliRunner
+
+from hactl.api import exporter
+from hactl.api.handlers import Handlers
+from hactl.api.metrics import families
+from hactl.cli.main import main
+from hactl.monitor.probe import ProbedVolume, ProbeMetrics, Source
+from tests.hactl.config.examples import TEXT
+from tests.sim.cluster import Cluster, seams
+from tests.sim.world import World
+
+KEYWORDS = ("schema", "state", "daemon", "wanted", "verdict", "kind", "phase", "fenced", "steps[].name", "phases.*")
+"""Fields whose values a program compares. Of all other fields only the type is a fact."""
+REQUESTS = (
+    *("status", "nodes", "history", "history kind=all", "keys volume=v1", "explain lost=NODE"),
+    *("watch", "events", "metrics"),
+)
+COMMANDS = (
+    *("status", "volume list", "volume show v1", "node list", "node show NODE"),
+    *("history", "history v1", "keys v1", "explain NODE"),
+)
+
+
+def json_facts(subject, value, path=""):
+    yield f"{subject} {path or '.'}"
+    if value is not None:
+        yield f"{subject} {path or '.'} {'number' if type(value) in (int, float) else type(value).__name__}"
+    if isinstance(value, dict):
+        for key, each in value.items():
+            yield from json_facts(subject, each, f"{path}.{'*' if re.fullmatch('[nv][0-9]', key) else key}")
+    elif isinstance(value, list):
+        for each in value:
+            yield from json_facts(subject, each, f"{path}[]")
+    elif value not in (None, "") and path.endswith(tuple(f".{name}" for name in KEYWORDS)):
+        yield f"{subject} {path} = {value}"
+
+
+class SimulatedSocket:
+    """Sends requests to the hactld of the leader."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.node = ""
+        """The node that stands for NODE in requests and commands."""
+
+    def run(self, ms):
+        self.cluster.world.run_until(self.cluster.world.now + ms)
+
+    def verbs(self, daemon):
+        """Returns the requests with one reply, and those with a stream of replies."""
+        with patch("hactl.api.handlers.Api") as api:
+            api.return_value.listen = lambda path: asyncio.sleep(0)
+            self._wait(daemon, Handlers(daemon.node).listen(None))
+        return api.call_args.args[:2]
+
+    def ask(self, verb, **args):
+        daemon = self.cluster.leader().daemon
+        single, streams = self.verbs(daemon)
+        work = single[verb]({"by": "root", **args}) if verb in single else anext(streams[verb](args))
+        return json.loads(json.dumps(self._wait(daemon, work)))
+
+    def _wait(self, daemon, work):
+        tasks = []
+        daemon.when_running(lambda: tasks.append(daemon.loop.create_task(work)))
+        for _ in range(200):
+            self.run(10)
+            if tasks and tasks[0].done():
+                return tasks[0].result()
+        raise TimeoutError(work)
+
+    def request(self, line):
+        verb, *words = line.replace("NODE", self.node).split()
+        reply = self.ask(verb, **dict(word.split("=") for word in words))
+        yield from json_facts(f"reply {line}:", reply)
+
+    def command(self, line, *more):
+        with patch("hactl.cli.client.stream", lambda verb, _=None, /, **args: [self.ask(verb, **args)]):
+            words = line.replace("NODE", self.node).split()
+            result = CliRunner().invoke(main, [*words, *more, "--json"], catch_exceptions=False)
+        yield from json_facts(f"json hactl {line}:", json.loads(result.stdout))
+
+    def everything(self):
+        for line in REQUESTS:
+            yield from self.request(line)
+        for line in COMMANDS:
+            yield from self.command(line)
+
+
+def metric_facts(answer):
+    """The answer gets the parts that the simulated cluster lacks."""
+    status, result = answer["status"], {"v1": {"good": True, "unix_ms": 1}}
+    status |= {"witness": {"luns": [], "used_by": []}, "exercise": {"reads": result, "swaps": result}}
+    copy = {"left_bytes": 1, "bytes_per_s": 1, "left_s": 1}
+    status["volumes"][0] |= {"snapshot_age_s": 1, "copy": copy, "fault": "network"}
+    answer["disks"]["v1"]["usage"] = {"size_bytes": 1, "free_bytes": 1, "files_free": 1, "errors": 0, "mirror": [1, 1]}
+    for name, labels in samples(answer):
+        family = re.sub("_(bucket|sum|count)$", "", name)
+        yield from (f"metric {name}", f"metric {family}", f"metric {name} {{{','.join(sorted(labels))}}}")
+        yield from (f"metric {name} {key}={labels[key]}" for key in ("cause", "result", "state", "le") if key in labels)
+
+
+def samples(answer):
+    probe = ProbeMetrics()
+    ProbedVolume(Source.parse("v1=192.0.2.50:/"), probe)
+    with patch.object(exporter, "KEY", Path(__file__)):
+        node = [*families(answer), *exporter._key_age(), *exporter.processes({"hactld": 1})]
+    for metric in (*exporter.of_cluster(node, "sim"), *probe.registry.collect()):
+        yield from ((sample.name, sample.labels) for sample in metric.samples)
+
+
+def scenario(socket):
+    cluster = socket.cluster
+    socket.run(8000)
+    backup = next(host for host in cluster.hosts.values() if host not in (cluster.leader(), cluster.server("v1")))
+    socket.node = backup.name
+    yield from socket.everything()
+    yield from socket.request("move volume=v1 node=NODE")
+    socket.run(4000)
+    backup.crash()
+    socket.run(8000)
+    yield from socket.everything()
+    yield from metric_facts(socket.ask("metrics"))
+    yield from socket.request("stop volume=v1")
+    socket.run(4000)
+    yield from socket.everything()
+    for line in ("start volume=v1", "rescan", "drain", "resume"):
+        yield from socket.request(line)
+    yield from (f"request {verb}" for verbs in socket.verbs(cluster.leader().daemon) for verb in verbs)
+    with tempfile.NamedTemporaryFile("w") as config:
+        print(TEXT, file=config, flush=True)
+        yield from socket.command("timing", "--config", config.name)
+
+
+def answer_facts():
+    world = World(1)
+    with seams(world), patch("tests.sim.process.SimClient.pid", lambda self: 1, create=True):
+        cluster = Cluster(world, writers=1)
+        cluster.start()
+        facts = set(scenario(SimulatedSocket(cluster)))
+        cluster.bury()
+    return facts

@@ -1,0 +1,93 @@
+"""Data that a release stored still opens. The code of each release wrote its samples in `stored/`; never edit them."""
+
+import asyncio
+import json
+import shutil
+from dataclasses import asdict
+from pathlib import Path
+
+import pytest
+
+from fencing import label
+from fs.address import peers
+from fs.mount import record
+from fs.nfs import recorded
+from hactl.cluster.history.store import History
+from hactl.cluster.messages import OrderNumber
+from hactl.storage_checks.exercise import ExerciseRecord
+from hactl.storage_checks.results import PreflightResults
+from hactl.volume.record import Records
+from nodewatch.config.parser import parse_config
+from nodewatch.consensus import stable
+from nodewatch.consensus.membership import change_from
+from nodewatch.decode import structure
+from tests.hactl.conftest import PromptFiles
+
+FIRST, SECOND = (Path(__file__).parent / "stored" / release for release in ("e040837", "8e4190b"))
+LABELS = [*sorted(FIRST.glob("label-*.bin")), *sorted(SECOND.glob("label-*.bin"))]
+
+
+@pytest.mark.parametrize("path", LABELS, ids=lambda path: path.stem)
+def test_a_label_has_every_field_that_was_written(path):
+    written = json.loads((path.parent / "labels.json").read_text())[path.stem.removeprefix("label-")]
+    read = label.decode(path.read_bytes())
+    assert written.items() <= json.loads(json.dumps(asdict(read))).items()
+    assert label.decode(label.encode(read)) == read
+
+
+def test_every_released_label_format_has_a_sample():
+    offset = len(label.MAGIC)
+    assert {path.read_bytes()[offset] for path in LABELS} == {1, 2, 3, 4, 5, 6}
+
+
+def test_the_record_of_clients_opens():
+    copy = record.decode((SECOND / "clients.bin").read_bytes())
+    linux = {b"Linux NFSv4.2 c1": b""}
+    assert (copy.number, recorded.decode(copy.content)) == (7, (linux, linux | {b"c\xe4": b"hash"}))
+
+
+def test_the_lists_of_peers_open():
+    first = peers.decode((FIRST / "peers.json").read_bytes())
+    assert first.peers == {peers.TcpPeer("192.0.2.21", 800), peers.TcpPeer("2001:db8::1", 801)}
+    second = peers.decode(record.decode((SECOND / "peers.bin").read_bytes()).content)
+    assert second == ({peers.TcpPeer("192.0.2.21", 800)}, {b"c1": peers.NfsClient("192.0.2.21", 3, 1)})
+
+
+@pytest.mark.parametrize("release", [FIRST, SECOND], ids=lambda path: path.name)
+def test_votes_promises_and_epochs_are_kept(release):
+    state = release / "var-lib-hactl"
+    votes = stable.from_text((state / "nodewatch.json").read_text())
+    assert (votes.term, votes.voted_for, votes.promises, votes.revoked) == (3, 2, ((1, 2, 3),), 7)
+    assert (votes.witness, votes.joined) == ({"naa.9": 4}, True)
+    assert Records(state, release / "run-hactl").floor("v1") == 8
+
+
+def test_a_volume_that_an_older_hactld_held_is_adopted():
+    held = Records(SECOND / "var-lib-hactl", SECOND / "run-hactl").held()["v1"]
+    assert (held.key, held.order, held.wait_until_ms) == (0x42EA100100000008, OrderNumber(term=3, number=2), 5)
+    assert held.label == label.decode((SECOND / "label-f4.bin").read_bytes())
+
+
+@pytest.mark.parametrize("file", [*FIRST.rglob("*history.jsonl"), *SECOND.rglob("*history.jsonl")])
+def test_a_history_keeps_every_entry(file, tmp_path):
+    shutil.copy(file, tmp_path)
+    history = History(tmp_path / "cluster-history.jsonl", PromptFiles(), tmp_path / "history.jsonl")
+    read = asyncio.run(history.read(kind=""))
+    written = [json.loads(line) for line in file.read_text().splitlines()]
+    assert written and all(any(entry.items() <= each.items() for each in read) for entry in written)
+
+
+def test_the_other_state_files_of_the_first_release_open():
+    state = FIRST / "var-lib-hactl"
+    assert [change_from(each).version for each in json.loads((state / "changes.json").read_text())] == [2, 3, 4]
+    exercise = structure(ExerciseRecord, json.loads((state / "exercise.json").read_text()))
+    assert (exercise.reads["v1"].good, exercise.swaps["v1"].good, exercise.next_mb) == (True, False, {"v1": 64})
+    assert PreflightResults(state).of("naa.1").risk == "persistence"
+
+
+def test_the_configuration_of_the_first_release_loads():
+    text = (FIRST / "hactl.toml").read_text()
+    config = parse_config(text)
+    assert (config.timing.lease_ms, config.watchdog, config.fencing.distrust) == (1700, "/dev/watchdog0", ("v2",))
+    named_by_address = parse_config(text.replace('"n2"', '"192.0.2.12"'))
+    assert [node.name for node in named_by_address.nodes] == ["n1", "192.0.2.12"]
