@@ -10,17 +10,20 @@ LAB ?= lab
 TOPOLOGY ?=
 # Labs at a time in lab-tests. Two take two cores whole: hosts that wait for a turn are taken for dead, and drills fail.
 LABS ?= 1
+LAB_TESTS ?= lab and not long
 
-.PHONY: help drill test check deb sim soak lab-tests lab-tests-long lab-soak bench bench-fence setup setup-dev image down clean
+.PHONY: help drill test test-more test-all check deb sim soak lab-tests lab-tests-long lab-soak bench bench-fence setup setup-dev image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
-	@echo "make test     everything that CI runs: make check, make sim, make lab-tests"
+	@echo "make test     make check, a short simulation and the main drills on real kernels"
+	@echo "make test-more   what CI runs after make test: 300 seeds and the other lab tests"
+	@echo "make test-all    everything, including the long lab tests; takes hours"
 	@echo "make lab-tests [LABS=N]   tests and drills on real kernels, N labs at a time (default 1; 2 want four cores)"
 	@echo "make lab-tests-long   more on real kernels: corosync, changes while running, flap, starved, stop-node, storage"
-	@echo "make check    lint, types, layers and unit tests, in seconds; needs no root"
+	@echo "make check    lint, types, layers and unit tests; needs no root"
 	@echo "make deb      the Debian package, in build/deb/"
-	@echo "make sim [SEEDS=N]     simulate N seeds of misfortune (default 1000); make test does 300"
+	@echo "make sim [SEEDS=N]     simulate N seeds of misfortune (default 1000)"
 	@echo "make soak [HOURS=N]    simulate new seeds for hours"
 	@echo "make lab-soak [HOURS=N] [SEED=S] [TOPOLOGY=NAME]   random faults on real kernels until one breaks a promise (default: 1 hour)"
 	@echo "make bench    client stalls, CPU and memory, beside the last release; appends to docs/bench.jsonl"
@@ -63,7 +66,7 @@ soak: setup-dev
 	$(PY) -m tests.sim --soak $(HOURS)
 
 lab-tests: setup
-	$(PY) -m pytest -m "lab and not long" -vv --durations=30 -n $(LABS) --dist loadfile
+	$(PY) -m pytest -m "$(LAB_TESTS)" -vv --durations=30 -n $(LABS) --dist loadfile
 
 lab-tests-long: setup
 	$(PY) -m pytest -m "lab and long" -vv --durations=0 -n 1
@@ -72,12 +75,21 @@ lab-soak: setup
 	@$(PY) -m hwlab --lab $(LAB) soak --hours $(HOURS) --seed $(SEED) $(if $(TOPOLOGY),--topology $(TOPOLOGY))
 
 test: setup
-	@echo "make test, part 1 of 3: lint, types, layers, unit tests; the lab's disk image, if there is none. Some 3 minutes."
+	@echo "make test, part 1 of 3: lint, types, layers, unit tests; the lab's disk image, if there is none."
 	@$(MAKE) --no-print-directory -j2 check image
-	@echo "make test, part 2 of 3: the simulation. Some 4 minutes."
+	@echo "make test, part 2 of 3: a short simulation."
+	$(PY) -m tests.sim --seeds 20
+	@echo "make test, part 3 of 3: the main drills on a lab of real kernels."
+	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and main"
+
+test-more: setup
 	@$(MAKE) --no-print-directory sim SEEDS=300
-	@echo "make test, part 3 of 3: tests and drills on a lab of real kernels. Some 25 minutes."
-	@$(MAKE) --no-print-directory lab-tests
+	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and not long and not main"
+
+test-all: setup
+	@$(MAKE) --no-print-directory test
+	@$(MAKE) --no-print-directory test-more
+	@$(MAKE) --no-print-directory lab-tests-long
 
 down:
 	@$(PY) -m hwlab --lab $(LAB) down

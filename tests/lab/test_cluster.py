@@ -26,9 +26,7 @@ pytestmark = pytest.mark.lab
 
 MAIN_PID = "systemctl show -p MainPID --value hactld"
 DRILLS = (
-    "kill-primary",
-    "planned-move",
-    "pause-primary",
+    *(pytest.param(name, marks=pytest.mark.main) for name in ("kill-primary", "planned-move", "pause-primary")),
     "cut-primary",
     "cut-storage",
     "cut-one-way",
