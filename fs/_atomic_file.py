@@ -9,24 +9,21 @@ from pathlib import Path
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def write_atomic(
-    path: Path, content: str | bytes, *, stable: bool, mode: int = 0o644, directory: int | None = None
-) -> None:
-    """With `stable`, on disk before this returns. `directory` is a descriptor to which `path` is relative."""
-    if directory is None:
-        path.parent.mkdir(parents=True, exist_ok=True)
+def write_atomic(path: Path, content: str | bytes, *, stable: bool, mode: int = 0o644) -> None:
+    """With `stable`, on disk before this returns."""
+    path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(path.name + ".new")
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(draft, dir_fd=directory)
-    with open(os.open(draft, _NEW, mode, dir_fd=directory), "wb") as file:
+        os.unlink(draft)
+    with open(os.open(draft, _NEW, mode), "wb") as file:
         os.fchmod(file.fileno(), mode)
         file.write(content.encode() if isinstance(content, str) else content)
         file.flush()
         if stable:
             os.fsync(file.fileno())
-    os.replace(draft, path, src_dir_fd=directory, dst_dir_fd=directory)
+    os.replace(draft, path)
     if stable:
-        parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)
+        parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(parent)
         finally:

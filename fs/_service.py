@@ -6,6 +6,8 @@ looks in the kernel for what is there, so a new hactld goes on with what an earl
 
 from __future__ import annotations
 
+import contextlib
+import logging
 import time
 from collections.abc import Collection, Mapping
 from functools import partial
@@ -23,11 +25,11 @@ from fs.errors import FsError, NotPossible
 from fs.health._inspector import Inspector
 from fs.health.faults import ServiceCheck
 from fs.model import GateMessages, GraceStatus, Interface, Mounted, Tracking, Usage, VolumeSpec
-from fs.mount import superblock
+from fs.mount import _legacy_records, superblock
 from fs.mount._assemble import Assembly
 from fs.mount._device import enable_io_stats, io_done, try_ioctl
+from fs.mount._legacy_records import UnusableDatabase
 from fs.mount._mount import MountPoint
-from fs.mount._private import PrivateFile
 from fs.mount._record import Record
 from fs.mount._snapshots import Snapshots
 from fs.nfs import _exportd, clients
@@ -35,15 +37,14 @@ from fs.nfs._exportd import ExportResponder
 from fs.nfs._groups import GroupResponder
 from fs.nfs._kerberos import Kerberos
 from fs.nfs._nfsd import Server
-from fs.nfs._nfsdcld import Nfsdcld
 from fs.nfs._requests import Requests
 from fs.nfs._tls import Tls
-from fs.nfs._tracking import Recorder, Tracker
+from fs.nfs._tracking import Tracker
 from fs.nfs.access import MANAGE_GIDS
 from fs.nfs.clients import Client, ClientRow
 from fs.nfs.export import Export
 from fs.nfs.grace import QUIET_S
-from fs.nfs.recorded import with_returned
+from fs.nfs.recorded import NOBODY, with_returned
 from fs.stack import Stack
 
 # Besides the first time, at once: a lost frame costs the client seconds of TCP backoff, a repeated one nothing.
@@ -58,6 +59,8 @@ _GROW_WITHIN_S = 600.0
 _FITHAW = 0xC0045878
 _PEERS_ROOM_BYTES = 512 << 10
 """Two copies of `peers.PEERS_MAX` IPv6 clients. The rest of the room is for those who may reclaim."""
+
+_log = logging.getLogger(__name__)
 
 
 class VolumeService:
@@ -75,7 +78,9 @@ class VolumeService:
         self._responder = ExportResponder(spec.name, self._background)
         self._notices = Notices(spec.name, self._background, self._export.admits)
         self._groups = GroupResponder(spec.name)
-        self._tracker, self._peer_file = self._records(spec.records_apart)
+        for_peers, for_clients = spec.room.split(_PEERS_ROOM_BYTES)
+        self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients)
+        self._peer_file = PeerFile(Record(for_peers))
         self._kerberos = Kerberos(spec.name, spec.clients)
         self._tls = Tls(spec.name, spec.clients)
         self._units = Units(spec.name)
@@ -91,15 +96,6 @@ class VolumeService:
         self._grace_since_s = 0.0
         self._evicted: set[bytes] = set()
         """In this grace."""
-
-    def _records(self, apart: bool) -> tuple[Tracker, PeerFile]:
-        """Who may reclaim, and who is connected."""
-        name, pipefs, run = self.spec.name, self._server.pipefs, self._server.run
-        if not apart:
-            peer_file = PrivateFile(self._mount.private / "peers.json", peers.BYTES_MAX)
-            return Nfsdcld(name, pipefs, run, self._mount.database), PeerFile(peer_file)
-        for_peers, for_clients = self.spec.room.split(_PEERS_ROOM_BYTES)
-        return Recorder(name, pipefs, run, for_clients), PeerFile(Record(for_peers))
 
     def prepare(self) -> None:
         """Everything that needs neither the disk nor the right to serve."""
@@ -142,27 +138,47 @@ class VolumeService:
         assembled = self._assembly.assemble()
         enable_io_stats(self.spec.name, [self.spec.device])
         note = "; ".join(filter(None, (assembled, self._mount.mount())))
+        self._load_peers()
+        return note
+
+    def _load_peers(self) -> None:
         seen = self._peer_file.load()
         self._peers = frozenset(peer for peer in seen.peers if not self.spec.clients or self._export.admits(peer.host))
         self._clients_before = seen.clients
-        return note
 
-    def move_records(self, apart: bool) -> bool:
-        """After `mount`: hactl's records of the clients go beside the label, or back to the file system. They count
-        there for a service whose spec says so. False: nothing was done, since nfsd uses them."""
+    def import_legacy_records(self) -> str:
+        """Copies the client records of release e040837 from the mounted file system to their place beside the label.
+
+        nfsd must be stopped. The source is not changed, so the import can be repeated. Returns a note on the outcome.
+        Unusable records are only reported; an exception means that this node or its disk failed."""
+        self.stop_tracking()
+        try:
+            found = _legacy_records.read_clients(self._mount.path, self._server.run / "import")
+        except UnusableDatabase as error:
+            self._tracker.write(NOBODY)
+            loss: str | None = f"clients cannot reclaim their locks, because nfsdcld's database is unusable: {error}"
+        else:
+            if found is None:  # The volume is new, or was imported already.
+                if self._tracker.read() is None:
+                    self._tracker.write(NOBODY)
+                return "nothing to import"
+            dropped = len(found) - self._tracker.admit(found)
+            loss = f"{dropped} of {len(found)} clients do not fit, and cannot reclaim their locks" if dropped else None
+        with contextlib.suppress(OSError):  # The list only serves to wake clients sooner, and may be too long.
+            self._peer_file.save(_legacy_records.read_peers(self._mount.path))
+        self._load_peers()
+        if loss is None:
+            return "moved off the file system"
+        _log.warning("volume=%s import of the client records: %s", self.spec.name, loss)
+        return f"NOT ALL IMPORTED: {loss}"
+
+    def remove_legacy_records(self) -> None:
+        """May be called only after the label says that the records were imported."""
+        _legacy_records.remove(self._mount.path)
+
+    def nfsd_runs(self) -> bool:
         self._namespace.enter()
-        if self._server.threads() or self._tracker.pid() is not None:
-            return False
-        self._tracker.secure()
-        recorded = self._tracker.read()
-        if recorded is None:
-            raise FsError(self.spec.name, "the records of its clients cannot be read", "see the kernel log (dmesg)")
-        if not apart:
-            self._mount.make_private()
-        tracker, peer_file = self._records(apart)
-        tracker.write(recorded)
-        peer_file.save(self._peer_file.load())
-        return True
+        return self._server.threads() > 0
 
     def grow(self, kept_percent: int | None = None) -> tuple[int, int]:
         """The mounted file system takes all that its disks got since, while it is used, but for what is kept free for

@@ -28,8 +28,7 @@ class VolumeSpec:
     `threads` those of nfsd.
     The kernel removes the address `gate_lifetime_s` after its last renewal.
     `stack` joins several LUNs to `device`; None where that is a partition.
-    `room` is beside the label, for hactl's records of the clients: they are there if `records_apart`, else on the file
-    system.
+    `room` is beside the label, for hactl's records of the clients.
     """
 
     name: str
@@ -45,7 +44,6 @@ class VolumeSpec:
     first_name: str = ""
     """Of a renamed volume: the NFS server's scope is made of it."""
     room: Room = NO_ROOM
-    records_apart: bool = False
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:

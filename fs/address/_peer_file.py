@@ -4,29 +4,21 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection
-from typing import Protocol
 
 from fs import _libc
 from fs.address import peers
 from fs.address.peers import Seen, TcpPeer
-
-
-class Stored(Protocol):
-    """Where that is: `Record` or `PrivateFile` of `fs/mount`. OSError if it fails."""
-
-    def read(self) -> bytes: ...
-
-    def write(self, content: bytes) -> None: ...
+from fs.mount._record import Record
 
 
 class PeerFile:
-    def __init__(self, stored: Stored) -> None:
-        self._stored = stored
+    def __init__(self, record: Record) -> None:
+        self._record = record
         self._last: Seen | None = None
 
     def load(self) -> Seen:
         try:
-            self._last = peers.decode(self._stored.read())
+            self._last = peers.decode(self._record.read())
         except OSError:
             self._last = Seen()
         return self._last
@@ -34,7 +26,7 @@ class PeerFile:
     def save(self, now: Seen) -> None:
         """Durable before it returns. Writes only changes."""
         if not now.like(self.load() if self._last is None else self._last):
-            self._stored.write(peers.encode(now))
+            self._record.write(peers.encode(now))
             self._last = now
 
 

@@ -10,6 +10,7 @@ import shutil
 import stat
 import struct
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from fs import _libc
@@ -17,14 +18,13 @@ from fs.durability import _flusher, policy
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.health._ext4_errors import CONTINUE, Ext4Errors
 from fs.model import Mounted, Usage, VolumeSpec
-from fs.mount import _device, _private, mountinfo, superblock
+from fs.mount import _device, mountinfo, superblock
 from fs.nfs.access import ROOT_SQUASH
 from fs.nfs.export import NOBODY
 
 SRV = Path("/srv")
 
-# A snapshot keeps all of these. A volume allows symbolic links unless nfsdcld opens files on it by path.
-FLAGS = _libc.MS_NOATIME | _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
+FLAGS = _libc.MS_NOATIME | _libc.MS_NOSUID | _libc.MS_NODEV
 
 _BLKFLSBUF = 0x1261
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
@@ -40,10 +40,7 @@ class MountPoint:
         self.spec = spec
         self.path = SRV / spec.name
         self.export = self.path / "export"
-        self.private = self.path / ".ha"
-        self.database = self.private / "nfsdcld"
         self._errors = Ext4Errors(spec.device, run)
-        self._flags = FLAGS & ~_libc.MS_NOSYMFOLLOW if spec.records_apart else FLAGS
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
 
     def mounted(self) -> Mounted:
@@ -92,9 +89,10 @@ class MountPoint:
             case Mounted.OURS:
                 # An earlier hactl may have mounted it with other flags. `sync` waits for the next mount, because
                 # a remount of the file system itself would block until all dirty data is written.
-                self._set_flags(self._flags)
+                _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | FLAGS)
                 self._start_flusher()
-                return "; ".join(("was mounted", *self._make_directories()))
+                self._make_directories()
+                return "was mounted"
             case Mounted.FOREIGN:
                 raise NotPossible(
                     self.spec.name, f"something else is mounted on {self.path}", f"umount {self.path} first"
@@ -105,7 +103,7 @@ class MountPoint:
             raise NotPossible(self.spec.name, what, f"use {' or '.join(superblock.FILE_SYSTEMS)}")
         found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
-        flags = self._flags | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
+        flags = FLAGS | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
         try:
             _libc.mount(self.spec.device, str(self.path), self.spec.fstype, flags, kind.options)
         except OSError as error:
@@ -114,7 +112,8 @@ class MountPoint:
             _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | flags, CONTINUE)
         self._start_flusher()
         note = found.describe(_device.bytes_read(self.spec.device) - before)
-        return "; ".join((note, *self._make_directories()))
+        self._make_directories()
+        return note
 
     def _start_flusher(self) -> None:
         found = self._find()
@@ -123,12 +122,16 @@ class MountPoint:
             _flusher.start(self.spec.name, self._protection.flush_after, self._sync)
 
     def _sync(self) -> None:
-        with _private.directory(self.path) as top:
+        with self._root() as top:
             _libc.syncfs(top)
 
-    def _set_flags(self, flags: int) -> None:
-        """Changes the mount, but not the file system below it. No disk I/O."""
-        _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | flags)
+    @contextlib.contextmanager
+    def _root(self) -> Iterator[int]:
+        fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            yield fd
+        finally:
+            os.close(fd)
 
     def _check_device(self) -> superblock.SuperBlock:
         """Nothing on this node may use it (an earlier mount of ours, say), and it must be what the label says."""
@@ -159,27 +162,13 @@ class MountPoint:
             return FsError(self.spec.name, what, "the disk refused the journal's write: fence anew")
         return FsError(self.spec.name, what, "see the kernel log (dmesg) and the paths to the disk")
 
-    def _make_directories(self) -> list[str]:
-        """Returns a note on each thing that clients had put in their place.
-
-        The volume's root is closed to local users: grace binds NFS clients only, and a local process could take a lock
-        that a client is about to reclaim."""
-        with _private.directory(self.path) as top:
+    def _make_directories(self) -> None:
+        """The volume's root is closed to local users: grace binds NFS clients only, and a local process could take a
+        lock that a client is about to reclaim."""
+        with self._root() as top:
             os.fchmod(top, 0o700)
-            if self.spec.records_apart:
-                _private.remove_directory(top, self.private.name)
             if self.spec.clients:
                 self._make_export(top)
-        return [] if self.spec.records_apart else self.make_private()
-
-    def make_private(self) -> list[str]:
-        """For hactl's records of the clients, on the file system."""
-        self._set_flags(FLAGS)
-        with _private.directory(self.path) as top:
-            aside = [_private.make_directory(top, self.private.name)]
-        with _private.directory(self.path, self.private.name) as own:
-            aside.append(_private.make_directory(own, self.database.name))
-        return [f"set aside {name}, which a client had put there" for name in aside if name]
 
     def _make_export(self, top: int) -> None:
         with contextlib.suppress(FileExistsError):

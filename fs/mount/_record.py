@@ -66,6 +66,9 @@ class Record:
             raise failed[0]
         self._newest = copy
 
+    def fits(self, content: bytes) -> bool:
+        return len(record.encode(Written(0, content))) <= self._copy_bytes
+
     @property
     def _copy_bytes(self) -> int:
         return self._room.size // COPIES

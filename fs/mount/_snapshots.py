@@ -120,7 +120,7 @@ class Snapshots:
         device, fstype = self._device(name), self._spec.fstype
         options = superblock.FILE_SYSTEMS[fstype].snapshot_options
         try:
-            _libc.mount(device, str(self.path), fstype, FLAGS | _libc.MS_RDONLY, options)
+            _libc.mount(device, str(self.path), fstype, FLAGS | _libc.MS_RDONLY | _libc.MS_NOSYMFOLLOW, options)
         except OSError as error:
             self._remove_mount_point()
             what = f"mount of snapshot {name} failed: {error.strerror}"

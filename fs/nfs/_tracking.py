@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import logging
 import os
 import select
@@ -15,10 +16,9 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from io import FileIO
 from pathlib import Path
-from typing import ClassVar
 
 from fs import _libc
 from fs.errors import FsError, NotConfirmed
@@ -32,6 +32,8 @@ from fs.nfs.recorded import NOBODY, Recorded
 _POLL_S = 0.004
 _READY_WITHIN_S = 10.0
 _STOP_WITHIN_S = 5.0
+_NFSDCLD = "nfsdcld"
+"""The releases up to 8e4190b may have left it running for a volume whose records were not imported yet."""
 
 _log = logging.getLogger(__name__)
 
@@ -39,47 +41,63 @@ _log = logging.getLogger(__name__)
 class Tracker:
     """That process of one volume. Worker thread only: children inherit its namespaces."""
 
-    name: ClassVar[str]
-    """Of the process, as the kernel shows it."""
+    name = _recorder.NAME
 
-    def __init__(self, volume: str, pipefs: Path, run: Path) -> None:
+    def __init__(self, volume: str, pipefs: Path, run: Path, room: Room) -> None:
         self.volume = volume
         self.pipefs = pipefs
-        self.run = run
         self.log = run / f"{self.name}.log"
+        self._room = room
+        self._record = Record(room)
         self._helper: subprocess.Popen[bytes] | None = None
         self._child: subprocess.Popen[bytes] | None = None
         self._adopted: int | None = None
+        self._nfsdcld: int | None = None
         self._searched = False
 
-    def command(self) -> tuple[str, ...]:
-        """What reads a line, and then begins. `pipefs` is one of the words."""
-        raise NotImplementedError
-
     def secure(self) -> None:
-        """Before it begins: what is recorded can be used. If it cannot, nobody may reclaim, which is logged."""
-        raise NotImplementedError
+        """Replaces a lost record by an empty one. OSError: the disk does not answer, and the record is kept."""
+        try:
+            clients.decode(self._record.read())
+            return
+        except OSError as error:
+            if error.errno != errno.ENODATA:
+                raise
+        except clients.NOT_DECODED:
+            pass
+        _log.warning("volume=%s the record of its clients is lost: they cannot reclaim their locks", self.volume)
+        self.write(NOBODY)
 
     def read(self) -> Recorded | None:
-        """None if that cannot be read now, which says nothing about the clients."""
-        raise NotImplementedError
+        """None if the record cannot be read now, which says nothing about the clients."""
+        try:
+            return clients.decode(self._record.read())
+        except (OSError, *clients.NOT_DECODED):
+            return None
 
     def write(self, recorded: Recorded) -> None:
-        """In place of what is recorded, while no process records."""
-        raise NotImplementedError
+        """Replaces the record. The process must not be running."""
+        for _ in range(COPIES):  # nothing older is left
+            self._record.write(clients.encode(recorded))
 
-    def looks_for_pipe(self, pid: int, files: dict[str, str]) -> bool:
-        """Whether it will notice the pipe that the kernel makes. `files`: what its descriptors refer to."""
-        raise NotImplementedError
+    def admit(self, may_reclaim: Mapping[bytes, bytes]) -> int:
+        """Replaces the record by as many of these clients as fit, and returns their number.
+
+        During a grace period, the record names a client that has reclaimed twice."""
+        kept = dict(may_reclaim)
+        while kept and not self._record.fits(clients.encode(Recorded(done=kept, before=kept))):
+            kept = dict(itertools.islice(kept.items(), len(kept) * 19 // 20))
+        self.write(Recorded(done=kept))
+        return len(kept)
 
     def state(self) -> Tracking:
         pid = self.pid()
         if pid is None:
             return Tracking.ABSENT
         files = _open_files(pid)
-        if str(self.pipefs / "nfsd/cld") in files.values():
+        if str(self.pipefs / "nfsd/cld") in files:
             return Tracking.ATTACHED
-        return Tracking.READY if self.looks_for_pipe(pid, files) else Tracking.STARTING
+        return Tracking.READY if str(self.pipefs / "nfsd") in files else Tracking.STARTING
 
     def pid(self) -> int | None:
         """Whoever started it. /proc is searched once, since only we start another."""
@@ -87,7 +105,8 @@ class Tracker:
             return self._child.pid
         self._child = None
         if not self._searched:
-            self._adopted = next((pid for pid in _running(self.name) if self._is_ours(pid)), None)
+            ours = {name: pid for name, pid in _running(self.name, _NFSDCLD) if self._is_ours(pid)}
+            self._adopted, self._nfsdcld = ours.get(self.name), ours.get(_NFSDCLD)
             self._searched = True
         if self._adopted is not None and not self._is_ours(self._adopted):
             self._adopted = None
@@ -120,9 +139,10 @@ class Tracker:
         if (self._helper is not None and self._helper.poll() is None) or self.pid() is not None:
             return
         self.log.parent.mkdir(parents=True, exist_ok=True)
+        room = (str(self._room.offset), str(self._room.size), *self._room.partitions)
         with open(self.log, "ab") as log:
             self._helper = subprocess.Popen(
-                self.command(),
+                (sys.executable, "-m", _recorder.__name__, str(self.pipefs), *room),
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -172,17 +192,19 @@ class Tracker:
             schedule(allowed, os.SCHED_OTHER)
 
     def stop(self) -> None:
-        """Returns when it has ended: until then it keeps the disk busy."""
-        pid = self.pid()
-        if pid is None:
-            return
-        for number in (signal.SIGTERM, signal.SIGKILL):
-            if _end(pid, number, _STOP_WITHIN_S):
-                self.pid()  # reaps
-                return
-        raise NotConfirmed(
-            self.volume, f"{self.name} (pid {pid}) waits for the disk", "if that does not come back, reboot this node"
-        )
+        """Returns when the process has ended, because it keeps the disk busy. Also ends an inherited nfsdcld."""
+        if (pid := self.pid()) is not None:
+            self._terminate(self.name, pid)
+            self.pid()  # reaps
+        if self._nfsdcld is not None and self._is_ours(self._nfsdcld):
+            self._terminate(_NFSDCLD, self._nfsdcld)
+        self._nfsdcld = None
+
+    def _terminate(self, name: str, pid: int) -> None:
+        if not any(_end(pid, number, _STOP_WITHIN_S) for number in (signal.SIGTERM, signal.SIGKILL)):
+            raise NotConfirmed(
+                self.volume, f"{name} (pid {pid}) waits for the disk", "if that does not come back, reboot this node"
+            )
 
     def dismiss_helper(self) -> None:
         """End of file on its pipe ends it."""
@@ -192,64 +214,22 @@ class Tracker:
             helper.wait()
 
 
-class Recorder(Tracker):
-    """hactl's own, beside the volume's label (`_recorder.py`)."""
-
-    name = _recorder.NAME
-
-    def __init__(self, volume: str, pipefs: Path, run: Path, room: Room) -> None:
-        super().__init__(volume, pipefs, run)
-        self._room = room
-        self._record = Record(room)
-
-    def command(self) -> tuple[str, ...]:
-        room = (str(self._room.offset), str(self._room.size), *self._room.partitions)
-        return (sys.executable, "-m", _recorder.__name__, str(self.pipefs), *room)
-
-    def secure(self) -> None:
-        """OSError: the disk does not answer, which is no reason to give the record up."""
-        try:
-            clients.decode(self._record.read())
-            return
-        except OSError as error:
-            if error.errno != errno.ENODATA:
-                raise
-        except clients.NOT_DECODED:
-            pass
-        _log.warning("volume=%s the record of its clients is lost: they cannot reclaim their locks", self.volume)
-        self.write(NOBODY)
-
-    def read(self) -> Recorded | None:
-        try:
-            return clients.decode(self._record.read())
-        except (OSError, *clients.NOT_DECODED):
-            return None
-
-    def write(self, recorded: Recorded) -> None:
-        for _ in range(COPIES):  # nothing older is left
-            self._record.write(clients.encode(recorded))
-
-    def looks_for_pipe(self, pid: int, files: dict[str, str]) -> bool:
-        return str(self.pipefs / "nfsd") in files.values()
-
-
-def _running(name: str) -> list[int]:
-    """Every process of that name. By `comm`, which can be read even if a process hangs; `cmdline` cannot."""
+def _running(*names: str) -> list[tuple[str, int]]:
+    """Name and pid of each process with one of the names. Unlike `cmdline`, `comm` can be read if a process hangs."""
     found = []
     for comm in Path("/proc").glob("[0-9]*/comm"):
         with contextlib.suppress(OSError):
-            if comm.read_text().strip() == name:
-                found.append(int(comm.parent.name))
+            if (name := comm.read_text().strip()) in names:
+                found.append((name, int(comm.parent.name)))
     return found
 
 
-def _open_files(pid: int) -> dict[str, str]:
-    """What each descriptor of the process refers to, by its number."""
-    found = {}
+def _open_files(pid: int) -> set[str]:
+    found = set()
     with contextlib.suppress(OSError):
         for fd in os.listdir(f"/proc/{pid}/fd"):
             with contextlib.suppress(OSError):
-                found[fd] = os.readlink(f"/proc/{pid}/fd/{fd}")
+                found.add(os.readlink(f"/proc/{pid}/fd/{fd}"))
     return found
 
 

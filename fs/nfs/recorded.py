@@ -23,12 +23,13 @@ class Question(IntEnum):
 
 
 _VERSION = 2
+NAME_BYTES_MAX, HASH_BYTES_MAX = 1024, 32
 
 # version, command, status, number of the request
 _HEADER = struct.Struct("=BBhI")
-_NAME = struct.Struct("=H1024s")
+_NAME = struct.Struct(f"=H{NAME_BYTES_MAX}s")
 # of the client's Kerberos principal; version 2 only
-_HASH = struct.Struct("=B32s")
+_HASH = struct.Struct(f"=B{HASH_BYTES_MAX}s")
 BYTES_MAX = _HEADER.size + _NAME.size + _HASH.size
 
 

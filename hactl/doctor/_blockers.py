@@ -18,7 +18,6 @@ from fs.nfs._nfsd import RUN
 
 PROC = Path("/proc")
 LISTED_MAX = 10
-_OWN_PROGRAMS = ("nfsdcld",)
 _OWN_UNITS = ("hactld.service",)
 
 
@@ -49,7 +48,7 @@ def _processes(mounts: tuple[Mount, ...], volume: Mount, units: set[str]) -> Ite
     for process in sorted(PROC.glob("[0-9]*"), key=lambda path: int(path.name)):
         with contextlib.suppress(OSError):  # the process has exited
             program = _text(process / "comm").strip()
-            if program in _OWN_PROGRAMS or units & set(_text(process / "cgroup").replace("\n", "/").split("/")):
+            if units & set(_text(process / "cgroup").replace("\n", "/").split("/")):
                 continue
             if int(process.name) in users:
                 yield users[int(process.name)]

@@ -25,7 +25,7 @@ from nodewatch.lease import _filter
 
 STATE = Path("/var/lib/hactl")
 MODULES = ("macvlan", "nfsd")
-PROGRAMS = ("ip", "modprobe", "nfsdcld")
+PROGRAMS = ("ip", "modprobe")
 DISK_S = 5.0
 PING = ("ping", "-c", "1", "-W", "1")
 SILENCE_MS = 3000

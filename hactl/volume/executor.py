@@ -66,12 +66,12 @@ class Executor:
         disk: FencedDisk,
         make_service: Callable[[], VolumeService],
         settings: Callable[[], object],
-        move_records: Callable[[], bool | None],
+        records_apart: Callable[[], bool],
         gate: GateKeeper,
         timeline: Timeline,
     ) -> None:
-        """`settings`: what a service is made from. Another value takes another service. `move_records`: are hactl's
-        records of the clients to go beside the label (True), back to the file system (False), or nowhere?"""
+        """`settings`: what a service is made from. Another value takes another service. `records_apart`: whether the
+        label says that the client records are beside it. If not, they are imported at the next mount."""
         self.disk = disk
         self.timeline = timeline
         self.clients: ClientCounts | None = None
@@ -79,7 +79,7 @@ class Executor:
         self._volume = disk.volume
         self._make_service = make_service
         self._settings = settings
-        self._move_records_to = move_records
+        self._records_apart = records_apart
         self._made_with: object = None
         self._service: VolumeService | None = None
         self._making = Lock()
@@ -117,7 +117,8 @@ class Executor:
                 return await self._insist(run.step)
             case VolumeStep.MOUNT:
                 await self.on_service(self._mount)
-                await self._move_records()
+                if not self._records_apart():
+                    await self._import_records()
             case VolumeStep.TRACK:
                 self.clients, self._reclaiming, self._grace_look = None, None, None
                 await self._timed(run.step, lambda service: service.start_tracking())
@@ -369,22 +370,24 @@ class Executor:
             self.timeline.add("prepare", start_s)
         self.disk.assemble()
         note = service.mount()
+        if self._records_apart():  # A crash may have interrupted the import after the label was written.
+            service.remove_legacy_records()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)
 
-    async def _move_records(self) -> None:
-        """If that fails, the volume is served, and they stay where they are. But the label must say where that is."""
-        apart, start_s = self._move_records_to(), self._now_s()
-        if apart is None:
-            return
-        try:
-            moved = await self.on_service(lambda service: service.move_records(apart))
-        except Exception as failed:
-            self.timeline.add("records", start_s, f"NOT MOVED: {failed}")
-            return
-        if moved:
-            await self.on_disk(lambda: self.disk.note(records_apart=apart))
-            await self.on_service(self._mount)
-            self.timeline.add("records", start_s, f"moved {'off' if apart else 'back to'} the file system")
+    async def _import_records(self) -> None:
+        """The records are durable beside the label BEFORE the label says so, and the label says so BEFORE the old
+        records are removed or nfsd starts. After a crash, the next owner therefore finds them where the label says."""
+        start_s = self._now_s()
+        if await self.on_service(lambda service: service.nfsd_runs()):
+            # An earlier release left nfsd running with nfsdcld. It is restarted, and clients reclaim as after a move.
+            await self._finish_requests()
+            await self._gate.shut(self._volume)
+            await self.on_service(lambda service: service.remove_address())
+            await self.on_service(lambda service: service.stop_nfsd())
+        note = await self.on_service(lambda service: service.import_legacy_records())
+        await self.on_disk(lambda: self.disk.note(records_apart=True))
+        await self.on_service(lambda service: service.remove_legacy_records())
+        self.timeline.add("records", start_s, note)
 
     async def _flush(self) -> None:
         """Waited for as long as the disk makes progress. What fails here fails again in the unmount."""

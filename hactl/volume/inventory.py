@@ -310,7 +310,7 @@ class Inventory:
                 disk=disk,
                 make_service=service,
                 settings=lambda: _served_by(newest()),
-                move_records=lambda: self._move_records(newest()),
+                records_apart=lambda: newest().records_apart,
                 gate=self.gate,
                 timeline=Timeline(node=self.config.me, clock=self.clock),
             ),
@@ -348,12 +348,6 @@ class Inventory:
             self.log(f"volume={label.volume} its label: {wrong}. Served with lease_s = {lease_s}, grace_s = {grace_s}")
         return lease_s, grace_s
 
-    def _move_records(self, label: Label) -> bool | None:
-        """A node that cannot read where they are does not take the volume, and one of the release before this one looks
-        for them on the file system."""
-        apart = self.all_read_labels(SINCE["records_apart"])
-        return None if apart == label.records_apart else apart
-
     def _spec(self, on: LunSet | MirrorDevice, label: Label) -> VolumeSpec:
         if isinstance(on, MirrorDevice):
             stack, room = Stack.of("", label.volume, label.volume_uuid, (on.data,)), Room((on.records,), 0, _ROOM[1])
@@ -373,7 +367,6 @@ class Inventory:
             stack=stack,
             first_name=label.first_name,
             room=room,
-            records_apart=label.records_apart,
         )
 
     def standing_by(self) -> dict[str, tuple[str, ...]]:
@@ -509,7 +502,7 @@ class Inventory:
 
 def _served_by(label: Label) -> tuple[object, ...]:
     """What of the label its service is made from."""
-    settings = label.clients, label.lease_s, label.grace_s, label.threads, label.address, label.records_apart
+    settings = label.clients, label.lease_s, label.grace_s, label.threads, label.address
     return *settings, label.joining, label.leaving
 
 

@@ -34,15 +34,18 @@ out="sg_persist --no-inquiry --out {DISK}"
 $out --register-ignore --param-sark=1 || $out --register-ignore --param-sark=1
 $out --clear --param-rk=1
 wipefs -q -a {DISK}
-layout='label: gpt\\nstart=1MiB,size=3MiB\\nstart=4MiB,size=500MiB\\nsize=500MiB\\n'
+layout='label: gpt\\nstart=1MiB,size=3MiB\\nstart=4MiB,size=500MiB\\nsize=500MiB\\nsize=3MiB\\n'
 printf "$layout" | sfdisk -q --wipe-partitions always {DISK}
 dd if=/dev/zero of={DISK} bs=1M seek=1 count=3 oflag=direct status=none
 blockdev --rereadpt {DISK} || true
 udevadm settle  # it removes the old partitions and makes them again
-until [ -b {DISK}3 ]; do sleep 0.2; done
+until [ -b {DISK}4 ]; do sleep 0.2; done
+dd if=/dev/zero of={DISK}4 bs=1M count=3 oflag=direct status=none
 mkfs.$1 -q {DISK}2 $2
 mkfs.$1 -q {DISK}3 $2
 """
+RECORDS = {"v1": f"{DISK}1", "v2": f"{DISK}4"}
+"""The partition with the client records of each volume. A recorder opens it exclusively."""
 FORCE = {"ext4": "-F", "xfs": "-f"}
 TAKE = ("mount", "start_tracking", "start_nfsd", "open", "wake_clients")
 GIVE = ("remove_address", "stop_nfsd", "stop_tracking", "unmount")
@@ -55,7 +58,7 @@ class Driver:
 
     def __init__(self, node: Host, **spec: Any) -> None:
         self.node, self.name = node, spec["name"]
-        argv = [*ENV, "/root/volume_driver.py", json.dumps(spec)]
+        argv = [*ENV, "/root/volume_driver.py", json.dumps(spec), RECORDS[self.name]]
         self._process = node.command.start(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def ask(self, what: str, **words: Any) -> dict[str, Any]:
@@ -117,7 +120,7 @@ def fresh(lab: Lab) -> Callable[[str], Start]:
         lab.up(print)
         install([n1, n2], print)
         n1.sh(FORMAT, fstype, FORCE[fstype])
-        n2.sh(f"until blockdev --rereadpt {DISK}; do sleep 0.2; done; udevadm settle; [ -b {DISK}3 ]")
+        n2.sh(f"until blockdev --rereadpt {DISK}; do sleep 0.2; done; udevadm settle; [ -b {DISK}4 ]")
 
         def start(
             node: Host = n1,
@@ -127,7 +130,7 @@ def fresh(lab: Lab) -> Callable[[str], Start]:
             clients: str = "10.77.1.0/24",
         ) -> Driver:
             node.command.put({f"/root/{script}": Path(__file__).with_name(script) for script in SCRIPTS})
-            spec = {"name": name, "device": device, "address_cidr": address, "records_apart": name == "v1"}
+            spec = {"name": name, "device": device, "address_cidr": address}
             driver = Driver(node, **spec, fstype=fstype, clients=[clients])
             driver.do("prepare")
             return driver

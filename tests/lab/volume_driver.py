@@ -104,7 +104,7 @@ class Renewer:
 
 
 def main() -> None:
-    room = Room(("/dev/sda1",), 128 << 10, 1920 << 10)
+    room = Room((sys.argv[2],), 128 << 10, 1920 << 10)
     spec = VolumeSpec(**json.loads(sys.argv[1]), room=room)
     service, worker = VolumeService(spec), ThreadPoolExecutor(max_workers=1)
     renewer = Renewer(service, worker, Path(f"/run/renew-{spec.name}"))

@@ -238,6 +238,9 @@ class SimVolumeService:
         self._work(1, 15)
         return "replay"
 
+    def remove_legacy_records(self) -> None:
+        pass
+
     def damaged(self) -> bool:
         mount = self._kernel.mounts.get(self._name)
         return mount is not None and mount.broken

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
+import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -9,7 +12,7 @@ import pytest
 from fs.errors import FsError
 from fs.model import Tracking
 from fs.mount.record import Room
-from fs.nfs._tracking import Recorder
+from fs.nfs._tracking import Tracker
 from fs.nfs.recorded import NOBODY, Recorded
 
 SOME = Recorded(done={b"a": b""}, before={b"b": b""})
@@ -23,8 +26,8 @@ def room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Room:
     return Room((str(tmp_path / "sda1"),), 0, 1 << 20)
 
 
-def tracker(tmp_path: Path, room: Room) -> Recorder:
-    return Recorder("v1", tmp_path / "pipefs", tmp_path / "run", room)
+def tracker(tmp_path: Path, room: Room) -> Tracker:
+    return Tracker("v1", tmp_path / "pipefs", tmp_path / "run", room)
 
 
 def test_the_next_hactld_finds_what_the_last_one_started(tmp_path: Path, room: Room) -> None:
@@ -80,3 +83,19 @@ def test_a_process_that_cannot_begin_is_reported_with_its_log(tmp_path: Path, ro
     made.start()
     with pytest.raises(FsError, match=r"hactl-recorder ended at once.*hactl-recorder\.log"):
         made.wait_ready()
+
+
+def test_an_inherited_nfsdcld_is_stopped_but_not_that_of_another_volume(tmp_path: Path, room: Room) -> None:
+    program = shutil.copy("/bin/sh", tmp_path / "nfsdcld")
+
+    def start(pipefs: Path) -> subprocess.Popen[bytes]:
+        command = [program, "-c", "echo; read -r _", "-p", pipefs]
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert process.stdout is not None and process.stdout.readline()
+        return process
+
+    with start(tmp_path / "pipefs") as ours, start(tmp_path / "v2/pipefs") as other:
+        made = tracker(tmp_path, room)
+        assert made.state() is Tracking.ABSENT
+        made.stop()
+        assert (ours.poll(), other.poll()) == (-signal.SIGTERM, None)

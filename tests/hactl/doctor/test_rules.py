@@ -36,7 +36,7 @@ def test_nothing_is_found_on_healthy_hosts() -> None:
     ("check", "weight", "nodes", "fault"),
     [
         ("module", Weight.ERROR, ("n1",), {"missing_modules": ("nfsd",)}),
-        ("program", Weight.ERROR, ("n1",), {"missing_programs": ("nfsdcld",)}),
+        ("program", Weight.ERROR, ("n1",), {"missing_programs": ("modprobe",)}),
         ("heartbeats", Weight.ERROR, ("n1", "n3"), {"silent_links": (("n3", "192.0.2.13"),)}),
         ("twins", Weight.ERROR, ("n1", "n2"), {"names": {"iSCSI initiator name": ("iqn.n2",)}}),
         ("multipath-queue", Weight.ERROR, ("n1",), {"queueing": ("mpatha",)}),

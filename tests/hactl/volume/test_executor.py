@@ -20,7 +20,11 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
         name = settings[0]
         made.append(name)
         return SimpleNamespace(
-            prepare=lambda: None, ensure_prepared=lambda: None, mount=lambda: "clean", close=lambda: closed.append(name)
+            prepare=lambda: None,
+            ensure_prepared=lambda: None,
+            mount=lambda: "clean",
+            remove_legacy_records=lambda: None,
+            close=lambda: closed.append(name),
         )
 
     disk: Any = SimpleNamespace(assemble=lambda: None, volume="v1")
@@ -28,7 +32,7 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
         disk=disk,
         make_service=make,
         settings=lambda: settings[0],
-        move_records=lambda: None,
+        records_apart=lambda: True,
         gate=Any,
         timeline=Timeline(node="n1", clock=CLOCK),
     )
@@ -52,7 +56,7 @@ def test_a_check_of_the_handle_does_not_wait_for_a_write_to_the_volume() -> None
         disk=disk,
         make_service=lambda: service,
         settings=lambda: None,
-        move_records=lambda: None,
+        records_apart=lambda: True,
         gate=gate,
         timeline=Timeline(node="n1", clock=CLOCK),
     )

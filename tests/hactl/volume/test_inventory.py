@@ -146,25 +146,6 @@ def test_a_label_with_a_grace_shorter_than_the_lease_is_served_with_one_that_hol
     assert "grace_s = 10 < lease_s = 60" in log[0]
 
 
-@pytest.mark.parametrize(
-    ("apart", "all_read", "moved"),
-    [
-        (False, True, True),
-        (False, None, None),
-        (False, False, None),
-        (True, True, None),
-        (True, None, None),
-        (True, False, False),
-    ],
-)
-def test_records_of_clients_lie_where_every_node_looks_for_them(
-    node: Inventory, apart: bool, all_read: bool | None, moved: bool | None
-) -> None:
-    """A node of the release before this one looks on the file system, and cannot read the label otherwise."""
-    node.all_read_labels = lambda format: all_read
-    assert node._move_records(replace(LABEL, records_apart=apart)) is moved
-
-
 def test_records_lie_on_each_disk_since_any_may_be_replaced(node: Inventory) -> None:
     luns = LunSet(label=LABEL, devices={"naa.1": "/dev/sda", "naa.2": "/dev/sdb"})
     room = node._spec(luns, luns.label).room

@@ -35,7 +35,8 @@ class Ports:
         self.raises: dict[str, Exception] = {}
         self.reclaimed = 0
         self.ruined = False
-        self.records_to: bool | None = None
+        self.records_apart = True
+        self.legacy_records = self.inherited_nfsd = False
         self.spec = SimpleNamespace(grace_s=10)
 
     def _call(self, name: str) -> None:
@@ -82,12 +83,21 @@ class Ports:
         self._call("mount")
         return "journal replayed"
 
-    def move_records(self, apart: bool) -> bool:
-        self._call(f"move-records {apart}")
-        return True
+    def nfsd_runs(self) -> bool:
+        return self.inherited_nfsd
+
+    def import_legacy_records(self) -> str:
+        self._call("import")
+        return "moved off the file system"
 
     def note(self, records_apart: bool) -> None:
-        self._call(f"note-records {records_apart}")
+        self._call("write-label")
+        self.records_apart = records_apart
+
+    def remove_legacy_records(self) -> None:
+        if self.legacy_records:
+            self._call("remove-legacy")
+            self.legacy_records = False
 
     def damaged(self) -> bool:
         return self.ruined
@@ -175,7 +185,7 @@ class Rig:
                 disk=self.ports,
                 make_service=lambda: self.ports,
                 settings=lambda: None,
-                move_records=lambda: self.ports.records_to,
+                records_apart=lambda: self.ports.records_apart,
                 gate=GateOf(self.ports),
                 timeline=Timeline(node="n2", clock=clock),
             ),
@@ -227,36 +237,45 @@ def test_a_takeover_runs_in_order_and_every_step_is_recorded() -> None:
     asyncio.run(go())
 
 
+IMPORT = ["import", "write-label", "remove-legacy"]
+
+
 @pytest.mark.parametrize(
-    ("fails", "calls", "detail"),
+    ("imported", "inherited_nfsd", "calls"),
     [
-        ("", ["mount", "move-records True", "note-records True", "mount", "track"], "moved off the file system"),
-        ("move-records True", ["mount", "move-records True", "track"], "NOT MOVED: no such partition"),
+        (False, False, IMPORT),
+        (False, True, ["finish-requests", "gate-shut", "remove-address", "stop-export", *IMPORT]),
+        (True, False, ["remove-legacy"]),
+        (True, True, ["remove-legacy"]),
     ],
 )
-def test_records_of_clients_are_moved_before_anybody_uses_them(fails: str, calls: list[str], detail: str) -> None:
+def test_legacy_records_are_imported_once_while_nfsd_is_stopped(
+    imported: bool, inherited_nfsd: bool, calls: list[str]
+) -> None:
     async def go() -> None:
         rig = Rig()
-        rig.ports.records_to = True
-        rig.ports.raises[fails] = OSError("no such partition")
+        rig.ports.records_apart, rig.ports.legacy_records, rig.ports.inherited_nfsd = imported, True, inherited_nfsd
         rig.runtime.feed(LeaseChanged(held=True))
         rig.assign(1)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
-        assert rig.ports.calls[1 : len(calls) + 1] == calls
-        assert [step.detail for step in rig.takeovers[0].steps if step.name == "records"] == [detail]
+        assert rig.ports.calls[1 : len(calls) + 4] == ["mount", *calls, "track", "export"]
+        notes = [step.detail for step in rig.takeovers[0].steps if step.name == "records"]
+        assert notes == ([] if imported else ["moved off the file system"])
 
     asyncio.run(go())
 
 
-def test_a_volume_is_not_served_if_its_label_may_not_say_where_its_records_are() -> None:
+@pytest.mark.parametrize("failing", ["import", "write-label"])
+def test_a_node_that_cannot_write_the_import_leaves_the_legacy_records_to_the_next_one(failing: str) -> None:
     async def go() -> None:
         rig = Rig()
-        rig.ports.records_to = True
-        rig.ports.raises["note-records True"] = OSError("no answer")
+        rig.ports.records_apart, rig.ports.legacy_records = False, True
+        rig.ports.raises[failing] = OSError("no answer")
         rig.runtime.feed(LeaseChanged(held=True))
         rig.assign(1)
-        await rig.until(lambda: "unmount" in rig.ports.calls or "force-unmount" in rig.ports.calls)
+        await rig.until(lambda: "unmount" in rig.ports.calls)
         assert "track" not in rig.ports.calls
+        assert rig.ports.legacy_records and not rig.ports.records_apart
 
     asyncio.run(go())
 
