@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from functools import partial
 
 from fs._background import BackgroundThread
@@ -32,7 +32,8 @@ from fs.mount._legacy_records import UnusableDatabase
 from fs.mount._mount import MountPoint
 from fs.mount._record import Record
 from fs.mount._snapshots import Snapshots
-from fs.nfs import _exportd, clients
+from fs.nfs import _exportd
+from fs.nfs._clients import ClientRoster
 from fs.nfs._exportd import ExportResponder
 from fs.nfs._groups import GroupResponder
 from fs.nfs._kerberos import Kerberos
@@ -41,9 +42,8 @@ from fs.nfs._requests import Requests
 from fs.nfs._tls import Tls
 from fs.nfs._tracking import Tracker
 from fs.nfs.access import MANAGE_GIDS
-from fs.nfs.clients import Client, ClientRow
+from fs.nfs.clients import Client
 from fs.nfs.export import Export
-from fs.nfs.grace import QUIET_S
 from fs.nfs.recorded import NOBODY, with_returned
 from fs.stack import Stack
 
@@ -53,8 +53,6 @@ _TICKLE_AGAIN_MS = (150, 500)
 _START_ATTEMPTS = 2
 _PREPARED_S = 3.0
 """A backup prepares more often than that, so its takeover need not."""
-_COUNT_REST = 20
-"""After the clients were counted, for so many times as long as it took nobody counts them again."""
 _GROW_WITHIN_S = 600.0
 _FITHAW = 0xC0045878
 _PEERS_ROOM_BYTES = 512 << 10
@@ -81,6 +79,7 @@ class VolumeService:
         for_peers, for_clients = spec.room.split(_PEERS_ROOM_BYTES)
         self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients)
         self._peer_file = PeerFile(Record(for_peers))
+        self.clients = ClientRoster(self._namespace, self._server, self._tracker, spec.grace_s)
         self._kerberos = Kerberos(spec.name, spec.clients)
         self._tls = Tls(spec.name, spec.clients)
         self._units = Units(spec.name)
@@ -88,14 +87,7 @@ class VolumeService:
         self._peers: frozenset[TcpPeer] = frozenset()
         self._peers_before: frozenset[TcpPeer] = frozenset()
         """One look earlier: the last one may have come after nfsd closed all connections."""
-        self._clients_before: Mapping[bytes, NfsClient] = {}
-        """As the previous server recorded them last."""
-        self._counted: tuple[Client, ...] = ()
-        self._counted_in_grace: bool | None = None
-        self._count_again_s = self._prepared_until_s = 0.0
-        self._grace_since_s = 0.0
-        self._evicted: set[bytes] = set()
-        """In this grace."""
+        self._prepared_until_s = 0.0
 
     def prepare(self) -> None:
         """Everything that needs neither the disk nor the right to serve."""
@@ -144,7 +136,7 @@ class VolumeService:
     def _load_peers(self) -> None:
         seen = self._peer_file.load()
         self._peers = frozenset(peer for peer in seen.peers if not self.spec.clients or self._export.admits(peer.host))
-        self._clients_before = seen.clients
+        self.clients.previous = seen.clients
 
     def import_legacy_records(self) -> str:
         """Copies the client records of release e040837 from the mounted file system to their place beside the label.
@@ -267,7 +259,7 @@ class VolumeService:
     def _start_threads(self) -> None:
         """If the kernel does not find the tracker, it serves all the same, and records nothing: then starts nfsd again.
         That does no harm before the address is there."""
-        self._evicted, self._count_again_s, self._grace_since_s = set(), 0.0, time.monotonic()
+        self.clients.begin_grace()
         for _ in range(_START_ATTEMPTS):
             self._server.configure()
             self._server.listen()
@@ -303,7 +295,7 @@ class VolumeService:
         self._address.announce()
         for delay_ms in _ANNOUNCE_AGAIN_MS:
             self._background.later(delay_ms, self._address.announce)
-        for at_ms, wave in peers.waves(self._peers | self._peers_before, self._clients_before.values()):
+        for at_ms, wave in peers.waves(self._peers | self._peers_before, self.clients.previous.values()):
             for again_ms in (0, *_TICKLE_AGAIN_MS):
                 self._background.later(at_ms + again_ms, partial(self._address.tickle, wave))
 
@@ -328,14 +320,14 @@ class VolumeService:
         self._namespace.enter()
         enable_io_stats(self.spec.name, self._assembly.stack.members)  # a tuning tool may have switched them off
         in_grace = self._server.in_grace()
-        found = self._count_clients(in_grace)
+        found = self.clients.count(in_grace)
         if self._address.left_s() is not None and self._mount.mounted() is Mounted.OURS:
             peers = connected()
             known = {each.name: NfsClient(each.address, each.opens, each.locks) for each in found if each.confirmed}
             if in_grace:
                 before = self._peer_file.load()
                 peers, known = peers | before.peers, {**known, **before.clients}
-                self._clients_before = self._clients_before or before.clients  # hactld was restarted
+                self.clients.previous = self.clients.previous or before.clients  # hactld was restarted
             self._peer_file.save(Seen(peers, known))
             self._peers, self._peers_before = peers, self._peers
         return self._status(in_grace, found)
@@ -349,50 +341,11 @@ class VolumeService:
     def grace_status(self) -> GraceStatus:
         self._namespace.enter()
         in_grace = self._server.in_grace()
-        return self._status(in_grace, self._count_clients(in_grace))
+        return self._status(in_grace, self.clients.count(in_grace))
 
-    def _count_clients(self, in_grace: bool | None) -> tuple[Client, ...]:
-        """The kernel lists everything that they have open. If that is much it takes long, and nfsd has to answer them
-        meanwhile: so it is not done all the time. But the end of grace depends on whether they make progress
-        (`fs/nfs/grace.py`), and on whether somebody who was evicted comes back."""
-        if not in_grace:
-            self._evicted.clear()
-        now_s = time.monotonic()
-        if now_s >= self._count_again_s or self._evicted or in_grace != self._counted_in_grace:
-            self._counted, self._counted_in_grace = self._server.clients(), in_grace
-            rest_s = (time.monotonic() - now_s) * _COUNT_REST
-            if in_grace:
-                left_s = self._grace_since_s + self.spec.grace_s - now_s
-                rest_s = min(rest_s, max(left_s - 2 * QUIET_S, min(left_s - 1, 1), 0))
-            self._count_again_s = now_s + rest_s
-        return self._counted
-
-    def _status(self, in_grace: bool | None, found: tuple[Client, ...]) -> GraceStatus:
+    def _status(self, in_grace: bool | None, counted: tuple[Client, ...]) -> GraceStatus:
         self._notices.tell(in_grace=bool(in_grace))
-        recorded = self._tracker.read() if in_grace else None
-        return clients.status(in_grace, recorded, found, self._clients_before, self._evicted)
-
-    def list_clients(self) -> list[ClientRow]:
-        """Those that nfsd has now, and those that it awaits after a takeover."""
-        self._namespace.enter()
-        in_grace = bool(self._server.in_grace())
-        recorded = self._tracker.read() if in_grace else None
-        return clients.rows(in_grace, recorded, self._count_clients(in_grace), self._clients_before)
-
-    def evict(self, name: bytes, silent_s: float) -> bool:
-        """Of a client that died: frees what it has open and locked, and waits for it no longer. False: nothing was
-        done, since it may have sent something in the last `silent_s` seconds (0 = that does not matter)."""
-        self._namespace.enter()
-        present = [each for each in self._server.clients() if each.name == name]
-        # The kernel counts whole seconds: 2 are more than 1.
-        if silent_s and any((each.silent_s or 0) - 1 < silent_s for each in present):
-            return False
-        for each in present:
-            self._server.expire(each)
-        if self._server.in_grace():
-            self._evicted.add(name)
-        self._count_again_s = 0.0
-        return True
+        return self.clients.status(in_grace, counted)
 
     def lease_s(self) -> int:
         """That of the clients now. The volume's label may have another one for the next server."""

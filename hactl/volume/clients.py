@@ -54,11 +54,11 @@ class Clients:
         return {"clients": [asdict(row) for row in await self._list(each)]}
 
     async def _list(self, each: LocalVolume) -> list[ClientRow]:
-        return await each.runtime.executor.on_service(lambda service: service.list_clients())
+        return await each.runtime.executor.on_service(lambda service: service.clients.rows())
 
     async def _evict(self, each: LocalVolume, client: str, silent_s: float, why: str) -> bool:
         name = client.encode("latin-1")
-        done = await each.runtime.executor.on_service(lambda service: service.evict(name, silent_s))
+        done = await each.runtime.executor.on_service(lambda service: service.clients.evict(name, silent_s))
         if done:
             self.background.log(
                 f"volume={each.label.volume} client {client!r} is dead, {why}: what it had locked is free"

@@ -58,10 +58,7 @@ class Served:
         monkeypatch.setattr(_fence_agent, "is_off", self._is_off)
 
     async def on_service(self, call: Callable[[Any], Any]) -> Any:
-        return call(self)
-
-    def list_clients(self) -> list[ClientRow]:
-        return list(self.rows)
+        return call(SimpleNamespace(clients=SimpleNamespace(rows=lambda: list(self.rows), evict=self.evict)))
 
     def evict(self, name: bytes, silent_s: float) -> bool:
         if silent_s and name.decode().endswith(self._alive or "-"):

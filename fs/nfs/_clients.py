@@ -1,0 +1,85 @@
+"""Counts, lists and evicts the clients of a volume's NFS server. `clients.py` interprets what is found."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+
+from fs.address._namespace import Namespace
+from fs.address.peers import NfsClient
+from fs.model import GraceStatus
+from fs.nfs import clients
+from fs.nfs._nfsd import Server
+from fs.nfs._tracking import Tracker
+from fs.nfs.clients import Client, ClientRow
+from fs.nfs.grace import QUIET_S
+
+_REST_FACTOR = 20
+"""A count is reused for this multiple of the time that it took."""
+
+
+class ClientRoster:
+    """The clients that nfsd has or awaits. Only the volume's worker thread may use it."""
+
+    def __init__(self, namespace: Namespace, server: Server, tracker: Tracker, grace_s: int) -> None:
+        self._namespace = namespace
+        self._server = server
+        self._tracker = tracker
+        self._grace_s = grace_s
+        self.previous: Mapping[bytes, NfsClient] = {}
+        """The clients as the previous server last recorded them."""
+        self._counted: tuple[Client, ...] = ()
+        self._counted_in_grace: bool | None = None
+        self._count_again_s = 0.0
+        self._grace_since_s = 0.0
+        self._evicted_in_grace: set[bytes] = set()
+
+    def begin_grace(self) -> None:
+        """Must be called when nfsd starts."""
+        self._evicted_in_grace, self._count_again_s, self._grace_since_s = set(), 0.0, time.monotonic()
+
+    def count(self, in_grace: bool | None) -> tuple[Client, ...]:
+        """Returns nfsd's clients, possibly from an earlier count.
+
+        The kernel lists every open file and lock, which can take long and delays nfsd. Counts are therefore frequent
+        only when the end of the grace period depends on them: on the clients' progress (`grace.py`), or on whether an
+        evicted client comes back."""
+        if not in_grace:
+            self._evicted_in_grace.clear()
+        now_s = time.monotonic()
+        if now_s >= self._count_again_s or self._evicted_in_grace or in_grace != self._counted_in_grace:
+            self._counted, self._counted_in_grace = self._server.clients(), in_grace
+            rest_s = (time.monotonic() - now_s) * _REST_FACTOR
+            if in_grace:
+                left_s = self._grace_since_s + self._grace_s - now_s
+                rest_s = min(rest_s, max(left_s - 2 * QUIET_S, min(left_s - 1, 1), 0))
+            self._count_again_s = now_s + rest_s
+        return self._counted
+
+    def status(self, in_grace: bool | None, counted: tuple[Client, ...]) -> GraceStatus:
+        recorded = self._tracker.read() if in_grace else None
+        return clients.status(in_grace, recorded, counted, self.previous, self._evicted_in_grace)
+
+    def rows(self) -> list[ClientRow]:
+        """Lists the clients that nfsd has now, and those that it awaits after a failover."""
+        self._namespace.enter()
+        in_grace = bool(self._server.in_grace())
+        recorded = self._tracker.read() if in_grace else None
+        return clients.rows(in_grace, recorded, self.count(in_grace), self.previous)
+
+    def evict(self, name: bytes, silent_s: float) -> bool:
+        """Frees the open files and locks of a dead client, and stops waiting for it.
+
+        Does nothing and returns False if the client may have sent something in the last `silent_s` seconds. With 0,
+        the client is evicted in any case."""
+        self._namespace.enter()
+        present = [client for client in self._server.clients() if client.name == name]
+        # The kernel counts whole seconds, so a reported 2 only means more than 1.
+        if silent_s and any((client.silent_s or 0) - 1 < silent_s for client in present):
+            return False
+        for client in present:
+            self._server.expire(client)
+        if self._server.in_grace():
+            self._evicted_in_grace.add(name)
+        self._count_again_s = 0.0
+        return True
