@@ -17,18 +17,12 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET, open_lun, path_states
-from fencing.devices._partitions import partition
+from fencing.devices._disk import open_lun, path_states
 from fencing.devices._scsi_paths import bring_back, retired
 from fencing.errors import some
 from fencing.label import MIRROR, SINCE, Disk, Label, age
 from fencing.port import Lun
 from fs._service import VolumeService
-from fs.model import VolumeSpec
-from fs.mount._mirror import MirrorDevice
-from fs.mount.record import Room
-from fs.nfs import grace
-from fs.stack import Stack
 from hactl.background import Background
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import ORDER_NONE, OrderNumber, VolumeReport
@@ -48,6 +42,7 @@ from hactl.volume.luns.disks import Disks
 from hactl.volume.luns.fenced_disk import FencedDisk
 from hactl.volume.luns.mirrored import MirroredDisk, device_of
 from hactl.volume.luns.redundancy import PathCounter
+from hactl.volume.luns.service_spec import service_settings, service_spec
 from hactl.volume.luns.sets import LunSet
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
@@ -58,8 +53,6 @@ TEND_EVERY_S = 2.0
 SCAN_EVERY_S = 5.0
 TAKING = frozenset({VolumePhase.MOUNTING, VolumePhase.EXPORTING, VolumePhase.WAITING})
 """Phases with a handle in which the state machine does not check the disk."""
-_ROOM = (RECORDS_OFFSET - LABEL_OFFSETS[0], RECORDS_END - RECORDS_OFFSET)
-"""In the partition of the label, which begins with that: offset and size of what is for `fs/mount/record.py`."""
 
 
 @dataclass(slots=True)
@@ -289,7 +282,8 @@ class Inventory:
             )
 
         def service() -> VolumeService:
-            return VolumeService(self._spec(mirror if mirrored else luns, replace(newest(), volume=label.volume)))
+            named, lifetime_s = replace(newest(), volume=label.volume), self.config.cluster.timing.gate_lifetime_s
+            return VolumeService(service_spec(mirror if mirrored else luns, named, lifetime_s, self.log))
 
         disk = make_disk(
             volume=label.volume,
@@ -309,7 +303,7 @@ class Inventory:
             executor=Executor(
                 disk=disk,
                 make_service=service,
-                settings=lambda: _served_by(newest()),
+                settings=lambda: service_settings(newest()),
                 records_apart=lambda: newest().records_apart,
                 gate=self.gate,
                 timeline=Timeline(node=self.config.me, clock=self.clock),
@@ -340,34 +334,6 @@ class Inventory:
             checked_s=self.clock.monotonic_s(),
         )
         return each
-
-    def _times(self, label: Label) -> tuple[int, int]:
-        """(lease, grace). Labels were written with any for a while: such a volume is served with times that hold."""
-        lease_s, grace_s = grace.corrected(label.lease_s, label.grace_s)
-        for wrong in grace.violations(label.lease_s, label.grace_s):
-            self.log(f"volume={label.volume} its label: {wrong}. Served with lease_s = {lease_s}, grace_s = {grace_s}")
-        return lease_s, grace_s
-
-    def _spec(self, on: LunSet | MirrorDevice, label: Label) -> VolumeSpec:
-        if isinstance(on, MirrorDevice):
-            stack, room = Stack.of("", label.volume, label.volume_uuid, (on.data,)), Room((on.records,), 0, _ROOM[1])
-        else:
-            stack, room = stack_of(label, on), Room(tuple(partition(each, 1) for each in on.devices.values()), *_ROOM)
-        lease_s, grace_s = self._times(label)
-        return VolumeSpec(
-            name=label.volume,
-            device=stack.device,
-            fstype=label.fstype,
-            address_cidr=label.address,
-            clients=label.clients,
-            lease_s=lease_s,
-            grace_s=grace_s,
-            threads=label.threads,
-            gate_lifetime_s=self.config.cluster.timing.gate_lifetime_s,
-            stack=stack,
-            first_name=label.first_name,
-            room=room,
-        )
 
     def standing_by(self) -> dict[str, tuple[str, ...]]:
         """The volumes that another node serves, or nobody: their devices here."""
@@ -498,21 +464,6 @@ class Inventory:
         """Close descriptors; what is served goes on being served."""
         for each in self.seen.values():
             each.runtime.executor.close()
-
-
-def _served_by(label: Label) -> tuple[object, ...]:
-    """What of the label its service is made from."""
-    settings = label.clients, label.lease_s, label.grace_s, label.threads, label.address
-    return *settings, label.joining, label.leaving
-
-
-def stack_of(label: Label, luns: LunSet) -> Stack:
-    """What joins these LUNs. ValueError if that is not known here. May wait for a path."""
-    parts = {wwid: partition(device, 2) for wwid, device in luns.devices.items()}
-    joining, leaving = (tuple(parts[wwid] for wwid in some if wwid in parts) for some in (label.joining, label.leaving))
-    kind = "" if label.stack == MIRROR else label.stack  # it is one from the next owner on
-    stack = Stack.of(kind, label.volume, label.volume_uuid, tuple(parts.values()))
-    return replace(stack, joining=joining, leaving=leaving)
 
 
 def _opened(devices: Mapping[str, str]) -> tuple[Lun, ...]:

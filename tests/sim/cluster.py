@@ -328,7 +328,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.luns.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
             "hactl.volume.inventory.open_lun": lambda device: open_lun(process().host, device),
             "hactl.volume.inventory.VolumeService": lambda spec: SimVolumeService(process().host, spec),
-            "hactl.volume.inventory.partition": lambda device, number: device,
+            "hactl.volume.luns.service_spec.partition": lambda device, number: device,
         }.items():
             stack.enter_context(patch(target, stand_in))
         try:

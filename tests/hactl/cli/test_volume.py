@@ -75,6 +75,14 @@ def test_a_volume_whose_disks_are_gone_is_forgotten(daemon: dict[str, Any], monk
     assert "run this command on n2" in run("volume", "remove", "v1", "--yes").output
 
 
+def test_a_volume_that_no_node_found_after_a_restart_is_forgotten(daemon, monkeypatch):
+    answer(daemon, {**STATE, "volumes": [], "missing_volumes": [{"name": "v1", "uuid": "u"}]})
+    daemon["stop-state"] = daemon["rescan"] = {"ok": True, "result": {}}
+    monkeypatch.setattr(stopped_commands, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
+    monkeypatch.setattr(offline, "disks", list)
+    assert "volume v1 is removed" in run("volume", "remove", "v1", "--yes").output
+
+
 def test_a_stop_that_no_node_can_record_is_not_reported_as_permanent(daemon: dict[str, Any]) -> None:
     answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "down", "server": None}]})
     daemon["stop"] = daemon["rescan"] = {"ok": True, "result": {}}

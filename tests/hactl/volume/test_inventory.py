@@ -25,7 +25,7 @@ from hactl.cluster.messages import OrderNumber, VolumeChange
 from hactl.errors import HaError
 from hactl.volume import admin, inventory
 from hactl.volume.inventory import Inventory
-from hactl.volume.luns import disks
+from hactl.volume.luns import disks, service_spec
 from hactl.volume.luns.fenced_disk import HandleLost
 from hactl.volume.luns.sets import LunSet
 from hactl.volume.record import Held, Records
@@ -57,7 +57,7 @@ class Disks:
         monkeypatch.setattr(disks, "look_at", self.look_at)
         monkeypatch.setattr(disks, "ANSWER_S", 0.05)
         monkeypatch.setattr(inventory, "open_lun", self.open)
-        monkeypatch.setattr(inventory, "partition", lambda device, number: f"{device}{number}")
+        monkeypatch.setattr(service_spec, "partition", lambda device, number: f"{device}{number}")
         monkeypatch.setattr(inventory, "VolumeService", lambda spec: SimpleNamespace(**IDLE_SERVICE))
 
     def listed(self) -> list[Disk]:
@@ -141,14 +141,15 @@ def held(label: Label = LABEL) -> Held:
 
 def test_a_label_with_a_grace_shorter_than_the_lease_is_served_with_one_that_holds(node: Inventory) -> None:
     log: list[str] = []
-    node.log = log.append
-    assert node._times(replace(LABEL, lease_s=60, grace_s=10)) == (60, 60)
+    label = replace(LABEL, lease_s=60, grace_s=10)
+    spec = service_spec.service_spec(LunSet(label=label, devices={"naa.1": "/dev/sda"}), label, 1, log.append)
+    assert (spec.lease_s, spec.grace_s) == (60, 60)
     assert "grace_s = 10 < lease_s = 60" in log[0]
 
 
 def test_records_lie_on_each_disk_since_any_may_be_replaced(node: Inventory) -> None:
     luns = LunSet(label=LABEL, devices={"naa.1": "/dev/sda", "naa.2": "/dev/sdb"})
-    room = node._spec(luns, luns.label).room
+    room = service_spec.service_spec(luns, luns.label, 1, print).room
     assert room.partitions == ("/dev/sda1", "/dev/sdb1")
     assert (LABEL_OFFSETS[0] + room.offset, room.size) == (RECORDS_OFFSET, RECORDS_END - RECORDS_OFFSET)
 
