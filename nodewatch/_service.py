@@ -1,4 +1,4 @@
-"""The process: one loop over the engine, hactld's socket and the clock, around the core. See `core.py` for what it
+"""The process: one loop over the engine, hactld's socket and the clock, around the core. See `core/` for what it
 decides.
 
 No asyncio: a plain epoll loop keeps the process small and its way from packet to answer short.
@@ -28,7 +28,7 @@ from nodewatch.config.parser import parse_config
 from nodewatch.consensus._stable import StableFile, StableWriter
 from nodewatch.consensus.membership import Change, ChangeRefused, change_from
 from nodewatch.consensus.stable import next_generation
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from nodewatch.engines._builtin import BuiltinEngine
 from nodewatch.engines._corosync import CorosyncEngine
 from nodewatch.engines._interface import Engine, EngineRefused, EngineUnreachable

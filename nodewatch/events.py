@@ -10,7 +10,8 @@ from nodewatch.config.cluster import ClusterConfig
 from nodewatch.consensus.membership import Change
 from nodewatch.consensus.stable import Stable
 from nodewatch.decode import FromAnyRelease
-from nodewatch.witness.rules import LunClaim, RaceCall
+from nodewatch.wire.heartbeat import LunClaim
+from nodewatch.witness.rules import RaceCall
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

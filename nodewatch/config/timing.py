@@ -65,7 +65,7 @@ class Timing:
 
     @property
     def quick_heartbeat_ms(self) -> int:
-        """Of nodes that are quick: `liveness/pace.py`. All releases must agree on these values, for R11 rests on what
+        """Of nodes that are quick: `core/pace.py`. All releases must agree on these values, for R11 rests on what
         the others take for the length of a quick lease."""
         return self.heartbeat_ms * 21 // 40  # 105 of 200: fewer than ten a second
 

@@ -50,8 +50,8 @@ def pack(to: Sequence[int], datagram: bytes) -> bytes:
 
 
 def unpack(message: bytes, me: int) -> bytes | None:
-    """The datagram in it; None if it is for others. What is no frame of ours comes back as it is: `wire/admission.py`
-    (`admission.py`) refuses and counts it."""
+    """The datagram in it; None if it is for others. What is no frame of ours comes back as it is:
+    `transport/admission.py` refuses and counts it."""
     if len(message) < _HEADER.size:
         return message
     magic, version, count = _HEADER.unpack_from(message)

@@ -15,7 +15,7 @@ from typing import Any
 
 from nodewatch import events as ev
 from nodewatch.decode import CONVERTER, structure
-from nodewatch.witness.rules import LunClaim
+from nodewatch.wire.heartbeat import LunClaim
 
 EPOCH_MAX = (1 << 32) - 1
 OWNER_MAX = 4095

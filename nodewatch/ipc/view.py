@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from nodewatch.decode import FromAnyRelease
+from nodewatch.lease.gates import GateState
 
 NodeState = Literal["alive", "overdue", "unheard"]
 """alive: heard within overdue_ms. overdue: was heard, then fell silent. unheard: not heard since this process
@@ -27,7 +28,6 @@ LinkState = Literal["up", "silent", "down", "unheard"]
 host's kernel says that it cannot work."""
 
 RoleName = Literal["leader", "candidate", "follower"]
-GateState = Literal["open", "closed"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,7 +112,7 @@ class NodeView(FromAnyRelease):
     config_version: int = 0
     """The version of its configuration; 0 while unheard."""
     quick: bool = False
-    """Its newest heartbeat promised a short lease: `liveness/pace.py`."""
+    """Its newest heartbeat promised a short lease: `core/pace.py`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

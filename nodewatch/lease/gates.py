@@ -12,9 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Literal
 
 from nodewatch.config.timing import ANSWER_MS, Timing
-from nodewatch.ipc.view import GateState
+
+GateState = Literal["open", "closed"]
 
 _CLOSE_AGAIN_MS = 100
 RENEWAL_MS = 25

@@ -1,1 +1,1 @@
-"""Who is silent, and on which link."""
+"""Whether the heartbeat links and hactld work on this host."""

@@ -1,1 +1,1 @@
-"""Sealed frames, what a heartbeat says, and which datagrams are believed."""
+"""Codecs: sealed frames, and the heartbeats and segments in them."""

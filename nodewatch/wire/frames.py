@@ -21,8 +21,8 @@ sender knows; each node sends in the newest that all others know (`Admission.com
 clear part and the stamp as they are, so that a node of a release too old or too new can be named.
 
 Replay: within a generation a window refuses what was seen. Frames of an older generation are refused. A
-*newer* generation is not believed before it names our own generation (`core.py`): recordings of earlier
-processes cannot do that.
+*newer* generation is not believed before it names our own generation (`transport/admission.py`): recordings of
+earlier processes cannot do that.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ keeps an idle node cheap.
 
     heartbeat   kind 1 | length of status 2 | number 4 | status | pulses
     delta       kind 1 | ...        the same in a large cluster: `delta.py`
-    segment     kind 1 | ...        a piece of a message from one hactld to another: `streams.py`
-    sighting    kind 1 | ...        "do you hear that node?", and the answer: `liveness/prober.py`
+    segment     kind 1 | ...        a piece of a message from one hactld to another: `transport/streams.py`
+    sighting    kind 1 | ...        "do you hear that node?", and the answer: `core/prober.py`
 """
 
 from __future__ import annotations
@@ -17,8 +17,6 @@ from __future__ import annotations
 import struct
 from enum import IntEnum
 from typing import Final, NamedTuple
-
-from nodewatch.witness.rules import LunClaim
 
 HEARTBEAT = 1
 SEGMENT = 2
@@ -95,6 +93,13 @@ class OrderKind(IntEnum):
     RESTORE = 2
     WITHDRAW = 3
     """End a revocation that was never confirmed."""
+
+
+class LunClaim(NamedTuple):
+    """What is known of one LUN of the witness. Owner 0 means that it has not been claimed since it was formatted."""
+
+    epoch: int
+    owner: int
 
 
 class PeerEntry(NamedTuple):

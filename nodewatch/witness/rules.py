@@ -50,7 +50,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple
+
+from nodewatch.wire.heartbeat import LunClaim
 
 WITNESS = 0
 """The witness among the node numbers."""
@@ -71,13 +72,6 @@ class Phase(StrEnum):
     RACING = "racing"
     USING = "using"
     LOST = "lost"
-
-
-class LunClaim(NamedTuple):
-    """What is known of one LUN. Owner 0: nobody claimed it since it was made."""
-
-    epoch: int
-    owner: int
 
 
 NOTHING = LunClaim(0, 0)

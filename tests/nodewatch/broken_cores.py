@@ -10,15 +10,12 @@ from unittest.mock import patch
 
 from nodewatch import events as ev
 from nodewatch.config.timing import Timing
-from nodewatch.consensus import changes
 from nodewatch.consensus.membership import Accepted, Membership
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
-from nodewatch.lease import revocation, serving
+from nodewatch.core import changes, pace, revocation, sender, serving
+from nodewatch.core.state import State
+from nodewatch.core.watch import NodeWatch
 from nodewatch.lease.gates import Gates
-from nodewatch.liveness import pace
-from nodewatch.state import State
-from nodewatch.wire import sender
 from nodewatch.wire.heartbeat import NodeStatus
 
 

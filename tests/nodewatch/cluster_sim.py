@@ -23,10 +23,10 @@ from nodewatch import events as ev
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.config.timing import Timing
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
+from nodewatch.core import revocation
+from nodewatch.core.state import State
+from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
-from nodewatch.lease import revocation
-from nodewatch.state import State
 from nodewatch.witness.rules import RaceCall
 from tests.nodewatch.witness.sim_witness import SimLun, WitnessAgent
 

@@ -12,7 +12,7 @@ import pytest
 
 from nodewatch import events as ev
 from nodewatch.config.timing import Timing
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from tests.nodewatch import broken_cores as broken
 from tests.nodewatch.cluster_sim import Simulation, Violation, run_links_seed, run_seed
 

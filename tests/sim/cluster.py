@@ -23,7 +23,7 @@ from hactl.volume.record import Held, Records
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.config.timing import Timing
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 
 from . import files
 from .checker import Checker

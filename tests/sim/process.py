@@ -28,7 +28,7 @@ from .loop import VirtualLoop, block
 from .world import Action, Violation, World
 
 if TYPE_CHECKING:
-    from nodewatch.core import NodeWatch
+    from nodewatch.core.watch import NodeWatch
 
     from .host import Host
 

@@ -25,7 +25,7 @@ from nodewatch import events as ev
 from nodewatch.config.cluster import VOTERS
 from nodewatch.config.parser import NODES_MAX
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from nodewatch.wire.frames import MAX_DATAGRAM
 
 from .cluster import Cluster, cluster_config, seams

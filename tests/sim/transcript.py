@@ -18,7 +18,7 @@ from hactl.volume.state_machine import LeaseChanged, StepFailed, Volume, VolumeE
 from nodewatch import events as ev
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
 
 from .cluster import Cluster, seams

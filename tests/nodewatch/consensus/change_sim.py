@@ -18,7 +18,7 @@ from dataclasses import replace
 from nodewatch import events as ev
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.consensus.membership import Accepted, Change, ChangeRefused
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
 from tests.nodewatch.cluster_sim import EVERYBODY, KEY, SimNode, Simulation, misfortune
 

@@ -15,7 +15,7 @@ import pytest
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.consensus.membership import NO_DIGEST, Change, ChangeRefused, Membership, change_from, next_keys
 from nodewatch.consensus.stable import Stable, from_text, to_text
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from tests.nodewatch import broken_cores as broken
 from tests.nodewatch.cluster_sim import Violation, cluster
 from tests.nodewatch.consensus.change_sim import ChangingSimulation, run_changing_seed

@@ -11,7 +11,7 @@ import pytest
 from nodewatch import events as ev
 from nodewatch.config.cluster import ConfigError
 from nodewatch.config.parser import NODES_MAX, parse_config
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
 from tests.nodewatch.cluster_sim import UUID, Simulation, Violation, _install_anew, cluster, run_misfortune
 from tests.nodewatch.consensus.change_sim import ChangingSimulation, run_changes

@@ -11,7 +11,7 @@ import pytest
 from nodewatch import events as ev
 from nodewatch.consensus.rejoin import OFF, PATIENCE_MS, Heard, Joined, Rejoin
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from tests.nodewatch.cluster_sim import SimNode, Simulation, Violation, run_lost_state_seed
 
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "18"))

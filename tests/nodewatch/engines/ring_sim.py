@@ -16,7 +16,7 @@ from typing import Any
 from nodewatch import events as ev
 from nodewatch.config.cluster import COROSYNC, ClusterConfig, NodeConfig
 from nodewatch.config.timing import PatientTiming
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from nodewatch.engines._corosync import CorosyncEngine
 from nodewatch.engines._cpg import Delivered, Item, MembersChanged, QuorumChanged, RingLost
 from nodewatch.engines.corosync import Facts, recommended

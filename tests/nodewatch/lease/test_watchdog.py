@@ -19,7 +19,7 @@ from nodewatch.config.cluster import ConfigError
 from nodewatch.config.options import Fencing
 from nodewatch.config.parser import parse_config
 from nodewatch.config.timing import Timing
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
 from nodewatch.lease import _watchdog
 from nodewatch.lease._watchdog import WatchdogDevice, WatchdogUnusable

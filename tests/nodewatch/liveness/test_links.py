@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from nodewatch import events as ev
+from nodewatch.core import sender
+from nodewatch.core.state import COUNTED, Route
 from nodewatch.ipc.view import LinkView, View
-from nodewatch.state import COUNTED, Route
-from nodewatch.wire import sender
 from nodewatch.wire.frames import REPLAYED, WRONG_SOURCE
 from nodewatch.wire.heartbeat import PeerEntry
 from tests.nodewatch.cluster_sim import SimNode, Simulation, new_state

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from nodewatch import events as ev
-from nodewatch.witness.rules import LunClaim, RaceCall
+from nodewatch.wire.heartbeat import LunClaim
+from nodewatch.witness.rules import RaceCall
 
 if TYPE_CHECKING:
     from .cluster_sim import SimNode

@@ -11,7 +11,7 @@ from nodewatch.config.cluster import ConfigError
 from nodewatch.config.parser import parse_config
 from nodewatch.config.timing import Timing
 from nodewatch.ipc.commands import event_of
-from nodewatch.wire.heartbeat import decode_status, encode_status
+from nodewatch.wire.heartbeat import LunClaim, decode_status, encode_status
 from nodewatch.witness.rules import (
     ANSWER_MS,
     FORCED_TERMS,
@@ -19,7 +19,6 @@ from nodewatch.witness.rules import (
     RETRY_MS,
     UNHEARD_PATIENCE_MS,
     Arbitration,
-    LunClaim,
     Phase,
     RaceCall,
     Situation,

@@ -11,11 +11,10 @@ from typing import Any
 import pytest
 
 from nodewatch import events as ev
-from nodewatch.core import NodeWatch
-from nodewatch.wire import sender
-from nodewatch.wire.heartbeat import HeartbeatFlag
-from nodewatch.witness import vote
-from nodewatch.witness.rules import Arbitration, LunClaim
+from nodewatch.core import sender, vote
+from nodewatch.core.watch import NodeWatch
+from nodewatch.wire.heartbeat import HeartbeatFlag, LunClaim
+from nodewatch.witness.rules import Arbitration
 from tests.nodewatch.broken_cores import Altered
 from tests.nodewatch.cluster_sim import Simulation, Violation, run_witness_seed
 from tests.nodewatch.witness.sim_witness import WitnessAgent

@@ -6,7 +6,7 @@ import pytest
 
 from nodewatch import events as ev
 from nodewatch.config.timing import Timing
-from nodewatch.liveness import pace
+from nodewatch.core import pace
 from tests.nodewatch.cluster_sim import SimNode, Simulation, new_state
 
 TIMING = Timing()

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from nodewatch import events as ev
-from nodewatch.consensus import joining
 from nodewatch.consensus.membership import NO_DIGEST
-from nodewatch.lease import revocation, serving
-from nodewatch.liveness import pace
-from nodewatch.liveness.prober import Probe
-from nodewatch.state import SELDOM_MS, Peer, State
+from nodewatch.core import joining, pace, revocation, serving, vote
+from nodewatch.core.prober import Probe
+from nodewatch.core.state import SELDOM_MS, Peer, State
 from nodewatch.wire.heartbeat import (
     MAX_AGE_MS,
     EntryFlag,
@@ -22,7 +20,6 @@ from nodewatch.wire.heartbeat import (
     encode_sighting,
     encode_status,
 )
-from nodewatch.witness import vote
 
 
 def beat(state: State, *, goodbye: bool = False) -> None:
@@ -53,7 +50,7 @@ def _due_peers(state: State) -> list[int]:
 
 
 def send_probes(state: State, probes: list[Probe]) -> None:
-    """P5 of `liveness/prober.py`."""
+    """P5 of `core/prober.py`."""
     if probes and state.spacing_ms > 1:
         for ping in (True, False):
             if to := tuple(probe.to for probe in probes if probe.message is None and probe.ping is ping):

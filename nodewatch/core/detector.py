@@ -7,7 +7,7 @@ What is found here moves work, it never makes anything safe: that is the lease's
 from __future__ import annotations
 
 from nodewatch import events as ev
-from nodewatch.state import FAR_MS, SELDOM_MS, Peer, State
+from nodewatch.core.state import FAR_MS, SELDOM_MS, Peer, State
 from nodewatch.wire.heartbeat import EntryFlag
 
 

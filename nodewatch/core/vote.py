@@ -1,4 +1,4 @@
-"""How this node claims the witness and uses its vote: the rules of `rules.py`, on what is heard."""
+"""How this node claims the witness and uses its vote: the rules of `witness/rules.py`, on what is heard."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Collection
 
 from nodewatch import events as ev
 from nodewatch.config.cluster import NodeConfig
-from nodewatch.lease import revocation, serving
-from nodewatch.state import FAR_MS, Peer, State
+from nodewatch.core import revocation, serving
+from nodewatch.core.state import FAR_MS, Peer, State
 from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, HeartbeatFlag
 from nodewatch.witness.rules import WITNESS, Phase, RaceCall, Situation
 
@@ -18,7 +18,7 @@ def take_status(state: State, peer: Peer) -> None:
     """The peer reports something new."""
     status = peer.status
     if status is not None and state.arbitration.configured:
-        # Who lost its state does not know which revocations stood under a claim of its own (J1 of `rejoin.py`).
+        # Who lost its state does not know which revocations stood under a claim of its own (rule J1).
         uses = bool(status.flags & (HeartbeatFlag.USES_WITNESS | HeartbeatFlag.WITHOUT_STATE))
         state.arbitration.heard(peer.number, uses=uses, claims=status.witness, now_ms=state.now_ms)
 

@@ -9,15 +9,15 @@ import pytest
 
 from nodewatch import events as ev
 from nodewatch.config.timing import ANSWER_MS
+from nodewatch.core.revocation import UNHEARD_PATIENCE_MS
+from nodewatch.core.state import UNDELIVERED
 from nodewatch.decode import structure
 from nodewatch.ipc.view import View, encode_view
-from nodewatch.lease.revocation import UNHEARD_PATIENCE_MS
-from nodewatch.state import UNDELIVERED
 from tests.nodewatch.cluster_sim import SimNode, Simulation
 
 
 def settled(nodes: int = 3) -> Simulation:
-    """Of patient nodes; `liveness/test_pace.py` has quick ones."""
+    """Of patient nodes; `test_pace.py` has quick ones."""
     sim = Simulation(3, nodes=nodes, exact_kernels=0.0)
     sim.run_until(5000)
     assert sim.settled() is None, sim.settled()

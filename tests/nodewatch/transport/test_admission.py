@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from nodewatch import events as ev
 from nodewatch.config.cluster import NodeConfig
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
+from nodewatch.core.watch import NodeWatch
+from nodewatch.transport.admission import CONFLICT_SHOWN_MS, LOOK_EVERY_MS, Admission, Admitted
 from nodewatch.wire import frames
-from nodewatch.wire.admission import CONFLICT_SHOWN_MS, LOOK_EVERY_MS, Admission, Admitted
 from nodewatch.wire.frames import Cipher
 from nodewatch.wire.heartbeat import (
     NodeStatus,

@@ -1,13 +1,13 @@
-"""How this node changes its configuration while it runs: the rules of `membership.py`, on what is heard."""
+"""How this node changes its configuration while it runs: the rules of `consensus/membership.py`, on what is heard."""
 
 from __future__ import annotations
 
 from nodewatch import events as ev
 from nodewatch.config.quorum import majority
 from nodewatch.consensus.membership import ChangeRefused
-from nodewatch.lease.revocation import UNHEARD_PATIENCE_MS
-from nodewatch.liveness import prober
-from nodewatch.state import State
+from nodewatch.core import prober
+from nodewatch.core.revocation import UNHEARD_PATIENCE_MS
+from nodewatch.core.state import State
 from nodewatch.wire.frames import Cipher
 from nodewatch.witness.rules import WITNESS
 

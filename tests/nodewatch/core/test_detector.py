@@ -5,9 +5,9 @@ from __future__ import annotations
 from nodewatch import events as ev
 from nodewatch.config.timing import Timing
 from nodewatch.consensus.stable import Stable
-from nodewatch.core import NodeWatch
-from nodewatch.liveness import detector
-from nodewatch.state import FAR_MS, Peer
+from nodewatch.core import detector
+from nodewatch.core.state import FAR_MS, Peer
+from nodewatch.core.watch import NodeWatch
 from tests.nodewatch.cluster_sim import KEY, cluster
 
 TIMING = Timing(heartbeat_ms=200, overdue_ms=800, gate_lifetime_s=1, gate_slack_ms=250)

@@ -1,8 +1,7 @@
 """What node watch knows: one `State`, and in it one `Peer` for every other node.
 
-`core.py` makes the state and, at each event, hands it to the functions of the subjects concerned: `wire/` receives and
-sends, `liveness/` notices who is silent, `consensus/` elects, joins and changes the configuration, `lease/` decides who
-may serve, `witness/` uses the tie-breaker. They read and change it; nobody else keeps a reference to its parts.
+`watch.py` creates the state and passes it to the other modules of this package, which change it in place. No module
+outside this package imports it.
 
 All times are milliseconds of this node's clock.
 """
@@ -19,13 +18,14 @@ from nodewatch.consensus.election import Claim, Election
 from nodewatch.consensus.membership import Membership
 from nodewatch.consensus.rejoin import Rejoin
 from nodewatch.consensus.stable import Stable
-from nodewatch.ipc.view import GateState, NodeState
-from nodewatch.lease.gates import Gates
+from nodewatch.ipc.view import NodeState
+from nodewatch.lease.gates import Gates, GateState
 from nodewatch.lease.own import OwnLease
 from nodewatch.lease.promises import Promises, RevocationTable
 from nodewatch.lease.watchdog import Watchdog
 from nodewatch.liveness.daemon import DaemonWatch
-from nodewatch.wire.admission import Admission
+from nodewatch.transport.admission import Admission
+from nodewatch.transport.streams import Inbox, Outbox
 from nodewatch.wire.delta import ReceivedTable, SentTable
 from nodewatch.wire.frames import Cipher
 from nodewatch.wire.heartbeat import (
@@ -39,7 +39,6 @@ from nodewatch.wire.heartbeat import (
     Role,
     decode_status,
 )
-from nodewatch.wire.streams import Inbox, Outbox
 from nodewatch.witness.rules import Arbitration
 
 FAR_MS = 1 << 60
@@ -87,7 +86,7 @@ class Route:
 
 @dataclass(slots=True, eq=False)
 class Silence:
-    """How a peer's newest silence was probed: `liveness/prober.py`."""
+    """How a peer's newest silence was probed: `core/prober.py`."""
 
     ident: int
     asked_ms: int
@@ -301,7 +300,7 @@ class State:
     """Those of them that are."""
     admission: Admission
     overdue_ms: int
-    """Silence that makes a node overdue: `liveness/pace.py`."""
+    """Silence that makes a node overdue: `core/pace.py`."""
     quick: bool = False
     """The newest heartbeat promised R11."""
     calm_from_ms: int
@@ -317,7 +316,7 @@ class State:
     down: dict[int, str] = field(default_factory=dict)
     """Links that cannot work, as this host's kernel says, and why."""
 
-    # Probes: `liveness/prober.py`
+    # Probes: `core/prober.py`
     suspect_ms: int
     """Who is silent for so long is probed."""
     probes: int = 0
@@ -359,7 +358,7 @@ class State:
     stopping: bool = False
     watchdog: Watchdog | None
 
-    # Sending: `wire/sender.py`
+    # Sending: `core/sender.py`
     cipher: Cipher
     sent_table: SentTable | None = None
     """With non-voters in the cluster; else heartbeats are whole."""

@@ -8,9 +8,9 @@ import pytest
 
 from nodewatch import events as ev
 from nodewatch.config.timing import Timing
-from nodewatch.liveness import detector, prober
-from nodewatch.liveness.prober import Probe
-from nodewatch.state import FAR_MS, State
+from nodewatch.core import detector, prober
+from nodewatch.core.prober import Probe
+from nodewatch.core.state import FAR_MS, State
 from nodewatch.wire import heartbeat as wire
 from nodewatch.wire.frames import Cipher, parse_header
 from nodewatch.wire.heartbeat import SIGHTING_REQUEST, Sighting, SightingRequest, kind_of

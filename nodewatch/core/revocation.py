@@ -1,16 +1,15 @@
-"""How nodes lose the right to serve, and get it back: rules R5 to R8 of `own.py`, on what is heard.
+"""How nodes lose the right to serve, and get it back: rules R5 to R8 of `lease/own.py`, on what is heard.
 
-The orders and promises, and how they count, are in `promises.py`.
+The orders and promises, and how they count, are in `lease/promises.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nodewatch.lease import serving
+from nodewatch.core import detector, serving
+from nodewatch.core.state import Peer, State
 from nodewatch.lease.promises import Promise, RevocationTable, make_mark
-from nodewatch.liveness import detector
-from nodewatch.state import Peer, State
 from nodewatch.wire.heartbeat import EntryFlag, OrderKind, RevocationOrder, Role, pulse_at
 from nodewatch.witness.rules import THE_WITNESS, WITNESS
 
@@ -201,7 +200,7 @@ def _apply_to_self(state: State, order: RevocationOrder) -> None:
 
 
 def promise_all(state: State, numbers: Iterable[int], term: int) -> None:
-    """J5 of `rejoin.py`: under a mark newer than all before `term`, and older than those of its leader."""
+    """J5 of `consensus/rejoin.py`: under a mark newer than all before `term`, and older than those of its leader."""
     mark = make_mark(term, 0)
     for number in numbers if state.me.voter else ():
         state.promises.held[number] = Promise(first=mark, mark=mark, ref_ms=state.start_ms, free=False)

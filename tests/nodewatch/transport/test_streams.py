@@ -7,7 +7,7 @@ import random
 import pytest
 
 from nodewatch.config.timing import Timing
-from nodewatch.wire.streams import GIVE_UP_MS, MAX_MESSAGE, RESEND_MS, Inbox, Outbox
+from nodewatch.transport.streams import GIVE_UP_MS, MAX_MESSAGE, RESEND_MS, Inbox, Outbox
 
 TIMING = Timing(heartbeat_ms=200, overdue_ms=800, gate_lifetime_s=1, gate_slack_ms=250)
 

@@ -1,12 +1,12 @@
-"""May this node serve? And what follows for its gates and for the watchdog: rules R3, R4, R7 and R9 of `own.py`."""
+"""Decides whether this node may serve, and drives its gates and watchdog: R3, R4, R7 and R9 of `lease/own.py`."""
 
 from __future__ import annotations
 
 from nodewatch import events as ev
+from nodewatch.core import pace
+from nodewatch.core.state import FAR_MS, State
 from nodewatch.lease.gates import RENEWAL_MS
 from nodewatch.lease.watchdog import Condition, Watchdog
-from nodewatch.liveness import pace
-from nodewatch.state import FAR_MS, State
 from nodewatch.wire.heartbeat import DaemonStatus
 
 
@@ -81,7 +81,7 @@ def take_renewed(state: State, event: ev.GatesRenewed) -> None:
 
 
 def condition(state: State, watchdog: Watchdog) -> Condition:
-    """What the rules of `watchdog.py` look at."""
+    """What the rules of `lease/watchdog.py` look at."""
     return Condition(
         lease=state.now_ms < state.lease.end_ms and not must_not_serve(state),
         shut=state.gates.all_shut(state.now_ms),

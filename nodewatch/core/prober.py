@@ -20,15 +20,15 @@ Rules
       asked by everybody, and would be later still if it made one for each.
 
 How often packet loss alone makes a healthy node overdue: docs/nodewatch.md computes it, and
-tests/nodewatch/liveness/test_prober.py computes it again and measures it in the simulation.
+tests/nodewatch/core/test_prober.py computes it again and measures it in the simulation.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from nodewatch.liveness import detector
-from nodewatch.state import FAR_MS, Favour, Peer, Reminder, Silence, State
+from nodewatch.core import detector
+from nodewatch.core.state import FAR_MS, Favour, Peer, Reminder, Silence, State
 from nodewatch.wire.heartbeat import Sighting, SightingRequest
 
 HELPERS = 2

@@ -25,26 +25,33 @@ from typing import assert_never
 from nodewatch import events as ev
 from nodewatch.config.cluster import BUILTIN, ClusterConfig, NodeConfig
 from nodewatch.config.quorum import majority
-from nodewatch.consensus import changes, joining
 from nodewatch.consensus.election import Election, Observed
 from nodewatch.consensus.membership import Membership
 from nodewatch.consensus.rejoin import Rejoin
 from nodewatch.consensus.stable import Stable
-from nodewatch.ipc import snapshot
+from nodewatch.core import (
+    changes,
+    detector,
+    joining,
+    pace,
+    prober,
+    receiver,
+    revocation,
+    sender,
+    serving,
+    snapshot,
+    vote,
+)
+from nodewatch.core.state import FAR_MS, State
 from nodewatch.ipc.view import View
-from nodewatch.lease import revocation, serving
 from nodewatch.lease.gates import Gates
 from nodewatch.lease.own import OwnLease
 from nodewatch.lease.promises import Promises, RevocationTable
 from nodewatch.lease.watchdog import Watchdog
-from nodewatch.liveness import detector, pace, prober
 from nodewatch.liveness.daemon import DaemonWatch
-from nodewatch.state import FAR_MS, State
-from nodewatch.wire import receiver, sender
-from nodewatch.wire.admission import Admission
+from nodewatch.transport.admission import Admission
 from nodewatch.wire.frames import Cipher
 from nodewatch.wire.heartbeat import DaemonStatus, Role
-from nodewatch.witness import vote
 from nodewatch.witness.rules import Arbitration
 
 PUBLISH_MS = 1000

@@ -1,15 +1,13 @@
-"""How this node takes part with or without state: the rules of `rejoin.py`, on what is heard."""
+"""How this node takes part with or without state: the rules of `consensus/rejoin.py`, on what is heard."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 from nodewatch import events as ev
-from nodewatch.consensus import changes
 from nodewatch.consensus.rejoin import OFF, Heard, Joined, Rejoin
-from nodewatch.lease import revocation
-from nodewatch.liveness import detector
-from nodewatch.state import Peer, State
+from nodewatch.core import changes, detector, revocation
+from nodewatch.core.state import Peer, State
 from nodewatch.wire.heartbeat import EntryFlag, HeartbeatFlag, NodeStatus
 
 

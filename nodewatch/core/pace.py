@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from nodewatch.config.cluster import BUILTIN
 from nodewatch.config.timing import ANSWER_MS
-from nodewatch.state import State
+from nodewatch.core.state import State
 
 CALM_MS = 20_000
 LOSS_PERCENT = 5

@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, cast
 
-from nodewatch.consensus import joining
+from nodewatch.core import detector, joining, revocation, serving, vote
+from nodewatch.core.state import Peer, State
 from nodewatch.ipc.view import ConfigView, DaemonState, LinkState, LinkView, NodeView, ProbeView, RoleName, View
-from nodewatch.lease import revocation, serving
-from nodewatch.liveness import detector
-from nodewatch.state import Peer, State
 from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, Role
-from nodewatch.witness import vote
 
 ROLE_NAMES: dict[int, RoleName] = {
     Role.FOLLOWER: "follower",

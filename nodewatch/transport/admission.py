@@ -1,9 +1,9 @@
 """Authenticates datagrams and rejects replays. Everything that comes from the network passes here first.
 
 Cheap checks come first, so that a flood of forged datagrams costs little: the source address, which must be the one
-that the sender has on that link; then the stamp (`frames.py`); then whether it was seen before. Only then is a datagram
-opened. A few of the rejected ones are looked at all the same, LOOK_EVERY_MS apart: they may show a mistake of the
-configuration.
+that the sender has on that link; then the stamp (`wire/frames.py`); then whether it was seen before. Only then is a
+datagram opened. A few of the rejected ones are looked at all the same, LOOK_EVERY_MS apart: they may show a mistake of
+the configuration.
 
 A peer's *session* is one process of it. A frame of a newer generation opens a pending session, which becomes
 the present one as soon as such a frame names our own generation and a heartbeat that we sent: only a process

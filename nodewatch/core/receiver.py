@@ -1,14 +1,12 @@
-"""What comes from the network, taken into the state. `admission.py` has said whether it is to be believed."""
+"""Applies the datagrams that `transport/admission.py` accepts to the state."""
 
 from __future__ import annotations
 
 from nodewatch import events as ev
-from nodewatch.consensus import joining
-from nodewatch.lease import revocation
-from nodewatch.liveness import detector, pace, prober
-from nodewatch.state import Peer, State
-from nodewatch.wire import sender
-from nodewatch.wire.admission import Admitted, Copy
+from nodewatch.core import detector, joining, pace, prober, revocation, sender, vote
+from nodewatch.core.state import Peer, State
+from nodewatch.transport.admission import Admitted, Copy
+from nodewatch.transport.streams import ACK_AT_ONCE
 from nodewatch.wire.frames import MALFORMED
 from nodewatch.wire.heartbeat import (
     DELTA_PING,
@@ -27,8 +25,6 @@ from nodewatch.wire.heartbeat import (
     pulse_at,
     split_heartbeat,
 )
-from nodewatch.wire.streams import ACK_AT_ONCE
-from nodewatch.witness import vote
 from nodewatch.witness.rules import WITNESS
 
 

@@ -1,0 +1,1 @@
+"""`NodeWatch`, its `State`, and every function that reads or changes that state."""

@@ -1,0 +1,1 @@
+"""Sessions with peers: which datagrams are accepted, and ordered delivery of messages between the daemons."""
