@@ -14,16 +14,16 @@ from nodewatch.witness.rules import WITNESS
 
 def lead(state: State) -> None:
     """The leader's part in the change that is under way."""
-    membership, term = state.membership, state.election.term
+    membership, term = state.membership, state.consensus.election.term
     before = membership.accepted_by, membership.chosen_ms, membership.blocked, membership.must_take
     membership.lead(
         state.now_ms,
         term,
-        durable_term=state.durable.term,
-        durable=state.durable.accepted,
+        durable_term=state.consensus.durable.term,
+        durable=state.consensus.durable.accepted,
         heard={n: peer.status for n, peer in state.peers.items() if peer.status is not None and state.counts(peer)},
         needed=state.needed,
-        revocations_settled=state.table.settled(),
+        revocations_settled=state.revocation.table.settled(),
     )
     if before != (membership.accepted_by, membership.chosen_ms, membership.blocked, membership.must_take):
         state.changed = True
@@ -33,7 +33,7 @@ def lead(state: State) -> None:
 
 def take_proposal(state: State, event: ev.ChangeProposed | ev.ChangeOffered) -> None:
     """This node leads and its hactld proposes a change, or the leader's hactld offers one."""
-    election, membership, version = state.election, state.membership, event.change.version
+    election, membership, version = state.consensus.election, state.membership, event.change.version
     try:
         if isinstance(event, ev.ChangeOffered):
             refusal = "" if event.term == election.term and election.leader else "it is not of the present leader"
@@ -49,7 +49,7 @@ def take_proposal(state: State, event: ev.ChangeProposed | ev.ChangeOffered) -> 
         state.log(f"configuration version={version} refused: {error}")
         return
     state.log(f"configuration version={version} accepted term={election.term}")
-    state.election = election.spend_vote()
+    state.consensus.election = election.spend_vote()
     look_again(state)
 
 
@@ -78,15 +78,17 @@ def make(state: State, event: ev.ChangeMade) -> None:
         prober.forget(state, number)
     state.add_peers()
     if event.change.add is not None:
-        state.patience_ends_ms = now + UNHEARD_PATIENCE_MS
+        state.revocation.patience_ends_ms = now + UNHEARD_PATIENCE_MS
     state.needed = majority(config.votes)
-    state.cipher = Cipher(event.keys[0], config.uuid, state.me.number, state.generation)
+    state.sending.cipher = Cipher(event.keys[0], config.uuid, state.me.number, state.generation)
     state.admission.configure(event.keys, [peer.config for peer in peers.values()])
-    state.election = state.election.configure(state.needed, members, now)
-    state.promises.held = {number: promise for number, promise in state.promises.held.items() if number in members}
-    state.table.configure(state.needed, voters)
-    state.lease.configure(state.lease_votes, voters)
-    state.arbitration.needed = state.needed
+    state.consensus.election = state.consensus.election.configure(state.needed, members, now)
+    state.revocation.promises.held = {
+        number: promise for number, promise in state.revocation.promises.held.items() if number in members
+    }
+    state.revocation.table.configure(state.needed, voters)
+    state.serving.lease.configure(state.lease_votes, voters)
+    state.consensus.arbitration.needed = state.needed
     state.log(f"configuration version={config.version} nodes={','.join(node.name for node in config.nodes)}")
     state.effects.append(ev.Configured(config=config))
     look_again(state)

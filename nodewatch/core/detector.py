@@ -7,20 +7,21 @@ What is found here moves work, it never makes anything safe: that is the lease's
 from __future__ import annotations
 
 from nodewatch import events as ev
-from nodewatch.core.state import FAR_MS, SELDOM_MS, Peer, State
+from nodewatch.core.peer import SELDOM_MS, Peer
+from nodewatch.core.state import FAR_MS, State
 from nodewatch.wire.heartbeat import EntryFlag
 
 
 def excuse(state: State, stall_ms: int) -> None:
     """This process did not run for so long beyond the ordinary: everybody gets two heartbeats' time to be heard, and
     beats of hactld may be waiting, too."""
-    state.excused_until_ms = state.now_ms + 2 * state.timing.heartbeat_ms
-    state.daemon.excuse(stall_ms)
+    state.liveness.excused_until_ms = state.now_ms + 2 * state.timing.heartbeat_ms
+    state.daemon.watch.excuse(stall_ms)
 
 
 def absent(state: State, peer: Peer) -> bool:
     """The engine says that it is not there."""
-    return state.present is not None and peer.number not in state.present
+    return state.liveness.present is not None and peer.number not in state.liveness.present
 
 
 def hear_again(state: State, peer: Peer) -> None:
@@ -42,8 +43,8 @@ def take_group(state: State, event: ev.GroupChanged) -> None:
     """All send a heartbeat now, and once more when they heard each other: leases that bridged the change are
     renewed."""
     state.announce()
-    state.again_ms = event.now_ms + state.timing.heartbeat_ms // 4
-    state.present, state.quorate = event.present, event.quorate
+    state.sending.again_ms = event.now_ms + state.timing.heartbeat_ms // 4
+    state.liveness.present, state.liveness.quorate = event.present, event.quorate
     for peer in state.peers.values():
         if peer.alive and absent(state, peer):
             peer.overdue = True
@@ -53,11 +54,11 @@ def take_group(state: State, event: ev.GroupChanged) -> None:
 def find_overdue(state: State) -> None:
     """Whose silence has just become too long?"""
     now = state.now_ms
-    if now < state.excused_until_ms:
+    if now < state.liveness.excused_until_ms:
         return
     for peer in state.peers.values():
         silence_ms = peer.silent_ms(now)
-        if silence_ms is not None and not peer.overdue and silence_ms >= peer.limit_ms(state.overdue_ms):
+        if silence_ms is not None and not peer.overdue and silence_ms >= peer.limit_ms(state.liveness.overdue_ms):
             peer.overdue = True
             state.announce_of(peer, f"alive->overdue cause=silence of {silence_ms} ms")
 
@@ -87,8 +88,8 @@ def silent_since_ms(state: State) -> int:
 
 def deadline_ms(state: State) -> int:
     """When the next peer may become overdue."""
-    at_ms = silent_since_ms(state) + state.overdue_ms
+    at_ms = silent_since_ms(state) + state.liveness.overdue_ms
     for peer in () if state.me.voter else state.peers.values():
         if peer.heard_ms is not None and not peer.overdue and peer.heard_ms + SELDOM_MS < at_ms:
-            at_ms = min(at_ms, peer.heard_ms + peer.limit_ms(state.overdue_ms))
-    return min(FAR_MS, max(at_ms, state.excused_until_ms))
+            at_ms = min(at_ms, peer.heard_ms + peer.limit_ms(state.liveness.overdue_ms))
+    return min(FAR_MS, max(at_ms, state.liveness.excused_until_ms))

@@ -7,7 +7,8 @@ from dataclasses import replace
 from nodewatch import events as ev
 from nodewatch.consensus.rejoin import OFF, Heard, Joined, Rejoin
 from nodewatch.core import changes, detector, revocation
-from nodewatch.core.state import Peer, State
+from nodewatch.core.peer import Peer
+from nodewatch.core.state import State
 from nodewatch.wire.heartbeat import EntryFlag, HeartbeatFlag, NodeStatus
 
 
@@ -15,22 +16,22 @@ def take_status(state: State, peer: Peer, before: NodeStatus | None) -> None:
     """What a heartbeat says of its sender's state, and of mine."""
     status, name = peer.status, peer.config.name
     assert status is not None
-    state.declared_off.discard(peer.number)
+    state.consensus.declared_off.discard(peer.number)
     if peer.stateless_ms is not None and (before is None or not before.flags & HeartbeatFlag.WITHOUT_STATE):
-        state.table.forget(peer.number)
+        state.revocation.table.forget(peer.number)
         state.membership.forget(peer.number)
         if state.has_state:
             state.log(f"node={name} has no state: it grants nothing yet")
     if peer.my_entry is not None and peer.my_entry.flags & EntryFlag.WENT_BACK:
-        if state.rejoin is None:
+        if state.consensus.rejoin is None:
             state.log(f"this node's state is older than what it reported to {name}: was it restored?", serious=True)
-            state.rejoin = Rejoin(state.now_ms)
+            state.consensus.rejoin = Rejoin(state.now_ms)
             changes.look_again(state)
-    elif state.rejoin is not None and status.config_version >= state.membership.config.version:
-        state.rejoin.heard[peer.number] = Heard(status.term, peer.stateless_ms is None)
+    elif state.consensus.rejoin is not None and status.config_version >= state.membership.config.version:
+        state.consensus.rejoin.heard[peer.number] = Heard(status.term, peer.stateless_ms is None)
         for entry in status.entries:
             if entry.flags & EntryFlag.OFF and entry.number in state.peers:
-                state.rejoin.heard.setdefault(entry.number, OFF)
+                state.consensus.rejoin.heard.setdefault(entry.number, OFF)
 
 
 def declare_off(state: State, names: tuple[str, ...]) -> None:
@@ -38,13 +39,13 @@ def declare_off(state: State, names: tuple[str, ...]) -> None:
     peers = {peer.config.name: peer for peer in state.peers.values()}
     heard = [name for name in names if name in peers and peers[name].number in detector.heard_by(state)]
     silent = all(name in peers and peers[name].status is None for name in names)
-    if state.rejoin is None or heard or not silent:
+    if state.consensus.rejoin is None or heard or not silent:
         state.log(f"ignored that {', '.join(names)} are off: {', '.join(heard) or 'nobody waits for them'}", True)
         return
     state.log(f"the operator says that {', '.join(names)} are off", serious=True)
     for number in [peers[name].number for name in names]:
-        state.declared_off.add(number)
-        state.rejoin.heard[number] = OFF
+        state.consensus.declared_off.add(number)
+        state.consensus.rejoin.heard[number] = OFF
     state.announce()
 
 
@@ -54,7 +55,7 @@ def awaited(state: State) -> list[int]:
 
 
 def try_to_join(state: State, rejoin: Rejoin) -> None:
-    election = state.election
+    election = state.consensus.election
     leader = state.peers.get(election.leader)
     entry = None if leader is None else leader.my_entry
     vouched = entry is not None and bool(entry.flags & EntryFlag.VOUCHED)
@@ -64,10 +65,10 @@ def try_to_join(state: State, rejoin: Rejoin) -> None:
 
 
 def _join(state: State, joined: Joined) -> None:
-    state.rejoin = None
-    if joined.term > state.election.term:
-        state.election = replace(state.election, term=joined.term, voted_for=state.me.number)
-    state.election = state.election.spend_vote()
+    state.consensus.rejoin = None
+    if joined.term > state.consensus.election.term:
+        state.consensus.election = replace(state.consensus.election, term=joined.term, voted_for=state.me.number)
+    state.consensus.election = state.consensus.election.spend_vote()
     revocation.promise_all(state, joined.revoked, joined.term)
     state.changed = True
     state.log(f"this node takes part from now on: {joined.why}")
@@ -81,12 +82,12 @@ def vouches(state: State, peer: Peer) -> bool:
         and peer.status.digest == state.membership.digest
         and state.membership.chosen_ms is None
         and state.leads
-        and state.lease.acknowledged(peer.stateless_ms + 1, witness=True)
+        and state.serving.lease.acknowledged(peer.stateless_ms + 1, witness=True)
     )
 
 
 def start_anew(state: State, why: str) -> None:
-    if not state.stopping:
-        state.stopping = state.unsettled = True
+    if not state.serving.stopping:
+        state.serving.stopping = state.unsettled = True
         state.log(f"{why}: this machine was restored from a snapshot; node watch starts anew", serious=True)
         state.effects.append(ev.StartAnew())

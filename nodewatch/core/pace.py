@@ -28,7 +28,7 @@ def beat_ms(state: State) -> int:
 
 def present_beat_ms(state: State) -> int:
     """What the newest heartbeat promised."""
-    return state.timing.quick_heartbeat_ms if state.quick else state.timing.heartbeat_ms
+    return state.timing.quick_heartbeat_ms if state.liveness.quick else state.timing.heartbeat_ms
 
 
 def lease_ms(state: State) -> int:
@@ -40,46 +40,48 @@ def _hurries(state: State) -> bool:
     """May this node be quick? It says so once every longer lease has run out."""
     config = state.membership.config
     return (
-        state.exact_gates
+        state.serving.exact_gates
         and state.timing.can_be_quick
         and config.engine == BUILTIN
         and not config.witness
-        and state.now_ms >= state.calm_from_ms
-        and state.gates.exact(state.now_ms)
+        and state.now_ms >= state.liveness.calm_from_ms
+        and state.serving.gates.exact(state.now_ms)
     )
 
 
 def is_quick(state: State) -> bool:
     """R11, for the heartbeat that leaves now: no lease and no gate lasts longer."""
-    latest_ms = max(state.lease.latest_ms, state.gates.latest_ms())
+    latest_ms = max(state.serving.lease.latest_ms, state.serving.gates.latest_ms())
     return _hurries(state) and latest_ms <= state.now_ms + state.timing.quick_lease_ms
 
 
 def late_ms(state: State) -> int:
     """When an acknowledgement is missing: it comes up to two heartbeats after what it acknowledges has left."""
-    return state.lease.proven_ms + present_beat_ms(state) * 5 // 2
+    return state.serving.lease.proven_ms + present_beat_ms(state) * 5 // 2
 
 
 def answer_ms(state: State) -> int:
     """So long before its lease ends a node takes no more requests. A quick one has less to spare."""
-    return ANSWER_MS // 2 if state.lease.end_ms - state.lease.proven_ms < state.timing.lease_ms else ANSWER_MS
+    lease = state.serving.lease
+    return ANSWER_MS // 2 if lease.end_ms - lease.proven_ms < state.timing.lease_ms else ANSWER_MS
 
 
 def look(state: State, stall_ms: int) -> None:
     """Was this node nearly cut off? `stall_ms`: for so long it did not run itself."""
-    if state.lease.end_ms and state.now_ms >= late_ms(state) + state.timing.quick_heartbeat_ms // 4:
+    if state.serving.lease.end_ms and state.now_ms >= late_ms(state) + state.timing.quick_heartbeat_ms // 4:
         _disturb(state, "an acknowledgement is missing")
     elif stall_ms >= state.timing.overdue_ms // 2:
         _disturb(state, f"did not run for {stall_ms} ms")
 
 
 def _disturb(state: State, why: str) -> None:
-    if state.quick:
+    if state.liveness.quick:
         state.log(f"pace quick->patient cause={why}")
         state.urgent = True
     # Leases begin with a late acknowledgement: a process that has just started need not wait as long.
     # Never sooner than R11 allows, which `calm_from_ms` begins with.
-    state.calm_from_ms = max(state.calm_from_ms, state.now_ms + min(CALM_MS, state.now_ms - state.start_ms))
+    calm_from_ms = state.now_ms + min(CALM_MS, state.now_ms - state.start_ms)
+    state.liveness.calm_from_ms = max(state.liveness.calm_from_ms, calm_from_ms)
 
 
 def note(state: State) -> None:
@@ -89,8 +91,8 @@ def note(state: State) -> None:
         if loss >= LOSS_PERCENT:
             _disturb(state, f"{loss} % of the heartbeats of {peer.config.name} got lost")
     quick = is_quick(state)
-    if quick != state.quick:
-        state.quick = quick
+    if quick != state.liveness.quick:
+        state.liveness.quick = quick
         judge(state)
 
 
@@ -98,6 +100,6 @@ def judge(state: State) -> None:
     """How long is silence too long, from now on?"""
     if state.membership.config.engine != BUILTIN:
         return
-    quick = state.quick and all(peer.quick for peer in state.watched if peer.alive)
-    state.overdue_ms = state.timing.quick_overdue_ms if quick else state.timing.overdue_ms
-    state.suspect_ms = state.overdue_ms // 2
+    quick = state.liveness.quick and all(peer.quick for peer in state.watched if peer.alive)
+    state.liveness.overdue_ms = state.timing.quick_overdue_ms if quick else state.timing.overdue_ms
+    state.probing.suspect_ms = state.liveness.overdue_ms // 2

@@ -28,7 +28,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from nodewatch.core import detector
-from nodewatch.core.state import FAR_MS, Favour, Peer, Reminder, Silence, State
+from nodewatch.core.peer import Peer, Silence
+from nodewatch.core.state import FAR_MS, Favour, Reminder, State
 from nodewatch.wire.heartbeat import Sighting, SightingRequest
 
 HELPERS = 2
@@ -45,7 +46,7 @@ class Probe(NamedTuple):
 
 
 def _pause_ms(state: State) -> int:
-    return max(1, state.suspect_ms // _PAUSES)
+    return max(1, state.probing.suspect_ms // _PAUSES)
 
 
 def _slot_ms(state: State) -> int:
@@ -64,8 +65,8 @@ def take_answer(state: State, peer: Peer) -> list[Probe]:
     """The peer was heard. Gives the sightings that others wait for."""
     if peer.silence is not None and peer.silence.answered_ms is None:
         peer.silence.answered_ms = state.now_ms
-    due = [favour for favour in state.favours if state.now_ms < favour.until_ms]
-    state.favours = [favour for favour in due if favour.subject != peer.number]
+    due = [favour for favour in state.probing.favours if state.now_ms < favour.until_ms]
+    state.probing.favours = [favour for favour in due if favour.subject != peer.number]
     return [
         Probe(favour.asker, Sighting(peer.number, favour.ident, 0)) for favour in due if favour.subject == peer.number
     ]
@@ -75,15 +76,15 @@ def take_complaint(state: State, peer: Peer, *, missed_ms: int, overdue: bool, p
     """A heartbeat of the peer says that it last heard this node `missed_ms` before, and whether it has it overdue.
     `ping`: it wants to hear it at once."""
     now, pause_ms = state.now_ms, _pause_ms(state)
-    complains = missed_ms >= state.suspect_ms and not overdue
+    complains = missed_ms >= state.probing.suspect_ms and not overdue
     if not complains and not ping:
-        state.reminders.pop(peer.number, None)
+        state.probing.reminders.pop(peer.number, None)
         return
     next_ms = now if peer.reminded_ms is None else max(now, peer.reminded_ms + pause_ms // 2)
     next_ms = _in_slot(state, next_ms)
     # A complaint is answered until it ends, but not for ever; a ping once.
-    until_ms = now + 2 * state.suspect_ms - missed_ms if complains else 0
-    state.reminders[peer.number] = Reminder(next_ms, max(next_ms + _slot_ms(state), until_ms))
+    until_ms = now + 2 * state.probing.suspect_ms - missed_ms if complains else 0
+    state.probing.reminders[peer.number] = Reminder(next_ms, max(next_ms + _slot_ms(state), until_ms))
 
 
 def take_request(state: State, asker: int, request: SightingRequest) -> list[Probe]:
@@ -94,8 +95,8 @@ def take_request(state: State, asker: int, request: SightingRequest) -> list[Pro
     silent_ms = subject.silent_ms(now)
     if silent_ms is not None and silent_ms < _pause_ms(state):
         return [Probe(asker, Sighting(*request, silent_ms))]
-    known = [each for each in state.favours if each[:2] != (asker, subject.number) and now < each.until_ms]
-    state.favours = [*known, Favour(asker, *request, now + 2 * state.suspect_ms)]
+    known = [each for each in state.probing.favours if each[:2] != (asker, subject.number) and now < each.until_ms]
+    state.probing.favours = [*known, Favour(asker, *request, now + 2 * state.probing.suspect_ms)]
     return [Probe(subject.number, ping=True)]
 
 
@@ -112,8 +113,8 @@ def take_sighting(state: State, helper: int, sighting: Sighting) -> bool:
 
 def forget(state: State, number: int) -> None:
     """That node was removed."""
-    state.reminders.pop(number, None)
-    state.favours = [favour for favour in state.favours if number not in (favour.asker, favour.subject)]
+    state.probing.reminders.pop(number, None)
+    state.probing.favours = [favour for favour in state.probing.favours if number not in (favour.asker, favour.subject)]
 
 
 # --- what to do -------------------------------------------------------------------------------------------------------
@@ -126,11 +127,11 @@ def due(state: State) -> list[Probe]:
     for peer in state.watched if now >= _suspects_ms(state) else ():
         if now >= _ping_at(state, peer):
             found += _ping(state, peer)
-    for number, reminder in list(state.reminders.items()):
+    for number, reminder in list(state.probing.reminders.items()):
         if now >= reminder.until_ms:
-            del state.reminders[number]
+            del state.probing.reminders[number]
         elif now >= reminder.next_ms:
-            state.reminders[number] = reminder._replace(next_ms=_in_slot(state, now + _pause_ms(state)))
+            state.probing.reminders[number] = reminder._replace(next_ms=_in_slot(state, now + _pause_ms(state)))
             state.peers[number].reminded_ms = now
             if Probe(number, ping=True) not in found:
                 found.append(Probe(number))
@@ -142,33 +143,33 @@ def deadline_ms(state: State) -> int:
     at_ms = _suspects_ms(state)
     if at_ms <= state.now_ms:
         at_ms = min([FAR_MS, *(_ping_at(state, peer) for peer in state.watched)])
-    for reminder in state.reminders.values():
+    for reminder in state.probing.reminders.values():
         at_ms = min(at_ms, reminder.next_ms)
     return at_ms
 
 
 def _suspects_ms(state: State) -> int:
     """Nobody is probed before."""
-    return min(detector.silent_since_ms(state) + state.suspect_ms, state.short_ms)
+    return min(detector.silent_since_ms(state) + state.probing.suspect_ms, state.probing.short_ms)
 
 
 def _ping_at(state: State, peer: Peer) -> int:
     if peer.heard_ms is None or peer.overdue:
         return FAR_MS
-    at = min(peer.heard_ms + state.suspect_ms, state.short_ms if peer.config.voter else FAR_MS)
+    at = min(peer.heard_ms + state.probing.suspect_ms, state.probing.short_ms if peer.config.voter else FAR_MS)
     return _in_slot(state, at if peer.silence is None else max(at, peer.silence.asked_ms + _pause_ms(state)))
 
 
 def _ping(state: State, peer: Peer) -> list[Probe]:
     silence, now = peer.silence, state.now_ms
     if silence is None or silence.answered_ms is not None:
-        state.probes += 1
-        silence = peer.silence = Silence(state.probes, now)
+        state.probing.probes += 1
+        silence = peer.silence = Silence(state.probing.probes, now)
     silence.asked_ms = now
     silence.times += 1
     found = [Probe(peer.number, ping=True)]
     silent_ms = peer.silent_ms(now)
-    if state.me.voter and not silence.helpers and silent_ms is not None and silent_ms >= state.suspect_ms:
+    if state.me.voter and not silence.helpers and silent_ms is not None and silent_ms >= state.probing.suspect_ms:
         silence.helpers = _choose_helpers(state, peer)
         found += [Probe(helper, SightingRequest(peer.number, silence.ident)) for helper in silence.helpers]
     return found
@@ -177,5 +178,5 @@ def _ping(state: State, peer: Peer) -> list[Probe]:
 def _choose_helpers(state: State, subject: Peer) -> tuple[int, ...]:
     """By rotation, so that many silences do not burden the same two."""
     able = [peer.number for peer in state.watched if peer is not subject and peer.alive and peer.config.voter]
-    start = state.probes % len(able) if able else 0
+    start = state.probing.probes % len(able) if able else 0
     return tuple((able[start:] + able[:start])[:HELPERS])

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from nodewatch import events as ev
 from nodewatch.core import detector, joining, pace, prober, revocation, sender, vote
-from nodewatch.core.state import Peer, State
+from nodewatch.core.peer import Peer
+from nodewatch.core.state import State
 from nodewatch.transport.admission import Admitted, Copy
 from nodewatch.transport.streams import ACK_AT_ONCE
 from nodewatch.wire.frames import MALFORMED
@@ -30,7 +31,7 @@ from nodewatch.witness.rules import WITNESS
 
 def receive(state: State, event: ev.Datagram) -> None:
     admission, now = state.admission, event.now_ms
-    admitted = admission.admit(event.source, event.data, now_ms=now, my_seq=state.beat_seq, link=event.link)
+    admitted = admission.admit(event.source, event.data, now_ms=now, my_seq=state.sending.beat_seq, link=event.link)
     if admission.warnings:
         state.changed = True
         for warning in admission.warnings:
@@ -67,7 +68,7 @@ def _hear(state: State, peer: Peer) -> None:
     if peer.heard_ms is None or peer.overdue:
         detector.hear_again(state, peer)
     peer.heard_ms = state.now_ms
-    if state.favours or (peer.silence is not None and peer.silence.answered_ms is None):
+    if state.probing.favours or (peer.silence is not None and peer.silence.answered_ms is None):
         for probe in prober.take_answer(state, peer):
             sender.send_probe(state, probe)
 
@@ -87,26 +88,26 @@ def _take_heartbeat(state: State, peer: Peer, admitted: Admitted) -> None:
     if not peer.mismatch and peer.my_entry is not None:
         pulse, ping = pulse_at(pulses, peer.my_place), admitted.kind in (PING, DELTA_PING)
         take_acknowledgement(state, peer, pulse.seq, pulse.held_ms)
-        if peer.watched and (ping or pulse.held_ms >= state.suspect_ms or state.reminders):
+        if peer.watched and (ping or pulse.held_ms >= state.probing.suspect_ms or state.probing.reminders):
             overdue = bool(peer.my_entry.flags & EntryFlag.OVERDUE)
             prober.take_complaint(state, peer, missed_ms=pulse.held_ms, overdue=overdue, ping=ping)
-    if peer.number == state.election.leader and now - state.last_beat_ms >= pace.beat_ms(state) // 2:
-        state.next_beat_ms = now
+    if peer.number == state.consensus.election.leader and now - state.sending.last_beat_ms >= pace.beat_ms(state) // 2:
+        state.sending.next_beat_ms = now
 
 
 def take_acknowledgement(state: State, peer: Peer, seq: int, held_ms: int) -> None:
     """The peer received this node's heartbeat `seq`, and perhaps acknowledges it."""
-    if seq > state.beat_seq:
+    if seq > state.sending.beat_seq:
         joining.start_anew(state, f"{peer.config.name} received a heartbeat of this process that it has not sent yet")
         return
     assert peer.my_entry is not None
     if peer.config.voter and peer.my_entry.flags & EntryFlag.ACK:
-        state.lease.acked(peer.number, seq)
+        state.serving.lease.acked(peer.number, seq)
         if peer.my_entry.flags & EntryFlag.WITNESSED:
-            state.lease.acked(WITNESS, seq)
+            state.serving.lease.acked(WITNESS, seq)
     if seq > peer.echoed:
         peer.echoed = seq
-        sent_ms = state.lease.sent_at(seq)
+        sent_ms = state.serving.lease.sent_at(seq)
         if sent_ms is not None:
             peer.rtt_ms = max(0, state.now_ms - sent_ms - held_ms)
 
@@ -131,8 +132,8 @@ def _take_news(state: State, peer: Peer, before: NodeStatus | None, pulses: byte
     joining.take_status(state, peer, before)
     for entry in status.entries:
         if entry.restored:
-            state.promises.learn_restored(entry.number, entry.restored)
-    if state.election.role == Role.LEADER:
+            state.revocation.promises.learn_restored(entry.number, entry.restored)
+    if state.consensus.election.role == Role.LEADER:
         revocation.count_promises(state, peer, pulses)
     peer.claim = peer.make_claim()
     vote.take_status(state, peer)
@@ -169,11 +170,11 @@ def _take_message(state: State, peer: Peer, admitted: Admitted) -> None:
 def take_link(state: State, event: ev.LinkChanged) -> None:
     """A link that works again is used at once. One that does not is no reason to stop: a short lapse would interrupt
     the service for nothing, and the lease ends in time by itself."""
-    if state.down.get(event.link, "") == event.trouble:
+    if state.liveness.down.get(event.link, "") == event.trouble:
         return
-    state.down.pop(event.link, None)
+    state.liveness.down.pop(event.link, None)
     if event.trouble:
-        state.down[event.link] = event.trouble
+        state.liveness.down[event.link] = event.trouble
     state.changed = True
     state.urgent |= not event.trouble
     name = f"link {event.link + 1} ({state.me.addresses[event.link]})"

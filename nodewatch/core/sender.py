@@ -5,8 +5,9 @@ from __future__ import annotations
 from nodewatch import events as ev
 from nodewatch.consensus.membership import NO_DIGEST
 from nodewatch.core import joining, pace, revocation, serving, vote
+from nodewatch.core.peer import SELDOM_MS, Peer
 from nodewatch.core.prober import Probe
-from nodewatch.core.state import SELDOM_MS, Peer, State
+from nodewatch.core.state import State
 from nodewatch.wire.heartbeat import (
     MAX_AGE_MS,
     EntryFlag,
@@ -25,21 +26,21 @@ from nodewatch.wire.heartbeat import (
 def beat(state: State, *, goodbye: bool = False) -> None:
     """A heartbeat to everybody."""
     now = state.now_ms
-    state.beats += 1
+    state.sending.beats += 1
     to = state.peers if state.me.voter or goodbye else _due_peers(state)
-    _send_heartbeat(state, tuple(to), number=state.beats, goodbye=goodbye)
+    _send_heartbeat(state, tuple(to), number=state.sending.beats, goodbye=goodbye)
     pace_ms = pace.beat_ms(state)
-    state.last_beat_ms = now
-    if state.election.leader not in (0, state.me.number):
+    state.sending.last_beat_ms = now
+    if state.consensus.election.leader not in (0, state.me.number):
         pace_ms += pace_ms // 8  # a follower answers the leader's heartbeat; its own timer is a little slower
-    state.next_beat_ms = state.again_ms if now < state.again_ms else now + pace_ms
+    state.sending.next_beat_ms = state.sending.again_ms if now < state.sending.again_ms else now + pace_ms
     state.urgent = False
 
 
 def _due_peers(state: State) -> list[int]:
     """Of a non-voter: the voters, and those others that wait for an answer, lack news or had no heartbeat for long."""
-    now, news = state.now_ms, (state.daemon_status, state.revocation_mark, state.membership.config.version)
-    everybody, state.told_seldom = news != state.told_seldom, news
+    now, news = state.now_ms, (state.daemon.status, state.revocation.own_mark, state.membership.config.version)
+    everybody, state.sending.told_seldom = news != state.sending.told_seldom, news
     due = []
     for number, peer in state.peers.items():
         waits = peer.inbox.unreported or state.admission.pending(number)
@@ -69,8 +70,8 @@ def send_probe(state: State, probe: Probe) -> None:
 
 def send_messages(state: State) -> None:
     """What hactld has for those of the peers, new or not acknowledged in time."""
-    state.sending = {number: peer for number, peer in state.sending.items() if peer.outbox.queue}
-    for peer in state.sending.values():
+    state.sending.pending = {number: peer for number, peer in state.sending.pending.items() if peer.outbox.queue}
+    for peer in state.sending.pending.values():
         segments, lost = peer.outbox.due(state.now_ms)
         state.lose_messages(lost)
         for segment in segments:
@@ -81,7 +82,7 @@ def take_message(state: State, event: ev.MessageWanted) -> None:
     """hactld has a message for others."""
     chosen = [peer for peer in state.peers.values() if event.to in ("*", peer.config.name)]
     for peer in chosen:
-        state.sending[peer.number] = peer
+        state.sending.pending[peer.number] = peer
         if not peer.alive or not peer.outbox.put(event.message, event.now_ms):
             state.lose_messages(1)
     if not chosen:
@@ -89,12 +90,12 @@ def take_message(state: State, event: ev.MessageWanted) -> None:
 
 
 def _send(state: State, to: int, body: bytes, link: int | None = None) -> None:
-    state.seq += 1
+    state.sending.seq += 1
     state.effects.append(ev.Transmit(to=(to,), datagram=_seal(state, body), link=link))
 
 
 def _seal(state: State, body: bytes) -> bytes:
-    return state.cipher.seal(state.seq, body, state.admission.common_format())
+    return state.sending.cipher.seal(state.sending.seq, body, state.admission.common_format())
 
 
 def _best_link(state: State, peer: Peer) -> int | None:
@@ -107,7 +108,7 @@ def _best_link(state: State, peer: Peer) -> int | None:
 
     def rank(link: int) -> tuple[bool, bool, bool, int, int]:
         bit = 1 << link
-        return link in state.down, not heard_there & bit, not heard_here & bit, peer.routes[link].lag_ms, link
+        return link in state.liveness.down, not heard_there & bit, not heard_here & bit, peer.routes[link].lag_ms, link
 
     order = sorted(range(len(peer.routes)), key=rank)
     return order[peer.outbox.attempt % len(order)]
@@ -119,22 +120,22 @@ def _best_link(state: State, peer: Peer) -> int | None:
 def _send_heartbeat(
     state: State, to: tuple[int, ...], *, number: int = 0, ping: bool = False, goodbye: bool = False
 ) -> None:
-    now, gave_up = state.now_ms, serving.gave_up(state)
-    state.seq += 1
-    state.beat_seq = state.seq
-    state.lease.sent(state.seq, now, pace.lease_ms(state))
+    now, sending, gave_up = state.now_ms, state.sending, serving.gave_up(state)
+    sending.seq += 1
+    sending.beat_seq = sending.seq
+    state.serving.lease.sent(sending.seq, now, pace.lease_ms(state))
     pace.note(state)
     if gave_up:
-        state.lease.give_up(state.seq)
+        state.serving.lease.give_up(sending.seq)
     status = _make_status(state, gave_up=gave_up, goodbye=goodbye)
     pulses = [*(_pulse(state, peer) for peer in state.watched), Pulse(0, 0, 0)]
     for reader in to:
         state.peers[reader].inbox.unreported = 0
-    if state.sent_table is None:
+    if sending.sent_table is None:
         body = encode_heartbeat(encode_status(status), pulses, number=number, ping=ping)
         state.effects.append(ev.Transmit(to=to, datagram=_seal(state, body)))
         return
-    state.sent_table.update(status, pulses)
+    sending.sent_table.update(status, pulses)
     about = {entry.number: (entry, pulse) for entry, pulse in zip(status.entries, pulses, strict=True)}
     form = state.admission.common_format()
     for reader in to:
@@ -142,28 +143,29 @@ def _send_heartbeat(
         entry, pulse = about[reader] if peer.watched else (_entry(state, peer), _pulse(state, peer))
         since, has = (0, 0) if state.admission.pending(reader) else (peer.table.peer_has, peer.table.version)
         counted = number if peer.watched else 0
-        body = state.sent_table.encode(entry, pulse, since=since, has=has, number=counted, ping=ping)
-        state.effects.append(ev.Transmit(to=(reader,), datagram=state.cipher.seal(state.seq, body, form)))
+        body = sending.sent_table.encode(entry, pulse, since=since, has=has, number=counted, ping=ping)
+        state.effects.append(ev.Transmit(to=(reader,), datagram=sending.cipher.seal(sending.seq, body, form)))
 
 
 def _make_status(state: State, *, gave_up: bool, goodbye: bool) -> NodeStatus:
-    election, durable, membership, has_state = state.election, state.durable, state.membership, state.has_state
+    election, durable = state.consensus.election, state.consensus.durable
+    membership, has_state = state.membership, state.has_state
     reported = has_state and (durable.term, durable.voted_for) == (election.term, election.voted_for)
     voted = election.voted_for if reported else 0
     role = election.role if election.role != Role.CANDIDATE or voted else Role.FOLLOWER
     accepted = membership.accepted if has_state and membership.accepted == durable.accepted else None
     flags = HeartbeatFlag.GOODBYE if goodbye else 0
     flags |= HeartbeatFlag.GAVE_UP if gave_up else 0
-    flags |= HeartbeatFlag.SERVES if state.gates.kept else 0
-    flags |= HeartbeatFlag.USES_WITNESS if state.arbitration.may_use else 0
+    flags |= HeartbeatFlag.SERVES if state.serving.gates.kept else 0
+    flags |= HeartbeatFlag.USES_WITNESS if state.consensus.arbitration.may_use else 0
     flags |= 0 if has_state else HeartbeatFlag.WITHOUT_STATE
-    flags |= HeartbeatFlag.QUICK if state.quick else 0
+    flags |= HeartbeatFlag.QUICK if state.liveness.quick else 0
     # The last entry tells others that this node was restored, which they may have missed.
-    own_entry = PeerEntry(state.me.number, 0, 0, 0, state.promises.restored.get(state.me.number, 0), 0, 0)
+    own_entry = PeerEntry(state.me.number, 0, 0, 0, state.revocation.promises.restored.get(state.me.number, 0), 0, 0)
     return NodeStatus(
         flags=flags,
         role=Role.FOLLOWER if goodbye else role,
-        daemon=state.daemon_status,
+        daemon=state.daemon.status,
         digest=membership.digest,
         config_version=membership.config.version,
         previous=membership.previous,
@@ -174,11 +176,11 @@ def _make_status(state: State, *, gave_up: bool, goodbye: bool) -> NodeStatus:
         leader=election.leader,
         voted_for=voted,
         supports=election.supports,
-        revocation_mark=min(state.revocation_mark, durable.revoked),
+        revocation_mark=min(state.revocation.own_mark, durable.revoked),
         writes=durable.writes,
         entries=(*(_entry(state, peer) for peer in state.watched), own_entry),
-        orders=state.table.orders() if state.leads and not goodbye else (),
-        witness=tuple(state.arbitration.seen),
+        orders=state.revocation.table.orders() if state.leads and not goodbye else (),
+        witness=tuple(state.consensus.arbitration.seen),
     )
 
 
@@ -190,18 +192,18 @@ def _entry(state: State, peer: Peer) -> PeerEntry:
         if newest.beat_seq == peer.beat_seq and vote.acknowledges(state, peer):
             flags |= EntryFlag.WITNESSED
     flags |= EntryFlag.VOUCHED if joining.vouches(state, peer) else 0
-    flags |= EntryFlag.OFF if number in state.declared_off else 0
+    flags |= EntryFlag.OFF if number in state.consensus.declared_off else 0
     flags |= EntryFlag.WENT_BACK if peer.went_back else 0
     mark = revocation.promised_mark(state, number) if state.has_state else 0
     if mark:
         flags |= EntryFlag.PROMISE
-        flags |= EntryFlag.FREE if state.promises.held[number].free else 0
+        flags |= EntryFlag.FREE if state.revocation.promises.held[number].free else 0
     return PeerEntry(
         number,
         flags,
         0 if newest is None else newest.generation,
         mark,
-        state.promises.restored.get(number, 0),
+        state.revocation.promises.restored.get(number, 0),
         peer.inbox.stream,
         peer.inbox.expected,
         peer.heard_on(state.now_ms, state.timing.overdue_ms),
@@ -210,13 +212,14 @@ def _entry(state: State, peer: Peer) -> PeerEntry:
 
 def acknowledges(state: State, peer: Peer) -> bool:
     """R2."""
-    fresh = state.now_ms - state.start_ms < state.guard_ms or not state.heard_leader
-    return state.me.voter and state.has_state and not fresh and peer.granted and peer.number not in state.promises.held
+    fresh = state.now_ms - state.start_ms < state.guard_ms or not state.revocation.heard_leader
+    promised = peer.number in state.revocation.promises.held
+    return state.me.voter and state.has_state and not fresh and peer.granted and not promised
 
 
 def _pulse(state: State, peer: Peer) -> Pulse:
     now, number = state.now_ms, peer.number
-    newest, promise = state.admission.newest(number), state.promises.held.get(number)
+    newest, promise = state.admission.newest(number), state.revocation.promises.held.get(number)
     age_ms = 0 if promise is None else min(now - promise.ref_ms, MAX_AGE_MS)
     if newest is None:
         return Pulse(0, 0, age_ms)

@@ -12,43 +12,43 @@ from nodewatch.wire.heartbeat import DaemonStatus
 
 def must_not_serve(state: State) -> bool:
     """For a reason of this node's own; what the others grant is the lease."""
-    return must_stop(state) or state.yielded or state.daemon_status in (DaemonStatus.HUNG, DaemonStatus.ABSENT)
+    return must_stop(state) or state.serving.yielded or state.daemon.status in (DaemonStatus.HUNG, DaemonStatus.ABSENT)
 
 
 def must_stop(state: State) -> bool:
     """At once, without a moment to answer what was asked."""
-    return bool(state.revocation_mark) or state.stopping or state.membership.leaving or not state.has_state
+    return bool(state.revocation.own_mark) or state.serving.stopping or state.membership.leaving or not state.has_state
 
 
 def gave_up(state: State) -> bool:
     """R7. A gate of the process before this one may be open until its lease has ended."""
     fresh = state.now_ms - state.start_ms < state.guard_ms
-    return must_not_serve(state) and not fresh and state.gates.all_shut(state.now_ms)
+    return must_not_serve(state) and not fresh and state.serving.gates.all_shut(state.now_ms)
 
 
 def _shut_by_ms(state: State) -> int:
     """R9: when the newest acknowledgement is too old to go on."""
-    return min(state.lease.end_ms, state.lease.proven_ms + state.shut_ms)
+    return min(state.serving.lease.end_ms, state.serving.lease.proven_ms + state.shut_ms)
 
 
 def serve(state: State) -> None:
     """Renew, refuse requests or close, as the lease and the rest demand now."""
-    now, lease, gates = state.now_ms, state.lease, state.gates
+    now, lease, gates = state.now_ms, state.serving.lease, state.serving.gates
     forbidden = must_not_serve(state)
     if not must_stop(state) and (forbidden or (lease.end_ms and now >= _shut_by_ms(state) - pace.answer_ms(state))):
         refusing = gates.refusing(now, _shut_by_ms(state))
         if refusing:
             state.effects.append(ev.RefuseRequests(volumes=refusing))
     if forbidden:
-        lease.give_up(state.beat_seq)
-        if state.revocation_mark:
+        lease.give_up(state.sending.beat_seq)
+        if state.revocation.own_mark:
             gates.latch()
     serving, until_ms, exact = now < lease.end_ms, _shut_by_ms(state), gates.exact(now)
     not_after_ms = until_ms - 1 if exact else lease.end_ms - state.gate_ms
     short_ms = pace.late_ms(state) if exact else not_after_ms + 1
-    state.short_ms = short_ms if gates.held and serving and not forbidden and gates.kept else FAR_MS
-    if state.serving != serving:
-        state.serving, state.changed = serving, True
+    state.probing.short_ms = short_ms if gates.held and serving and not forbidden and gates.kept else FAR_MS
+    if state.serving.has_lease != serving:
+        state.serving.has_lease, state.changed = serving, True
         state.log(f"lease {'gained' if serving else 'lost'}")
     if not gates.held and gates.closes_ms is None:
         return
@@ -65,16 +65,16 @@ def serve(state: State) -> None:
 
 def deadline_ms(state: State) -> int:
     """When `serve` has to close something."""
-    at_ms = FAR_MS if state.gates.closes_ms is None else state.gates.closes_ms
-    if state.serving:
+    at_ms = FAR_MS if state.serving.gates.closes_ms is None else state.serving.gates.closes_ms
+    if state.serving.has_lease:
         shut_by_ms = _shut_by_ms(state)
-        steps = shut_by_ms - pace.answer_ms(state), shut_by_ms, state.lease.end_ms
+        steps = shut_by_ms - pace.answer_ms(state), shut_by_ms, state.serving.lease.end_ms
         at_ms = min(at_ms, *(step_ms for step_ms in steps if state.now_ms < step_ms))
     return at_ms
 
 
 def take_renewed(state: State, event: ev.GatesRenewed) -> None:
-    late = state.gates.renewed(event.results, event.now_ms, state.lease.end_ms)
+    late = state.serving.gates.renewed(event.results, event.now_ms, state.serving.lease.end_ms)
     if late:
         state.log(f"gates {', '.join(late)} renewed too late: closing them", serious=True)
         state.effects.append(ev.CloseGates(volumes=late))
@@ -83,9 +83,9 @@ def take_renewed(state: State, event: ev.GatesRenewed) -> None:
 def condition(state: State, watchdog: Watchdog) -> Condition:
     """What the rules of `lease/watchdog.py` look at."""
     return Condition(
-        lease=state.now_ms < state.lease.end_ms and not must_not_serve(state),
-        shut=state.gates.all_shut(state.now_ms),
-        daemon=state.daemon_status,
+        lease=state.now_ms < state.serving.lease.end_ms and not must_not_serve(state),
+        shut=state.serving.gates.all_shut(state.now_ms),
+        daemon=state.daemon.status,
         held=watchdog.held,
         lost=watchdog.lost,
         fences=state.membership.config.watchdog_fences,
@@ -96,7 +96,7 @@ def pat(state: State, watchdog: Watchdog) -> None:
     """Pat the watchdog if it is time, and allowed."""
     before, seen = watchdog.objection, condition(state, watchdog)
     if watchdog.due(seen, state.now_ms):
-        not_after_ms = state.lease.end_ms if watchdog.rests_on_lease(seen) else None
+        not_after_ms = state.serving.lease.end_ms if watchdog.rests_on_lease(seen) else None
         state.effects.append(ev.Pat(not_after_ms=not_after_ms))
     if watchdog.objection != before:
         state.changed = True

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from typing import Any, cast
 
 from nodewatch.core import detector, joining, revocation, serving, vote
-from nodewatch.core.state import Peer, State
+from nodewatch.core.peer import Peer
+from nodewatch.core.state import State
 from nodewatch.ipc.view import ConfigView, DaemonState, LinkState, LinkView, NodeView, ProbeView, RoleName, View
 from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, Role
 
@@ -19,7 +20,7 @@ ROLE_NAMES: dict[int, RoleName] = {
 
 
 def show(state: State, *, quorum: bool) -> View:
-    now, election = state.now_ms, state.election
+    now, election = state.now_ms, state.consensus.election
     ordered = sorted(state.membership.config.nodes, key=lambda node: node.number)
     heard_by = detector.heard_by(state)
     return View(
@@ -30,22 +31,24 @@ def show(state: State, *, quorum: bool) -> View:
         role=ROLE_NAMES[election.role],
         leader=state.name(election.leader) or None,
         quorum=quorum,
-        lease_left_ms=0 if serving.must_not_serve(state) else state.lease.left_ms(now),
-        revoked=bool(state.revocation_mark),
-        yielded=state.yielded,
+        lease_left_ms=0 if serving.must_not_serve(state) else state.serving.lease.left_ms(now),
+        revoked=bool(state.revocation.own_mark),
+        yielded=state.serving.yielded,
         config_mismatch=tuple(peer.config.name for peer in state.peers.values() if peer.mismatch),
         conflict=state.admission.conflicts(now),
         nodes={
             node.name: _me(state) if node.number == state.me.number else _peer(state, node.number, heard_by)
             for node in ordered
         },
-        gates=state.gates.states(now),
+        gates=state.serving.gates.states(now),
         drops=dict(state.admission.drops),
         config=_config(state),
         witness=_witness(state),
-        watchdog=None if state.watchdog is None else state.watchdog.words(now),
-        waits_for=None if state.rejoin is None else _names(state, state.rejoin.missing(joining.awaited(state))),
-        restore_token=state.restore_token,
+        watchdog=None if state.serving.watchdog is None else state.serving.watchdog.words(now),
+        waits_for=None
+        if state.consensus.rejoin is None
+        else _names(state, state.consensus.rejoin.missing(joining.awaited(state))),
+        restore_token=state.revocation.restore_token,
         made_ms=now,
     )
 
@@ -74,7 +77,7 @@ def _config(state: State) -> ConfigView:
 
 def _witness(state: State) -> dict[str, Any]:
     """{} = no witness is configured."""
-    arbitration = state.arbitration
+    arbitration = state.consensus.arbitration
     if not arbitration.configured:
         return {}
     users = {peer.number for peer in state.peers.values() if peer.alive and vote.used_by([peer])}
@@ -98,36 +101,41 @@ def _witness(state: State) -> dict[str, Any]:
 
 def _revocation(state: State, number: int) -> tuple[bool, int | None, tuple[str, ...]]:
     """(revoked, safe_in_ms, promised_by): only the leader knows of the majority."""
-    if state.election.role != Role.LEADER:
+    if state.consensus.election.role != Role.LEADER:
         return number in revocation.known_revoked(state), None, ()
-    safe_at_ms = state.table.safe_at_ms(number)
+    table = state.revocation.table
+    safe_at_ms = table.safe_at_ms(number)
     safe_in_ms = None if safe_at_ms is None else max(0, safe_at_ms - state.now_ms)
-    return state.table.revoked(number) is not None, safe_in_ms, _names(state, state.table.promisers(number))
+    return table.revoked(number) is not None, safe_in_ms, _names(state, table.promisers(number))
 
 
 def _me(state: State) -> NodeView:
     revoked, safe_in_ms, promised_by = _revocation(state, state.me.number)
     why = "this node"
     if state.cut_off:
-        why += ", cut off: " + "; ".join(state.down[link] for link in sorted(state.down))
+        why += ", cut off: " + "; ".join(state.liveness.down[link] for link in sorted(state.liveness.down))
     return NodeView(
         state="alive",
         generation=state.generation,
         heard_ms_ago=0,
-        daemon=_daemon(state.daemon_status),
-        revoked=revoked or bool(state.revocation_mark),
+        daemon=_daemon(state.daemon.status),
+        revoked=revoked or bool(state.revocation.own_mark),
         confirmed=safe_in_ms is not None,
         safe_in_ms=safe_in_ms,
         gave_up=serving.gave_up(state),
         why=why,
         rtt_ms=None,
         links=tuple(
-            LinkView(address=address, state="down" if link in state.down else "up", why=state.down.get(link, ""))
+            LinkView(
+                address=address,
+                state="down" if link in state.liveness.down else "up",
+                why=state.liveness.down.get(link, ""),
+            )
             for link, address in enumerate(state.me.addresses)
         ),
         promised_by=promised_by,
         config_version=state.membership.config.version,
-        quick=state.quick,
+        quick=state.liveness.quick,
     )
 
 
@@ -165,7 +173,7 @@ def _peer(state: State, number: int, heard_by: dict[int, tuple[str, ...]]) -> No
 
 
 def _link(state: State, peer: Peer, link: int, address: str) -> LinkView:
-    route, bit, trouble = peer.routes[link], 1 << link, state.down.get(link, "")
+    route, bit, trouble = peer.routes[link], 1 << link, state.liveness.down.get(link, "")
     condition: LinkState = "unheard" if route.heard_ms is None else "silent"
     if peer.heard_on(state.now_ms, state.timing.overdue_ms) & bit:
         condition = "up"
@@ -213,5 +221,5 @@ def _liveness(state: State, peer: Peer) -> str:
     if detector.absent(state, peer):
         return f"not in corosync's group, last heard {silence_ms} ms ago"
     if not peer.alive:
-        return f"silent for {silence_ms} ms, limit {peer.limit_ms(state.overdue_ms)} ms"
+        return f"silent for {silence_ms} ms, limit {peer.limit_ms(state.liveness.overdue_ms)} ms"
     return f"heard {silence_ms} ms ago"

@@ -7,7 +7,8 @@ from collections.abc import Collection
 from nodewatch import events as ev
 from nodewatch.config.cluster import NodeConfig
 from nodewatch.core import revocation, serving
-from nodewatch.core.state import FAR_MS, Peer, State
+from nodewatch.core.peer import Peer
+from nodewatch.core.state import FAR_MS, State
 from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, HeartbeatFlag
 from nodewatch.witness.rules import WITNESS, Phase, RaceCall, Situation
 
@@ -17,15 +18,15 @@ from nodewatch.witness.rules import WITNESS, Phase, RaceCall, Situation
 def take_status(state: State, peer: Peer) -> None:
     """The peer reports something new."""
     status = peer.status
-    if status is not None and state.arbitration.configured:
+    if status is not None and state.consensus.arbitration.configured:
         # Who lost its state does not know which revocations stood under a claim of its own (rule J1).
         uses = bool(status.flags & (HeartbeatFlag.USES_WITNESS | HeartbeatFlag.WITHOUT_STATE))
-        state.arbitration.heard(peer.number, uses=uses, claims=status.witness, now_ms=state.now_ms)
+        state.consensus.arbitration.heard(peer.number, uses=uses, claims=status.witness, now_ms=state.now_ms)
 
 
 def take(state: State, event: ev.WitnessRead | ev.Raced | ev.WitnessChecked | ev.WitnessForced) -> None:
     """An answer of hactld, or what the operator says."""
-    arbitration, now = state.arbitration, event.now_ms
+    arbitration, now = state.consensus.arbitration, event.now_ms
     if not arbitration.configured:
         return
     match event:
@@ -46,11 +47,11 @@ def take(state: State, event: ev.WitnessRead | ev.Raced | ev.WitnessChecked | ev
 
 
 def _take_outcome(state: State, event: ev.Raced) -> None:
-    arbitration, now = state.arbitration, event.now_ms
+    arbitration, now = state.consensus.arbitration, event.now_ms
     before = arbitration.phase
     if event.outcome == "won":
         terms = [peer.status.term for peer in state.peers.values() if peer.status is not None]
-        if arbitration.won(event.id, event.epoch, event.claimed, max([state.election.term, *terms]), now):
+        if arbitration.won(event.id, event.epoch, event.claimed, max([state.consensus.election.term, *terms]), now):
             state.effects.append(ev.WatchWitness(epoch=event.epoch))
     elif event.outcome == "lost":
         arbitration.beaten(event.id, now)
@@ -62,9 +63,9 @@ def _take_outcome(state: State, event: ev.Raced) -> None:
 
 
 def _force(state: State) -> None:
-    has_volumes = bool(state.gates.states(state.now_ms))
+    has_volumes = bool(state.serving.gates.states(state.now_ms))
     reason = "this node still has volumes" if has_volumes else _hindrance(state, DaemonStatus.OK, False)
-    call = None if reason else state.arbitration.force(state.now_ms)
+    call = None if reason else state.consensus.arbitration.force(state.now_ms)
     if call is None:
         reason = reason or "exactly half of the nodes must be heard, and no claim in use"
         state.announce(f"witness not forced: {reason}", serious=True)
@@ -77,13 +78,13 @@ def _force(state: State) -> None:
 
 def busy(state: State) -> bool:
     """Time and acknowledgements alone may change something."""
-    return state.arbitration.may_use or bool(_fading(state))
+    return state.consensus.arbitration.may_use or bool(_fading(state))
 
 
 def _fading(state: State) -> list[Peer]:
     """Nodes that count, and soon may not. A side that serves claims the witness for their case before they are overdue,
     so that it need not shut its gates meanwhile (R9). A claim made for nothing costs an epoch."""
-    if not state.arbitration.configured:
+    if not state.consensus.arbitration.configured:
         return []
     limit_ms = _fading_ms(state)
     fading = [peer for peer in state.peers.values() if peer.alive and (peer.silent_ms(state.now_ms) or 0) >= limit_ms]
@@ -97,12 +98,12 @@ def _fading_ms(state: State) -> int:
 def _side_serves(state: State, others: Collection[Peer]) -> bool:
     """This node has a volume, or one of those others reports one."""
     reports = [peer.status for peer in others if peer.alive and peer.status is not None]
-    return state.gates.kept or any(status.flags & HeartbeatFlag.SERVES for status in reports)
+    return state.serving.gates.kept or any(status.flags & HeartbeatFlag.SERVES for status in reports)
 
 
 def settle(state: State) -> None:
     """After elections and revocations: race, stop, remember."""
-    arbitration, now = state.arbitration, state.now_ms
+    arbitration, now = state.consensus.arbitration, state.now_ms
     if not arbitration.configured:
         return
     heard = state.heard_peers() if state.has_state else []
@@ -120,13 +121,13 @@ def settle(state: State) -> None:
     if _in_order(state, heard):
         arbitration.remember(now)
     if arbitration.uses and arbitration.checked_ms is not None and state.leads:
-        state.lease.acked(WITNESS, state.lease.newest_before(arbitration.checked_ms))
+        state.serving.lease.acked(WITNESS, state.serving.lease.newest_before(arbitration.checked_ms))
 
 
 def resume(state: State) -> None:
     """A new hactld is there: it does not know what the one before was asked."""
-    if state.arbitration.uses:
-        state.effects.append(ev.WatchWitness(epoch=state.arbitration.epoch))
+    if state.consensus.arbitration.uses:
+        state.effects.append(ev.WatchWitness(epoch=state.consensus.arbitration.epoch))
 
 
 def _race(state: State, call: RaceCall) -> None:
@@ -140,7 +141,7 @@ def _situation(state: State, heard: list[Peer]) -> Situation:
     overdue = {peer.number for peer in state.peers.values() if not peer.alive}
     entries = [entry for peer in heard if peer.status is not None for entry in peer.status.entries]
     forbidden = serving.must_not_serve(state)
-    my_rank = _rank(state.me, state.daemon_status, forbidden)
+    my_rank = _rank(state.me, state.daemon.status, forbidden)
     return Situation(
         now_ms=state.now_ms,
         heard=len(heard) + 1,
@@ -149,8 +150,8 @@ def _situation(state: State, heard: list[Peer]) -> Situation:
         serves=_side_serves(state, heard),
         opposed=not all(peer.gave_up for peer in silent),
         never_heard=any(peer.condition == "unheard" or peer.stateless_ms is not None for peer in silent),
-        hindrance=_hindrance(state, state.daemon_status, forbidden),
-        nodes_suffice=state.lease.acknowledged(state.now_ms - 2 * state.timing.heartbeat_ms, witness=False),
+        hindrance=_hindrance(state, state.daemon.status, forbidden),
+        nodes_suffice=state.serving.lease.acknowledged(state.now_ms - 2 * state.timing.heartbeat_ms, witness=False),
     )
 
 
@@ -177,7 +178,7 @@ def _rank_of(peer: Peer) -> tuple[bool, int]:
 
 def _in_order(state: State, heard: list[Peer]) -> bool:
     """W6: the conditions for stable storage."""
-    in_use = state.arbitration.uses or used_by(heard)
+    in_use = state.consensus.arbitration.uses or used_by(heard)
     majority = len(heard) + 1 >= state.needed
     return majority and not in_use and revocation.knows_orders(state) and not revocation.unknown_revocations(state)
 
@@ -192,20 +193,21 @@ def used_by(peers: Collection[Peer]) -> bool:
 
 def votes(state: State, heard: Collection[Peer]) -> int:
     """One, if the witness stands with this side."""
-    return int(state.arbitration.configured and (state.arbitration.backs(state.now_ms) or used_by(heard)))
+    arbitration = state.consensus.arbitration
+    return int(arbitration.configured and (arbitration.backs(state.now_ms) or used_by(heard)))
 
 
 def acknowledges(state: State, peer: Peer) -> bool:
     """W3: does what is acknowledged to this peer count for the witness, too?"""
-    checked_ms = state.arbitration.checked_ms
-    return state.arbitration.uses and checked_ms is not None and peer.ref_ms < checked_ms and state.leads
+    checked_ms = state.consensus.arbitration.checked_ms
+    return state.consensus.arbitration.uses and checked_ms is not None and peer.ref_ms < checked_ms and state.leads
 
 
 def deadline_ms(state: State) -> int:
     """When `settle` may want to be called although nothing changed."""
-    if not state.arbitration.configured:
+    if not state.consensus.arbitration.configured:
         return FAR_MS
-    due_ms, limit_ms = state.arbitration.deadline_ms(), _fading_ms(state)
+    due_ms, limit_ms = state.consensus.arbitration.deadline_ms(), _fading_ms(state)
     silent = [peer.silent_ms(state.now_ms) or 0 for peer in state.peers.values() if peer.alive]
     fresh = [silent_ms for silent_ms in silent if silent_ms < limit_ms]
     fades_ms = state.now_ms + limit_ms - max(fresh) if fresh and _side_serves(state, state.peers.values()) else FAR_MS

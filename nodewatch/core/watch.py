@@ -42,7 +42,17 @@ from nodewatch.core import (
     snapshot,
     vote,
 )
-from nodewatch.core.state import FAR_MS, State
+from nodewatch.core.state import (
+    FAR_MS,
+    ConsensusState,
+    LivenessState,
+    LocalDaemonState,
+    ProbingState,
+    RevocationState,
+    SendingState,
+    ServingState,
+    State,
+)
 from nodewatch.ipc.view import View
 from nodewatch.lease.gates import Gates
 from nodewatch.lease.own import OwnLease
@@ -98,41 +108,49 @@ class NodeWatch:
                 peers=others,
                 now_ms=now_ms,
             ),
-            overdue_ms=config.silence_ms,
-            present=frozenset() if engine_knows_members else None,
-            quorate=not engine_knows_members,
-            patience_ends_ms=now_ms + revocation.UNHEARD_PATIENCE_MS,
-            suspect_ms=FAR_MS if engine_knows_members else timing.overdue_ms // 2,
-            election=Election(
-                me=me.number,
-                needed=needed,
-                retry_ms=timing.overdue_ms,
-                term=stored.term,
-                voter=me.voter,
-                voted_for=stored.voted_for,
-                wait_from_ms=now_ms + timing.overdue_ms,
+            liveness=LivenessState(
+                overdue_ms=config.silence_ms,
+                present=frozenset() if engine_knows_members else None,
+                quorate=not engine_knows_members,
+                calm_from_ms=now_ms + timing.guard_ms,
             ),
-            durable=stored,
-            requested=stored,
-            rejoin=None if stored.joined else Rejoin(now_ms),
-            arbitration=Arbitration(
-                me=me.number,
-                wwids=config.witness,
-                needed=needed,
-                head_start_ms=timing.head_start_ms,
-                base=stored.witness,
-                start_ms=now_ms,
+            probing=ProbingState(suspect_ms=FAR_MS if engine_knows_members else timing.overdue_ms // 2),
+            consensus=ConsensusState(
+                election=Election(
+                    me=me.number,
+                    needed=needed,
+                    retry_ms=timing.overdue_ms,
+                    term=stored.term,
+                    voter=me.voter,
+                    voted_for=stored.voted_for,
+                    wait_from_ms=now_ms + timing.overdue_ms,
+                ),
+                durable=stored,
+                requested=stored,
+                rejoin=None if stored.joined else Rejoin(now_ms),
+                arbitration=Arbitration(
+                    me=me.number,
+                    wwids=config.witness,
+                    needed=needed,
+                    head_start_ms=timing.head_start_ms,
+                    base=stored.witness,
+                    start_ms=now_ms,
+                ),
             ),
-            lease=OwnLease(needed=needed + (not me.voter), lease_ms=timing.lease_ms),
-            gates=Gates(timing),
-            exact_gates=exact_gates,
-            calm_from_ms=now_ms + timing.guard_ms,
-            promises=Promises(stored.promises, now_ms),
-            table=RevocationTable(0, needed),
-            revocation_mark=stored.revoked,
-            daemon=DaemonWatch(timing),
-            watchdog=Watchdog(timing.watchdog_s * 1000, now_ms, left_armed=left_armed) if config.watchdog else None,
-            cipher=Cipher(key, config.uuid, me.number, stored.generation),
+            serving=ServingState(
+                lease=OwnLease(needed=needed + (not me.voter), lease_ms=timing.lease_ms),
+                gates=Gates(timing),
+                exact_gates=exact_gates,
+                watchdog=Watchdog(timing.watchdog_s * 1000, now_ms, left_armed=left_armed) if config.watchdog else None,
+            ),
+            revocation=RevocationState(
+                patience_ends_ms=now_ms + revocation.UNHEARD_PATIENCE_MS,
+                promises=Promises(stored.promises, now_ms),
+                table=RevocationTable(0, needed),
+                own_mark=stored.revoked,
+            ),
+            daemon=LocalDaemonState(watch=DaemonWatch(timing)),
+            sending=SendingState(cipher=Cipher(key, config.uuid, me.number, stored.generation)),
         )
         self.state.add_peers()
 
@@ -149,20 +167,20 @@ class NodeWatch:
         pace.look(state, unseen_ms)
         if isinstance(event, ev.Farewell):
             return state.take_effects()
-        time_matters = state.postponed or state.rejoin is not None
-        if state.unsettled or time_matters or (state.arbitration.wwids and vote.busy(state)):
+        time_matters = state.revocation.postponed or state.consensus.rejoin is not None
+        if state.unsettled or time_matters or (state.consensus.arbitration.wwids and vote.busy(state)):
             _settle(state)
         serving.serve(state)
         if state.urgent:
-            state.next_beat_ms = min(state.next_beat_ms, state.last_beat_ms + state.spacing_ms)
-        if now >= state.next_beat_ms:
+            state.sending.next_beat_ms = min(state.sending.next_beat_ms, state.sending.last_beat_ms + state.spacing_ms)
+        if now >= state.sending.next_beat_ms:
             sender.beat(state)
         sender.send_probes(state, prober.due(state))
-        if state.sending:
+        if state.sending.pending:
             sender.send_messages(state)
         _publish(state)
-        if state.watchdog is not None:
-            serving.pat(state, state.watchdog)
+        if state.serving.watchdog is not None:
+            serving.pat(state, state.serving.watchdog)
         return state.take_effects()
 
     def _take(self, event: ev.Event) -> None:
@@ -178,27 +196,27 @@ class NodeWatch:
             case ev.LinkChanged():
                 receiver.take_link(state, event)
             case ev.DaemonBeat():
-                state.daemon.beat(now)
+                state.daemon.watch.beat(now)
                 _look_at_daemon(state)
-                if state.watchdog is not None and event.held is not None and event.lost is not None:
-                    state.watchdog.held, state.watchdog.lost = event.held, event.lost
+                if state.serving.watchdog is not None and event.held is not None and event.lost is not None:
+                    state.serving.watchdog.held, state.serving.watchdog.lost = event.held, event.lost
             case ev.DaemonGone():
-                state.daemon.gone(now)
+                state.daemon.watch.gone(now)
                 _look_at_daemon(state)
             case ev.Persisted():
-                state.durable = event.stable
+                state.consensus.durable = event.stable
                 state.unsettled = state.urgent = True
             case ev.GateGiven():
-                latched = bool(state.revocation_mark)
-                state.gates.register(event.volume, now_ms=now, latched=latched, exact=event.exact)
+                latched = bool(state.revocation.own_mark)
+                state.serving.gates.register(event.volume, now_ms=now, latched=latched, exact=event.exact)
                 state.changed = state.unsettled = True
             case ev.GateTaken():
-                state.gates.forget(event.volume, closed=event.closed)
+                state.serving.gates.forget(event.volume, closed=event.closed)
                 state.changed = state.unsettled = True
             case ev.GatesRenewed():
                 serving.take_renewed(state, event)
             case ev.GatesClosed():
-                state.gates.closed(event.results, now)
+                state.serving.gates.closed(event.results, now)
                 state.changed = True
             case ev.WitnessRead() | ev.Raced() | ev.WitnessChecked() | ev.WitnessForced():
                 vote.take(state, event)
@@ -207,12 +225,12 @@ class NodeWatch:
             case ev.RevokeRequested():
                 revocation.revoke(state, event.node)
             case ev.RestoreRequested():
-                state.restore_token = event.token
+                state.revocation.restore_token = event.token
                 revocation.restore(state, event.node)
             case ev.ViewWanted():
                 state.changed = True
             case ev.YieldWanted():
-                state.yielded = event.yielded
+                state.serving.yielded = event.yielded
                 state.changed = state.urgent = True
             case ev.MessageWanted():
                 sender.take_message(state, event)
@@ -221,11 +239,11 @@ class NodeWatch:
             case ev.ChangeMade():
                 changes.make(state, event)
             case ev.Stop():
-                state.stopping = state.unsettled = True
+                state.serving.stopping = state.unsettled = True
             case ev.Farewell():
                 sender.beat(state, goodbye=True)
                 sender.beat(state, goodbye=True)  # one may get lost
-                if state.watchdog is not None and serving.condition(state, state.watchdog).clean:
+                if state.serving.watchdog is not None and serving.condition(state, state.serving.watchdog).clean:
                     state.effects.append(ev.Disarm())
             case _ as unreachable:
                 assert_never(unreachable)
@@ -233,26 +251,27 @@ class NodeWatch:
     def deadline_ms(self) -> int:
         """When `step` must be called again at the latest."""
         state, now = self.state, self.state.now_ms
-        daemon_ms = state.daemon.deadline_ms(now)
+        daemon = state.daemon
+        daemon_ms = daemon.watch.deadline_ms(now)
         at_ms = min(
-            state.next_beat_ms,
-            state.published_ms + state.spacing_ms if state.changed else FAR_MS,
+            state.sending.next_beat_ms,
+            daemon.published_ms + state.spacing_ms if state.changed else FAR_MS,
             detector.deadline_ms(state),
             # What a datagram's step came too late to see is due at once: only a tick looks at hactld.
-            (FAR_MS if daemon_ms is None else daemon_ms) if state.daemon.state(now) == state.daemon_status else now,
+            (FAR_MS if daemon_ms is None else daemon_ms) if daemon.watch.state(now) == daemon.status else now,
             serving.deadline_ms(state),
             vote.deadline_ms(state),
             prober.deadline_ms(state),
-            *[at for peer in state.sending.values() if (at := peer.outbox.deadline_ms()) is not None],
+            *[at for peer in state.sending.pending.values() if (at := peer.outbox.deadline_ms()) is not None],
         )
-        if not state.election.leader:
-            elects_ms = state.election.deadline_ms(_observe(state))
+        if not state.consensus.election.leader:
+            elects_ms = state.consensus.election.deadline_ms(_observe(state))
             at_ms = at_ms if elects_ms is None else min(at_ms, elects_ms)
         return at_ms
 
     def view(self, now_ms: int) -> View:
         """The picture for hactld and for people."""
-        state = replace(self.state, now_ms=now_ms)
+        state = replace(self.state, now_ms=now_ms)  # The copy is shallow, so `snapshot` must only read it.
         return snapshot.show(state, quorum=_observe(state).quorum)
 
 
@@ -262,16 +281,16 @@ class NodeWatch:
 def _take_time(state: State) -> None:
     _look_at_daemon(state)
     detector.find_overdue(state)
-    if state.patience_ends_ms <= state.now_ms:
-        state.patience_ends_ms, state.unsettled = FAR_MS, True
-    state.unsettled |= not state.election.leader
+    if state.revocation.patience_ends_ms <= state.now_ms:
+        state.revocation.patience_ends_ms, state.unsettled = FAR_MS, True
+    state.unsettled |= not state.consensus.election.leader
 
 
 def _look_at_daemon(state: State) -> None:
-    status = state.daemon.state(state.now_ms)
-    if status != state.daemon_status:
-        change = f"{state.daemon_status.name.lower()}->{status.name.lower()}"
-        state.daemon_status = status
+    status = state.daemon.watch.state(state.now_ms)
+    if status != state.daemon.status:
+        change = f"{state.daemon.status.name.lower()}->{status.name.lower()}"
+        state.daemon.status = status
         state.announce(f"hactld {change}", serious=status == DaemonStatus.HUNG)
         if status == DaemonStatus.OK:
             vote.resume(state)
@@ -279,10 +298,10 @@ def _look_at_daemon(state: State) -> None:
 
 def _publish(state: State) -> None:
     """hactld gets a view of what changed, and of the rest once a second."""
-    gates = state.gates.states(state.now_ms) if state.gates.held else {}
+    gates = state.serving.gates.states(state.now_ms) if state.serving.gates.held else {}
     pause_ms = state.spacing_ms if state.changed else PUBLISH_MS
-    if gates != state.shown_gates or state.now_ms - state.published_ms >= pause_ms:
-        state.shown_gates, state.published_ms, state.changed = gates, state.now_ms, False
+    if gates != state.daemon.shown_gates or state.now_ms - state.daemon.published_ms >= pause_ms:
+        state.daemon.shown_gates, state.daemon.published_ms, state.changed = gates, state.now_ms, False
         state.effects.append(ev.Publish())
 
 
@@ -294,24 +313,24 @@ def _settle(state: State) -> None:
     state.unsettled = False
     pace.judge(state)
     _elect(state)
-    if state.election.role == Role.LEADER:
+    if state.consensus.election.role == Role.LEADER:
         revocation.lead(state)
         changes.lead(state)
     else:
         revocation.follow(state)
         state.membership.follow()
-    if state.rejoin is not None:
-        joining.try_to_join(state, state.rejoin)
+    if state.consensus.rejoin is not None:
+        joining.try_to_join(state, state.consensus.rejoin)
     vote.settle(state)
     _persist(state)
 
 
 def _elect(state: State) -> None:
-    before = state.election
+    before = state.consensus.election
     after = before.step(_observe(state))
     if after == before:
         return
-    state.election = after
+    state.consensus.election = after
     state.urgent = True
     if (after.term, after.role, after.leader) != (before.term, before.role, before.leader):
         state.changed = True
@@ -323,11 +342,13 @@ def _elect(state: State) -> None:
 
 def _observe(state: State) -> Observed:
     """What the election depends on."""
-    heard = state.heard_peers()
-    able = state.daemon_status in (DaemonStatus.OK, DaemonStatus.GONE)
+    heard, consensus = state.heard_peers(), state.consensus
+    able = state.daemon.status in (DaemonStatus.OK, DaemonStatus.GONE)
     votes = len(heard) + state.me.voter + vote.votes(state, heard)
     non_voters = (peer for peer in state.watched if not peer.config.voter)
-    heard += [peer for peer in non_voters if peer.claim and peer.claim.term > state.election.term and peer.takes_part]
+    heard += [
+        peer for peer in non_voters if peer.claim and peer.claim.term > consensus.election.term and peer.takes_part
+    ]
     return Observed(
         now_ms=state.now_ms,
         claims={
@@ -335,27 +356,28 @@ def _observe(state: State) -> Observed:
             for peer in heard
             if peer.claim is not None
         },
-        quorum=state.quorate and state.has_state and votes >= state.needed,
-        witness_after=state.arbitration.after_term if state.arbitration.uses else None,
-        able=able and not (state.revocation_mark or state.stopping or state.membership.leaving),
-        durable_term=state.durable.term,
-        durable_vote=state.durable.voted_for,
+        quorum=state.liveness.quorate and state.has_state and votes >= state.needed,
+        witness_after=consensus.arbitration.after_term if consensus.arbitration.uses else None,
+        able=able and not (state.revocation.own_mark or state.serving.stopping or state.membership.leaving),
+        durable_term=consensus.durable.term,
+        durable_vote=consensus.durable.voted_for,
     )
 
 
 def _persist(state: State) -> None:
     """Whatever others may rely on goes to stable storage; `Persisted` says when it is there."""
+    consensus, promises = state.consensus, state.revocation.promises.held
     wanted = Stable(
         generation=state.generation,
-        joined=state.rejoin is None,
-        writes=state.requested.writes,
-        term=state.election.term,
-        voted_for=state.election.voted_for,
-        promises=tuple((number, each.first, each.mark) for number, each in sorted(state.promises.held.items())),
+        joined=consensus.rejoin is None,
+        writes=consensus.requested.writes,
+        term=consensus.election.term,
+        voted_for=consensus.election.voted_for,
+        promises=tuple((number, each.first, each.mark) for number, each in sorted(promises.items())),
         accepted=state.membership.accepted,
-        revoked=state.revocation_mark,
-        witness=state.arbitration.base(),
+        revoked=state.revocation.own_mark,
+        witness=consensus.arbitration.base(),
     )
-    if wanted != state.requested:
-        state.requested = replace(wanted, writes=wanted.writes + 1)
-        state.effects.append(ev.Persist(stable=state.requested))
+    if wanted != consensus.requested:
+        consensus.requested = replace(wanted, writes=wanted.writes + 1)
+        state.effects.append(ev.Persist(stable=consensus.requested))

@@ -41,7 +41,13 @@ class AcknowledgesTheRevoked(Altered):
 class ForgetsAndSpeaksAtOnce(Altered):
     """Promises not on stable storage, and no fresh silence to make up for it."""
 
-    instead = ((sender, "acknowledges", lambda state, peer: peer.granted and peer.number not in state.promises.held),)
+    instead = (
+        (
+            sender,
+            "acknowledges",
+            lambda state, peer: peer.granted and peer.number not in state.revocation.promises.held,
+        ),
+    )
 
     def __init__(self, *, stored: Stable, **rest: Any) -> None:
         super().__init__(stored=replace(stored, promises=()), **rest)
@@ -60,7 +66,7 @@ class LeaseFromTheAnswer(NodeWatch):
     """R3 with the lease counted from the acknowledgement's arrival instead of the heartbeat's departure."""
 
     def _take(self, event: ev.Event) -> None:
-        lease = self.state.lease
+        lease = self.state.serving.lease
         before = dict(lease._acked)
         super()._take(event)
         if isinstance(event, ev.Datagram) and lease._acked != before and lease.end_ms:
@@ -93,7 +99,7 @@ class RenewsToTheLastMoment(NodeWatch):
     def __init__(self, **rest: Any) -> None:
         super().__init__(**rest)
         timing = self.state.timing
-        self.state.gates = Gates(replace(timing, gate_slack_ms=-timing.gate_lifetime_s * 1000))
+        self.state.serving.gates = Gates(replace(timing, gate_slack_ms=-timing.gate_lifetime_s * 1000))
         self.state.gate_ms = 0
 
 
@@ -126,7 +132,11 @@ class GivesUpAtBirth(Altered):
     """R7 without waiting for the gate of the process before."""
 
     instead = (
-        (serving, "gave_up", lambda state: serving.must_not_serve(state) and state.gates.all_shut(state.now_ms)),
+        (
+            serving,
+            "gave_up",
+            lambda state: serving.must_not_serve(state) and state.serving.gates.all_shut(state.now_ms),
+        ),
     )
 
 
@@ -134,7 +144,9 @@ _make_status, _lead_change = sender._make_status, changes.lead
 
 
 def _report_vote_at_once(state: State, *args: Any, **rest: bool) -> NodeStatus:
-    state.durable = replace(state.durable, term=state.election.term, voted_for=state.election.voted_for)
+    state.consensus.durable = replace(
+        state.consensus.durable, term=state.consensus.election.term, voted_for=state.consensus.election.voted_for
+    )
     return _make_status(state, *args, **rest)
 
 
@@ -146,8 +158,8 @@ class VotesBeforeTheDisk(Altered):
 
 def _restore_on_demand(state: State, name: str) -> None:
     node = state.membership.config.node(name)
-    if node is not None and state.leads and state.table.revoked(node.number):
-        state.table.restore(node.number)
+    if node is not None and state.leads and state.revocation.table.revoked(node.number):
+        state.revocation.table.restore(node.number)
         state.announce()
 
 

@@ -70,7 +70,7 @@ def promised_end(judges: Iterable[tuple[State, Callable[[float], float]]], numbe
     their clocks) promised now to revoke it. To the millisecond, which no outcome shows: a takeover takes longer."""
     ends, needed = [], 1
     for state, true_time in (judge for judge in judges if judge[0].me.voter):
-        promise, needed = state.promises.held.get(number), state.needed
+        promise, needed = state.revocation.promises.held.get(number), state.needed
         ref_ms = promise.ref_ms if promise is not None else revocation.reference_ms(state, state.peers[number])
         ends.append(true_time(ref_ms + state.guard_ms))
     return sorted(ends)[needed - 1] if len(ends) >= needed else math.inf
@@ -446,7 +446,7 @@ class Simulation:
         watch = node.watch
         if watch is None:
             return
-        election = watch.state.election
+        election = watch.state.consensus.election
         if election.term < node.term_seen:
             self.fail(f"{node.config.name} went back from term {node.term_seen} to {election.term}")
         node.term_seen = election.term
@@ -466,9 +466,17 @@ class Simulation:
 
         A leader that was deposed and does not know it yet may be wrong: it finds out before it can serve."""
         watch = leader.watch
-        if watch is None or watch.state.table.term != max(self._leaders, default=0) or node.gate_shut_at is None:
+        if (
+            watch is None
+            or watch.state.revocation.table.term != max(self._leaders, default=0)
+            or node.gate_shut_at is None
+        ):
             return
-        safe_at = watch.state.table.safe_at_ms(node.number) if watch.state.election.role.name == "LEADER" else None
+        safe_at = (
+            watch.state.revocation.table.safe_at_ms(node.number)
+            if watch.state.consensus.election.role.name == "LEADER"
+            else None
+        )
         if safe_at is not None and node.gate_shut_at > leader.true_time(safe_at):
             late = node.gate_shut_at - leader.true_time(safe_at)
             self.fail(f"{leader.config.name} says {node.config.name} is safe {late:.1f} ms before its gate shuts")

@@ -182,7 +182,7 @@ def test_a_short_lease_is_enough_to_take_storage_without_reservations(
     monkeypatch.setattr("hactl.cluster.levels.reservations_hold", lambda risk: False)
     for _ in range(4):
         target = next(host for host in cluster.hosts.values() if host is not server(cluster))
-        assert target.watch.core.state.quick
+        assert target.watch.core.state.liveness.quick
         cluster.command("move", volume="v1", node=target.name)
         cluster.world.run_until(cluster.world.now + 3700)
         assert server(cluster) is target

@@ -61,7 +61,7 @@ def test_two_voters_of_three_go_on_without_five_other_nodes() -> None:
 class CountsItself(NodeWatch):
     def __init__(self, **rest: Any) -> None:
         super().__init__(**rest)
-        self.state.lease.configure(self.state.needed, ())
+        self.state.serving.lease.configure(self.state.needed, ())
 
 
 def test_a_non_voter_that_counts_itself_is_noticed() -> None:
@@ -97,11 +97,11 @@ def test_a_voter_that_was_late_answers_everybody_with_few_heartbeats() -> None:
     sim = Simulation(1, nodes=20, voters=(1, 2, 3), exact_kernels=0.0)
     sim.run_until(3000)
     late = sim.nodes[3]
-    late.paused, before = True, len(late.watch.state.lease._sent)
+    late.paused, before = True, len(late.watch.state.serving.lease._sent)
     sim.run_until(3500)
     late.resume()
     sim.run_until(3550)
-    assert len(late.watch.state.lease._sent) - before < 10
+    assert len(late.watch.state.serving.lease._sent) - before < 10
     sim.run_until(4000)
     assert not [line for line in sim.transcript if "->overdue" in line]
 

@@ -166,7 +166,7 @@ def test_a_process_that_went_back_with_its_whole_machine_starts_anew() -> None:
     node = sim.nodes[2]
     assert node.watch is not None
     life = node.life
-    node.watch.state.seq = node.watch.state.beat_seq = node.watch.state.beat_seq - 20
+    node.watch.state.sending.seq = node.watch.state.sending.beat_seq = node.watch.state.sending.beat_seq - 20
     sim.run_until(sim.now + 6000)
     assert node.life > life
     assert sim.settled() is None, sim.settled()

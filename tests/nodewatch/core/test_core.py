@@ -152,7 +152,7 @@ def test_requests_get_no_more_time_than_acknowledgements_allow() -> None:
     sim = settled()
     owner, timing = sim.nodes[1], sim.config.timing
     assert owner.watch is not None
-    now = owner.watch.state.lease.end_ms - timing.lease_ms + timing.shut_ms - 60
+    now = owner.watch.state.serving.lease.end_ms - timing.lease_ms + timing.shut_ms - 60
     began = owner.watch.step(ev.YieldWanted(now_ms=now, yielded=True))
     assert any(isinstance(effect, ev.RefuseRequests) for effect in began)
     assert owner.watch.deadline_ms() <= now + 60
@@ -192,7 +192,7 @@ def test_a_gate_that_refuses_for_want_of_acknowledgements_goes_on_when_one_comes
         sim.run_until(sim.now + 5)
     sim.network.cuts.clear()
     for peer in (2, 3):
-        sim.nodes[peer].watch.state.next_beat_ms = 0  # type: ignore[union-attr]
+        sim.nodes[peer].watch.state.sending.next_beat_ms = 0  # type: ignore[union-attr]
         sim.nodes[peer].wake()
     while owner.refusing:
         assert owner.gate_open()

@@ -6,7 +6,8 @@ from nodewatch import events as ev
 from nodewatch.config.timing import Timing
 from nodewatch.consensus.stable import Stable
 from nodewatch.core import detector
-from nodewatch.core.state import FAR_MS, Peer
+from nodewatch.core.peer import Peer
+from nodewatch.core.state import FAR_MS
 from nodewatch.core.watch import NodeWatch
 from tests.nodewatch.cluster_sim import KEY, cluster
 

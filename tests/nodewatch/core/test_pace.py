@@ -20,11 +20,11 @@ def settled(seed: int = 1, *, exact_kernels: float = 1.0) -> Simulation:
 
 
 def quick(sim: Simulation) -> list[bool]:
-    return [node.watch.state.quick for node in sim.nodes.values() if node.watch is not None]
+    return [node.watch.state.liveness.quick for node in sim.nodes.values() if node.watch is not None]
 
 
 def limits(sim: Simulation) -> set[int]:
-    return {node.watch.state.overdue_ms for node in sim.nodes.values() if node.watch is not None}
+    return {node.watch.state.liveness.overdue_ms for node in sim.nodes.values() if node.watch is not None}
 
 
 def dead_for_ms(sim: Simulation, victim: SimNode) -> float:
@@ -86,16 +86,16 @@ def test_values_that_leave_no_room_for_a_lost_packet_are_never_quick() -> None:
 
 def test_a_heartbeat_promises_a_short_lease_only_when_the_longer_ones_are_over() -> None:
     state = new_state()
-    state.exact_gates, state.calm_from_ms = True, 1000
+    state.serving.exact_gates, state.liveness.calm_from_ms = True, 1000
     state.now_ms = 999
-    state.lease.sent(1, state.now_ms, pace.lease_ms(state))
-    assert state.lease.latest_ms == 999 + TIMING.lease_ms
+    state.serving.lease.sent(1, state.now_ms, pace.lease_ms(state))
+    assert state.serving.lease.latest_ms == 999 + TIMING.lease_ms
     state.now_ms = 999 + TIMING.lease_ms - TIMING.quick_lease_ms - 1
     assert pace.lease_ms(state) == TIMING.quick_lease_ms
     assert not pace.is_quick(state)
     state.now_ms += 1
     assert pace.is_quick(state)
-    state.gates.register("v1", now_ms=state.now_ms, latched=False, exact=False)
+    state.serving.gates.register("v1", now_ms=state.now_ms, latched=False, exact=False)
     assert not pace.is_quick(state)
 
 
@@ -109,7 +109,7 @@ def test_a_process_disturbed_at_its_start_is_not_quick_sooner_than_the_last_one_
     assert node.watch is not None
     state = node.watch.state
     pace.look(state, TIMING.overdue_ms)
-    while not state.quick:
+    while not state.liveness.quick:
         sim.run_until(sim.now + 10)
         assert state.now_ms - state.start_ms < 60_000
     assert state.now_ms - state.start_ms >= state.guard_ms

@@ -200,11 +200,11 @@ def test_an_answer_to_nothing_is_dropped() -> None:
 def test_missing_acknowledgements_ping_everybody() -> None:
     state = heard(3)
     hear(state, 300, 2, 3)
-    state.short_ms = 350
+    state.probing.short_ms = 350
     assert prober.deadline_ms(state) == 350
     assert due(state, 350) == [PING, Probe(3, ping=True)]
     assert prober.deadline_ms(state) == 400
-    state.short_ms = FAR_MS
+    state.probing.short_ms = FAR_MS
     assert due(state, 400) == []
 
 

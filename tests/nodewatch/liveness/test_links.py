@@ -6,7 +6,7 @@ import pytest
 
 from nodewatch import events as ev
 from nodewatch.core import sender
-from nodewatch.core.state import COUNTED, Route
+from nodewatch.core.peer import COUNTED, Route
 from nodewatch.ipc.view import LinkView, View
 from nodewatch.wire.frames import REPLAYED, WRONG_SOURCE
 from nodewatch.wire.heartbeat import PeerEntry
@@ -69,7 +69,7 @@ def test_a_message_takes_the_link_that_works_both_ways_and_then_the_other() -> N
     assert best(0b111, attempt=1) == 1
     assert best(0b110) == 1, "it does not hear us on the first"
     assert best(0b110, attempt=3) == 1
-    state.down[1] = "no carrier"
+    state.liveness.down[1] = "no carrier"
     assert best(0b110) == 2
     alone = new_state()
     assert sender._best_link(alone, alone.peers[2]) is None

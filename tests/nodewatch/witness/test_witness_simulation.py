@@ -70,7 +70,9 @@ class DoublesWhateverItReceived(Altered):
         (
             vote,
             "acknowledges",
-            lambda state, peer: state.arbitration.uses and state.arbitration.checked_ms is not None and state.leads,
+            lambda state, peer: (
+                state.consensus.arbitration.uses and state.consensus.arbitration.checked_ms is not None and state.leads
+            ),
         ),
     )
 
