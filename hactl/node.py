@@ -303,7 +303,7 @@ class Node:
     def changed(self) -> None:
         self.dirty.set()
         if self.config.cluster.watchdog_fences:
-            self.beat()  # before a step that begins now: W5 of nodewatch/lease/watchdog.py
+            self.beat()  # before a step that begins now: D5 of nodewatch/lease/watchdog.py
 
     def beat(self) -> None:
         held, lost = self.volumes.in_hand()

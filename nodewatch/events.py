@@ -311,7 +311,7 @@ class Publish:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pat:
-    """Pat the watchdog, if the clock has not reached `not_after_ms` (None: whenever; W5 of `watchdog.py`)."""
+    """Pat the watchdog, if the clock has not reached `not_after_ms` (None: whenever; D5 of `watchdog.py`)."""
 
     not_after_ms: int | None = None
 

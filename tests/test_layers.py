@@ -6,6 +6,7 @@ The directions of imports between the packages are in pyproject.toml (import-lin
 from __future__ import annotations
 
 import ast
+import re
 from collections import Counter
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -90,6 +91,15 @@ def test_a_class_name_has_one_meaning_in_the_product() -> None:
         if isinstance(node, ast.ClassDef)
     ]
     assert {name for name, count in Counter(names).items() if count > 1} <= same_meaning
+
+
+def test_a_rule_number_has_one_meaning() -> None:
+    """Comments and documents cite rules such as R5 without naming the module whose docstring defines them."""
+    paths = [path for package in PACKAGES for path in (TOP / package).rglob("*.py")]
+    docstrings = [ast.get_docstring(ast.parse(path.read_text())) or "" for path in paths]
+    rules = Counter(rule for text in docstrings for rule in re.findall(r"^ +([A-Z]\d+) +[A-Z]", text, re.MULTILINE))
+    assert "R5" in rules
+    assert [rule for rule, count in rules.items() if count > 1] == []
 
 
 def test_there_are_pure_modules_to_look_at() -> None:

@@ -5,12 +5,12 @@ backup reads a part of every LUN through every path, and the leader moves each v
 found this way is an alert while the old server still serves, or serves again; it is no outage.
 
 Rules
-  E1  An *occasion* is one opening of the window, named by the local date on which it began. Everything is done at
+  X1  An *occasion* is one opening of the window, named by the local date on which it began. Everything is done at
       most once per occasion, whoever leads. A window that the clock jumps over (summer time) is left out; one that it
       passes twice is one occasion.
-  E2  A swap begins only if every node is ready, nothing else is under way, and the leader's own reads of the occasion
+  X2  A swap begins only if every node is ready, nothing else is under way, and the leader's own reads of the occasion
       are done without a fault. One volume at a time.
-  E3  A swap has failed if the target does not serve within `SWAP_MS`: the placement then gives the volume back, as
+  X3  A swap has failed if the target does not serve within `SWAP_MS`: the placement then gives the volume back, as
       after any failed move. A failed swap is not tried again in the same occasion, and no other one begins.
 """
 

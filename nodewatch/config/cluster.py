@@ -84,7 +84,7 @@ class ClusterConfig:
 
     @property
     def watchdog_fences(self) -> bool:
-        """Others may count on it that a node without lease is reset: W5 of `watchdog.py`."""
+        """Others may count on it that a node without lease is reset: D5 of `watchdog.py`."""
         return options.WATCHDOG in self.fencing.levels
 
     @property

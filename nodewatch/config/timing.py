@@ -109,8 +109,8 @@ class Timing:
         """Where the watchdog is a level of fencing: how long after the last possible end of a node's lease the node has
         been reset, or has let go of every volume, on any other node's clock.
 
-        By W5 the last pat comes before the end of the lease. One more reload there may be after it: the kernel makes it
-        when node watch dies with the device open (W6: the next node watch opens it only when it may pat)."""
+        By D5 the last pat comes before the end of the lease. One more reload there may be after it: the kernel makes it
+        when node watch dies with the device open (D6: the next node watch opens it only when it may pat)."""
         return self._elsewhere_ms(2 * self.watchdog_s * 1000 + WATCHDOG_TICK_MS)
 
     def watchdog_violations(self, real_s: int) -> list[str]:

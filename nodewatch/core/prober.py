@@ -10,13 +10,13 @@ to it unchanged. Who reads in a heartbeat that its sender has not heard him for 
 heartbeats get lost, and repeats them every pause, too, until the sender reports that it heard, or has given up.
 
 Rules
-  P1  Nothing is sent while nothing is silent: a quiet cluster has no probes.
-  P2  Only first-hand packets are signs of life, acknowledgements or promises. A third node's `Sighting` is shown to
+  S1  Nothing is sent while nothing is silent: a quiet cluster has no probes.
+  S2  Only first-hand packets are signs of life, acknowledgements or promises. A third node's `Sighting` is shown to
       people ("n3 hears it") and changes nothing else: not who is overdue here, not who leads, no lease, no revocation.
       A revocation needs a majority that is itself without a sign of life, so a break between two nodes moves nothing.
-  P3  A peer that said goodbye is not probed, nor one that was never heard.
-  P4  When a lease runs out for want of acknowledgements, and gates need it, every voter is probed as if silent.
-  P5  In a large cluster pings and answers wait for a common slot, and share one heartbeat. A voter that is late is
+  S3  A peer that said goodbye is not probed, nor one that was never heard.
+  S4  When a lease runs out for want of acknowledgements, and gates need it, every voter is probed as if silent.
+  S5  In a large cluster pings and answers wait for a common slot, and share one heartbeat. A voter that is late is
       asked by everybody, and would be later still if it made one for each.
 
 How often packet loss alone makes a healthy node overdue: docs/nodewatch.md computes it, and
@@ -54,7 +54,7 @@ def _slot_ms(state: State) -> int:
 
 
 def _in_slot(state: State, at_ms: int) -> int:
-    """P5."""
+    """S5."""
     return at_ms + -at_ms % _slot_ms(state)
 
 

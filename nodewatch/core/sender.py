@@ -51,7 +51,7 @@ def _due_peers(state: State) -> list[int]:
 
 
 def send_probes(state: State, probes: list[Probe]) -> None:
-    """P5 of `core/prober.py`."""
+    """S5 of `prober.py`."""
     if probes and state.spacing_ms > 1:
         for ping in (True, False):
             if to := tuple(probe.to for probe in probes if probe.message is None and probe.ping is ping):

@@ -86,7 +86,7 @@ class HostWatchdog:
         self._config, self._mark = config, mark
         self._device: WatchdogDevice | None = None
         self.left_armed = config.watchdog is not None and config.watchdog_fences and mark.exists()
-        """W6 of watchdog.py: a node watch of this boot died with the watchdog armed."""
+        """D6 of watchdog.py: a node watch of this boot died with the watchdog armed."""
 
     def open(self) -> None:
         """Armed from here on, if one is configured. Raises WatchdogUnusable."""

@@ -1,22 +1,22 @@
 """When to pat the watchdog: the layer below all others. Pure; `_watchdog.py` does it.
 
 The hardware (or softdog) resets the host when it was not patted for `Timing.watchdog_s`. No promise rests on it, unless
-it is a level of fencing (W5): an old primary's address closes by itself, its disk is fenced. It is for a node that
+it is a level of fencing (D5): an old primary's address closes by itself, its disk is fenced. It is for a node that
 should have stopped and cannot: its unmount hangs, its hactld hangs while it has volumes mounted, node watch or the
 kernel hang themselves. Reset, such a node comes back as a backup instead of standing around with a dead file system.
 
 Rules
-  W1  Node watch pats from its one loop only, after a whole step: a loop that hangs does not pat.
-  W2  With a lease it pats, unless all that this node has are volumes that it lost and cannot let go.
-  W3  Without a lease it pats only if every gate is surely shut, and if hactld beats and has nothing that it lost. A
+  D1  Node watch pats from its one loop only, after a whole step: a loop that hangs does not pat.
+  D2  With a lease it pats, unless all that this node has are volumes that it lost and cannot let go.
+  D3  Without a lease it pats only if every gate is surely shut, and if hactld beats and has nothing that it lost. A
       hactld that does not beat is taken at its last word: it must have had nothing.
       So a node that was cut off and waits with its volumes mounted, address shut, is not reset: it did stop.
-  W4  Node watch disarms the watchdog when it ends only if every gate is shut and hactld has nothing. Otherwise it stays
+  D4  Node watch disarms the watchdog when it ends only if every gate is shut and hactld has nothing. Otherwise it stays
       armed: whoever stops node watch under mounted volumes has watchdog_s to start it again.
-  W5  Where the watchdog is a level of fencing (`fences`), it is not patted without a lease as long as anything is in
+  D5  Where the watchdog is a level of fencing (`fences`), it is not patted without a lease as long as anything is in
       hand: a volume whose disk does not hold reservations may be written until this host is reset. Others count
       `Timing.reset_after_ms` from the end of the lease.
-  W6  There, a node watch that follows one that died with the watchdog armed opens the device (which reloads it) only
+  D6  There, a node watch that follows one that died with the watchdog armed opens the device (which reloads it) only
       when it may pat, and takes something for in hand until hactld says otherwise. So dying and starting again puts
       the reset off once, not again and again.
 
@@ -44,11 +44,11 @@ class Condition(NamedTuple):
     lost: int
     """Volumes that it lost and has not let go, as it last said."""
     fences: bool = False
-    """W5."""
+    """D5."""
 
     @property
     def clean(self) -> bool:
-        """W4."""
+        """D4."""
         return self.shut and not self.held and not self.lost
 
 
@@ -76,7 +76,7 @@ class Watchdog:
     """Keeps the time of the last pat. Changed in place."""
 
     def __init__(self, timeout_ms: int, now_ms: int, *, left_armed: bool = False) -> None:
-        """`left_armed`: by a node watch that died in this boot (W6)."""
+        """`left_armed`: by a node watch that died in this boot (D6)."""
         self.timeout_ms = timeout_ms
         self.held, self.lost = int(left_armed), 0
         """What hactld reported with its newest beat."""
@@ -93,7 +93,7 @@ class Watchdog:
 
     @staticmethod
     def rests_on_lease(seen: Condition) -> bool:
-        """W5: may the pat be given only while the lease runs? The loop may be held up before it pats."""
+        """D5: may the pat be given only while the lease runs? The loop may be held up before it pats."""
         return seen.fences and seen.lease and bool(seen.held or seen.lost)
 
     def words(self, now_ms: int) -> str:

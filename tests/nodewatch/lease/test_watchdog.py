@@ -175,7 +175,7 @@ class Reloads:
         self.beat()
 
     def make(self, **given: Any) -> NodeWatch:
-        """W6: whoever follows a node watch that died was left an armed watchdog."""
+        """D6: whoever follows a node watch that died was left an armed watchdog."""
         mine = given["me"].number == 3
         return self.make_core(**given, left_armed=mine and self.node.life > 1)
 
