@@ -35,7 +35,8 @@ def pure_modules() -> list[Path]:
         for path in sorted((TOP / package).rglob("*.py"))
         if not path.name.startswith("_")
     ]
-    return siblings + [TOP / "hactl" / f"{name}.py" for name in PURE_HACTL]
+    cores = [TOP / "hactl" / name for name in PURE_HACTL]
+    return siblings + [path for core in cores for path in sorted(core.glob("*.py")) or [core.with_suffix(".py")]]
 
 
 def imported(path: Path) -> set[str]:

@@ -1,4 +1,4 @@
-"""Who would take a volume next, why not the others, and what would happen if nodes failed. `placement.py` itself
+"""Who would take a volume next, why not the others, and what would happen if nodes failed. `placement/` itself
 answers, on a copy of what the leader knows. Pure."""
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ then nobody is left who could hold requests back before the kernel lets the addr
 IN_ORDER = ("stop-node", "stop-daemon", "reboot", "hang-controller")
 REGRACE_MS = 2500
 """Shut for so long, a quarter of the lab's NFS lease, an export is started anew (`regrace_ms`,
-hactl/volume/state_machine.py)."""
+hactl/volume/state_machine/)."""
 DONE_ALREADY = {"EEXIST": ("mkdir", "create", "link", "symlink"), "ENOENT": ("rename", "unlink", "rmdir")}
 """What a server answers to an operation that was carried out before."""
 

@@ -18,7 +18,7 @@ POWER, RESET = "its power is read back as off", "node without contact has reset 
 PROOFS = {"power": POWER, "watchdog": RESET}
 """Levels of fencing, and the row that says how long each may take."""
 BACK = "is back without it"
-"""The end of a cause (hactl/cluster/placement.py): nothing of the table says when a node that was reset is up again."""
+"""The end of a cause (hactl/cluster/placement/): nothing of the table says when a node that was reset is up again."""
 GATES = {
     "cut-from-nodes": "gate of a cut-off node closes",
     "hang-daemon": "gate of a stopped node watch closes",

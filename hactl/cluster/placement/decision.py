@@ -1,0 +1,227 @@
+"""Computes the next plan from the facts, one volume at a time. The rules P1 to P8 are in `__init__.py`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+
+from hactl.cluster.levels import Level
+from hactl.cluster.members import ClusterFacts, MemberFacts
+from hactl.cluster.messages import HANDED_OVER, Assignment
+from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign, release, wanted
+from hactl.cluster.placement.progress import stall_timers, stalled, withdraw
+from hactl.cluster.placement.ranking import candidates
+from hactl.cluster.placement.revocation import nodes_to_restore, nodes_to_revoke
+from hactl.cluster.placement.safety import cleared, fencing_verdicts, longest_wait, shorten_wait
+
+
+def begin(term: int, facts: ClusterFacts, kept_out: frozenset[str]) -> PlacementPlan:
+    """The plan of a new term: a node that holds a volume keeps it. Not if it is revoked: another one may have the
+    volume by now, and not have reported yet."""
+    plan = PlacementPlan(term=term, base=facts.base, count=facts.base, begun_ms=facts.now_ms, kept_out=kept_out)
+    plan = _weigh(plan, facts)
+    for volume in facts.volumes():
+        holder = facts.holder(volume)
+        if holder and not facts.nodes[holder].revoked:
+            plan = assign(plan, volume, holder, cause="kept by the new leader", uuid=facts.uuid(volume))
+    return plan
+
+
+def decide(plan: PlacementPlan, facts: ClusterFacts) -> PlacementPlan:
+    """The next plan. Called on every change of the facts and once a second; the same facts give the same plan."""
+    if plan.term != facts.term:
+        plan = begin(facts.term, facts, plan.kept_out)
+    volumes = facts.volumes()
+    plan = _weigh(_forget_renamed(plan, volumes, facts), facts)
+    plan = replace(plan, power=frozenset(), stalls=stall_timers(plan, facts))
+    blocked: dict[str, str] = {}
+    for volume in volumes:
+        plan, why = _place(plan, volume, facts)
+        if why:
+            blocked[volume] = why
+    return replace(plan, revokes=nodes_to_revoke(plan, facts), restores=nodes_to_restore(plan, facts), blocked=blocked)
+
+
+def _forget_renamed(plan: PlacementPlan, volumes: list[str], facts: ClusterFacts) -> PlacementPlan:
+    """Without what was assigned under a name that the volume has no more: should it get that name back, the node that
+    had it then would follow the old order."""
+    gone = plan.table.keys() - set(volumes)
+    if not gone:
+        return plan
+    present = {each.uuid for node in facts.nodes.values() if node.report for each in node.report.volumes.values()}
+    table = {name: each for name, each in plan.table.items() if name not in gone or each.uuid not in present}
+    return replace(plan, table=table)
+
+
+def _weigh(plan: PlacementPlan, facts: ClusterFacts) -> PlacementPlan:
+    """With the weights that the labels have now, and the loads that follow from them."""
+    weights, load = {volume: facts.latest(volume).weight for volume in facts.volumes()}, Counter[str]()
+    for volume, each in plan.table.items():
+        load[each.node] += weights.get(volume, 1)
+    return replace(plan, weights=weights, load=load)
+
+
+def _place(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[PlacementPlan, str]:
+    """The plan with the volume's assignment, and why the volume has to wait ("" = it does not)."""
+    plan = _note_result(plan, volume, facts)
+    current = plan.table.get(volume)
+    if wanted(plan, volume, facts) == "stopped":
+        if current is not None and not current.node and current.stop:
+            return plan, ""
+        source = current.node or current.source if current is not None else facts.holder(volume)
+        details = {"cause": "stopped by an administrator", "source": source, "uuid": facts.uuid(volume)}
+        return assign(plan, volume, "", stop=True, **details), ""
+    if current is not None and current.node and not _vacant(plan, volume, current, facts):
+        if _on_standby(current.node, facts) and candidates(plan, volume, facts):
+            return release(plan, volume, current.node, f"{current.node} is on standby", facts), ""
+        if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):
+            plan = replace(plan, prefer={**plan.prefer, volume: others[0]})  # The last owner would rank first.
+            return release(plan, volume, current.node, f"{current.node} {HANDED_OVER}: {why}", facts), ""
+        if stalled(plan, volume, facts) and set(candidates(plan, volume, facts)) - {current.node}:
+            return withdraw(plan, volume, current, facts), ""
+        return shorten_wait(plan, volume, current, facts), ""
+    holder = facts.holder(volume)
+    other = current is None or current.uuid != facts.uuid(volume)  # that had the name before, and was removed
+    if other and holder and not facts.nodes[holder].revoked:
+        return assign(plan, volume, holder, cause="found serving", uuid=facts.uuid(volume)), ""
+    source = current.source if current is not None and not current.node else ""
+    if source in facts.nodes and not cleared(plan, source, volume, facts):  # it may have been removed since
+        return plan, f"waiting for {source} to leave"
+    return _give(plan, volume, facts)
+
+
+def _note_result(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> PlacementPlan:
+    """Remember which node failed; forget all failures once the volume is served. Changes nothing in most cases: copying
+    for each of many volumes would cost the square of their number."""
+    current = plan.table.get(volume)
+    report = facts.reports_of(volume).get(current.node) if current is not None and current.node else None
+    if current is None or report is None:
+        return plan
+    tried = plan.tried.get(volume, {})
+    if report.failed == current.order:
+        if current.node in tried:
+            return plan
+        return replace(plan, tried={**plan.tried, volume: {**tried, current.node: facts.now_ms}})
+    if report.order != current.order:
+        return plan
+    if report.phase in ("reclaiming", "serving") and volume in plan.outages:
+        plan = replace(plan, outages={name: each for name, each in plan.outages.items() if name != volume})
+    if report.phase != "serving" or (not tried and volume not in plan.withdrawn and volume not in plan.prefer):
+        return plan
+    return replace(
+        plan,
+        tried={name: each for name, each in plan.tried.items() if name != volume},
+        withdrawn={name: each for name, each in plan.withdrawn.items() if name != volume},
+        prefer={name: each for name, each in plan.prefer.items() if name != volume},
+    )
+
+
+def _vacant(plan: PlacementPlan, volume: str, current: Assignment, facts: ClusterFacts) -> bool:
+    """True when the assigned node cannot be expected to serve."""
+    node = facts.nodes.get(current.node)
+    if node is None or facts.stays_revoked(current.node):
+        return True
+    if node.alive and node.report is not None and volume not in node.report.volumes:
+        return True  # it does not see the disk any more
+    return current.node in plan.tried.get(volume, {}) and not facts.holds(current.node, volume)
+
+
+def _on_standby(name: str, facts: ClusterFacts) -> bool:
+    """It wants its volumes to be moved away, and is able to release them in order."""
+    node = facts.nodes.get(name)
+    return node is not None and node.alive and not node.revoked and node.report is not None and node.report.standby
+
+
+def _handover_reason(volume: str, current: Assignment, facts: ClusterFacts) -> str | None:
+    """Why the assigned node asks to be relieved of the volume that it holds."""
+    node = facts.nodes[current.node]
+    report = node.report.volumes.get(volume) if node.report is not None and node.alive and not node.revoked else None
+    if report is None or not (report.hand_over and report.holding and report.order == current.order):
+        return None
+    return report.why or report.fault
+
+
+def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[PlacementPlan, str]:
+    """Assign the volume, which no node serves, to the best node, if that is safe (P1)."""
+    tried = plan.tried.get(volume, {})
+    fit = candidates(plan, volume, facts)
+    choice = next((name for name in fit if name not in tried), "")
+    if not choice and fit and facts.now_ms - max(tried[name] for name in fit) >= RETRY_MS:
+        choice = fit[0]
+        plan = replace(plan, tried={**plan.tried, volume: {}})
+    choice = choice or ("" if fit else _revoked_holder(plan, volume, facts))
+    uncleared = [n for n in sorted(facts.nodes) if n != choice and not cleared(plan, n, volume, facts)]
+    if uncleared:
+        return plan, f"not yet known that {', '.join(uncleared)} cannot serve it"
+    verdicts = fencing_verdicts(plan, volume, choice, facts)
+    plan = replace(plan, power=plan.power | {name for name, verdict in verdicts.items() if verdict.power})
+    unproved = [f"{name}: {verdict.why}" for name, verdict in verdicts.items() if verdict.level is None]
+    if unproved:
+        return plan, f"it may still be written by {'; by '.join(unproved)}"
+    if not choice:
+        return plan, "no node is ready to take it" if not fit else "every ready node failed; trying again soon"
+    before = plan.table.get(volume)
+    if before is not None and before.node == choice and facts.nodes[choice].revoked:
+        return plan, "no node is ready to take it"  # but the one that has it, which is being restored
+    source = before.node or before.source if before else facts.latest(volume).owner
+    fenced = verdicts[source].level if source in verdicts else None
+    if fenced is None and facts.holds(source, volume):
+        fenced = Level.RESERVATION
+    old = facts.nodes.get(source)
+    revoked = old if old is not None and old.revoked else None
+    since_ms = _unserved_since(volume, before, source, revoked, facts)
+    if before is None or not before.stop:
+        since_ms = plan.outages.get(volume, since_ms)
+    plan = assign(
+        replace(plan, outages={**plan.outages, volume: since_ms}),
+        volume,
+        choice,
+        cause=_cause(before, source, revoked),
+        source=source,
+        uuid=facts.uuid(volume),
+        wait_ms=longest_wait(facts),
+        heard_unix_ms=revoked.heard_unix_ms if revoked else 0,
+        overdue_unix_ms=revoked.overdue_unix_ms if revoked else 0,
+        decided_unix_ms=facts.now_unix_ms,
+        left_unix_ms=before.decided_unix_ms if before and not before.node else 0,
+        left=facts.reports_of(volume)[source].left if revoked is None and source in facts.reports_of(volume) else "",
+        leader=facts.me,
+        fenced=str(fenced or ""),
+        epoch_above=max(report.epoch_meant for report in facts.reports_of(volume).values()),
+        outage_ms=facts.now_ms - since_ms,
+    )
+    return plan, ""
+
+
+def _unserved_since(
+    volume: str, before: Assignment | None, source: str, revoked: MemberFacts | None, facts: ClusterFacts
+) -> int:
+    """Since when nobody has served the volume that `source` had: as far as this is known, and by this node's clock."""
+    if revoked is not None and not revoked.alive and revoked.heard_unix_ms:
+        return facts.now_ms - (facts.now_unix_ms - revoked.heard_unix_ms)
+    report = facts.reports_of(volume).get(source)
+    left = before is not None and not before.node and not before.stop
+    return facts.now_ms - (report.shut_ms if report is not None and left else 0)
+
+
+def _cause(before: Assignment | None, source: str, revoked: MemberFacts | None) -> str:
+    if before is not None and not before.node:
+        return "started by an administrator" if before.stop else before.cause
+    if revoked is None:
+        return "nobody serves it"
+    if revoked.alive and revoked.overdue_unix_ms:
+        return f"{source} was overdue, and is back without it"
+    if revoked.deaf:
+        return f"{source} hears nobody and is revoked"
+    return f"{source} is revoked" if revoked.alive else f"{source} is overdue and revoked"
+
+
+def _revoked_holder(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> str:
+    """A revoked node that still holds the volume and could serve it, once restored: where no other node can take it, it
+    need not release it. "" = there is none."""
+    for holder in facts.holders(volume):
+        node, report = facts.nodes[holder], facts.reports_of(volume)[holder]
+        usable = node.alive and node.revoked and node.daemon == "ok" and report.failed != report.order
+        if usable and holder not in plan.kept_out:
+            return holder
+    return ""

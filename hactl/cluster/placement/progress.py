@@ -1,0 +1,64 @@
+"""Detects a node that makes no progress with a volume, and withdraws the volume from it (P4, P7)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from hactl.cluster.members import ClusterFacts
+from hactl.cluster.messages import REPEAT_S, Assignment
+from hactl.cluster.placement.plan import PlacementPlan, StallTimer, assign
+from nodewatch.config.timing import TimingRow
+
+PROGRESS_MS = 4000
+DOUBLED_MAX = 4
+"""How often `PROGRESS_MS` is doubled at most."""
+
+
+def progress_table() -> list[TimingRow]:
+    """Rows for `hactl timing`: how long a volume waits for a node that hangs."""
+    worst = PROGRESS_MS + 2 * round(REPEAT_S * 1000)
+    because = (
+        f"PROGRESS_MS = {PROGRESS_MS} without a finished step, an answer of a disk or finished I/O; reports and "
+        f"decisions {REPEAT_S:g} s apart at most; if another node is ready"
+    )
+    return [
+        TimingRow("volume withdrawn from a node that hangs", PROGRESS_MS, worst, because),
+        TimingRow(
+            "node revoked that does not release it", 2 * PROGRESS_MS, 2 * worst, "as long again; then its lease ends"
+        ),
+    ]
+
+
+def stall_timers(plan: PlacementPlan, facts: ClusterFacts) -> dict[str, StallTimer]:
+    """In one pass, and without an entry for a volume that is served: there may be thousands."""
+    found = {}
+    for volume, current in plan.table.items():
+        node = facts.nodes.get(current.node or current.source)
+        if node is None or not node.alive or node.report is None or volume not in node.report.volumes:
+            continue
+        report, timer = node.report.volumes[volume], plan.stalls.get(volume)
+        left = not report.holding and report.order >= current.order
+        if report.phase in ("serving", "reclaiming") if current.node else left:
+            continue
+        if timer is None or (timer.order, timer.progress) != (current.order, report.progress):
+            timer = StallTimer(order=current.order, progress=report.progress, since_ms=facts.now_ms)
+        found[volume] = timer
+    return found
+
+
+def stalled(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
+    """Was there no progress under the present order for too long?"""
+    timer = plan.stalls.get(volume)
+    if timer is None or timer.order != plan.table[volume].order:
+        return False
+    doubled = min(plan.withdrawn.get(volume, 0) // len(facts.nodes), DOUBLED_MAX)
+    return facts.now_ms - timer.since_ms >= PROGRESS_MS << doubled
+
+
+def withdraw(plan: PlacementPlan, volume: str, current: Assignment, facts: ClusterFacts) -> PlacementPlan:
+    phase = facts.reports_of(volume)[current.node].phase
+    tried = {**plan.tried.get(volume, {}), current.node: facts.now_ms}
+    count = plan.withdrawn.get(volume, 0) + 1
+    plan = replace(plan, tried={**plan.tried, volume: tried}, withdrawn={**plan.withdrawn, volume: count})
+    cause = f"{current.node} makes no progress ({phase})"
+    return assign(plan, volume, "", cause=cause, source=current.node, uuid=facts.uuid(volume))

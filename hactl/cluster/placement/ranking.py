@@ -1,0 +1,58 @@
+"""Which nodes could take a volume, and which of them is preferred."""
+
+from __future__ import annotations
+
+from hactl.cluster.members import ClusterFacts
+from hactl.cluster.messages import VolumeReport
+from hactl.cluster.placement.plan import PlacementPlan
+
+
+def candidates(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> list[str]:
+    """Which nodes could take the volume now, the best first."""
+    reports = facts.reports_of(volume)
+    return [name for name in ranked(plan, volume, facts) if not unfit(plan, name, reports.get(name), facts)]
+
+
+def unfit(plan: PlacementPlan, name: str, report: VolumeReport | None, facts: ClusterFacts) -> str:
+    """Why this node, which reports that of a volume, could not take it now; "" = it could."""
+    node = facts.nodes.get(name)
+    if node is None or not node.alive:
+        return "it is unreachable" if node is not None else "it is no node of the cluster"
+    if node.revoked or name in plan.kept_out:
+        return "a majority revoked its lease" if name not in plan.kept_out else "an administrator fenced it"
+    if node.daemon != "ok" or node.report is None:
+        return f"its hactld is {node.daemon}" if node.daemon != "ok" else "its hactld has not reported yet"
+    if report is None:
+        return "it does not see the disks of the volume"
+    if node.report.standby:
+        return "it is on standby"
+    if report.holding:
+        return "it has the volume in use"
+    return "" if report.ready else report.why or node.report.unfit or "it is not ready"
+
+
+def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, tuple[bool, bool, bool, int, int]]:
+    """The nodes that may have the volume, the best first, each with its rank (`PREFERRED`): first the target of a move,
+    then the last owner, then in the order of the volume's own list. Without a list those come first that do not share
+    the last owner's domain, then those whose volumes weigh least: so the volumes of a node that fails spread
+    over the others."""
+    label = facts.latest(volume)
+    listed = label.nodes or tuple(sorted(facts.nodes))
+
+    def rank(name: str) -> tuple[bool, bool, bool, int, int]:
+        beside = not label.nodes and facts.shared_domain(name, label.owner) != ""
+        load = 0 if label.nodes else plan.load.get(name, 0)
+        return (name != plan.prefer.get(volume), name != label.owner, beside, load, listed.index(name))
+
+    ranks = {name: rank(name) for name in listed}
+    return dict(sorted(ranks.items(), key=lambda each: each[1]))
+
+
+PREFERRED = (
+    "it is the target of a planned move",
+    "it had the volume last",
+    "it shares no domain with the last owner",
+    "its volumes weigh less",
+    "it comes first in the list of nodes",
+)
+"""Why a node comes before another: by the first part in which their ranks differ."""

@@ -1,0 +1,53 @@
+"""The state machine of one volume on one node. `machine.py` has the rules; ARCHITECTURE.md has a diagram."""
+
+from hactl.volume.state_machine.events import (
+    Assigned,
+    LeaseChanged,
+    NetworkChanged,
+    NoticeReceived,
+    RepairWanted,
+    RunStep,
+    StepDone,
+    StepFailed,
+    TimePassed,
+    VolumeEvent,
+    VolumeStep,
+)
+from hactl.volume.state_machine.machine import (
+    CHECKED_PHASES,
+    DOUBT_MS,
+    GIVE_UP_MS,
+    HOLDING,
+    LISTEN_MS,
+    OPEN_TRIES,
+    SERVED,
+    Volume,
+    VolumePhase,
+    adopting,
+    check,
+)
+
+__all__ = [
+    "CHECKED_PHASES",
+    "DOUBT_MS",
+    "GIVE_UP_MS",
+    "HOLDING",
+    "LISTEN_MS",
+    "OPEN_TRIES",
+    "SERVED",
+    "Assigned",
+    "LeaseChanged",
+    "NetworkChanged",
+    "NoticeReceived",
+    "RepairWanted",
+    "RunStep",
+    "StepDone",
+    "StepFailed",
+    "TimePassed",
+    "Volume",
+    "VolumeEvent",
+    "VolumePhase",
+    "VolumeStep",
+    "adopting",
+    "check",
+]

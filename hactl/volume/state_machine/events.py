@@ -1,0 +1,119 @@
+"""The events that the state machine of a volume receives, and the steps that it asks the executor to run."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from hactl.cluster.messages import OrderNumber
+
+
+class VolumeStep(StrEnum):
+    """What is to be done with the kernel, the disk or node watch. Each step may be run again at any time."""
+
+    LISTEN = "listen"
+    """Does another node still answer under the address? Settled: no."""
+    DOUBT = "doubt"
+    """Shut the gate, and do not wait for it."""
+    ACQUIRE = "acquire"
+    """A new handle. Its epoch is on stable storage BEFORE the disk gets it, and recorded for this boot BEFORE the next
+    step."""
+    VERIFY = "verify"
+    MOUNT = "mount"
+    TRACK = "track"
+    EXPORT = "export"
+    """Like TRACK, without an address."""
+    OPEN = "open"
+    """Give the gate to node watch, then wake the clients."""
+    WATCH_GRACE = "watch-grace"
+    RESET = "reset"
+    """Close the gate and wait for that, BEFORE anything is repaired. Settled: nfsd still runs."""
+    SHUT = "shut"
+    UNEXPORT = "unexport"
+    UNTRACK = "untrack"
+    UNMOUNT = "unmount"
+    RELEASE = "release"
+    """Write `wanted=stopped` into the label."""
+    FORGET = "forget"
+    """Remove this boot's record of the handle, AFTER the file system is gone."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Assigned:
+    """The leader's assignment. `wait_until_ms` is on this node's monotonic clock."""
+
+    order: OrderNumber
+    mine: bool
+    stop: bool = False
+    wait_until_ms: int = 0
+    epoch_above: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StepDone:
+    step: VolumeStep
+    settled: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StepFailed:
+    """`lost`: the disk itself reported that the handle is gone. `damaged`: the file system shut itself down."""
+
+    step: VolumeStep
+    text: str
+    lost: bool = False
+    damaged: bool = False
+
+    @property
+    def silent(self) -> bool:
+        """Nothing was learned."""
+        return not (self.lost or self.damaged)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeaseChanged:
+    held: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TimePassed:
+    """`now_ms`: on this node's monotonic clock."""
+
+    now_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NoticeReceived:
+    """The disk's registrations may have changed: verify the handle now. Brings the time itself: a `TimePassed` before
+    it could find the regular check due, and begin that one instead."""
+
+    now_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepairWanted:
+    """`served_ms`: when clients were last known to reach the server."""
+
+    served_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NetworkChanged:
+    """The host's interface to the client network failed or came back. `served_ms`: as in `RepairWanted`."""
+
+    connected: bool
+    served_ms: int
+
+
+VolumeEvent = (
+    Assigned | StepDone | StepFailed | LeaseChanged | TimePassed | NoticeReceived | RepairWanted | NetworkChanged
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunStep:
+    """The only effect. `forced`: (SHUT) at once, no answer of this node may leave any more; (UNMOUNT) the disk is lost,
+    so nothing can be flushed."""
+
+    step: VolumeStep
+    forced: bool = False
