@@ -23,6 +23,7 @@ from hactl.api.metrics import TakeoverCounts
 from hactl.background import Background
 from hactl.cluster import levels, messages, placement
 from hactl.cluster.explain import explain_losses
+from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import TAKEOVER, History
 from hactl.cluster.leader import Leader
@@ -71,8 +72,6 @@ from nodewatch.ipc.view import View
 
 COMMAND_S = 10.0
 """How long the leader may take to answer a command."""
-STALE_VIEW_MS = 2500
-"""Node watch sends a view at least once a second."""
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
 
@@ -183,8 +182,7 @@ class Node:
         self._restores = 0
         self._resumed = (0, 0)
         """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
-        self._seen_ms = 0
-        self._trusted_ms = 0
+        self.freshness = Freshness(config.cluster.silence_ms)
         self._lease = False
         self._gates: dict[str, str] = {}
 
@@ -196,11 +194,7 @@ class Node:
         return self.nodewatch.view
 
     def view_age_ms(self) -> int:
-        return self.clock.now_ms() - self._seen_ms
-
-    def view_is_current(self) -> bool:
-        """After a pause, node watch reads the heartbeats that waited, and takes their senders for alive for a while."""
-        return self.view_age_ms() < STALE_VIEW_MS and self.clock.now_ms() >= self._trusted_ms
+        return self.clock.now_ms() - self.freshness.view_ms
 
     @property
     def leads(self) -> bool:
@@ -219,9 +213,7 @@ class Node:
     # -- what comes in ------------------------------------------------------------------------------------------
 
     def _on_view(self, view: View) -> None:
-        if self._seen_ms and self.view_age_ms() >= STALE_VIEW_MS:
-            self._trusted_ms = self.clock.now_ms() + self.config.cluster.silence_ms
-        self._seen_ms = self.clock.now_ms()
+        self.freshness.note(view, self.clock.now_ms())
         self.gate.note()
         if view.restore_token in (None, f"{self.boot}.{self._restores}"):
             self._restoring = frozenset()
@@ -241,7 +233,7 @@ class Node:
             for runtime in self.volumes.running():
                 runtime.feed(LeaseChanged(held=lease))
         if self.leads:
-            self.fencer.observe(view.nodes, self._seen_ms)
+            self.fencer.observe(view.nodes, self.freshness.view_ms)
         else:
             self.leader.step_down()
             self.updates.step_down()
@@ -393,7 +385,7 @@ class Node:
             {name: node for name, node in view.nodes.items() if name not in self.config.votes_only},
             term=view.term,
             base=base if view.term == term else 0,
-            seen_ms=self._seen_ms,
+            seen_ms=self.freshness.view_ms,
             now_ms=self.clock.now_ms(),
             now_unix_ms=int(self.clock.unix_ms()),
         )

@@ -20,7 +20,8 @@ TOUCHING = {
     "socket", "subprocess", "threading", "time", "pyroute2", "pyudev",
 }  # fmt: skip
 PURE_HACTL = (
-    "api/keys", "api/node_status", "api/status", "cluster/explain", "cluster/leader", "cluster/levels",
+    "api/keys", "api/node_status", "api/status", "cluster/explain", "cluster/freshness",
+    "cluster/leader", "cluster/levels",
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
     "storage_checks/preflight", "volume/health/backoff", "volume/health/verdict", "volume/luns/sets",
     "volume/settings", "volume/state_machine",

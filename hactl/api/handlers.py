@@ -141,7 +141,8 @@ class Handlers:
             plan=node.leader.plan,
             fenced=node.fenced,
             problems=self._problems(),
-            view_is_current=node.view_is_current(),
+            view_is_current=node.freshness.view_is_current(facts.now_ms),
+            catching_up=node.freshness.catching_up(facts.now_ms),
             missing=unreported(node.expected.uuids, facts),
         )
         state["exercise"] = node.exerciser.show() if node.exerciser is not None else None

@@ -5,7 +5,7 @@ Other tools rely on the form of `cluster_status`; it is documented in docs/admin
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -33,6 +33,7 @@ def cluster_status(
     fenced: Mapping[str, Mapping[str, str]],
     problems: list[str],
     view_is_current: bool = True,
+    catching_up: Collection[str] = (),
     missing: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
     """The whole cluster as this node sees it. Only the leader knows `plan`. `missing` has the UUID of each started
@@ -54,6 +55,8 @@ def cluster_status(
     for volume in volumes:
         if volume["wanted"] == "started" and volume["ready"] and not (view.quorum and view.leader):
             volume["problems"].append("it cannot fail over until a leader is elected")
+        if volume["server"] in catching_up:
+            volume["problems"].append(f"its state may be outdated, because {volume['server']} was unreachable just now")
     if not view_is_current:
         problems = [f"node watch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
         for volume in volumes:
@@ -153,6 +156,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, 
         "state": state,
         "server": server or None,
         "fault": report.fault or None if report is not None else None,
+        "in_transit": report is not None and _in_transit(report),
         "epoch": label.epoch,
         "key": f"0x{report.key:016x}" if report and report.key else None,
         "next": next((name for name in fit if name != server), None),
@@ -200,10 +204,11 @@ def _age_s(report: VolumeReport, facts: ClusterFacts) -> int | None:
 
 
 def _in_transit(report: VolumeReport) -> bool:
-    """The volume is being started or released. A start ends when the new primary has first counted its clients."""
-    if report.phase == "reclaiming":
-        return report.nfs is None
-    return report.phase not in ("serving", "suspended", "stuck")
+    """The volume is being started or released. A start ends when the new primary has counted its clients and has
+    checked its service."""
+    if report.unchecked or (report.phase == "reclaiming" and report.nfs is None):
+        return True
+    return report.phase not in ("reclaiming", "serving", "suspended", "stuck")
 
 
 def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: list[str], blocked: str) -> list[str]:

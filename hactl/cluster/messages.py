@@ -120,6 +120,8 @@ class VolumeReport(FromAnyRelease):
     """Another node would serve it better."""
     recurring: str = ""
     """The cause of failures or repairs that keep recurring on this node."""
+    unchecked: bool = False
+    """It serves the volume, and no health check has reached a verdict since it began."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -285,6 +285,10 @@ class Inventory:
             named, lifetime_s = replace(newest(), volume=label.volume), self.config.cluster.timing.gate_lifetime_s
             return VolumeService(service_spec(mirror if mirrored else luns, named, lifetime_s, self.log))
 
+        def changed() -> None:
+            each.monitor.follow_phase()
+            self.changed()
+
         disk = make_disk(
             volume=label.volume,
             find=lambda: _opened(luns.devices),
@@ -310,7 +314,7 @@ class Inventory:
             ),
             background=self.background,
             log=self.log,
-            changed=self.changed,
+            changed=changed,
             finished=self.finished,
             handle=lambda: each.key_and_epoch(),
             forbid=lambda _, step: self.forbid(each.label.volume, step),

@@ -124,6 +124,7 @@ class LocalVolume:
             degraded=self.degraded,
             mirror=self.mirror,
             fault=fault,
+            unchecked=machine.phase in SERVED and not self.monitor.checked,
             hand_over=machine.holding and health.verdict.hand_over,
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
             copy=self.disk.copy if isinstance(self.disk, MirroredDisk) else None,

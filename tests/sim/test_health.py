@@ -209,6 +209,30 @@ def test_a_node_that_was_paused_does_not_trust_the_heartbeats_that_waited(cluste
     assert complaints(backup) == []
 
 
+def test_a_new_primary_is_not_healthy_before_it_has_checked_its_service(cluster):
+    old = server(cluster)
+    cluster.command("move", volume="v1", node="")
+    while cluster.server("v1") in (old, None):
+        run(cluster, 1)
+    new = server(cluster)
+    new.kernel.mounts["v1"].frozen = True
+    for _ in range(40):
+        run(cluster, 100)
+        assert any(line.startswith("volume v1:") for line in complaints(new))
+
+
+def test_the_report_of_a_primary_that_was_just_unreachable_is_doubted(cluster):
+    primary = server(cluster)
+    backup = next(host for host in cluster.hosts.values() if host is not primary)
+    node = backup.daemon.node
+    silent = replace(node.view.nodes[primary.name], state="overdue")
+    node.freshness.note(replace(node.view, nodes={**node.view.nodes, primary.name: silent}), node.clock.now_ms())
+    run(cluster, 1500)
+    assert [line.partition(",")[0] for line in complaints(backup)] == ["volume v1: its state may be outdated"]
+    run(cluster, 3000)
+    assert complaints(backup) == []
+
+
 @pytest.fixture
 def resize(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """A LUN is joining, and grace is long. Returns the node that did each second of the resize."""

@@ -405,7 +405,7 @@ def _find(name: str) -> dict[str, Any]:
 
 def _wait(name: str, done: Callable[[dict[str, Any]], bool], timeout_s: float) -> dict[str, Any]:
     return wait_until(
-        done,
+        lambda one: done(one) and not one.get("in_transit"),
         read=lambda: _find(name),
         show=lambda one: f"{one['state']} on {one['server'] or 'no node'}",
         what=f"volume {name}",

@@ -10,7 +10,7 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.journal import ERROR, NOTICE, WARNING
 from hactl.volume.health.verdict import REPORT_MS, Health, HealthVerdict
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted
+from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
 
 
 @dataclass(slots=True)
@@ -21,6 +21,8 @@ class HealthMonitor:
     health: Health = field(default_factory=Health)
     repairs: Counter[ServiceFault] = field(default_factory=Counter)
     """Since hactld started."""
+    checked: bool = False
+    """Since the volume was last opened, a check has found it healthy or has confirmed a fault."""
     _shown: tuple[object, ...] = ()
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -38,6 +40,14 @@ class HealthMonitor:
         """Has the next check run now."""
         self._woken.set()
 
+    def follow_phase(self) -> None:
+        """Must be called when the phase changes. It starts no check while clients reclaim, which would delay them."""
+        phase = self.runtime.machine.phase
+        if phase not in SERVED:
+            self.checked = False
+        elif phase is VolumePhase.SERVING and not self.checked:
+            self.wake()
+
     async def _check(self) -> None:
         before = self.runtime.machine
         served = before.phase in SERVED
@@ -52,12 +62,14 @@ class HealthMonitor:
         if served and (after.phase not in SERVED or after.progress != before.progress):
             # The state machine took the service apart meanwhile.
             network = check.faults.get(ServiceFault.NETWORK)
-            check = ServiceCheck(faults={ServiceFault.NETWORK: network} if network else {})
-        self._judge(check)
+            check, served = ServiceCheck(faults={ServiceFault.NETWORK: network} if network else {}), False
+        self._judge(check, served=served)
 
-    def _judge(self, check: ServiceCheck) -> None:
+    def _judge(self, check: ServiceCheck, *, served: bool = False) -> None:
         runtime, before = self.runtime, self.health.verdict
         self.health = health = self.health.after(check, runtime.now_ms())
+        if served and (not health.faults or health.verdict.fault is not None):
+            self.checked = True
         if health.verdict != before:
             self._log(before, health.verdict)
         if health.connected != runtime.machine.connected:
@@ -67,7 +79,7 @@ class HealthMonitor:
             self._repair(health.verdict)
         own_fault = health.verdict.hand_over and health.connected
         runtime.handover_cause = health.verdict.text if own_fault else None
-        shown = (health.verdict, health.blocker, runtime.overdue)
+        shown = (health.verdict, health.blocker, runtime.overdue, self.checked)
         if shown != self._shown:
             self._shown = shown
             runtime.changed()
