@@ -50,6 +50,7 @@ class Hactld:
     def __init__(self, config: Config, paths: Paths, clock: HostClock, log: Callable[[str], object]) -> None:
         self.node = Node(config, paths, clock, log)
         self._paths = paths
+        self._boot_noted = False
 
     async def run(self) -> None:
         """Until SIGTERM. Raises HaError if node watch goes away, or cannot be reached, or the API's socket is taken."""
@@ -98,26 +99,27 @@ class Hactld:
                 first.result()
 
     async def _load_expected(self) -> None:
-        with self.node.background.attempt("reading the list of started volumes"):
+        """Does not raise, because hactld must start without it. `_optional` tries again."""
+        with contextlib.suppress(HaError, OSError):
             await self.node.expected.load()
 
     async def _record_reboot(self) -> None:
-        """Runs until it is cancelled, like all background work."""
+        """Waits for a leader, so that the entry is numbered after those that the other nodes have made."""
         node = self.node
-        while node.view.leader is None:  # The entry must be numbered after those that the other nodes have made.
-            await asyncio.sleep(EXCHANGE_S)
+        if self._boot_noted or node.view.leader is None:
+            return
         await asyncio.sleep(EXCHANGE_S)
-        with node.background.attempt("recording the boot of this node"):
-            if await node.files.result(lambda: node.records.note_boot(boot_id())):
-                node.replica.record(BOOT, {"node": node.config.me, "cause": ""})
-        await asyncio.Event().wait()
+        if await node.files.result(lambda: node.records.note_boot(boot_id())):
+            node.replica.record(BOOT, {"node": node.config.me, "cause": ""})
+        self._boot_noted = True
 
     def _optional(self) -> list[Coroutine[Any, Any, None]]:
         node, repeat = self.node, self.node.background.repeat
         work = [
             repeat("bringing paths back", node.volumes.bring_paths_back, REPEAT_S),
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
-            self._record_reboot(),
+            repeat("recording the boot of this node", self._record_reboot, EXCHANGE_S),
+            repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),
             repeat("looking at the paths", node.volumes.count_paths, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
         ]

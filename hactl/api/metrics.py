@@ -154,7 +154,8 @@ class TakeoverCounts:
     """Every takeover that this hactld learns of when it ends, on whichever node."""
 
     def __init__(self) -> None:
-        self._ended = Counter("hactl_takeovers", "Takeovers that ended while this hactld ran", OUTCOME, registry=None)
+        text = "Takeovers that ended while this hactld ran"
+        self._ended = Counter("hactl_takeovers_total", text, OUTCOME, registry=None)
         self._steps = Histogram(
             "hactl_takeover_step_seconds",
             "How long each step of the takeovers took",

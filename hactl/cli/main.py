@@ -49,6 +49,12 @@ def expected() -> tuple[type[Exception], ...]:
     return HaError, FencingError, FsError, OSError
 
 
+def load_command(name: str) -> click.Command:
+    """Returns the command without its aliases, as the man pages describe it."""
+    command: click.Command = getattr(import_module(f".{COMMANDS[name]}", "hactl.cli"), name.replace("-", "_"))
+    return command
+
+
 class Lazy(click.Group):
     def invoke(self, ctx: click.Context) -> Any:
         """An error ends the command with one line on stderr."""
@@ -64,11 +70,7 @@ class Lazy(click.Group):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in COMMANDS:
-            return None
-        module = import_module(f".{COMMANDS[cmd_name]}", "hactl.cli")
-        found: click.Command = getattr(module, cmd_name.replace("-", "_"))
-        return with_aliases(found)
+        return with_aliases(load_command(cmd_name)) if cmd_name in COMMANDS else None
 
 
 @click.group(cls=Lazy, context_settings={"help_option_names": ["-h", "--help"]})

@@ -53,7 +53,7 @@ class ProbeMetrics:
             buckets=BUCKETS_S,
             registry=registry,
         )
-        self.failures = Counter("hactl_probe_failures", "Rounds that failed", ["volume"], registry=registry)
+        self.failures = Counter("hactl_probe_failures_total", "Rounds that failed", ["volume"], registry=registry)
         age = "Time since all operations last succeeded, by the probe's own clock"
         self.age = Gauge("hactl_probe_success_age_seconds", age, ["volume"], registry=registry)
 

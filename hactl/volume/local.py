@@ -88,6 +88,8 @@ class LocalVolume:
         fault, explanation = self._fault()
         if fault and not (fault == DELAYED and why):
             why = explanation
+        if not why and machine.phase in SERVED and self.runtime.just_resumed:
+            why = "it has only just resumed after an interruption"
         return VolumeReport(
             phase=str(machine.phase),
             holding=machine.holding or machine.phase is VolumePhase.LISTENING,

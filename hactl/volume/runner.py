@@ -21,6 +21,7 @@ from hactl.volume.executor import Executor
 from hactl.volume.health.backoff import Backoff
 from hactl.volume.health.verdict import REPORT_MS
 from hactl.volume.state_machine import (
+    DOUBT_MS,
     Assigned,
     RunStep,
     StepFailed,
@@ -57,6 +58,8 @@ class VolumeRuntime:
     """Set while the service on this node is so faulty that it asks for a handover, which counts as a failure."""
     _interrupted_ms: int | None = None
     """Since when clients have been without full service."""
+    _resumed_ms: int | None = None
+    """When the last overdue interruption ended."""
     _timer: asyncio.TimerHandle | None = None
     _unrecorded: bool = False
     """The order to leave the volume could not be recorded."""
@@ -74,6 +77,11 @@ class VolumeRuntime:
     def overdue(self) -> bool:
         """This node is responsible for the volume, and has kept clients waiting for longer than a usual failover."""
         return self._interrupted_ms is not None and self.now_ms() - self._interrupted_ms >= REPORT_MS
+
+    @property
+    def just_resumed(self) -> bool:
+        """A long interruption has ended too recently for a new fault to be noticed. Clients might see both as one."""
+        return self._resumed_ms is not None and self.now_ms() - self._resumed_ms < DOUBT_MS
 
     def progress(self) -> int:
         """For the leader (`messages.VolumeReport`)."""
@@ -96,6 +104,8 @@ class VolumeRuntime:
         if after.phase is before.phase:
             return
         if after.phase in (VolumePhase.SERVING, VolumePhase.STANDBY):
+            if self.overdue and after.phase is VolumePhase.SERVING:
+                self._resumed_ms = self.now_ms()
             self._interrupted_ms = None
         elif self._interrupted_ms is None:
             self._interrupted_ms = self.now_ms()

@@ -221,6 +221,18 @@ def test_a_new_primary_is_not_healthy_before_it_has_checked_its_service(cluster)
         assert any(line.startswith("volume v1:") for line in complaints(new))
 
 
+def test_a_volume_is_named_for_a_moment_after_a_long_interruption(cluster):
+    for host in cluster.hosts.values():
+        host.kernel.connected = False
+    run(cluster, 6000)
+    for host in cluster.hosts.values():
+        host.kernel.connected = True
+    run(cluster, 2500)
+    assert reported_everywhere(cluster, "only just resumed")
+    run(cluster, 6000)
+    assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
 def test_the_report_of_a_primary_that_was_just_unreachable_is_doubted(cluster):
     primary = server(cluster)
     backup = next(host for host in cluster.hosts.values() if host is not primary)

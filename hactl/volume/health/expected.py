@@ -46,8 +46,9 @@ class ExpectedVolumes:
     _removed: set[str] = field(default_factory=set)
 
     async def load(self) -> None:
-        self.uuids = await self.files.result(self.records.expected)
-        self._loaded = True
+        if not self._loaded:
+            self.uuids = await self.files.result(self.records.expected)
+            self._loaded = True
 
     def unseen(self, seen: Mapping[str, object]) -> tuple[str, ...] | None:
         """Returns the UUIDs of the volumes that are not among these names, or None before `load`."""

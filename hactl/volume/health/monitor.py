@@ -79,7 +79,7 @@ class HealthMonitor:
             self._repair(health.verdict)
         own_fault = health.verdict.hand_over and health.connected
         runtime.handover_cause = health.verdict.text if own_fault else None
-        shown = (health.verdict, health.blocker, runtime.overdue, self.checked)
+        shown = (health.verdict, health.blocker, runtime.overdue, runtime.just_resumed, self.checked)
         if shown != self._shown:
             self._shown = shown
             runtime.changed()
