@@ -28,6 +28,8 @@ class MemberFacts:
     safe_in_ms: int = 0
     daemon: str = "ok"
     """Its hactld, as its node watch reports it: "ok", "hung", "gone" (it may come back) or "absent"."""
+    answering: bool = False
+    """Its hactld hangs, and its node watch has not yet closed the gates: running requests are still being answered."""
     deaf: bool = False
     """It is heard, and reports that it does not hear this node: a cut in one direction."""
     report: Report | None = None
@@ -208,6 +210,7 @@ class MemberReports:
                 confirmed=confirmed,
                 safe_in_ms=max(0, (node.safe_in_ms or 0) - (now_ms - seen_ms)) if confirmed else 0,
                 daemon=node.daemon,
+                answering=node.daemon == "hung" and not node.gave_up,
                 deaf=self._deaf(name, node, now_ms),
                 report=self._current(name, node, (term, base), rivals, renamed),
                 reported=name in self._reports and self._of_this_life(name, node),

@@ -15,7 +15,8 @@ def nodes_to_revoke(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]
     deaf, so that no assignment reaches them; unable to serve because a disk is silent; or not releasing a volume (P6).
 
     A node that never reported may hold anything. Without a daemon it gets `RETRY_MS` to start one. A daemon that hangs
-    or has reported was there: node watch has given it the time to come back.
+    or has reported was there: node watch has given it the time to come back. A revocation closes the gates at once, so
+    it waits for the 100 ms in which node watch lets nfsd answer the running requests.
     """
     assigned = {current.node for current in plan.table.values()}
     patient = facts.now_ms - plan.begun_ms < RETRY_MS
@@ -23,6 +24,8 @@ def nodes_to_revoke(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]
 
     def unusable(name: str, node: MemberFacts) -> bool:
         if not node.alive or not (node.deaf or node.daemon in ("hung", "absent")):
+            return False
+        if node.answering and not node.deaf:
             return False
         starting = patient and node.daemon == "absent" and not node.reported
         return node.deaf or name in assigned or not starting

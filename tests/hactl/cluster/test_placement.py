@@ -263,6 +263,7 @@ def test_an_owner_whose_daemon_hangs_is_revoked_though_its_host_is_heard() -> No
     plan = decide(facts(**SERVED))
     hung = replace(SERVED["n1"], daemon="hung")
     assert decide(facts(n1=hung, n2=node(), n3=node()), plan).revokes == ("n1",)
+    assert decide(facts(n1=replace(hung, answering=True), n2=node(), n3=node()), plan).revokes == ()
     restarting = replace(SERVED["n1"], daemon="gone")
     assert decide(facts(n1=restarting, n2=node(), n3=node()), plan).revokes == ()
 
