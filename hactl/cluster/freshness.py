@@ -26,13 +26,14 @@ class Freshness:
 
     def note(self, view: View, now_ms: int) -> None:
         if self.view_ms and now_ms - self.view_ms >= STALE_VIEW_MS:
-            self._view_trusted_ms = now_ms + self.silence_ms
+            self._view_trusted_ms = now_ms + max(self.silence_ms, CATCH_UP_MS)
         silent = frozenset(name for name, node in view.nodes.items() if node.state != "alive")
         self._returned_ms |= dict.fromkeys(self._silent - silent, now_ms)
         self.view_ms, self._silent = now_ms, silent
 
     def view_is_current(self, now_ms: int) -> bool:
-        """After a pause, node watch reads the heartbeats that waited, and takes their senders for alive for a while."""
+        """After a pause, node watch reads the heartbeats that waited, and takes their senders for alive for a while.
+        The reports of all other nodes may be outdated, too."""
         return now_ms - self.view_ms < STALE_VIEW_MS and now_ms >= self._view_trusted_ms
 
     def catching_up(self, now_ms: int) -> frozenset[str]:

@@ -203,7 +203,7 @@ def test_a_node_that_was_paused_does_not_trust_the_heartbeats_that_waited(cluste
     backup.watch.pause()
     run(cluster, 3000)
     backup.watch.resume()
-    run(cluster, 200)
+    run(cluster, 2000)
     assert any(line.startswith("volume v1: its state is unknown") for line in complaints(backup))
     run(cluster, 6000)
     assert complaints(backup) == []
