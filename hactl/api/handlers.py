@@ -142,7 +142,7 @@ class Handlers:
             fenced=node.fenced,
             problems=self._problems(),
             view_is_current=node.freshness.view_is_current(facts.now_ms),
-            catching_up=node.freshness.catching_up(facts.now_ms),
+            catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
             missing=unreported(node.expected.uuids, facts),
         )
         state["exercise"] = node.exerciser.show() if node.exerciser is not None else None

@@ -56,7 +56,7 @@ def cluster_status(
         if volume["wanted"] == "started" and volume["ready"] and not (view.quorum and view.leader):
             volume["problems"].append("it cannot fail over until a leader is elected")
         if volume["server"] in catching_up:
-            volume["problems"].append(f"its state may be outdated, because {volume['server']} was unreachable just now")
+            volume["problems"].append(f"its state may be outdated, because reports of {volume['server']} were missed")
     if not view_is_current:
         problems = [f"node watch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
         for volume in volumes:

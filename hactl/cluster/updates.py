@@ -46,6 +46,8 @@ class Updates:
     """Of this process: no other one uses its versions."""
     send: Callable[[str, Message], None]
     nodes: Callable[[], Mapping[str, NodeView]]
+    behind: set[str] = field(default_factory=set)
+    """Nodes that are known to have a newer report than the one that this node has."""
     _own: dict[str, tuple[str, Report | Assign]] = field(default_factory=dict)
     """By kind, with its version."""
     _theirs: dict[tuple[str, str], tuple[str, Report | Assign]] = field(default_factory=dict)
@@ -107,6 +109,7 @@ class Updates:
         if isinstance(message, Update):
             found = self._apply(sender, message)
         if isinstance(found, Report):
+            self.behind.discard(sender)
             self._readers.pop(sender, None)
             if found.deltas:
                 self._readers[sender] = found.boot
@@ -115,6 +118,8 @@ class Updates:
     def _apply(self, sender: str, update: Update) -> Report | Assign | None:
         version, known = self._theirs.get((sender, update.of), ("", None)) if update.before else ("", None)
         if version != update.before:
+            if update.of == Report.__name__:
+                self.behind.add(sender)
             self.send(sender, UpdateWanted(of=update.of))
             return None
         part = update.report or update.assign

@@ -68,6 +68,18 @@ def test_a_loss_is_mended_by_the_next_change_the_next_round_or_in_turn() -> None
         assert pair.has["b"] == whole
 
 
+def test_a_node_knows_that_it_is_behind_until_it_has_the_whole_report():
+    pair = Pair()
+    pair.lost = True
+    for volume in (TAKING, IDLE):
+        pair.ends["a"].publish(report(v1=volume))
+    pair.ends["b"].take("a", pair.sent[-1])
+    assert pair.ends["b"].behind == {"a"}
+    pair.lost = False
+    pair.rounds(1)
+    assert pair.ends["b"].behind == set()
+
+
 def test_a_restarted_node_has_everything_after_a_round() -> None:
     pair = Pair()
     pair.start("b", "again")
