@@ -211,9 +211,9 @@ class History:
         return tuple(self._texts)
 
     def lacking(self, known: Collection[str]) -> list[dict[str, Any]]:
-        """The newest entries that somebody who knows these does not have."""
+        """The newest entries that somebody who knows these does not have, in the order in which they were made."""
         lacking = [ident for *_, ident in reversed(self._places) if ident not in known]
-        return [json.loads(self._texts[ident]) for ident in lacking[:SENT_MAX]]
+        return [json.loads(self._texts[ident]) for ident in reversed(lacking[:SENT_MAX])]
 
     # -- storage -------------------------------------------------------------------------------------------------------
 

@@ -68,6 +68,13 @@ def test_an_entry_that_arrives_late_is_not_skipped(history, restart):
     assert [event.node for event in read(restarted, cursor)] == ["n3"]
 
 
+def test_a_node_that_was_away_gets_the_missed_events_in_order(history, tmp_path):
+    returned = History(tmp_path / "other", PromptFiles(), tmp_path / "former")
+    for entry in history.lacking(()):
+        returned.add(entry)
+    assert read(returned) == read(history)
+
+
 @pytest.mark.parametrize("cursor", ["0123456789.0", ".", "x"])
 def test_an_unknown_cursor_is_refused(history, cursor):
     with pytest.raises(RequestRefused, match="events may be missing"):
