@@ -31,7 +31,7 @@ from hactl.errors import HaError
 from hactl.journal import NOTICE, WARNING, JournalHandler
 from hactl.node import Node
 from hactl.volume.clients import LOOK_EVERY_S, agents
-from hactl.volume.luns.nvme_notices import NvmeNotices
+from hactl.volume.storage.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
 from nodewatch._host import notify_systemd, write_log
 from nodewatch.ipc._client import NodeWatchUnreachable

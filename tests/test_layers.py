@@ -23,7 +23,7 @@ PURE_HACTL = (
     "api/keys", "api/node_status", "api/status", "cluster/explain", "cluster/freshness",
     "cluster/leader", "cluster/levels",
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
-    "storage_checks/preflight", "volume/health/backoff", "volume/health/verdict", "volume/luns/sets",
+    "storage_checks/preflight", "volume/health/backoff", "volume/health/verdict", "volume/storage/sets",
     "volume/settings", "volume/state_machine",
 )  # fmt: skip
 

@@ -10,7 +10,7 @@ Rules:
       anything. In it, the legs that it has not fenced are no longer complete.
   Q3. A write is acknowledged only when it is on every leg that is complete in the last committed label, or in any
       proposed after that. The kernel holds back a write that fails on one leg (`fs/mount/_mirror.py`), and it is
-      released only when a label without that leg is committed (`hactl/volume/luns/keeper.py`).
+      released only when a label without that leg is committed (`hactl/volume/storage/keeper.py`).
   Q4. A leg is proposed as complete only while it gets every write, and has all earlier ones on its medium.
   Q5. One vote is added or removed at a time, and only after the label before it is committed.
   Q6. Each proposal is made from the one before, and recorded for this boot first: a restarted hactld goes on from it.

@@ -118,7 +118,7 @@ def _clients(counts: dict[str, dict[str, Any]]) -> Iterator[Metric]:
 
 
 def _disks(disks: dict[str, dict[str, Any]], me: str) -> Iterator[Metric]:
-    """Of the volumes that this node sees: `volume/luns/redundancy.py`."""
+    """Of the volumes that this node sees: `volume/storage/redundancy.py`."""
 
     def counted(name: str, text: str, counts: dict[str, tuple[int, int]]) -> Metric:
         """`counts`: of each volume, how many are good, and how many are lost."""

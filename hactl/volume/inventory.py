@@ -36,14 +36,14 @@ from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.health.verdict import REPAIRABLE
 from hactl.volume.local import READY_S, LocalVolume
-from hactl.volume.luns import sets as lun_sets
-from hactl.volume.luns.change import LunChange
-from hactl.volume.luns.disks import Disks
-from hactl.volume.luns.fenced_disk import FencedDisk
-from hactl.volume.luns.mirrored import MirroredDisk, device_of
-from hactl.volume.luns.redundancy import PathCounter
-from hactl.volume.luns.service_spec import service_settings, service_spec
-from hactl.volume.luns.sets import LunSet
+from hactl.volume.storage import sets as lun_sets
+from hactl.volume.storage.change import LunChange
+from hactl.volume.storage.disks import Disks
+from hactl.volume.storage.fenced_disk import FencedDisk
+from hactl.volume.storage.mirrored import MirroredDisk, device_of
+from hactl.volume.storage.redundancy import PathCounter
+from hactl.volume.storage.service_spec import service_settings, service_spec
+from hactl.volume.storage.sets import LunSet
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep

@@ -11,11 +11,11 @@ from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
 from hactl.volume import state_machine
 from hactl.volume.executor import repair_advice
 from hactl.volume.health.monitor import HealthMonitor
-from hactl.volume.luns.change import LunChange
-from hactl.volume.luns.fenced_disk import FencedDisk
-from hactl.volume.luns.mirrored import MirroredDisk
-from hactl.volume.luns.redundancy import PathCount
-from hactl.volume.luns.sets import LunSet
+from hactl.volume.storage.change import LunChange
+from hactl.volume.storage.fenced_disk import FencedDisk
+from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.storage.redundancy import PathCount
+from hactl.volume.storage.sets import LunSet
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase
 

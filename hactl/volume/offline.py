@@ -33,9 +33,9 @@ from fs.stack import Stack
 from hactl.api.stopping import StopState
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
-from hactl.volume.luns import sets as lun_sets
-from hactl.volume.luns.fenced_disk import SETTLE_S
-from hactl.volume.luns.sets import LunSet
+from hactl.volume.storage import sets as lun_sets
+from hactl.volume.storage.fenced_disk import SETTLE_S
+from hactl.volume.storage.sets import LunSet
 from hactl.volume.record import Records
 
 STABLE, BOOT = Path("/var/lib/hactl"), Path("/run/hactl")

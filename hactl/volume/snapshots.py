@@ -13,7 +13,7 @@ from fs.mount._snapshots import Snapshots
 from hactl.cluster.messages import SnapshotRequest
 from hactl.errors import HaError, RequestRefused
 from hactl.volume.inventory import Inventory
-from hactl.volume.luns.fenced_disk import HandleLost
+from hactl.volume.storage.fenced_disk import HandleLost
 
 
 async def carry_out(wanted: SnapshotRequest, volumes: Inventory) -> dict[str, Any]:

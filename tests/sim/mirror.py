@@ -30,7 +30,7 @@ from fencing.model import Identity
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_label
 from fencing.testing.faulty import Fault, faulty_lun
 from fs.mount.mirror import LegCondition
-from hactl.volume.luns.keeper import MirrorKeeper
+from hactl.volume.storage.keeper import MirrorKeeper
 from tests.fencing.conftest import CLUSTER, label_for
 
 CHUNKS = range(12)

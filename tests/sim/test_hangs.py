@@ -11,7 +11,7 @@ import pytest
 
 from hactl.cluster.messages import Assign, Report
 from hactl.cluster.updates import Updates
-from hactl.volume.luns.fenced_disk import SETTLE_S
+from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.state_machine import Volume, VolumePhase
 
 from .cluster import Cluster, seams

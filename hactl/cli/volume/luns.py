@@ -34,8 +34,8 @@ from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, plan
 from hactl.config.settings import load
 from hactl.errors import RequestRefused
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
-from hactl.volume.luns import mirror_cancel
-from hactl.volume.luns.sets import LunSet, devices_of
+from hactl.volume.storage import mirror_cancel
+from hactl.volume.storage.sets import LunSet, devices_of
 from hactl.volume.offline import epochs, seen_luns
 
 GROW_S = 620.0

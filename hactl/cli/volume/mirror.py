@@ -21,7 +21,7 @@ from hactl.cli.volume.create import refuse_older_nodes
 from hactl.cli.volume.luns import change_mirror, refuse_misfits, refuse_servable, wwid_or_name
 from hactl.cli.volume.plan import Plan, backups, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
-from hactl.volume.luns.fenced_disk import SETTLE_S
+from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.offline import epochs, seen_luns
 
 LOSS: dict[str, str] = {

@@ -11,7 +11,7 @@ from fs.stack import KINDS
 from hactl.cli.client import Exit, ask, fail
 from hactl.cli.options import VOLUME, config_option
 from hactl.cli.volume.stopped import find_stopped
-from hactl.volume.luns.stopped import StoppedSet
+from hactl.volume.storage.stopped import StoppedSet
 
 
 @click.command("accept-restore")

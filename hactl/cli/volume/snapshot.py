@@ -13,7 +13,7 @@ from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find
 from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.stopped import find_stopped
-from hactl.volume.luns.stopped import StoppedSet
+from hactl.volume.storage.stopped import StoppedSet
 
 WAIT_S = 610.0
 """hactld itself ends the attempt a little earlier."""

@@ -9,8 +9,8 @@ import pytest
 from fencing.errors import LabelError, SharedNexus
 from fencing.model import Identity, Key, show_key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
-from hactl.volume.luns import fenced_disk
-from hactl.volume.luns.fenced_disk import FencedDisk, HandleLost
+from hactl.volume.storage import fenced_disk
+from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.record import Records
 from hactl.volume.state_machine import Volume
 from hactl.volume.timeline import HostClock

@@ -19,8 +19,8 @@ from fencing.mirror.members import MirrorMember
 from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Crash
 from hactl.errors import RequestRefused
-from hactl.volume.luns import change as lun_change
-from hactl.volume.luns import mirror_cancel
+from hactl.volume.storage import change as lun_change
+from hactl.volume.storage import mirror_cancel
 from tests.fencing.conftest import label_for
 from tests.hactl.volume.test_lun_change import NEW, OLD, SIZE, Node, Storage, all_of_it, carry_on, open_as, take
 from tests.hactl.volume.test_lun_change import storage as storage

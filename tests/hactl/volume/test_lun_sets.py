@@ -6,7 +6,7 @@ import pytest
 
 from fencing.errors import FencingError, LabelError, LabelProblem, some
 from fencing.label import Disk, Label
-from hactl.volume.luns.sets import LunSet, by_name, gather
+from hactl.volume.storage.sets import LunSet, by_name, gather
 
 CLUSTER = "5d0c9a52-0000-4000-8000-000000000001"
 SIZE = 1 << 30

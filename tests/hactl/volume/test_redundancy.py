@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hactl.volume.luns.redundancy import PathCount, PathCounter
+from hactl.volume.storage.redundancy import PathCount, PathCounter
 
 BOTH = {"sda": "", "sdb": ""}
 

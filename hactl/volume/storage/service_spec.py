@@ -13,7 +13,7 @@ from fs.mount._mirror import MirrorDevice
 from fs.mount.record import Room
 from fs.nfs import grace
 from fs.stack import Stack
-from hactl.volume.luns.sets import LunSet
+from hactl.volume.storage.sets import LunSet
 
 _RECORDS_BYTES = RECORDS_END - RECORDS_OFFSET
 

@@ -30,9 +30,9 @@ from fs.stack import KINDS, Stack
 from hactl.cluster.messages import VolumeChange
 from hactl.errors import HaError, RequestRefused
 from hactl.volume.executor import Executor
-from hactl.volume.luns import mirror_cancel
-from hactl.volume.luns.fenced_disk import FencedDisk, HandleLost
-from hactl.volume.luns.mirrored import MirroredDisk
+from hactl.volume.storage import mirror_cancel
+from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
+from hactl.volume.storage.mirrored import MirroredDisk
 
 LUN_BYTES_MIN = 20 * MIB
 FAILURES = (FencingError, FsError, HaError, HandleLost, OSError)

@@ -30,8 +30,8 @@ from fs.stack import KINDS
 from hactl.background import Background
 from hactl.journal import NOTICE, WARNING
 from hactl.volume.executor import Executor
-from hactl.volume.luns.fenced_disk import SETTLE_S, FencedDisk, HandleLost
-from hactl.volume.luns.keeper import MirrorKeeper
+from hactl.volume.storage.fenced_disk import SETTLE_S, FencedDisk, HandleLost
+from hactl.volume.storage.keeper import MirrorKeeper
 
 GUARD_EVERY_S = 0.1
 TEND_EVERY_S = 0.5
