@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, get_args
 
 from fs.mount.mirror import CopyProgress
+from hactl.protocol.changes import VolumeChange as VolumeChange
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
 REPEAT_S = 1.0
@@ -300,45 +301,6 @@ class PreflightRequest(FromAnyRelease):
     act: str
     wwid: str
     args: dict[str, str]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeChange(FromAnyRelease):
-    """An administrator changes what the volume's label says of it. For the node that serves it. None: as it is."""
-
-    ident: str
-    volume: str
-    clients: tuple[str, ...] | None = None
-    nodes: tuple[str, ...] | None = None
-    lease_s: int | None = None
-    grace_s: int | None = None
-    weight: int | None = None
-    threads: int | None = None
-    address: str | None = None
-    wanted: str | None = None
-    name: str | None = None
-    grow: bool = False
-    """Take what its LUNs got since."""
-    snapshot_percent: int | None = None
-    """With `grow`: so much of an LVM volume is kept free for snapshots from now on."""
-    force: bool = False
-    """Give an address up though clients use it."""
-    joins: tuple[str, ...] = ()
-    """WWIDs of LUNs that it gets."""
-    leaves: str = ""
-    """That of a LUN whose data they take over, or of a leg that a mirror gives up."""
-    witness: str = ""
-    """With `joins`: the volume becomes a mirror."""
-    sites: dict[str, str] = field(default_factory=dict)
-    copy_mb_s: int = 0
-    cancel: bool = False
-    """Take back the change of LUNs that is under way."""
-
-    def settings(self) -> dict[str, Any]:
-        """Those that change, under the names that they have in the label."""
-        names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
-        named = {name: getattr(self, name) for name in names} | {"volume": self.name}
-        return {key: value for key, value in named.items() if value is not None}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

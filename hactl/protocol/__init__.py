@@ -1,0 +1,1 @@
+"""The requests and replies of hactld's socket, and its client."""

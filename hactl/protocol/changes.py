@@ -1,0 +1,152 @@
+"""The changes that an administrator can make to a served volume, and their results.
+
+Each change is a dataclass. On the socket and between nodes, all of them share the flat format `VolumeChange`, which
+earlier releases understand: `to_json` writes it, and `VolumeChange.request` reads it.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field, fields
+
+from nodewatch.decode import FromAnyRelease
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeSettings:
+    """Writes settings to the label; None keeps a setting. The history lists them in the order of these fields."""
+
+    volume: str
+    force: bool = False
+    """Gives up a floating IP although clients use it."""
+    lease_s: int | None = None
+    grace_s: int | None = None
+    weight: int | None = None
+    threads: int | None = None
+    clients: tuple[str, ...] | None = None
+    nodes: tuple[str, ...] | None = None
+    address: str | None = None
+    wanted: str | None = None
+    name: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grow:
+    """Grows a volume after its LUNs were enlarged. The result is `Grown`."""
+
+    volume: str
+    snapshot_percent: int | None = None
+    """The share of an LVM volume that is kept free for snapshots from now on."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeLuns:
+    """Adds the LUNs with the WWIDs `joins`. With `leaves`, they replace that LUN, which may be part of a mirror."""
+
+    volume: str
+    joins: tuple[str, ...]
+    leaves: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddLeg:
+    """Turns a volume on one LUN into a mirror, with the leg in `joins` and a mirror witness."""
+
+    volume: str
+    joins: tuple[str, ...]
+    witness: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemoveLeg:
+    """Turns a mirror into a volume on its other leg."""
+
+    volume: str
+    leaves: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TuneMirror:
+    """Sets the site of legs, by WWID, and the speed of copies; 0 keeps the speed."""
+
+    volume: str
+    sites: dict[str, str] = field(default_factory=dict)
+    copy_mb_s: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CancelChange:
+    """Cancels the change of LUNs that is in progress. The result is `Cancelled`."""
+
+    volume: str
+
+
+ChangeRequest = ChangeSettings | Grow | ChangeLuns | AddLeg | RemoveLeg | TuneMirror | CancelChange
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grown(FromAnyRelease):
+    """The size of the file system."""
+
+    bytes_before: int
+    bytes_after: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cancelled(FromAnyRelease):
+    cancelled: list[str] | None = None
+    """The LUNs that leave again. It is None if an older release ignored the request."""
+    abandoned: list[str] = field(default_factory=list)
+    """The LUNs that could not be reached, and were given up without being emptied."""
+
+
+def to_json(change: ChangeRequest) -> str:
+    """Returns the `change` argument of the socket request `set-volume`: some fields of a `VolumeChange`."""
+    flags = {"grow": isinstance(change, Grow) or None, "cancel": isinstance(change, CancelChange) or None}
+    flat = {"volume": change.volume} | flags | asdict(change)
+    return json.dumps({name: value for name, value in flat.items() if value is not None})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeChange(FromAnyRelease):
+    """Any `ChangeRequest`, as it is sent to the node that serves the volume."""
+
+    ident: str
+    volume: str
+    clients: tuple[str, ...] | None = None
+    nodes: tuple[str, ...] | None = None
+    lease_s: int | None = None
+    grace_s: int | None = None
+    weight: int | None = None
+    threads: int | None = None
+    address: str | None = None
+    wanted: str | None = None
+    name: str | None = None
+    grow: bool = False
+    snapshot_percent: int | None = None
+    force: bool = False
+    joins: tuple[str, ...] = ()
+    leaves: str = ""
+    witness: str = ""
+    sites: dict[str, str] = field(default_factory=dict)
+    copy_mb_s: int = 0
+    cancel: bool = False
+
+    def request(self) -> ChangeRequest:
+        """Returns the change that the fields describe. If they describe several, the first of this list wins."""
+        kinds: list[tuple[object, type[ChangeRequest]]] = [
+            (self.cancel, CancelChange),
+            (self.witness, AddLeg),
+            (self.joins, ChangeLuns),
+            (self.leaves, RemoveLeg),
+            (self.sites or self.copy_mb_s, TuneMirror),
+            (self.grow, Grow),
+        ]
+        kind = next((kind for given, kind in kinds if given), ChangeSettings)
+        return kind(**{each.name: getattr(self, each.name) for each in fields(kind)})
+
+    def settings(self) -> dict[str, object]:
+        """Returns the settings that change, under their names in the label."""
+        names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
+        named = {name: getattr(self, name) for name in names} | {"volume": self.name}
+        return {key: value for key, value in named.items() if value is not None}

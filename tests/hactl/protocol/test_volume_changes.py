@@ -1,0 +1,42 @@
+"""Typed changes travel in the flat format of release 8e4190b."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from hactl.protocol.changes import (
+    AddLeg,
+    CancelChange,
+    Cancelled,
+    ChangeLuns,
+    ChangeRequest,
+    ChangeSettings,
+    Grow,
+    RemoveLeg,
+    TuneMirror,
+    VolumeChange,
+    to_json,
+)
+from nodewatch.decode import structure
+
+ON_THE_SOCKET = [
+    (ChangeSettings(volume="v1", nodes=("n1",), grace_s=9), '"force": false, "grace_s": 9, "nodes": ["n1"]'),
+    (Grow(volume="v1", snapshot_percent=0), '"grow": true, "snapshot_percent": 0'),
+    (ChangeLuns(volume="v1", joins=("b",), leaves="a"), '"joins": ["b"], "leaves": "a"'),
+    (AddLeg(volume="v1", joins=("b",), witness="w"), '"joins": ["b"], "witness": "w"'),
+    (RemoveLeg(volume="v1", leaves="a"), '"leaves": "a"'),
+    (TuneMirror(volume="v1", sites={"a": "east"}), '"sites": {"a": "east"}, "copy_mb_s": 0'),
+    (CancelChange(volume="v1"), '"cancel": true'),
+]
+
+
+@pytest.mark.parametrize(("change", "text"), ON_THE_SOCKET)
+def test_a_change_is_written_in_the_flat_format_and_read_back(change: ChangeRequest, text: str) -> None:
+    assert to_json(change) == f'{{"volume": "v1", {text}}}'
+    assert structure(VolumeChange, {"ident": "i", **json.loads(to_json(change))}).request() == change
+
+
+def test_the_empty_reply_of_an_older_release_is_not_taken_for_a_cancellation() -> None:
+    assert structure(Cancelled, {}).cancelled is None
