@@ -6,9 +6,25 @@ turns those into `StepFailed` values, so that the cores never see an exception.
 
 from __future__ import annotations
 
+from enum import IntEnum
+
+
+class Exit(IntEnum):
+    OK = 0
+    REFUSED = 1
+    """Refused or failed; nothing is left half done."""
+    USAGE = 2
+    """A wrong command line, file or permission; nothing was changed."""
+    UNKNOWN = 3
+    """It began, but the outcome is not known; see `hactl status`."""
+    UNREACHABLE = 4
+    """hactld on this node does not answer."""
+    DEGRADED = 5
+    """`status --check`, `check` or `preflight` found a problem."""
+
 
 class HaError(Exception):
-    """All of them. `code`: the exit code of a command of `hactl` that ends with it (`cli/client.py`)."""
+    """All of them. `code`: the exit code of a command of `hactl` that ends with it."""
 
     code = 1
 
@@ -27,3 +43,11 @@ class NoAnswer(HaError):
     """A command was sent and not answered: it may have been carried out."""
 
     code = 3
+
+
+class CommandFailed(HaError):
+    """Ends the command with this exit code."""
+
+    def __init__(self, text: str, code: Exit) -> None:
+        super().__init__(text)
+        self.code = int(code)

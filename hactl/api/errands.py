@@ -14,10 +14,9 @@ from typing import Any
 
 from fs.address._probe import host_addresses, who_has
 from hactl.errors import HaError
+from hactl.protocol.volumes import RECORD_STOP_S
 
 HACTL = (sys.executable, "-P", "-m", "hactl.cli.main")
-RECORD_STOP_S = 45.0
-"""Includes the 15 s that the disks may need to finish the writes of an earlier primary."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -8,36 +8,12 @@ The command must not take them from a node that serves clients.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from fencing.model import Key
 from hactl.cluster.levels import CONFIRMED, Level
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Assignment, VolumeReport
-from nodewatch.decode import FromAnyRelease
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StopState(FromAnyRelease):
-    """How far the stop of one volume has come."""
-
-    uuid: str = ""
-    """Empty if no node reports the volume."""
-    stopped: bool = True
-    """The leader or the label wants it stopped, and no node can serve it."""
-    holders: tuple[str, ...] = ()
-    """Nodes that still have it mounted and can write to it."""
-    doubt: str | None = None
-    """Why a label that says "started" must not be overruled now."""
-    recorded: bool = False
-    """The nodes have read the stop from the label, so a new leader keeps it."""
-    epoch: int = 0
-    """The epoch of the newest label that a node has read."""
-    epoch_meant: int = 0
-    """The highest epoch that a node began to use."""
-    nodes: tuple[str, ...] = ()
-    """The nodes that know the volume. Those that could serve it come first."""
-    ready: tuple[str, ...] = ()
+from hactl.protocol.volumes import StopState
 
 
 def stop_state(

@@ -3,43 +3,27 @@
 from __future__ import annotations
 
 import json
-import socket
 import time
-from collections.abc import Callable, Iterator, Mapping
-from enum import IntEnum
-from typing import Any, NoReturn, TypeVar
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NoReturn, Protocol, TypeVar
 
 import click
 
-from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.errors import CommandFailed
+from hactl.errors import Exit as Exit
+from hactl.protocol import client
 
 T = TypeVar("T")
-SOCKET = "/run/hactl/hactl.sock"
 POLL_S = 0.1
 ANSWER_SLACK_S = 10.0
-KINDS = {kind.__name__: kind for kind in (NoAnswer, RequestRefused)}
 
 
-class Exit(IntEnum):
-    OK = 0
-    REFUSED = 1
-    """Refused or failed; nothing is left half done."""
-    USAGE = 2
-    """A wrong command line, file or permission; nothing was changed."""
-    UNKNOWN = 3
-    """It began, but the outcome is not known; see `hactl status`."""
-    UNREACHABLE = 4
-    """hactld on this node does not answer."""
-    DEGRADED = 5
-    """`status --check`, `check` or `preflight` found a problem."""
+class HasName(Protocol):
+    @property
+    def name(self) -> str: ...
 
 
-class CommandFailed(HaError):
-    """Ends the command with this exit code."""
-
-    def __init__(self, text: str, code: Exit) -> None:
-        super().__init__(text)
-        self.code = int(code)
+N = TypeVar("N", bound=HasName)
 
 
 def fail(text: str, code: Exit) -> NoReturn:
@@ -47,26 +31,7 @@ def fail(text: str, code: Exit) -> NoReturn:
 
 
 def stream(verb: str, timeout_s: float | None = None, /, **args: str) -> Iterator[Any]:
-    """The answers of a verb, one by one. Raises what hactld raised, or CommandFailed if it does not answer."""
-    try:
-        with socket.socket(socket.AF_UNIX) as sock:
-            sock.settimeout(timeout_s)
-            sock.connect(SOCKET)
-            sock.sendall(json.dumps({"verb": verb, "args": args}).encode() + b"\n")
-            with sock.makefile("rb") as lines:
-                for line in lines:
-                    answer = json.loads(line)
-                    if not answer["ok"]:
-                        raise KINDS.get(answer["kind"], HaError)(answer["error"])
-                    yield answer["result"]
-    except PermissionError:
-        fail(f"no permission to use {SOCKET}: run this command as root", Exit.USAGE)
-    except TimeoutError:
-        fail(f"hactld did not answer within {timeout_s} s; see `journalctl -u hactld`", Exit.UNKNOWN)
-    except ValueError:
-        fail("hactld closed the connection in the middle of an answer; see `journalctl -u hactld`", Exit.UNKNOWN)
-    except OSError as error:
-        fail(f"cannot connect to {SOCKET} ({error.strerror}): run `systemctl start hactld`", Exit.UNREACHABLE)
+    return client.exchange(verb, args, timeout_s)
 
 
 def ask(verb: str, timeout_s: float = 30, /, **args: str) -> Any:
@@ -87,6 +52,14 @@ def find(kind: str, name: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
     found = [row for row in rows if row["name"] == name]
     if not found:
         fail(f"no {kind} {name!r}; there are: {', '.join(row['name'] for row in rows) or 'none'}", Exit.USAGE)
+    return found[0]
+
+
+def named(kind: str, name: str, rows: Sequence[N]) -> N:
+    """Returns the volume or node (`kind`) of that name, or ends the command."""
+    found = [row for row in rows if row.name == name]
+    if not found:
+        fail(f"no {kind} {name!r}; there are: {', '.join(row.name for row in rows) or 'none'}", Exit.USAGE)
     return found[0]
 
 

@@ -10,11 +10,12 @@ from fencing._format import format_volume
 from fencing.acquisition.witness import WITNESS_FS
 from fencing.label import VolumeSettings
 from hactl.cli import render
-from hactl.cli.client import SOCKET, Exit, ask, fail
+from hactl.cli.client import Exit, ask, fail
 from hactl.cli.disk import refuse_unfit
 from hactl.cli.options import DISK, config_option, json_option
 from hactl.cluster.witness import RECORD
 from hactl.config.settings import load
+from hactl.protocol.client import SOCKET
 from hactl.volume.offline import epochs
 
 WARNING = """\

@@ -30,13 +30,13 @@ from fencing.preflight.device_check import CheckResult, check_device
 from fs.mount._assemble import Assembly
 from fs.mount._check import Checker, CheckOutcome
 from fs.stack import Stack
-from hactl.api.stopping import StopState
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.volumes import StopState
+from hactl.volume.record import Records
 from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.storage.sets import LunSet
-from hactl.volume.record import Records
 
 STABLE, BOOT = Path("/var/lib/hactl"), Path("/run/hactl")
 Say = Callable[[str], None]

@@ -5,14 +5,13 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from fs.model import Interface, interfaces
 from fs.nfs import grace
 from fs.nfs.access import chosen
 from hactl.errors import HaError, RequestRefused
-from nodewatch.decode import FromAnyRelease
+from hactl.protocol.volumes import NodeNetworks
 
 NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
 _EXAMPLES = "write networks like 192.0.2.0/24, and the address like 192.0.2.50/24"
@@ -22,20 +21,6 @@ class InvalidSetting(HaError):
     """A setting is wrong whatever the state of the cluster. Nothing was changed."""
 
     code = 2
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeNetworks(FromAnyRelease):
-    """What one node reports about a floating IP that an administrator wants to use."""
-
-    addresses: tuple[str, ...] = ()
-    """The addresses of its interfaces, with their prefixes."""
-    heartbeat_addresses: tuple[str, ...] = ()
-    """From hactl.toml, so they are also known for a node that does not answer."""
-    answered: bool = True
-    probed: bool = False
-    answered_by: str | None = None
-    """The MAC address of the host that answered its probe."""
 
 
 def check_name(name: str) -> None:

@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 
 from fencing.acquisition.timing import StepTime
 from hactl.cluster.forecast import reclaimed
-from hactl.cluster.history.store import Takeover, TimedStep
+from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, ClientCounts
+from hactl.protocol.history import TimedStep
 from hactl.volume.state_machine import VolumePhase
 
 

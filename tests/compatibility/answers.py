@@ -83,7 +83,7 @@ class SimulatedSocket:
         yield from json_facts(f"reply {line}:", reply)
 
     def command(self, line, *more):
-        with patch("hactl.cli.client.stream", lambda verb, _=None, /, **args: [self.ask(verb, **args)]):
+        with patch("hactl.protocol.client.exchange", lambda verb, args, _: [self.ask(verb, **args)]):
             words = line.replace("NODE", self.node).split()
             result = CliRunner().invoke(main, [*words, *more, "--json"], catch_exceptions=False)
         yield from json_facts(f"json hactl {line}:", json.loads(result.stdout))

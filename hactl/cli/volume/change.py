@@ -13,8 +13,6 @@ import click
 
 from fencing.label import SINCE, format_of
 from fs._units import Units
-from hactl.api.errands import RECORD_STOP_S
-from hactl.api.stopping import StopState
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find, wait_until
 from hactl.cli.options import (
@@ -33,6 +31,7 @@ from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, plan
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.protocol.volumes import RECORD_STOP_S, StopState
 from hactl.volume.offline import require_stopped
 from hactl.volume.settings import check_name, check_second_address, checked_settings, without_address
 

@@ -29,8 +29,9 @@ from hactl.cli.options import (
 )
 from hactl.cli.volume.stopped import say
 from hactl.config.settings import load
+from hactl.protocol.codec import decode
+from hactl.protocol.volumes import NodeNetworks
 from hactl.volume import offline, settings
-from nodewatch.decode import structure
 
 
 @click.command("add")
@@ -126,7 +127,7 @@ def volume_add(
 def checked_address(name: str, address: str, nodes: Collection[str], state: dict[str, Any], *, probe: bool) -> str:
     """The floating IP as the label is to store it. Fails if it is in use, or if none of `nodes` could serve it."""
     answers = ask("probe-address", address=address)
-    networks = {node: structure(settings.NodeNetworks, each) for node, each in answers.items()}
+    networks = {node: decode(NodeNetworks, each) for node, each in answers.items()}
     volumes = {each["name"]: each["address"] for each in state["volumes"] if each["name"] != name}
     servers = nodes or [node["name"] for node in state["nodes"] if not node["votes_only"]]
     placed, warnings = settings.place_address(address, volumes, networks, servers)

@@ -11,7 +11,6 @@ import click
 from fencing.errors import some
 from fs.mount import superblock
 from fs.mount._check import CheckOutcome
-from hactl.api.stopping import StopState
 from hactl.cli.client import Exit, ask, fail, find, wait_until
 from hactl.cli.options import (
     VOLUME,
@@ -19,9 +18,10 @@ from hactl.cli.options import (
 )
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.config.settings import load
+from hactl.protocol.client import call
+from hactl.protocol.volumes import GetStopState, StopState
 from hactl.volume import offline
 from hactl.volume.offline import NoDisksSeen, StoppedVolume
-from nodewatch.decode import structure
 
 NOT_SERVED = "it is stopped, so no client waits"
 FORGET_S = 15.0
@@ -35,7 +35,7 @@ def say(line: str) -> None:
 
 
 def stop_state(name: str) -> StopState:
-    return structure(StopState, ask("stop-state", volume=name))
+    return call(GetStopState(volume=name))
 
 
 def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolume:

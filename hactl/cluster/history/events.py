@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
 from hactl.cluster.history.store import BOOT, COMMAND, LEADER, NODE, TAKEOVER, History
 from hactl.errors import RequestRefused
+from hactl.protocol.history import ClusterEvent
 
 NOW = "now"
 """The cursor after the newest event."""
@@ -31,17 +31,6 @@ class EventType(StrEnum):
     VOLUME_FAILED = "volume-failed"
     VOLUME_CHANGED = "volume-changed"
     COMMAND = "command"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterEvent:
-    cursor: str
-    type: EventType
-    node: str | None
-    volume: str | None
-    text: str
-    number: int
-    unix_ms: int
 
 
 _NODE_STATES = {

@@ -31,6 +31,7 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import HistoryState
 from hactl.file_thread import FileThread
 from hactl.journal import ERROR, NOTICE, WARNING
+from hactl.protocol.history import TimedStep
 from nodewatch.decode import FromAnyRelease, structure
 from nodewatch.ipc.view import View
 
@@ -42,17 +43,6 @@ SENT_MAX = 30
 """Entries that one query gets. Who lacks more asks again."""
 TAKEOVER, COMMAND, LEADER, NODE, BOOT = "takeover", "command", "leader", "node", "boot"
 """Kinds of entries."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TimedStep(FromAnyRelease):
-    """One step of a takeover by the wall clock of one node, in milliseconds since the epoch."""
-
-    name: str
-    node: str
-    start_unix_ms: float
-    end_unix_ms: float
-    detail: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,6 +83,10 @@ class _Entry(FromAnyRelease):
     unix_ms: int = 0
 
 
+class _Step(TimedStep, FromAnyRelease):
+    """A newer release may add fields to a step."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _TakeoverEntry(_Entry):
     volume: str
@@ -101,7 +95,7 @@ class _TakeoverEntry(_Entry):
     epoch: int
     key: str
     verdict: str
-    steps: tuple[TimedStep, ...]
+    steps: tuple[_Step, ...]
 
 
 def log_line(entry: Mapping[str, Any]) -> str:

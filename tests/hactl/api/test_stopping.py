@@ -6,9 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 from fencing.model import Identity
-from hactl.api.stopping import StopState, stop_state
+from hactl.api.stopping import stop_state
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.messages import Assignment, OrderNumber
+from hactl.protocol.volumes import StopState
 from tests.fencing.conftest import CLUSTER
 from tests.hactl.cluster.examples import facts, gone, node, volume
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from hactl.cli import client
+from hactl.protocol import client
 
 
 @pytest.fixture

@@ -15,8 +15,6 @@ def run(*args: str) -> Result:
     return CliRunner().invoke(main, list(args))
 
 
-STATE = status(**SERVED)
-
 INIT = ["init", "demo", "--node", "n1=1,192.0.2.11", "--node", "n2=2,192.0.2.12"]
 
 CONFIG_STATE: dict[str, Any] = {
@@ -29,3 +27,5 @@ CONFIG_STATE: dict[str, Any] = {
     "behind": [],
     "keys": [],
 }
+
+STATE = status(**SERVED) | {"config": CONFIG_STATE}

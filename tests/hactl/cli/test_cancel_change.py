@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from hactl.cli.client import CommandFailed
 from hactl.cli.volume import luns
+from hactl.errors import CommandFailed
 
 
 def test_the_answer_of_an_older_server_is_no_success(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from hactl.cli import client
 from hactl.cli.main import COMMANDS
+from hactl.protocol import client
 from tests.hactl.cli.examples import run
 
 

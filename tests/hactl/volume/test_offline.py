@@ -16,8 +16,8 @@ from fencing.mirror.members import BLANK, COMPLETE, STALE, WITNESS, MirrorMember
 from fencing.model import Identity
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, own, seed_label
 from fs.mount._check import Checker, CheckOutcome
-from hactl.api.stopping import StopState
 from hactl.errors import RequestRefused
+from hactl.protocol.volumes import StopState
 from hactl.volume import offline
 from hactl.volume.offline import StoppedVolume
 from tests.fencing.conftest import CLUSTER, label_for

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from hactl.errors import HaError
+from hactl.protocol.volumes import NodeNetworks
 from hactl.volume import settings
-from hactl.volume.settings import NodeNetworks
 
 NODES = {
     "n1": NodeNetworks(addresses=("127.0.0.1/8", "10.0.0.11/24", "10.0.1.11/24", "fe80::1/64")),

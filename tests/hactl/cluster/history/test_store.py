@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from hactl.cluster.history import store as history
-from hactl.cluster.history.store import History, Takeover, TimedStep
+from hactl.cluster.history.store import History, Takeover
 from hactl.cluster.levels import Power, Proof
 from hactl.cluster.messages import Assignment, OrderNumber
+from hactl.protocol.history import TimedStep
 from hactl.volume.timeline import HostClock, Timeline
 from tests.hactl.api.examples import ME, VIEW
 from tests.hactl.cluster.examples import facts, gone, node

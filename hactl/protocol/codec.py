@@ -1,0 +1,139 @@
+"""The base classes of requests and replies, and their JSON form. Pure.
+
+`nodewatch.decode` is not used here, because importing cattrs would add half to the start-up time of `hactl status`.
+Replies come from hactld, so their structure is checked and their plain values are not.
+
+A field whose JSON name is a keyword of Python ends with an underscore, as `from_` does.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, fields, is_dataclass
+from functools import cache
+from types import NoneType, UnionType
+from typing import Any, ClassVar, Generic, Self, TypeVar, get_args, get_origin, get_type_hints
+
+from hactl.errors import HaError
+
+T = TypeVar("T")
+R_co = TypeVar("R_co", covariant=True)
+SAME_VERSION = "are hactl and hactld of the same version?"
+_hints: Callable[[type], Mapping[str, Any]] = cache(get_type_hints)
+
+
+class Payload:
+    """A request or a reply. A field that an older release does not send has a default.
+
+    A decoded payload remembers its JSON and is encoded as that again. Nodes and `--json` thus pass on the fields of a
+    newer release, and add none to those of an older one. `dataclasses.replace` drops the remembered JSON.
+    """
+
+    __slots__ = ("_received",)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DaemonRequest(Payload, Generic[R_co]):
+    """The type argument is the type of the reply. On the socket every argument is a string."""
+
+    VERB: ClassVar[str]
+
+    def to_args(self) -> dict[str, str]:
+        """Leaves out the fields that have their default value."""
+        if hasattr(self, "_received"):
+            return dict(self._received)
+        values = ((field, getattr(self, field.name)) for field in fields(self))
+        return {field.name: _to_text(value) for field, value in values if value != field.default}
+
+    @classmethod
+    def from_args(cls, args: Mapping[str, str]) -> Self:
+        """Raises HaError if an argument is missing or malformed."""
+        given = [field.name for field in fields(cls) if field.name in args]
+        try:
+            return _remember(cls(**{name: _from_text(_hints(cls)[name], args[name]) for name in given}), args)
+        except (TypeError, ValueError, RecursionError) as error:
+            raise HaError(f"{cls.VERB}: {error!r}: {SAME_VERSION}") from error
+
+    def parse_reply(self, plain: object) -> R_co:
+        """Raises HaError if the reply has another form."""
+        (kind,) = get_args(self.__orig_bases__[0])  # type: ignore[attr-defined]
+        try:
+            reply: R_co = decode(kind, plain)
+        except (TypeError, AttributeError) as error:
+            raise HaError(f"the reply to {self.VERB} is not understood ({error}): {SAME_VERSION}") from error
+        return reply
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RootRequest(DaemonRequest[R_co]):
+    """A request that changes something. Only root may send it."""
+
+    by: str = ""
+    """The user who sent it. hactld fills this in."""
+
+
+def encode(value: object) -> Any:
+    """Returns the JSON form of a reply or of any part of it."""
+    if hasattr(value, "_received"):
+        return value._received
+    if is_dataclass(value):
+        return {field.name.removesuffix("_"): encode(getattr(value, field.name)) for field in fields(value)}
+    if isinstance(value, Mapping):
+        return {key: encode(item) for key, item in value.items()}
+    return [encode(item) for item in value] if isinstance(value, list | tuple) else value
+
+
+def decode(kind: type[T], plain: object) -> T:
+    """Ignores unknown fields. Raises TypeError or AttributeError if `plain` does not have the structure of `kind`."""
+    value: T = _decode(kind, plain)
+    return value
+
+
+def convert(kind: type[T], source: object, **values: object) -> T:
+    """Builds the dataclass `kind` from `values`. Each other field is copied from the attribute of `source`."""
+    names = [name for name in _hints(kind) if name not in values]
+    return kind(**{name: getattr(source, name) for name in names}, **values)
+
+
+def _decode(kind: Any, plain: Any) -> Any:
+    if kind is NoneType or (plain is None and isinstance(kind, UnionType)):
+        return None
+    kind = _required(kind)
+    if isinstance(kind, type) and is_dataclass(kind):
+        keys = {name.removesuffix("_"): name for name in _hints(kind)}
+        known = ((keys[key], item) for key, item in plain.items() if key in keys)
+        return _remember(kind(**{name: _decode(_hints(kind)[name], item) for name, item in known}), plain)
+    if get_origin(kind) is tuple and get_args(kind)[-1] is ...:
+        return tuple(_decode(get_args(kind)[0], item) for item in plain)
+    if get_origin(kind) is Mapping:
+        return {key: _decode(get_args(kind)[1], item) for key, item in plain.items()}
+    return tuple(plain) if get_origin(kind) is tuple else plain
+
+
+def _required(kind: Any) -> Any:
+    """Returns X for `X | None`."""
+    return get_args(kind)[0] if isinstance(kind, UnionType) else kind
+
+
+def _remember(value: T, plain: object) -> T:
+    if isinstance(value, Payload):
+        object.__setattr__(value, "_received", plain)
+    return value
+
+
+def _to_text(value: object) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, Mapping):
+        return json.dumps(dict(value))
+    return ",".join(value) if isinstance(value, tuple) else str(value)
+
+
+def _from_text(kind: Any, text: str) -> object:
+    kind = _required(kind)
+    if kind is bool:
+        return text == "yes"
+    if get_origin(kind) is Mapping:
+        return dict(json.loads(text))
+    return tuple(text.split(",")) if get_origin(kind) is tuple else kind(text)

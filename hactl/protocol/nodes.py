@@ -1,0 +1,146 @@
+"""Requests about nodes: their details, standby, and changes of the membership and of the cluster key."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from nodewatch.ipc.view import ProbeView
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LinkDetail(Payload):
+    """`LinkView` explains the fields. `link` counts from 1, and `from_` is the address of the node that answers."""
+
+    link: int
+    address: str
+    state: str
+    why: str
+    heard_ms_ago: int | None
+    rtt_ms: float | None
+    loss_percent: int | None
+    hears_us: bool | None
+    from_: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevocationDetail(Payload):
+    revoked: bool
+    confirmed: bool
+    safe_in_ms: int | None
+    promised_by: tuple[str, ...]
+    gave_up: bool
+    seen_by_leader: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WitnessUse(Payload):
+    uses: bool
+    claimed_last: tuple[str, ...]
+    """The WWIDs of the quorum witness's LUNs whose last claim is this node's."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeDetail(Payload):
+    """One node, and what its state is based on. docs/administration.md documents the fields."""
+
+    schema: int = 1
+    name: str
+    number: int
+    seen_from: str
+    seen_ms_ago: int
+    state: str
+    why: str
+    generation: int
+    daemon: str
+    heard_ms_ago: int | None
+    rtt_ms: float | None
+    probe: ProbeView | None
+    reachable_from: tuple[str, ...]
+    links: tuple[LinkDetail, ...]
+    revoke: RevocationDetail
+    votes_only: bool
+    witness: WitnessUse | None
+    watchdog: str | None
+    ready: bool
+    reasons: tuple[str, ...]
+    volumes: Mapping[str, str]
+    verdicts: tuple[str, ...]
+    bar: Mapping[str, object] = field(default_factory=dict)
+    """`hactl/api/aliases.py` fills this for scripts that were written for release e040837."""
+
+
+class GetNodes(DaemonRequest[tuple[NodeDetail, ...]]):
+    VERB = "nodes"
+
+
+class DrainNode(RootRequest[None]):
+    """Has the leader move this node's volumes away and assign none to it, until `ResumeNode` or a restart of hactld."""
+
+    VERB = "drain"
+
+
+class ResumeNode(RootRequest[None]):
+    VERB = "resume"
+
+
+class ForceWitness(RootRequest[None]):
+    """Takes the quorum witness over, whichever node used it."""
+
+    VERB = "force-witness"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StartWithout(RootRequest[None]):
+    """Declares that the nodes for which this node waits without state are off."""
+
+    VERB = "start-without"
+    nodes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunTrial(RootRequest[Mapping[str, object]]):
+    """Runs one action of a preflight on a node (`storage_checks/relay.py`). The reply depends on the action."""
+
+    VERB = "trial"
+    node: str
+    session: str
+    act: str
+    wwid: str
+    args: Mapping[str, str]
+    timeout_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigChangeBegun(Payload):
+    version: str
+    """The number of the version that results, in decimal."""
+    what: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddNode(RootRequest[ConfigChangeBegun]):
+    """The history shows a flag that is False, and leaves out one that is None."""
+
+    VERB = "node-add"
+    node: str
+    number: int
+    addresses: tuple[str, ...]
+    votes_only: bool | None = None
+    domain: str = ""
+    force: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemoveNode(RootRequest[ConfigChangeBegun]):
+    VERB = "node-remove"
+    node: str
+    force: bool | None = None
+
+
+class RotateKey(RootRequest[ConfigChangeBegun]):
+    VERB = "key-rotate"
+
+
+ConfigRequest = AddNode | RemoveNode | RotateKey

@@ -1,0 +1,94 @@
+"""Requests that the leader answers, whichever node receives them: where volumes are, and which nodes may serve."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlacementReply(Payload):
+    target: str
+    """The node to which the volume is being moved, or ""."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MoveVolume(RootRequest[PlacementReply]):
+    VERB = "move"
+    volume: str
+    node: str = ""
+    """The leader chooses the node if this is empty."""
+    cause: str = "planned move"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StartVolume(RootRequest[PlacementReply]):
+    VERB = "start"
+    volume: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StopVolume(RootRequest[PlacementReply]):
+    VERB = "stop"
+    volume: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FenceNode(RootRequest[PlacementReply]):
+    VERB = "fence"
+    node: str
+    level: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnfenceNode(RootRequest[PlacementReply]):
+    VERB = "unfence"
+    node: str
+    level: str = ""
+    """With "power", the fence agent also switches the node on."""
+
+
+PlacementRequest = MoveVolume | StartVolume | StopVolume | FenceNode | UnfenceNode
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Successor(Payload):
+    node: str
+    cannot: str = ""
+    """Why the node could not take the volume now."""
+    before: str = ""
+    """Why it comes before the next node that could."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Succession(Payload):
+    volume: str
+    server: str
+    others: tuple[Successor, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PredictedMove(Payload):
+    volume: str
+    from_: str
+    to: str
+    """Empty if no node would take the volume."""
+    waits: str
+    """What the failover would have to wait for."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Explanation(Payload):
+    volumes: tuple[Succession, ...]
+    after_loss: tuple[PredictedMove, ...]
+    votes_left: int
+    votes_needed: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Explain(DaemonRequest[Explanation]):
+    """Asks what would happen if the nodes in `lost` lost their power at the same time."""
+
+    VERB = "explain"
+    lost: tuple[str, ...] = ()

@@ -1,0 +1,198 @@
+"""The state of the cluster as one node sees it. docs/administration.md documents the fields."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from hactl.protocol.codec import DaemonRequest, Payload
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberStatus(Payload):
+    name: str
+    number: int
+    state: str
+    daemon: str
+    votes_only: bool = False
+    unfit: str = ""
+    version: str = ""
+    label_format: int = 0
+    ready: bool
+    reasons: tuple[str, ...]
+    """Why the node is not ready."""
+    evidence: str = ""
+    links: tuple[str, ...] = ()
+    config_version: int = 0
+    fenced: Mapping[str, str] | None
+    """The state of each fencing level, while the node is revoked."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NfsStatus(Payload):
+    """`messages.ClientCounts` explains the fields."""
+
+    known: int
+    back: int
+    awaited: tuple[str, ...]
+    states: int
+    states_before: int
+    grace_left_s: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopyStatus(Payload):
+    percent: int
+    left_bytes: int
+    bytes_per_s: int
+    left_s: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LunChangeStatus(Payload):
+    what: str
+    next: tuple[str, ...] | None
+    """If the change continues with a move, the nodes that could take the volume with its new LUNs."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeStatus(Payload):
+    name: str
+    state: str
+    server: str | None
+    fault: str | None = None
+    in_transit: bool = False
+    epoch: int
+    key: str | None
+    next: str | None
+    ready: tuple[str, ...] = ()
+    wanted: str
+    uuid: str = ""
+    address: str
+    clients: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    risk: str
+    lease_s: int = 0
+    grace_s: int = 0
+    weight: int = 1
+    threads: int = 8
+    grace_s_max: int = 0
+    owner: str | None
+    snapshot_age_s: int | None = None
+    nfs: NfsStatus | None = None
+    mirror: Mapping[str, str] = field(default_factory=dict)
+    copy: CopyStatus | None = None
+    devices: Mapping[str, str]
+    change: LunChangeStatus | None = None
+    phases: Mapping[str, str]
+    problems: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MissingVolume(Payload):
+    """A started volume whose disks no node reports."""
+
+    name: str
+    uuid: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExerciseOutcome(Payload):
+    occasion: str
+    text: str
+    unix_ms: int
+    detail: str = ""
+    good: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExerciseStatus(Payload):
+    window: str
+    zone: str
+    open: bool
+    waits: str
+    reads: Mapping[str, ExerciseOutcome]
+    swaps: Mapping[str, ExerciseOutcome]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WitnessLunStatus(Payload):
+    wwid: str
+    device: str
+    reachable: bool
+    epoch: int | None
+    claimed_by: str | None
+    why: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WitnessStatus(Payload):
+    """The quorum witness. `View.witness` explains the fields."""
+
+    state: str
+    epoch: int
+    checked_ms_ago: int | None
+    used_by: tuple[str, ...]
+    luns: tuple[WitnessLunStatus, ...]
+    problem: str
+    waits_for: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigProgress(Payload):
+    version: int
+    digest: str
+    change: str | None
+    """The change that is in progress, in words."""
+    accepted_by: tuple[str, ...]
+    chosen: bool
+    versions: Mapping[str, int]
+    """The version on each node, or 0 for a node that has not been heard."""
+    behind: tuple[str, ...]
+    keys: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterStatus(Payload):
+    schema: int = 1
+    cluster: str
+    me: str
+    leader: str | None
+    term: int
+    quorum: bool
+    nodes: tuple[MemberStatus, ...]
+    non_voters: tuple[str, ...] = ()
+    volumes: tuple[VolumeStatus, ...]
+    missing_volumes: tuple[MissingVolume, ...] = ()
+    problems: tuple[str, ...]
+    exercise: ExerciseStatus | None = None
+    witness: WitnessStatus | None = None
+    lease_left_ms: int = 0
+    config: ConfigProgress
+    watchdog: str | None = None
+    evidence: Mapping[str, str] = field(default_factory=dict)
+    links: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """`hactl/api/aliases.py` fills `evidence` and `links` for scripts that were written for release e040837."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WatchedLine(Payload):
+    number: int
+    unix_ms: int
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WatchedStatus(ClusterStatus):
+    events: tuple[WatchedLine, ...]
+    """The last lines of hactld's log."""
+
+
+class GetStatus(DaemonRequest[ClusterStatus]):
+    VERB = "status"
+
+
+class WatchStatus(DaemonRequest[WatchedStatus]):
+    """Streams the status with every new line of the log, and at least once a second."""
+
+    VERB = "watch"

@@ -1,0 +1,171 @@
+"""Requests about the disks, the address, the snapshots and the NFS clients of volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+
+RECORD_STOP_S = 45.0
+"""Includes the 15 s that the disks may need to finish the writes of an earlier primary."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RescanDisks(RootRequest[None]):
+    """Has all nodes read the labels again."""
+
+    VERB = "rescan"
+    volume: str = ""
+    after: str = ""
+    """The command that changed the disks of `volume` without hactld, for the history."""
+    removed: str = ""
+    """The UUID of a volume that was removed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetVolume(RootRequest[Mapping[str, object]]):
+    """Has the primary, `node`, change a volume. `changes.py` has the forms of `change` and of the reply."""
+
+    VERB = "set-volume"
+    node: str
+    change: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyRow(Payload):
+    volume: str
+    device: str
+    wwid: str
+    key: str
+    holder: bool
+    generation: int
+    meaning: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetKeys(DaemonRequest[tuple[KeyRow, ...]]):
+    """Returns the reservation keys of one volume, or those of all volumes and of the quorum witness."""
+
+    VERB = "keys"
+    volume: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StopState(Payload):
+    """How far the stop of one volume has come."""
+
+    uuid: str = ""
+    """Empty if no node reports the volume."""
+    stopped: bool = True
+    """The leader or the label wants it stopped, and no node can serve it."""
+    holders: tuple[str, ...] = ()
+    """Nodes that still have it mounted and can write to it."""
+    doubt: str | None = None
+    """Why a label that says "started" must not be overruled now."""
+    recorded: bool = False
+    """The nodes have read the stop from the label, so a new leader keeps it."""
+    epoch: int = 0
+    """The epoch of the newest label that a node has read."""
+    epoch_meant: int = 0
+    """The highest epoch that a node began to use."""
+    nodes: tuple[str, ...] = ()
+    """The nodes that know the volume. Those that could serve it come first."""
+    ready: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetStopState(DaemonRequest[StopState]):
+    VERB = "stop-state"
+    volume: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteStop(RootRequest[None]):
+    """Has `node` write "stopped" to the label of a volume that no node holds."""
+
+    VERB = "record-stop"
+    volume: str
+    node: str
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeNetworks(Payload):
+    """What one node reports about a floating IP that an administrator wants to use."""
+
+    addresses: tuple[str, ...] = ()
+    """The addresses of its interfaces, with their prefixes."""
+    heartbeat_addresses: tuple[str, ...] = ()
+    """From hactl.toml, so they are also known for a node that does not answer."""
+    answered: bool = True
+    probed: bool = False
+    answered_by: str | None = None
+    """The MAC address of the host that answered its probe."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProbeAddress(DaemonRequest[Mapping[str, NodeNetworks]]):
+    VERB = "probe-address"
+    address: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotRow(Payload):
+    name: str
+    size_bytes: int
+    used_percent: float | None
+    mounted: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotReply(Payload):
+    """The JSON has only the fields that belong to the verb."""
+
+    name: str = ""
+    removed: tuple[str, ...] = ()
+    path: str = ""
+    snapshots: tuple[SnapshotRow, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ManageSnapshots(RootRequest[SnapshotReply]):
+    """`node` is the primary. `verb` is create, remove, mount, unmount or list."""
+
+    VERB = "snapshot"
+    node: str
+    volume: str
+    verb: str
+    name: str
+    keep: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeClient(Payload):
+    """`fs.nfs.clients.ClientRow` explains the fields."""
+
+    volume: str
+    id: str
+    name: str
+    address: str | None
+    nfs: str | None
+    opens: int | None
+    locks: int | None
+    silent_s: int | None
+    state: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetClients(DaemonRequest[tuple[VolumeClient, ...]]):
+    VERB = "clients"
+    volume: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EvictClient(RootRequest[tuple[VolumeClient, ...]]):
+    """Evicts a client by its id, unless it has sent something within `silent_s`. Returns the other clients."""
+
+    VERB = "evict"
+    volume: str
+    client: str
+    silent_s: float
