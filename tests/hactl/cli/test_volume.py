@@ -299,3 +299,15 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
     monkeypatch.setattr(luns, "ask", lambda verb, **args: asked.append(f"{verb} {args['node']}"))
     luns._carry_on("v1")
     assert asked == ["move n2", "move n1"] and not seen
+
+
+@pytest.mark.parametrize("words", [("move", "v1", "n2"), ("start", "v1")], ids=" ".join)
+@pytest.mark.parametrize(("in_transit", "code"), [({"in_transit": True}, 3), ({"in_transit": False}, 0), ({}, 0)])
+def test_a_move_or_start_waits_while_the_volume_is_in_transit(daemon, monkeypatch, words, in_transit, code):
+    """`hactl status --check` fails until then. An older node does not send the field."""
+    monkeypatch.setattr(change_commands, "MOVE_LEAST_S", 0)
+    served = {key: value for key, value in VOLUME.items() if key != "in_transit"} | {"server": "n2"}
+    answer(daemon, {**STATE, "volumes": [served | in_transit]})
+    daemon["move"] = daemon["start"] = {"ok": True, "result": {"target": "n2"}}
+    result = run("volume", *words, "--timeout", "0.15")
+    assert (result.exit_code, "is served by n2" in result.stdout) == (code, code == 0), result.output
