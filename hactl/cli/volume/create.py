@@ -33,6 +33,11 @@ from hactl.protocol.codec import decode
 from hactl.protocol.volumes import NodeNetworks
 from hactl.volume import offline, settings
 
+XFS_WARNING = (
+    "on XFS, a crash can bring back old data at the edges of a just-punched hole or truncation. ext4, the default, "
+    'does not have this risk. See "Durability of holes, truncation and copies" in docs/nfs.md'
+)
+
 
 @click.command("add")
 @click.argument("name")
@@ -49,7 +54,14 @@ from hactl.volume import offline, settings
     show_default=True,
     help="none: only for services that run where the volume is (docs/administration.md).",
 )
-@click.option("--fs", "fstype", type=click.Choice(list(FILE_SYSTEMS)), default="ext4", show_default=True)
+@click.option(
+    "--fs",
+    "fstype",
+    type=click.Choice(list(FILE_SYSTEMS)),
+    default="ext4",
+    show_default=True,
+    help="The file system. xfs prints a warning: a crash can bring back old data at the edges of a hole or truncation.",
+)
 @snapshot_space_option
 @nodes_option
 @weight_option
@@ -96,6 +108,8 @@ def volume_add(
         stack=stack or "",
         **times | settings.checked_settings(times, cluster.numbers, **wanted),
     )
+    if fstype == "xfs":
+        click.echo(f"  warning: {XFS_WARNING}", err=True)
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
     _check_stack(new, devices)

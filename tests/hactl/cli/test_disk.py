@@ -199,3 +199,11 @@ def test_a_host_prefix_becomes_that_of_the_nodes_and_an_address_in_use_is_refuse
     refused = add("--address", "192.0.2.11/24")
     assert (refused.exit_code, refused.made) == (1, []) and "node n1" in refused.output
     assert add("--address", "192.0.2.61/32").made[0].address == "192.0.2.61/24"
+
+
+def test_xfs_gets_a_warning_on_stderr_and_nothing_else_changes(add: Any) -> None:
+    ext4, xfs = add(), add("--fs", "xfs")
+    assert "old data" in xfs.stderr and "Durability of holes, truncation and copies" in xfs.stderr
+    assert "warning" not in ext4.stderr
+    assert (xfs.exit_code, xfs.stdout) == (ext4.exit_code, ext4.stdout)
+    assert [new.fstype for new in xfs.made] == ["ext4", "xfs"]
