@@ -20,11 +20,11 @@ TOUCHING = {
     "socket", "subprocess", "threading", "time", "pyroute2", "pyudev",
 }  # fmt: skip
 PURE_HACTL = (
-    "api/keys", "api/node_status", "api/status", "cluster/explain", "cluster/freshness",
+    "api/node_status", "api/status", "cluster/explain", "cluster/freshness",
     "cluster/leader", "cluster/levels",
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
     "storage_checks/preflight", "volume/health/backoff", "volume/health/verdict", "volume/storage/sets",
-    "volume/settings", "volume/state_machine",
+    "storage_checks/keys", "volume/offline/rules", "volume/settings", "volume/state_machine",
 )  # fmt: skip
 
 
@@ -57,6 +57,11 @@ def test_a_pure_module_touches_nothing(path: Path) -> None:
     assert {name.partition(".")[0] for name in names} & TOUCHING == set()
     edges = [name for name in names if any(part.startswith("_") and part != "__future__" for part in name.split("."))]
     assert edges == []
+
+
+def test_commands_leave_the_work_on_disks_to_other_packages() -> None:
+    used = {name for path in (TOP / "hactl/cli").rglob("*.py") for name in imported(path)}
+    assert [name for name in used if re.match(r"(fencing|fs)\b.*\._|fencing\.(acquisition|devices)", name)] == []
 
 
 def test_the_product_does_not_import_test_tools() -> None:

@@ -13,10 +13,10 @@ import os
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
 
 from fs.errors import FsError
 from fs.mount import superblock
+from fs.mount.superblock import CheckOutcome
 
 _BLKFLSBUF = 0x1261
 _FSOPEN, _FSCONFIG = 430, 431
@@ -24,13 +24,6 @@ _FSOPEN_CLOEXEC = 1
 _SET_FLAG, _SET_STRING, _CMD_CREATE = 0, 1, 6
 _DAMAGE = (errno.EUCLEAN, errno.EBADMSG, errno.EINVAL, errno.EIO)
 """The errors with which a mount reports a damaged file system or log. Any other one is a fault of this node."""
-
-
-class CheckOutcome(Enum):
-    CLEAN = auto()
-    DAMAGED = auto()
-    LOG_UNUSABLE = auto()
-    """The journal has changes that cannot be replayed."""
 
 
 class ToolFailed(FsError):

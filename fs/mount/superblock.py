@@ -6,6 +6,14 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass
+from enum import Enum, auto
+
+
+class CheckOutcome(Enum):
+    CLEAN = auto()
+    DAMAGED = auto()
+    LOG_UNUSABLE = auto()
+    """The journal has changes that cannot be replayed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

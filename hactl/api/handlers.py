@@ -18,7 +18,6 @@ from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
 from hactl.api import aliases
-from hactl.api.keys import key_rows
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
 from hactl.api.server import Api, Args, Verb
 from hactl.api.status import cluster_status
@@ -38,6 +37,7 @@ from hactl.config import changes
 from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
 from hactl.protocol.volumes import RECORD_STOP_S
+from hactl.storage_checks.keys import key_rows
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
 from hactl.volume.health.expected import unreported
 from hactl.volume.local import LocalVolume

@@ -13,13 +13,12 @@ from fs.health.faults import ServiceFault
 from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.cluster import placement
-from hactl.cluster.members import ClusterFacts, MemberFacts
+from hactl.cluster.members import UNREACHABLE, ClusterFacts, MemberFacts, node_reasons
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.settings import Config
 from nodewatch.ipc.view import NodeView, View
 
-UNREACHABLE = "unreachable"
 STATES = ("serving", "reclaiming", "suspended", "leaving", "stuck")
 """Of a volume: phases that the status shows as they are. All others are steps of "starting"."""
 
@@ -102,28 +101,6 @@ def _node(view: NodeView, facts: MemberFacts | None) -> dict[str, Any]:
         "links": [link.state for link in view.links],
         "config_version": view.config_version,
     }
-
-
-def node_reasons(node: MemberFacts) -> list[str]:
-    """Why this node could not take a volume now; empty when it could take all of them."""
-    if not node.alive:
-        return [UNREACHABLE]
-    reasons = []
-    if node.revoked:
-        reasons.append("revoked: a majority does not renew its lease until it has released its volumes")
-    if node.daemon != "ok":
-        reasons.append(f"its hactld is {node.daemon}; see `journalctl -u hactld` there")
-    if node.report is None:
-        return [*reasons, "its hactld has not reported yet"]
-    if node.report.standby:
-        reasons.append("on standby")
-    if node.report.unfit:
-        reasons.append(node.report.unfit)
-    for volume, report in sorted(node.report.volumes.items()):
-        unready = not report.ready and not report.holding and report.wanted == "started"
-        if unready and (report.why or not node.report.unfit):
-            reasons.append(f"{volume}: {report.why or 'not ready'}")
-    return reasons
 
 
 def _server(volume: str, facts: ClusterFacts) -> tuple[str, VolumeReport | None]:

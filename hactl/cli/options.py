@@ -1,4 +1,4 @@
-"""Options and arguments that several commands share; the shell completes the names of disks, volumes and nodes."""
+"""Options, arguments and prompts that commands share. The shell completes the names of disks, volumes and nodes."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from pathlib import Path
 import click
 from click.shell_completion import CompletionItem
 
-from hactl.cli.client import ask
+from hactl.cli.client import Exit, ask, fail
 from hactl.errors import HaError
 
 json_option = click.option("--json", "json_wanted", is_flag=True, help="Print JSON instead of a table.")
+yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
 config_option = click.option(
     "--config",
     type=click.Path(path_type=Path),
@@ -84,10 +85,20 @@ class Named(click.ParamType):  # type: ignore[type-arg]
 
 
 def _disks() -> list[tuple[str, str]]:
-    """(device file, WWID) of every disk that this host sees."""
-    from fencing.devices._discover import disks
+    from hactl.volume.offline.disks import visible_disks  # Most commands start without importing fencing.
 
-    return [(disk.device, disk.wwid) for disk in disks() if disk.wwid]
+    return visible_disks()
+
+
+def say(line: str) -> None:
+    """Prints one step of a command's progress."""
+    click.echo(f"  {line}")
+
+
+def confirm(question: str) -> None:
+    """Ends the command unless the administrator agrees."""
+    if not click.confirm(question):
+        fail("nothing was changed", Exit.REFUSED)
 
 
 DISK = DiskName()

@@ -16,11 +16,11 @@ from fencing.preflight.promises import Verdict
 from fencing.preflight.shared_device import NodeAct
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, trial
-from hactl.cli.disk import named_wwid
 from hactl.cli.options import DISK, config_option, json_option
 from hactl.config.settings import load
 from hactl.storage_checks.preflight import PreflightRun
 from hactl.storage_checks.results import PreflightResult
+from hactl.volume.offline.disks import named_wwid
 
 EXITS = {Verdict.BROKEN: Exit.DEGRADED, Verdict.NOT_TESTED: Exit.UNKNOWN, Verdict.KEPT: Exit.OK}
 """The worst first."""

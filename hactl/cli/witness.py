@@ -6,17 +6,13 @@ from pathlib import Path
 
 import click
 
-from fencing._format import format_volume
-from fencing.acquisition.witness import WITNESS_FS
-from fencing.label import VolumeSettings
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail
-from hactl.cli.disk import refuse_unfit
-from hactl.cli.options import DISK, config_option, json_option
-from hactl.cluster.witness import RECORD
+from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
 from hactl.config.settings import load
 from hactl.protocol.client import SOCKET
-from hactl.volume.offline import epochs
+from hactl.storage_checks.fitness import refuse_unfit
+from hactl.volume.offline.create import create_witness
 
 WARNING = """\
 This node will take the witness over although another node claimed it last, and then serve. The disks stay fenced, so
@@ -46,11 +42,8 @@ def witness_show(json_wanted: bool) -> None:
 def witness_add(device: str, force: bool, config: Path) -> None:
     """Make the disk DEVICE a LUN of the witness. It can hold nothing else; 8 MiB are enough."""
     cluster = load(config)
-    refuse_unfit(device, cluster, "a witness", force, overwrite=force)
-    new = VolumeSettings(volume="witness", cluster_name=cluster.cluster.name, fstype=WITNESS_FS, lease_s=1, grace_s=1)
-    label = format_volume(
-        [device], new, cluster.identity, **epochs(RECORD), force=force, say=lambda line: click.echo(f"  {line}")
-    )
+    refuse_unfit(device, cluster, "a witness", accept=force, overwrite=force)
+    label = create_witness(device, cluster, overwrite=force, say=say)
     (wwid,) = label.wwids
     click.echo(f"{device} is a witness LUN of cluster {cluster.cluster.name}, epoch {label.epoch}")
     if wwid not in cluster.cluster.witness:
@@ -60,11 +53,11 @@ def witness_add(device: str, force: bool, config: Path) -> None:
 
 
 @witness.command("force")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 def witness_force(yes: bool) -> None:
     """Let this node serve alone although it lost the witness. Only if all unreachable nodes are certainly off."""
     click.echo(WARNING)
-    if not yes and not click.confirm("Are all unreachable nodes off?"):
-        fail("nothing was changed", Exit.REFUSED)
+    if not yes:
+        confirm("Are all unreachable nodes off?")
     ask("force-witness")
     click.echo("Requested; `hactl witness show` shows the result.")

@@ -15,6 +15,7 @@ from hactl.cluster.messages import Report, VolumeReport
 from nodewatch.ipc.view import NodeView
 
 SAME_NAME = "another volume has the same name"
+UNREACHABLE = "unreachable"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -283,3 +284,25 @@ class MemberReports:
         elif name not in self._overdue_ms:
             self._heard_ms[name] = heard_ms
             self._overdue_ms[name] = min(heard_ms + self.overdue_ms, seen_ms)
+
+
+def node_reasons(node: MemberFacts) -> list[str]:
+    """Why this node could not take a volume now; empty when it could take all of them."""
+    if not node.alive:
+        return [UNREACHABLE]
+    reasons = []
+    if node.revoked:
+        reasons.append("revoked: a majority does not renew its lease until it has released its volumes")
+    if node.daemon != "ok":
+        reasons.append(f"its hactld is {node.daemon}; see `journalctl -u hactld` there")
+    if node.report is None:
+        return [*reasons, "its hactld has not reported yet"]
+    if node.report.standby:
+        reasons.append("on standby")
+    if node.report.unfit:
+        reasons.append(node.report.unfit)
+    for volume, report in sorted(node.report.volumes.items()):
+        unready = not report.ready and not report.holding and report.wanted == "started"
+        if unready and (report.why or not node.report.unfit):
+            reasons.append(f"{volume}: {report.why or 'not ready'}")
+    return reasons

@@ -185,3 +185,11 @@ def for_node(text: str, name: str) -> str:
     if "this" in cluster:
         cluster["this"] = name
     return tomlkit.dumps(document)
+
+
+def write_file(path: Path, content: str | bytes, mode: int = _TEXT_MODE) -> None:
+    """Writes a configuration file atomically and durably."""
+    try:
+        write_atomic(path, content, stable=True, mode=mode)
+    except OSError as error:
+        raise ConfigFileError(f"{path}: {error.strerror}") from error

@@ -20,8 +20,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from hactl.api.status import node_reasons
-from hactl.cluster.members import ClusterFacts
+from hactl.cluster.members import ClusterFacts, node_reasons
 from hactl.cluster.messages import OrderNumber
 from hactl.cluster.placement import PlacementPlan
 from nodewatch.config.options import Window

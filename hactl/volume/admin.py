@@ -15,9 +15,9 @@ from hactl.cluster.messages import VolumeChange
 from hactl.errors import HaError, RequestRefused
 from hactl.volume.inventory import Inventory
 from hactl.volume.local import LocalVolume
+from hactl.volume.state_machine import VolumePhase
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirrored import MirroredDisk
-from hactl.volume.state_machine import VolumePhase
 
 STILL_RECLAIMING = "clients are still coming back from the last move: try again in some seconds"
 

@@ -24,8 +24,8 @@ from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.nfs.grace import Reclaiming
 from hactl.cluster.messages import ClientCounts
 from hactl.volume.gate import GateKeeper
-from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
+from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
 
 T = TypeVar("T")

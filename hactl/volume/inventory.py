@@ -36,6 +36,9 @@ from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.health.verdict import REPAIRABLE
 from hactl.volume.local import READY_S, LocalVolume
+from hactl.volume.record import Records
+from hactl.volume.runner import VolumeRuntime
+from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
 from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.change import LunChange
 from hactl.volume.storage.disks import Disks
@@ -44,9 +47,6 @@ from hactl.volume.storage.mirrored import MirroredDisk, device_of
 from hactl.volume.storage.redundancy import PathCounter
 from hactl.volume.storage.service_spec import service_settings, service_spec
 from hactl.volume.storage.sets import LunSet
-from hactl.volume.record import Records
-from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
 from hactl.volume.timeline import HostClock, Timeline
 
 TEND_EVERY_S = 2.0

@@ -11,13 +11,13 @@ from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
 from hactl.volume import state_machine
 from hactl.volume.executor import repair_advice
 from hactl.volume.health.monitor import HealthMonitor
+from hactl.volume.runner import VolumeRuntime
+from hactl.volume.state_machine import SERVED, VolumePhase
 from hactl.volume.storage.change import LunChange
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.mirrored import MirroredDisk
 from hactl.volume.storage.redundancy import PathCount
 from hactl.volume.storage.sets import LunSet
-from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import SERVED, VolumePhase
 
 READY_S = state_machine.GIVE_UP_MS / 1000
 """So long does the answer to "could this node take the volume?" count. A primary gives a silent disk up after the same

@@ -87,7 +87,7 @@ def test_the_first_form_of_init_writes_the_files_of_corosync(tmp_path):
 def test_disks_may_be_given_as_options(monkeypatch):
     disks = []
     monkeypatch.setattr(create, "load", lambda path: three_nodes())
-    monkeypatch.setattr(create, "_check_stack", lambda new, devices: (disks.extend(devices), sys.exit(0)))
+    monkeypatch.setattr(create, "require_stack", lambda new, devices: (disks.extend(devices), sys.exit(0)))
     run(*shlex.split("volume add v1 /dev/a --device /dev/b --address 192.0.2.50/24 --clients 192.0.2.0/24 --format"))
     assert disks == ["/dev/a", "/dev/b"]
 

@@ -11,8 +11,8 @@ import pytest
 
 from hactl.cluster.messages import Assign, Report
 from hactl.cluster.updates import Updates
-from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.state_machine import Volume, VolumePhase
+from hactl.volume.storage.fenced_disk import SETTLE_S
 
 from .cluster import Cluster, seams
 from .disk import Command

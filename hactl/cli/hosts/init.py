@@ -11,11 +11,10 @@ from pathlib import Path
 
 import click
 
-from fs._atomic_file import write_atomic
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts import over_ssh
 from hactl.cli.options import config_option
-from hactl.config.files import node_table
+from hactl.config.files import node_table, write_file
 from hactl.errors import HaError
 from nodewatch.config import keyring
 from nodewatch.config.cluster import BUILTIN, COROSYNC, ENGINES, VOTERS, ConfigError, NodeConfig
@@ -119,8 +118,8 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     for path in (config, key):
         if path.exists():
             fail(f"{path} exists already: this node is in a cluster. Nothing was written", Exit.USAGE)
-    _write(key, secret, mode=0o600)
-    _write(config, text)
+    write_file(key, secret, mode=0o600)
+    write_file(config, text)
     click.echo(f"Wrote {config} and {key}. Copy both to every node (the key is secret, mode 0600), then on each:")
     if engine == COROSYNC:
         click.echo("  hactl corosync-conf && systemctl enable corosync && systemctl restart corosync")
@@ -136,13 +135,6 @@ def _node(text: str) -> NodeConfig:
     if not (name and addresses and all(addresses) and number.isdigit()):
         raise click.BadParameter(f"{text!r}: expected NAME=NUMBER,ADDRESS, as in n1=1,192.0.2.11")
     return NodeConfig(name=name, number=int(number), address=addresses[0], further=tuple(addresses[1:]))
-
-
-def _write(path: Path, content: str | bytes, mode: int = 0o644) -> None:
-    try:
-        write_atomic(path, content, stable=True, mode=mode)
-    except OSError as wrong:
-        fail(f"{path}: {wrong.strerror}", Exit.USAGE)
 
 
 def refuse_foreign_conf(directory: Path, force: bool) -> None:
@@ -169,8 +161,8 @@ def corosync_conf(config: Path, directory: Path, token: int | None, force: bool)
     broken = corosync.violations(cluster.timing, corosync.recommended(token))
     if broken and cluster.engine == COROSYNC:
         fail(f"{broken[0]}. Nothing was written", Exit.USAGE)
-    _write(key_file, corosync.auth_key(key, cluster.uuid), mode=0o400)
-    _write(path, corosync.render_conf(cluster.name, cluster.nodes, str(key_file), token))
+    write_file(key_file, corosync.auth_key(key, cluster.uuid), mode=0o400)
+    write_file(path, corosync.render_conf(cluster.name, cluster.nodes, str(key_file), token))
     click.echo(f"Wrote {path} and {key_file}.")
     if cluster.engine != COROSYNC:
         click.echo(f'{config} lacks `engine = "corosync"` in [cluster]: node watch will not use it.')

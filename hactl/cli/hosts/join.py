@@ -32,7 +32,7 @@ from hactl.cli.options import config_option
 from hactl.config.files import ConfigFile
 from hactl.config.settings import load
 from hactl.errors import HaError
-from hactl.volume.offline import STABLE
+from hactl.volume.offline.disks import STABLE
 from nodewatch.config.rules import DEFAULT_PORT
 
 CONFIG = Path("/etc/hactl/hactl.toml")

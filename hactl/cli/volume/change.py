@@ -12,7 +12,6 @@ from typing import Any
 import click
 
 from fencing.label import SINCE, format_of
-from fs._units import Units
 from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find, wait_until
 from hactl.cli.options import (
@@ -32,7 +31,8 @@ from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.errors import HaError
 from hactl.protocol.volumes import RECORD_STOP_S, StopState
-from hactl.volume.offline import require_stopped
+from hactl.volume.offline.create import require_same_services
+from hactl.volume.offline.rules import require_stopped
 from hactl.volume.settings import check_name, check_second_address, checked_settings, without_address
 
 MOVE_LEAST_S = 0.4
@@ -175,9 +175,7 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
             f"[fencing] distrust in {config} must have {name} and {new}, on every node. Nothing was changed",
             Exit.REFUSED,
         )
-    if (units := Units(name).wanted()) and Units(new).wanted() != units and not force:
-        follow = f"`systemctl add-wants {Units(new).target} {' '.join(units)}` on every node first, or use --force"
-        fail(f"these services would not follow it: {follow}. Nothing was changed", Exit.REFUSED)
+    require_same_services(name, new, force=force)
     if _is_stopped(before):
         steps = ("this node writes the new name to the label of the stopped volume",)
         Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)

@@ -1,4 +1,4 @@
-"""`hactl volume add`. `hactl/volume/offline.py` does the work on the disks."""
+"""`hactl volume add`. `hactl/volume/offline/create.py` does the work on the disks."""
 
 from __future__ import annotations
 
@@ -9,29 +9,27 @@ from typing import Any
 
 import click
 
-from fencing._format import FILE_SYSTEMS
 from fencing.label import MIRROR, SINCE, VolumeSettings
-from fs.errors import FsError
-from fs.mount._assemble import Assembly
-from fs.nfs import _kerberos, _tls
-from fs.stack import KINDS, Stack
+from fs.mount.superblock import FILE_SYSTEMS
+from fs.stack import KINDS
 from hactl.cli.client import Exit, ask, fail
-from hactl.cli.disk import ACCEPT, known_risks, refuse_unfit
 from hactl.cli.options import (
     DISK,
     clients_option,
     config_option,
     nodes_option,
     probe_option,
+    say,
     snapshot_space_option,
     threads_option,
     weight_option,
 )
-from hactl.cli.volume.stopped import say
 from hactl.config.settings import load
 from hactl.protocol.codec import decode
 from hactl.protocol.volumes import NodeNetworks
-from hactl.volume import offline, settings
+from hactl.storage_checks.fitness import accepted_risk
+from hactl.volume import settings
+from hactl.volume.offline.create import create_volume, require_security, require_stack
 
 XFS_WARNING = (
     "on XFS, a crash can bring back old data at the edges of a just-punched hole or truncation. ext4, the default, "
@@ -112,7 +110,7 @@ def volume_add(
         click.echo(f"  warning: {XFS_WARNING}", err=True)
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
-    _check_stack(new, devices)
+    require_stack(new, devices)
     if (stack == MIRROR) != bool(witness) or (witness and len(devices) != 2):
         fail("--stack mirror takes two disks and a --witness, and nothing else takes one", Exit.USAGE)
     if witness:
@@ -120,16 +118,11 @@ def volume_add(
         devices = (*devices, witness)
     if snapshot_percent and not new.stack.startswith("lvm"):
         fail("--snapshot-space is for a volume on LVM: add --stack lvm", Exit.USAGE)
-    _kerberos.require(name, new.clients)
-    _tls.require(name, new.clients)
+    require_security(new)
     _refuse_known(name, reuse_name)
     new = replace(new, address=checked_address(name, new.address, new.nodes, ask("status"), probe=not no_probe))
-    risks: dict[str, None] = {}
-    for device in devices:
-        risks |= dict.fromkeys(refuse_unfit(device, cluster, "a volume", accept_risk, ACCEPT, overwrite=force))
-        risks |= dict.fromkeys(known_risks(device, accept_risk))
-    new = replace(new, risk=", ".join(risks))
-    label = offline.create(
+    new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
+    label = create_volume(
         devices, new, cluster, witness=witness or "", snapshot_percent=snapshot_percent or 0, overwrite=force, say=say
     )
     ask("rescan", volume=name, after="volume add")
@@ -166,16 +159,3 @@ def _refuse_known(name: str, reuse: bool) -> None:
     if served:
         what = f"{served[-1]['to']} served a volume {name} before, and its disk may come back"
         fail(f"{what}. Choose another name, or use --reuse-name if that disk is gone permanently", Exit.USAGE)
-
-
-def _check_stack(new: VolumeSettings, disks: tuple[str, ...]) -> None:
-    """Fails if these disks cannot be joined like this, or this node lacks the tools for it."""
-    if len(disks) > 1 and not new.stack:
-        choices = "; ".join(f"--stack {kind}: {each.about}" for kind, each in KINDS.items() if kind)
-        fail(f"{len(disks)} disks need something that joins them: {choices}", Exit.USAGE)
-    try:
-        Assembly(Stack.of(new.stack, new.volume, "", disks)).prepare()
-    except ValueError as wrong:
-        fail(str(wrong), Exit.USAGE)
-    except FsError as wrong:
-        fail(f"{wrong}. Nothing was written", Exit.REFUSED)

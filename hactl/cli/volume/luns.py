@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import math
 from collections.abc import Collection
@@ -15,28 +14,20 @@ from typing import Any
 
 import click
 
-from fencing._joining import refuse_misfit
-from fencing._lost_luns import cancel_unserved, refuse_other_change, replace_lost
-from fencing.devices import _discover
-from fencing.devices._partitions import partition
 from fencing.errors import some
-from fencing.label import MIRROR, SINCE, Label
-from fencing.mirror.members import COMPLETE
-from fs._tools import run
-from fs.errors import FsError
-from fs.mount._assemble import Assembly
-from fs.stack import Stack, events, ran_without_others
+from fencing.label import MIRROR, SINCE
 from hactl.cli.client import Exit, ask, fail, trial, wait_until
-from hactl.cli.disk import known_risks, named_wwid, refuse_unfit
-from hactl.cli.options import DISK, VOLUME, config_option, snapshot_space_option
+from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, is_served, look
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
 from hactl.errors import RequestRefused
+from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
+from hactl.volume.offline.disks import named_wwid, refuse_misfits, require_joined, served_luns, wwid_or_name
+from hactl.volume.offline.recovery import Cancellation, LostLunReplacement
 from hactl.volume.storage import mirror_cancel
-from hactl.volume.storage.sets import LunSet, devices_of
-from hactl.volume.offline import epochs, seen_luns
+from hactl.volume.storage.sets import LunSet
 
 GROW_S = 620.0
 """hactld itself ends the attempt a little earlier."""
@@ -83,7 +74,7 @@ def volume_grow(
 @click.argument("name", type=VOLUME)
 @click.argument("old")
 @click.argument("new", type=DISK)
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @plan_option
 @config_option
 def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool, config: Path) -> None:
@@ -95,10 +86,10 @@ def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool,
     If OLD is gone for good, name it by its WWID. A volume with --stack md is not served then; NEW takes the place of
     OLD, and it is served again while data are copied there.
     """
-    one = look(name)[1]
+    state, one = look(name)
     if one.get("mirror"):
         if not one["mirror"].get(wwid_or_name(old), "").startswith("witness"):
-            refuse_misfits(one, (new,), wwid_or_name(old))
+            refuse_misfits(luns_here(state, one), (new,), wwid_or_name(old))
         steps = (f"{one['server']} copies to {new} what {old} has or should have, and then gives {old} up",)
         Plan(volume=one, steps=steps, stall=NO_STALL, backups=one["ready"]).agree(planning=planning)
         change_mirror(one, config, new=new, old=old)
@@ -114,7 +105,7 @@ def _change_luns(name: str, disks: tuple[str, ...], old: str, *, planning: bool,
     state, before = look(name)
     server = able_server(state, before)
     joins, leaves = [named_wwid(disk) for disk in disks], wwid_or_name(old)
-    refuse_misfits(before, disks, leaves)
+    refuse_misfits(luns_here(state, before), disks, leaves)
     able = backups(state, before, server, label_format=SINCE["joining"])
     if not able:
         why = f"no other node of this release is ready to take {name}, and this change takes a move"
@@ -131,46 +122,17 @@ def _change_luns(name: str, disks: tuple[str, ...], old: str, *, planning: bool,
     Plan(volume=before, steps=steps, stall=lambda: stall_of_move(name), backups=able).agree(planning=planning)
     if before["change"] is None:
         for disk in disks:
-            _refuse_risks(disk, before["risk"], config)
+            refuse_new_risks(disk, load(config), say, accepted=before["risk"])
         _refuse_unseen(joins, able)
     change = json.dumps({"volume": name, "joins": joins, "leaves": leaves})
     ask("set-volume", GROW_S, node=server, change=change)
     ask("rescan")
     _carry_on(name)
-    _require_joined(name, disks)
+    require_joined(name, disks)
 
 
-def _served_luns(one: dict[str, Any]) -> LunSet | None:
-    """The label of a served volume and its LUNs on this node; of a mirror, one complete leg. None if this node cannot
-    read the label. Only one LUN is read, since others may not answer."""
-    listed = _discover.disks()
-    complete = [disk.device for disk in listed if one["mirror"].get(disk.wwid) == COMPLETE]
-    first = complete[0] if complete else one["devices"].get(ask("status")["me"], "").partition(", ")[0]
-    disk = _discover.look_at(first) if first in [disk.device for disk in listed] else None
-    if disk is None or not isinstance(disk.label, Label):
-        return None
-    return LunSet(label=disk.label, devices=devices_of(disk.label, [disk] if complete else listed))
-
-
-def refuse_misfits(one: dict[str, Any], disks: tuple[str, ...], old: str) -> None:
-    """Check sector size and partition size before the test of a new disk reserves it. The server checks them again."""
-    luns = _served_luns(one) if is_served(one) else None
-    for disk in disks:
-        if luns is not None and named_wwid(disk) not in luns.label.wwids:
-            refuse_misfit(disk, luns.label, luns.devices, old)
-
-
-def _require_joined(name: str, disks: Collection[str]) -> None:
-    """A change also ends when it is cancelled."""
-    for disk in disks:
-        label = _discover.look_at(disk).label
-        if not isinstance(label, Label) or label.volume != name or named_wwid(disk) in label.leaving:
-            fail(f"the change was cancelled, or {disk} cannot be read; see `hactl volume show {name}`", Exit.REFUSED)
-
-
-def wwid_or_name(disk: str) -> str:
-    """Of a disk that may be gone."""
-    return named_wwid(disk) if "/" in disk else disk
+def luns_here(state: dict[str, Any], one: dict[str, Any]) -> LunSet | None:
+    return served_luns(one["mirror"], one["devices"].get(state["me"], "")) if is_served(one) else None
 
 
 def change_mirror(one: dict[str, Any], config: Path, *, new: str = "", witness: str = "", old: str = "") -> None:
@@ -178,20 +140,13 @@ def change_mirror(one: dict[str, Any], config: Path, *, new: str = "", witness: 
     name, disks = one["name"], {disk: named_wwid(disk) for disk in (new, witness) if disk}
     if one["change"] is None:
         for disk in disks:
-            _refuse_risks(disk, one["risk"], config)
+            refuse_new_risks(disk, load(config), say, accepted=one["risk"])
         _refuse_unseen(list(disks.values()), one["ready"])
     change = {"joins": [disks[new]] if new else [], "witness": disks.get(witness, ""), "leaves": wwid_or_name(old)}
     ask("set-volume", GROW_S, node=able_server(*look(name)), change=json.dumps({"volume": name, **change}))
     ask("rescan")
     _carry_on(name)
-    _require_joined(name, disks)
-
-
-def _refuse_risks(disk: str, accepted: str, config: Path) -> None:
-    """Those of the volume's other LUNs were accepted when it was made."""
-    found = {*refuse_unfit(disk, load(config), "a volume", bool(accepted)), *known_risks(disk, bool(accepted))}
-    if worse := found - set(accepted.split(", ")):
-        fail(f"{disk} breaks promises that the other disks keep: {', '.join(worse)}. Nothing was changed", Exit.REFUSED)
+    require_joined(name, disks)
 
 
 def _refuse_unseen(wwids: list[str], nodes: Collection[str]) -> None:
@@ -233,29 +188,19 @@ def _replace_lost(one: dict[str, Any], lost: str, new: str, *, yes: bool, planni
     """This node fences what is left of a mirror that nobody can serve, and gives it another disk."""
     name, cluster = one["name"], load(config)
     refuse_servable(one)
-    luns, _ = seen_luns(name, cluster)
-    if luns.label.stack != "md" or set(luns.label.wwids) - set(luns.devices) != {lost}:
-        fail(f"volume {name} is no mirror that lacks {lost} and nothing else; nothing was changed", Exit.REFUSED)
-    left, begun = list(luns.devices.values()), named_wwid(new) in luns.label.joining
-    refuse_other_change(luns.label, lost, named_wwid(new))
-    if not begun:
-        refuse_misfit(new, luns.label, luns.devices, lost)
-    sources = [device for wwid, device in luns.devices.items() if wwid not in luns.label.joining]
-    if not sources:
-        fail(f"only a LUN that was still joining is left of volume {name}; nothing was changed", Exit.REFUSED)
+    replacement = LostLunReplacement.find(name, cluster, lost, new)
+    luns = replacement.luns.identify()
     steps = (
-        f"this node takes {luns.identify()}, and writes to its label that {named_wwid(new)} is in place of {lost}",
+        f"this node takes {luns}, and writes to its label that {named_wwid(new)} is in place of {lost}",
         "a node that sees both serves the volume, and copies its data there",
     )
     Plan(volume=one, steps=steps, stall="no node can serve it now").agree(planning=planning)
-    if not yes and not _is_complete(name, sources):
-        question = f"If {some(sources)} failed before {lost} did, what was written in between is lost. Go on?"
-        if not click.confirm(question):
-            fail("nothing was changed", Exit.REFUSED)
-    if not begun:
-        _refuse_risks(new, one["risk"], config)
+    if not yes and replacement.may_lose_writes():
+        confirm(f"If {some(replacement.sources)} failed before {lost} did, what was written in between is lost. Go on?")
+    if not replacement.begun:
+        refuse_new_risks(new, load(config), say, accepted=one["risk"])
     refuse_servable(look(name)[1])  # the question may have waited for long
-    replace_lost(left, lost, new, cluster.identity, **epochs(name))
+    replacement.carry_out(cluster)
     ask("rescan")
     if one["wanted"] == "started":
         _carry_on(name)
@@ -269,14 +214,9 @@ def refuse_servable(one: dict[str, Any]) -> None:
         fail(f"volume {one['name']}: {why}. Nothing was changed", Exit.REFUSED)
 
 
-def _is_complete(name: str, left: list[str]) -> bool:
-    """Does md say that these disks went on without the others?"""
-    return all(ran_without_others(run(name, "mdadm", "--examine", partition(device, 2))) for device in left)
-
-
 @click.command("cancel-change")
 @click.argument("name", type=VOLUME)
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @plan_option
 @config_option
 def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> None:
@@ -291,7 +231,7 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
     elif one["change"] is None:
         new = []
     else:
-        new = _cancel_served(one, able_server(state, one), yes=yes, planning=planning)
+        new = _cancel_served(state, one, yes=yes, planning=planning)
     click.echo(
         f"the change is cancelled: volume {name} does not use {some(new)}"
         if new
@@ -299,18 +239,18 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
     )
 
 
-def _cancel_served(one: dict[str, Any], server: str, *, yes: bool, planning: bool) -> list[str]:
-    name = one["name"]
+def _cancel_served(state: dict[str, Any], one: dict[str, Any], *, yes: bool, planning: bool) -> list[str]:
+    name, server = one["name"], able_server(state, one)
     steps = (
         f"{server} takes this change back: {one['change']['what']}",
         "the new LUNs are emptied; an LVM or md volume that uses them already moves once for that",
     )
     Plan(volume=one, steps=steps, stall=lambda: stall_of_move(name), backups=one["ready"]).agree(planning=planning)
-    luns = _served_luns(one)
+    luns = luns_here(state, one)
     if not yes and luns is not None and luns.label.stack == MIRROR and not luns.label.joining:
         legs = mirror_cancel.withdrawn(luns.label)
-        if legs and not click.confirm(f"Remove the incomplete leg {some(legs)} from volume {name}, and empty it?"):
-            fail("nothing was changed", Exit.REFUSED)
+        if legs:
+            confirm(f"Remove the incomplete leg {some(legs)} from volume {name}, and empty it?")
     done = ask("set-volume", GROW_S, node=server, change=json.dumps({"volume": name, "cancel": True}))
     if "cancelled" not in done:  # an older release ignores the field, and answers that it changed nothing
         fail(f"{server} or this node runs an older release, which cannot cancel; nothing was changed", Exit.REFUSED)
@@ -324,31 +264,20 @@ def _cancel_served(one: dict[str, Any], server: str, *, yes: bool, planning: boo
 def _cancel_unserved(one: dict[str, Any], *, yes: bool, planning: bool, config: Path) -> list[str]:
     """This node fences the LUNs that stay, and removes the others from LVM or md and from the label."""
     name, cluster = one["name"], load(config)
-    luns, _ = seen_luns(name, cluster)
-    label = luns.label
-    new = label.joining or label.leaving
-    if not new:
+    cancellation = Cancellation.find(name, cluster)
+    if not cancellation.new:
         return []
-    if label.stack == MIRROR:
-        fail(f"volume {name} is a mirror with a witness: start it first. Nothing was changed", Exit.REFUSED)
-    if label.stack == "md" and not label.leaving:
-        fail(f"{some(new)} takes the place of a LUN that is gone: use `hactl volume replace-lun`", Exit.REFUSED)
-    if unseen := sorted(set(label.wwids) - {*new, *luns.devices}):
-        fail(f"this node does not see {some(unseen)}, which volume {name} needs. Nothing was changed", Exit.REFUSED)
     _refuse_startable(one)
-    staying = [device for wwid, device in luns.devices.items() if wwid not in new]
-    steps = (f"this node takes {some(staying)}, and removes {some(new)} from the volume",)
+    steps = (f"this node takes {some(cancellation.staying)}, and removes {some(cancellation.new)} from the volume",)
     Plan(volume=one, steps=steps, stall="it is not served now").agree(planning=planning)
-    if label.stack == "md":
-        _refuse_stale(name, staying, [luns.devices[wwid] for wwid in new if wwid in luns.devices], yes)
+    if cancellation.may_lose_writes() and not yes:
+        confirm("md gave up one of the old LUNs. Writes that reached only the new LUN are lost. Continue?")
     _refuse_startable(look(name)[1])  # the question may have waited for long
-    stack = Stack.of(label.stack, name, label.volume_uuid, tuple(partition(device, 2) for device in staying))
-    drop, reachable = Assembly(stack).drop_absent, (*luns.devices, *luns.left)
-    cancel_unserved(staying, label, cluster.identity, **epochs(name), drop=drop, reachable=reachable)
+    cancellation.carry_out(cluster)
     ask("rescan", volume=name, after="volume cancel-change")
     if one["wanted"] == "started":
         _carry_on(name)
-    return list(new)
+    return list(cancellation.new)
 
 
 def _refuse_startable(one: dict[str, Any]) -> None:
@@ -356,23 +285,3 @@ def _refuse_startable(one: dict[str, Any]) -> None:
         name = one["name"]
         again = f"repeat this when it is served, or after `hactl volume stop {name}`"
         fail(f"a node may be about to serve volume {name}: {again}. Nothing was changed", Exit.REFUSED)
-
-
-def _refuse_stale(name: str, staying: list[str], new: list[str], yes: bool) -> None:
-    """The members of an md mirror that stay must have every write. `new`: the others that this node can read."""
-
-    def count(device: str) -> int:
-        return events(run(name, "mdadm", "--examine", partition(device, 2)))
-
-    counts = [count(device) for device in staying]
-    newer = []
-    for device in new:
-        with contextlib.suppress(FsError):  # md has not written a superblock there
-            newer.append(count(device))
-    # md also counts a member as current that missed one update of the superblocks.
-    if not max(counts) or max(newer, default=0) > max(counts) + 1:
-        fail(f"the newest data of volume {name} are on the new LUN alone. Nothing was changed", Exit.REFUSED)
-    if min(counts) + 1 < max(counts) and not newer and not yes:
-        question = "md gave up one of the old LUNs. Writes that reached only the new LUN are lost. Continue?"
-        if not click.confirm(question):
-            fail("nothing was changed", Exit.REFUSED)

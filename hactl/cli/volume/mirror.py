@@ -3,33 +3,20 @@
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
 from typing import Any
 
 import click
 
-from fencing._lost_luns import force_leg
-from fencing.devices._discover import disks, look_at
-from fencing.devices._partitions import known_data_bytes
-from fencing.label import MIRROR, Label
-from fencing.mirror import members
 from hactl.cli.client import Exit, ask, fail
-from hactl.cli.options import DISK, VOLUME, config_option
+from hactl.cli.options import DISK, VOLUME, config_option, confirm, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, is_served, look
 from hactl.cli.volume.create import refuse_older_nodes
-from hactl.cli.volume.luns import change_mirror, refuse_misfits, refuse_servable, wwid_or_name
+from hactl.cli.volume.luns import change_mirror, luns_here, refuse_servable
 from hactl.cli.volume.plan import Plan, backups, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
-from hactl.volume.storage.fenced_disk import SETTLE_S
-from hactl.volume.offline import epochs, seen_luns
-
-LOSS: dict[str, str] = {
-    members.COMPLETE: "if the volume was served without this leg after it failed, ALL WRITES SINCE THEN ARE LOST",
-    members.STALE: "the volume was served without this leg: ALL WRITES SINCE IT FAILED ARE LOST",
-    members.COPYING: "this leg was catching up: it is a mixture of old and new, and ANY FILE MAY BE LOST OR DAMAGED",
-    members.BLANK: "this leg is new, or was restored to an earlier state: ALL DATA MAY BE LOST",
-}
+from hactl.volume.offline.disks import refuse_misfits, refuse_short_partition, wwid_or_name
+from hactl.volume.offline.recovery import ForcedLeg
 
 
 @click.command("add-leg")
@@ -40,10 +27,10 @@ LOSS: dict[str, str] = {
 @config_option
 def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: Path) -> None:
     """Make a volume on one LUN a mirror, with the empty DISK as its second leg, while clients use it."""
-    before = look(name)[1]
+    state, before = look(name)
     if not before["mirror"] and not before["change"]:  # else the command is repeated, perhaps since a node failed
         refuse_older_nodes()
-    refuse_misfits(before, (disk,), "")
+    refuse_misfits(luns_here(state, before), (disk,), "")
     one = _plan_with_move(name, f"{disk} becomes a leg and gets a full copy, {witness} the witness", planning)
     change_mirror(one, config, new=disk, witness=witness)
     click.echo(f"volume {name} is a mirror; `hactl status` shows the copy until {disk} is complete")
@@ -62,23 +49,10 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
         return
     if wwid_or_name(disk) not in before["mirror"] and not before["change"]:
         fail(f"volume {name} is no served mirror with {disk}; see `hactl volume show {name}`", Exit.REFUSED)
-    _refuse_short_partition(before, wwid_or_name(disk))
+    refuse_short_partition(before["mirror"], wwid_or_name(disk))
     one = _plan_with_move(name, f"{disk} and the witness are emptied: the data are on ONE array then", planning)
     change_mirror(one, config, old=disk)
     click.echo(f"volume {name} is on one LUN")
-
-
-def _refuse_short_partition(one: dict[str, Any], leaving: str) -> None:
-    """A server that is up to date extends the partition of the leg that stays. An older one does not."""
-    complete = {wwid for wwid, state in one["mirror"].items() if state == members.COMPLETE} - {leaving}
-    for device in (disk.device for disk in disks() if disk.wwid in complete):
-        label = look_at(device).label
-        if isinstance(label, Label) and known_data_bytes(device) < label.data_bytes:
-            fail(
-                f"the data partition of {device} is smaller than the file system. An up-to-date node extends it "
-                "within seconds of serving the volume, if the LUN has room. Nothing was changed",
-                Exit.REFUSED,
-            )
 
 
 def _plan_with_move(name: str, step: str, planning: bool) -> dict[str, Any]:
@@ -114,26 +88,23 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
 @click.command("force")
 @click.argument("name", type=VOLUME)
 @click.option("--leg", type=DISK, required=True, help="The one that is left.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @plan_option
 @config_option
 def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -> None:
     """Make one leg the whole volume, when the other one is gone for good. ACKNOWLEDGED WRITES MAY BE LOST."""
     cluster, one = load(config), look(name)[1]
     refuse_servable(one)
-    newest, disk = seen_luns(name, cluster)[0].label, look_at(leg)
-    if newest.stack != MIRROR or disk.wwid not in members.legs(newest) or not isinstance(disk.label, Label):
-        fail(f"{leg} is no readable leg of volume {name}. Nothing was changed", Exit.REFUSED)
-    restored = members.went_back(newest, disk.wwid, disk.label)
-    loss = LOSS[members.BLANK if restored else members.of(newest)[disk.wwid].state]
-    steps = (f"this node makes {leg} the only LUN of volume {name}, and stops the volume", loss)
+    forced = ForcedLeg.find(name, cluster, leg)
+    steps = (f"this node makes {leg} the only LUN of volume {name}, and stops the volume", forced.loss)
     Plan(volume=one, steps=steps, stall="no node can serve it now").agree(planning=planning)
-    click.echo(f"{loss}. It was last used in epoch {disk.label.epoch}: `hactl history --volume {name}` tells when.")
-    if not yes and not click.confirm("The other leg must never be mapped to these nodes again. Go on?"):
-        fail("nothing was changed", Exit.REFUSED)
+    last_use = f"It was last used in epoch {forced.label.epoch}: `hactl history --volume {name}` tells when."
+    click.echo(f"{forced.loss}. {last_use}")
+    if not yes:
+        confirm("The other leg must never be mapped to these nodes again. Go on?")
     refuse_servable(look(name)[1])  # the question may have waited for long
     ask("stop", volume=name)
-    force_leg(leg, disk.label, cluster.identity, **epochs(name), settle=lambda: time.sleep(SETTLE_S))
+    forced.carry_out(cluster)
     ask("rescan", volume=name, after="volume force")
     click.echo(f"volume {name} is on {leg} alone. Unmount it on all clients, whose caches may be newer; then run")
     click.echo(f"`hactl volume check {name} --repair` and `hactl volume start {name}`")

@@ -8,15 +8,14 @@ import click
 
 from fencing.errors import some
 from fs.stack import KINDS
-from hactl.cli.client import Exit, ask, fail
-from hactl.cli.options import VOLUME, config_option
+from hactl.cli.client import ask
+from hactl.cli.options import VOLUME, config_option, confirm, yes_option
 from hactl.cli.volume.stopped import find_stopped
-from hactl.volume.storage.stopped import StoppedSet
 
 
 @click.command("accept-restore")
 @click.argument("name", type=VOLUME)
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @config_option
 def accept_restore(name: str, yes: bool, config: Path) -> None:
     """Use a stopped LVM or md volume although some of its LUNs were restored to an earlier state.
@@ -24,15 +23,16 @@ def accept_restore(name: str, yes: bool, config: Path) -> None:
     On LVM the file system is then a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. On md the restored LUN
     is overwritten with a full copy of the current data.
     """
-    stopped = StoppedSet.of(find_stopped(name, config))
+    stopped = find_stopped(name, config)
+    stopped.require_usable()
     copies = KINDS[stopped.luns.label.stack].copies
     question = (
         "Overwrite the restored LUN with the current data of the other LUNs?"
         if copies
         else "The file system is a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. Use it anyway?"
     )
-    if not yes and not click.confirm(question):
-        fail("nothing was changed", Exit.REFUSED)
+    if not yes:
+        confirm(question)
     wwids = stopped.accept_restore()
     ask("rescan", volume=name, after="volume accept-restore")
     if not wwids:

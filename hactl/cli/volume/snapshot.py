@@ -13,7 +13,6 @@ from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail, find
 from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.stopped import find_stopped
-from hactl.volume.storage.stopped import StoppedSet
 
 WAIT_S = 610.0
 """hactld itself ends the attempt a little earlier."""
@@ -51,7 +50,7 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
     The usage is not known while the volume is stopped.
     """
     if _is_stopped(volume):
-        found = StoppedSet.of(find_stopped(volume, config)).list_snapshots()
+        found = find_stopped(volume, config).list_snapshots()
         rows, no_usage = [asdict(each) | {"mounted": False, "active": False} for each in found], "unknown"
     else:
         rows, no_usage = _ask(volume, "list")["snapshots"], "LOST: it ran full"
@@ -74,7 +73,7 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
 def snapshot_remove(volume: str, name: str, config: Path) -> None:
     """Remove the snapshot NAME of VOLUME. If the snapshot keeps the volume from starting, stop the volume first."""
     if _is_stopped(volume):
-        StoppedSet.of(find_stopped(volume, config)).remove_snapshot(name)
+        find_stopped(volume, config).remove_snapshot(name)
     else:
         _ask(volume, "remove", name)
     click.echo(f"snapshot {name} of volume {volume} is removed")

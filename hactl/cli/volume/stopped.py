@@ -1,4 +1,4 @@
-"""`hactl volume check` and `remove`, which need a stopped volume. `hactl/volume/offline.py` does the work."""
+"""`hactl volume check` and `remove`, which need a stopped volume. `hactl/volume/offline/` does the work."""
 
 from __future__ import annotations
 
@@ -10,28 +10,21 @@ import click
 
 from fencing.errors import some
 from fs.mount import superblock
-from fs.mount._check import CheckOutcome
+from fs.mount.superblock import CheckOutcome
 from hactl.cli.client import Exit, ask, fail, find, wait_until
-from hactl.cli.options import (
-    VOLUME,
-    config_option,
-)
+from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.config.settings import load
 from hactl.protocol.client import call
 from hactl.protocol.volumes import GetStopState, StopState
-from hactl.volume import offline
-from hactl.volume.offline import NoDisksSeen, StoppedVolume
+from hactl.volume.offline.disks import NoDisksSeen
+from hactl.volume.offline.stopped import StoppedVolume
 
 NOT_SERVED = "it is stopped, so no client waits"
 FORGET_S = 15.0
 DISCARD_WARNING = """\
 If the log cannot be replayed, it is discarded. THE MOST RECENT CHANGES ARE THEN LOST, including writes that clients
 have synced, and older files may be damaged. Take a snapshot of the LUNs on the storage first."""
-
-
-def say(line: str) -> None:
-    click.echo(f"  {line}")
 
 
 def stop_state(name: str) -> StopState:
@@ -49,7 +42,7 @@ def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolu
 @click.option(
     "--discard-log", is_flag=True, help="With --repair: discard an XFS log that cannot be replayed. LOSES DATA."
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @plan_option
 @config_option
 def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning: bool, config: Path) -> None:
@@ -71,8 +64,8 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
     Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
     if discard_log:
         click.echo(DISCARD_WARNING)
-        if not yes and not click.confirm(f"Discard the log of volume {name} if it cannot be replayed?"):
-            fail("nothing was changed", Exit.REFUSED)
+        if not yes:
+            confirm(f"Discard the log of volume {name} if it cannot be replayed?")
     try:
         outcome, errors = stopped.check(repair=repair, discard_log=discard_log)
     finally:
@@ -92,7 +85,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
 @click.command("remove")
 @click.argument("name", type=VOLUME)
 @click.option("--wipe", is_flag=True, help="Also what is on it: ALL ITS DATA IS LOST.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @plan_option
 @config_option
 def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path) -> None:
@@ -115,15 +108,15 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         stopped.require_usable()
     what = "its data is lost" if wipe else "its data stays on them"
     lost = [f"{some(stopped.lost)} cannot be reached, and keeps its label, reservation and data"] * bool(stopped.lost)
-    legs = [] if wipe else offline.where_data_stays(luns.label, luns.devices)
+    legs = [] if wipe else stopped.where_data_stays()
     steps = (f"this node takes label and reservation off {luns.identify()}; {what}", "all nodes forget the volume")
     Plan(volume={}, steps=(*steps, *lost, *legs), stall=NOT_SERVED).agree(planning=planning)
     for line in (*lost, *legs):
         say(line)
     data = "erase" if wipe else "keep"
-    if not yes and not click.confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?"):
-        fail("nothing was changed", Exit.REFUSED)
-    stopped.remove(wipe=wipe)
+    if not yes:
+        confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?")
+    stopped.remove(with_data=wipe)
     ask("rescan", volume=name, after="volume remove", removed=luns.label.volume_uuid)
     click.echo(f"volume {name} is removed; {', '.join(luns.devices.values())} may be used for something else")
 
@@ -136,8 +129,8 @@ def _forget(before: dict[str, Any], *, wipe: bool, yes: bool, planning: bool) ->
     if wipe:
         fail(f"{unseen}, so it cannot erase the data. Without --wipe, the nodes forget the volume", Exit.REFUSED)
     Plan(volume=before, steps=(unseen, "all nodes forget the volume"), stall=NOT_SERVED).agree(planning=planning)
-    if not yes and not click.confirm(f"No disk of volume {name} is seen on this node. Forget the volume?"):
-        fail("nothing was changed", Exit.REFUSED)
+    if not yes:
+        confirm(f"No disk of volume {name} is seen on this node. Forget the volume?")
     ask("rescan", volume=name, after="volume remove", removed=before["uuid"])
     wait_until(
         lambda state: not state.nodes,

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from fs.mount import superblock
-from fs.mount._check import Checker, CheckOutcome
+from fs.mount._check import Checker
+from fs.mount.superblock import CheckOutcome
 
 
 def make(path: Path, fstype: str, size_mib: int) -> bytes:

@@ -15,7 +15,7 @@ def test_the_answer_of_an_older_server_is_no_success(monkeypatch: pytest.MonkeyP
     one: dict[str, Any] = {"name": "v1", "state": "serving", "ready": ["n2"], "change": {"what": "naa.0 joins"}}
     monkeypatch.setattr(luns, "look", lambda name: ({}, one))
     monkeypatch.setattr(luns, "able_server", lambda state, one: "n1")
-    monkeypatch.setattr(luns, "_served_luns", lambda one: None)
+    monkeypatch.setattr(luns, "luns_here", lambda state, one: None)
     monkeypatch.setattr(luns, "ask", lambda *args, **words: {})
     failed = CliRunner().invoke(luns.volume_cancel_change, ["v1"]).exception
     assert isinstance(failed, CommandFailed) and failed.code == 1 and "older release" in str(failed)

@@ -12,11 +12,13 @@ import pytest
 from fencing.errors import FormatRefused
 from fencing.label import decode, encode
 from fencing.preflight.device_check import CheckResult
-from hactl.cli import disk, render
+from hactl.cli import render
 from hactl.cli.volume import create
 from hactl.cluster.levels import reservations_hold
+from hactl.storage_checks import fitness
 from hactl.storage_checks.results import PreflightResult, PreflightResults
-from hactl.volume import offline
+from hactl.volume.offline import create as offline_create
+from hactl.volume.offline import disks
 from tests.fencing.conftest import label_for
 from tests.hactl.api.examples import status
 from tests.hactl.cli.examples import INIT, run
@@ -43,12 +45,12 @@ def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
         raise FormatRefused("not in a test", device="x", next_action="none")
 
     monkeypatch.setattr(create, "ask", lambda verb, **words: ANSWERS[verb])
-    monkeypatch.setattr(disk, "STABLE", tmp_path)
-    monkeypatch.setattr(offline, "STABLE", tmp_path)
-    monkeypatch.setattr(disk, "wwid_of", lambda device: "naa.1")
-    monkeypatch.setattr(create, "_check_stack", lambda new, disks: None)
-    monkeypatch.setattr(offline, "format_volume", format_volume)
-    monkeypatch.setattr(disk, "checked_device", lambda *arguments: [CheckResult(name="a", ok=True, detail="")])
+    monkeypatch.setattr(fitness, "STABLE", tmp_path)
+    monkeypatch.setattr(disks, "STABLE", tmp_path)
+    monkeypatch.setattr(disks, "wwid_of", lambda device: "naa.1")
+    monkeypatch.setattr(create, "require_stack", lambda new, disks: None)
+    monkeypatch.setattr(offline_create, "format_volume", format_volume)
+    monkeypatch.setattr(fitness, "check_disk", lambda *arguments: [CheckResult(name="a", ok=True, detail="")])
     monkeypatch.setattr("os.uname", lambda: SimpleNamespace(nodename="n1"))
 
     def add_volume(*words: str) -> Any:
@@ -91,7 +93,7 @@ def test_a_failed_check_needs_the_same_and_is_written_down_as_the_promise_it_bre
     """By those words it is known what such storage fences: nothing."""
     assert not reservations_hold(promise)
     failed = [CheckResult(name=check, ok=False, detail="no")]
-    monkeypatch.setattr(disk, "checked_device", lambda *arguments: failed)
+    monkeypatch.setattr(fitness, "check_disk", lambda *arguments: failed)
     assert add().made == [] and add("--force").made == []
     assert "--accept-risk" in add().output
     assert add("--accept-risk").made[0].risk == promise
@@ -102,7 +104,7 @@ def test_a_check_and_a_preflight_that_found_the_same_are_one_risk(
 ) -> None:
     names = ("persistence through power loss", "persistence through power loss is active")
     failed = [CheckResult(name=name, ok=False, detail="no") for name in names]
-    monkeypatch.setattr(disk, "checked_device", lambda *arguments: failed)
+    monkeypatch.setattr(fitness, "check_disk", lambda *arguments: failed)
     keep_result(tmp_path, "broken", "persistence")
     risk = add("--accept-risk").made[0].risk
     assert risk == "persistence" and reservations_hold(risk)

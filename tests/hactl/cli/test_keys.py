@@ -19,6 +19,7 @@ from fencing.testing.fake import FakeLogicalUnit, fake_lun, own, seed_label
 from fencing.testing.faulty import Fault, faulty_lun
 from hactl.cli import keys as keyscmd
 from hactl.cli.main import main
+from hactl.storage_checks import _device_keys
 from tests.fencing.conftest import CLUSTER, label_for
 
 OURS = Identity(cluster_uuid=CLUSTER, node=1, node_name="n1")
@@ -30,7 +31,7 @@ def unit(monkeypatch: pytest.MonkeyPatch) -> FakeLogicalUnit:
     made = FakeLogicalUnit(name="naa.1")
     config = SimpleNamespace(identity=OURS, numbers={"n1": 1, "n2": 2})
     monkeypatch.setattr(keyscmd, "load", lambda path: config)
-    monkeypatch.setattr(keyscmd, "open_lun", lambda device: fake_lun(made, b"reader"))
+    monkeypatch.setattr(_device_keys, "open_lun", lambda device: fake_lun(made, b"reader"))
     monkeypatch.setattr(_discover, "disks", lambda: [SimpleNamespace(wwid="naa.1", device="/dev/sdq")])
     return made
 
@@ -79,11 +80,11 @@ def test_a_device_that_does_not_answer_is_an_error(unit: FakeLogicalUnit, monkey
     def silent(device: str) -> Any:
         raise OSError(6, "No such device or address", device)
 
-    monkeypatch.setattr(keyscmd, "open_lun", silent)
+    monkeypatch.setattr(_device_keys, "open_lun", silent)
     done = CliRunner().invoke(main, ["keys", "/dev/sdq"])
     assert done.exit_code == 2 and "No such device" in done.output
     lun = faulty_lun(fake_lun(unit, b"reader"), lambda operation, changes: Fault.LOST)
-    monkeypatch.setattr(keyscmd, "open_lun", lambda device: lun)
+    monkeypatch.setattr(_device_keys, "open_lun", lambda device: lun)
     with pytest.raises(NotDelivered):
         lun.port.read()
     done = CliRunner().invoke(main, ["keys", "/dev/sdq"])
@@ -93,8 +94,8 @@ def test_a_device_that_does_not_answer_is_an_error(unit: FakeLogicalUnit, monkey
 def test_a_silent_device_is_waited_for_only_so_long(unit: FakeLogicalUnit, monkeypatch: pytest.MonkeyPatch) -> None:
     """What was sent to it cannot be cancelled: the command waited for ever."""
     over, ending = os.pipe()
-    monkeypatch.setattr(keyscmd, "open_lun", lambda device: os.read(over, 1))
-    monkeypatch.setattr(keyscmd, "ANSWER_S", 0.05)
+    monkeypatch.setattr(_device_keys, "open_lun", lambda device: os.read(over, 1))
+    monkeypatch.setattr(_device_keys, "ANSWER_S", 0.05)
     done = CliRunner().invoke(main, ["keys", "/dev/sdq"])
     os.write(ending, b".")
     assert done.exit_code == 1 and "/dev/sdq did not answer within 0.05 s" in done.output

@@ -11,8 +11,9 @@ from click.testing import CliRunner, Result
 
 from fencing.preflight.promises import StoragePromise
 from fencing.testing.fake import own
-from hactl.cli import disk, preflight, render
+from hactl.cli import preflight, render
 from hactl.cli.main import main
+from hactl.volume.offline import disks
 from tests.hactl.storage_checks.fake_cluster import CONFIG, NUMBERS, Cluster
 
 
@@ -24,7 +25,7 @@ def command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
         {"name": "w1", "state": "alive", "votes_only": True}
     ]
     monkeypatch.setattr(preflight, "ask", lambda verb: {"me": "n1", "nodes": nodes})
-    monkeypatch.setattr(disk, "wwid_of", lambda device: f"naa.{device[-1]}")
+    monkeypatch.setattr(disks, "wwid_of", lambda device: f"naa.{device[-1]}")
     monkeypatch.setattr("os.uname", lambda: type("U", (), {"nodename": "n1"})())
 
     def run_command(cluster: Cluster, *words: str) -> Result:
@@ -96,7 +97,7 @@ def test_what_is_no_disk_is_refused_with_nothing_asked(command: Any, monkeypatch
     def no_disk(device: str) -> str:
         raise OSError(15, "not a block device", device)
 
-    monkeypatch.setattr(disk, "wwid_of", no_disk)
+    monkeypatch.setattr(disks, "wwid_of", no_disk)
     cluster = tagged()
     done = command(cluster)
     assert done.exit_code == 2 and "not a block device" in done.output and cluster.acts == []

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from fencing.devices import _discover
 from fs import _units
 from hactl.cli.volume import change as change_commands
 from hactl.cli.volume import luns
 from hactl.cli.volume import stopped as stopped_commands
 from hactl.errors import NoAnswer
-from hactl.volume import offline
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
 
@@ -68,7 +68,7 @@ def test_a_volume_whose_disks_are_gone_is_forgotten(daemon: dict[str, Any], monk
     answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "stopped"}]})
     daemon["stop-state"] = daemon["rescan"] = {"ok": True, "result": {}}
     monkeypatch.setattr(stopped_commands, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
-    monkeypatch.setattr(offline, "disks", list)
+    monkeypatch.setattr(_discover, "disks", list)
     assert "volume v1 is removed" in run("volume", "remove", "v1", "--yes").output
     assert run("volume", "remove", "v1", "--yes", "--wipe").exit_code == 1
     daemon["stop-state"] = {"ok": True, "result": {"ready": ["n2"]}}
@@ -79,7 +79,7 @@ def test_a_volume_that_no_node_found_after_a_restart_is_forgotten(daemon, monkey
     answer(daemon, {**STATE, "volumes": [], "missing_volumes": [{"name": "v1", "uuid": "u"}]})
     daemon["stop-state"] = daemon["rescan"] = {"ok": True, "result": {}}
     monkeypatch.setattr(stopped_commands, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
-    monkeypatch.setattr(offline, "disks", list)
+    monkeypatch.setattr(_discover, "disks", list)
     assert "volume v1 is removed" in run("volume", "remove", "v1", "--yes").output
 
 

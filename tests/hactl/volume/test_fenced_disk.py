@@ -9,10 +9,10 @@ import pytest
 from fencing.errors import LabelError, SharedNexus
 from fencing.model import Identity, Key, show_key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
-from hactl.volume.storage import fenced_disk
-from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.record import Records
 from hactl.volume.state_machine import Volume
+from hactl.volume.storage import fenced_disk
+from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import CLUSTER, label_for
 

@@ -25,12 +25,12 @@ from hactl.cluster.messages import OrderNumber, VolumeChange
 from hactl.errors import HaError
 from hactl.volume import admin, inventory
 from hactl.volume.inventory import Inventory
-from hactl.volume.storage import disks, service_spec
-from hactl.volume.storage.fenced_disk import HandleLost
-from hactl.volume.storage.sets import LunSet
 from hactl.volume.record import Held, Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import VolumePhase
+from hactl.volume.storage import disks, service_spec
+from hactl.volume.storage.fenced_disk import HandleLost
+from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import CLUSTER, label_for
 

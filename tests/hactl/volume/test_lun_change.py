@@ -24,12 +24,12 @@ from fencing.testing.faulty import Crash, Fault, faulty_lun
 from fs.errors import NotPossible
 from fs.stack import Stack
 from hactl.errors import HaError, RequestRefused
+from hactl.volume.record import Records
+from hactl.volume.state_machine import Volume
 from hactl.volume.storage import change as lun_change
 from hactl.volume.storage.change import LunChange
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.sets import LunSet, gather
-from hactl.volume.record import Records
-from hactl.volume.state_machine import Volume
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import CLUSTER, label_for
 

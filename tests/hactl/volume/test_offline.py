@@ -10,16 +10,19 @@ from typing import Any
 import pytest
 
 from fencing import _format
+from fencing.devices import _discover
 from fencing.label import Disk, Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, STALE, WITNESS, MirrorMember
 from fencing.model import Identity
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, own, seed_label
-from fs.mount._check import Checker, CheckOutcome
+from fs.mount._check import Checker
+from fs.mount.superblock import CheckOutcome
 from hactl.errors import RequestRefused
 from hactl.protocol.volumes import StopState
-from hactl.volume import offline
-from hactl.volume.offline import StoppedVolume
+from hactl.storage_checks import fitness
+from hactl.volume.offline import disks, recovery, rules, stopped
+from hactl.volume.offline.stopped import StoppedVolume
 from tests.fencing.conftest import CLUSTER, label_for
 
 CONFIG: Any = SimpleNamespace(
@@ -56,13 +59,14 @@ class Storage:
 @pytest.fixture
 def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
     made = Storage({}, StopState())
-    for module in (offline, _format):
+    for module in (fitness, _format):
         monkeypatch.setattr(module, "open_lun", lambda device: fake_lun(made.units[device], b"n1"))
-    monkeypatch.setattr(offline, "STABLE", tmp_path)
-    monkeypatch.setattr(offline, "disks", lambda: map(made.disk, made.units))
-    monkeypatch.setattr(offline, "extend_data", lambda device, at_least: None)
-    monkeypatch.setattr(offline, "look_at", made.disk)
-    monkeypatch.setattr(offline, "partition", lambda device, number: f"{device}{number}")
+    monkeypatch.setattr(disks, "STABLE", tmp_path)
+    monkeypatch.setattr(_discover, "disks", lambda: map(made.disk, made.units))
+    monkeypatch.setattr(stopped, "extend_data", lambda device, at_least: None)
+    monkeypatch.setattr(_discover, "look_at", made.disk)
+    monkeypatch.setattr(stopped, "partition", lambda device, number: f"{device}{number}")
+    monkeypatch.setattr(disks, "wwid_of", lambda device: device)
     monkeypatch.setattr(_format, "erase_labels", lambda lun: made.units[lun.wwid].blocks.clear())
     return made
 
@@ -112,7 +116,7 @@ def test_an_lvm_volume_that_lost_a_lun_is_stopped_and_removed_but_not_checked(st
     assert storage.label("a").wanted == "stopped"
     with pytest.raises(RequestRefused, match="1 of its 2 disks"):
         storage.find().check(repair=True, discard_log=False)
-    storage.find().remove(wipe=False)
+    storage.find().remove(with_data=False)
     assert storage.label("a") is None and not storage.units["a"].registrations
 
 
@@ -142,7 +146,8 @@ def test_a_replay_on_one_leg_is_recorded_first(
 
 
 def test_the_complete_leg_is_named_before_a_mirror_is_removed(storage: Storage) -> None:
-    assert offline.where_data_stays(mirror(STALE, COMPLETE), {"a": "a", "b": "b"}) == [
+    storage.add(mirror(STALE, COMPLETE), "a", "b")
+    assert storage.find().where_data_stays() == [
         "the leg a (a2) is stale: DO NOT USE its data",
         "the leg b (b2) has the complete data",
     ]
@@ -155,7 +160,67 @@ def test_a_disk_with_contents_is_reserved_only_if_it_is_to_be_overwritten(
     storage: Storage, monkeypatch: pytest.MonkeyPatch, found: list[str], overwrite: bool, reserved: bool
 ) -> None:
     storage.units["a"] = FakeLogicalUnit(name="a")
-    monkeypatch.setattr(offline, "contents", lambda device: found)
-    results = offline.check_disk("a", CONFIG, overwrite=overwrite)
+    monkeypatch.setattr(fitness, "contents", lambda device: found)
+    results = fitness.check_disk("a", CONFIG, overwrite=overwrite)
     assert all(each.ok for each in results)
     assert (storage.units["a"].generation > 0) is reserved
+
+
+def md(*wwids: str, **changes: Any) -> Label:
+    return replace(STARTED, wwids=wwids, stack="md", **changes)
+
+
+def test_a_lost_lun_is_replaced_only_if_it_is_the_one_that_is_missing(storage: Storage, monkeypatch) -> None:
+    checked = []
+    monkeypatch.setattr(recovery, "refuse_misfit", lambda new, label, devices, lost: checked.append(new))
+    storage.add(md("a", "b"), "a")
+    with pytest.raises(RequestRefused, match="no mirror that lacks a"):
+        recovery.LostLunReplacement.find("v1", CONFIG, "a", "c")
+    found = recovery.LostLunReplacement.find("v1", CONFIG, "b", "c")
+    assert (found.sources, found.begun, checked) == (("a",), False, ["c"])
+    assert storage.units["a"].may_write(b"n2")
+
+
+@pytest.mark.parametrize(
+    ("label", "seen", "why"),
+    [
+        (md("a", "c", joining=("c",)), "a", "takes the place of a LUN that is gone"),
+        (md("a", "b", "c", joining=("c",), leaving=("b",)), "ac", "does not see b"),
+    ],
+)
+def test_a_change_is_not_cancelled_without_the_old_luns(storage: Storage, label: Label, seen: str, why: str) -> None:
+    storage.add(label, *seen)
+    with pytest.raises(RequestRefused, match=why):
+        recovery.Cancellation.find("v1", CONFIG)
+
+
+def test_a_cancellation_takes_only_the_luns_that_stay(storage: Storage, monkeypatch) -> None:
+    dropped = []
+    monkeypatch.setattr(recovery, "partition", lambda device, number: f"{device}{number}")
+    monkeypatch.setattr(recovery.Assembly, "drop_absent", lambda assembly: dropped.append(assembly))
+    storage.add(replace(STARTED, wwids=("a", "c"), sizes=(SIZE, SIZE), stack="lvm", joining=("c",)))
+    cancellation = recovery.Cancellation.find("v1", CONFIG)
+    assert not cancellation.may_lose_writes()
+    cancellation.carry_out(CONFIG)
+    assert storage.label("a").wwids == ("a",) and len(dropped) == 1
+    assert storage.units["c"].may_write(b"n2") and not storage.units["a"].may_write(b"n2")
+
+
+@pytest.mark.parametrize(
+    ("staying", "new", "doubt"), [([9, 9], [10], False), ([8, 9], [], False), ([7, 9], [9], False), ([7, 9], [], True)]
+)
+def test_writes_are_in_doubt_if_md_gave_up_an_old_lun_and_the_new_one_is_gone(staying, new, doubt) -> None:
+    assert rules.md_may_lose_writes("v1", staying, new) is doubt
+
+
+@pytest.mark.parametrize(("staying", "new"), [([0], []), ([9, 9], [11])])
+def test_a_new_lun_with_the_newest_data_is_not_dropped(staying, new) -> None:
+    with pytest.raises(RequestRefused, match="on the new LUN alone"):
+        rules.md_may_lose_writes("v1", staying, new)
+
+
+def test_only_a_leg_can_be_forced_and_its_loss_is_named(storage: Storage) -> None:
+    storage.add(mirror(STALE, COMPLETE), "a", "w")
+    assert "ALL WRITES SINCE IT FAILED" in recovery.ForcedLeg.find("v1", CONFIG, "a").loss
+    with pytest.raises(RequestRefused, match="no readable leg"):
+        recovery.ForcedLeg.find("v1", CONFIG, "w")

@@ -20,9 +20,9 @@ from hactl.cluster.history.store import History, Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.volume import executor
 from hactl.volume.executor import Executor
-from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, RunStep, StepDone, StepFailed, Volume, VolumePhase, VolumeStep
+from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.timeline import HostClock, Timeline
 from tests.hactl.conftest import PromptFiles
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fencing.model import Identity, Key, cluster_tag
-from hactl.api.keys import explain_key, other_clusters
+from hactl.storage_checks.keys import explain_key, other_clusters
 from tests.fencing.conftest import CLUSTER, label_for
 
 OURS = Identity(cluster_uuid=CLUSTER, node=1, node_name="n1")

@@ -1,0 +1,69 @@
+"""Formats disks as a volume or as a LUN of the quorum witness, and checks what this host needs for a volume."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from fencing._format import format_volume
+from fencing.acquisition.witness import WITNESS_FS
+from fencing.label import Label, VolumeSettings
+from fs._units import Units
+from fs.errors import FsError
+from fs.mount._assemble import Assembly
+from fs.nfs import _kerberos, _tls
+from fs.stack import KINDS, Stack
+from hactl.cluster.witness import RECORD
+from hactl.config.settings import Config
+from hactl.errors import RequestRefused
+from hactl.volume.offline.disks import Say, epochs
+from hactl.volume.settings import InvalidSetting
+
+
+def require_stack(new: VolumeSettings, devices: tuple[str, ...]) -> None:
+    """Raises HaError if these disks cannot be joined in this way, or if this node lacks the tools for it."""
+    if len(devices) > 1 and not new.stack:
+        choices = "; ".join(f"--stack {name}: {kind.about}" for name, kind in KINDS.items() if name)
+        raise InvalidSetting(f"{len(devices)} disks need something that joins them: {choices}")
+    try:
+        Assembly(Stack.of(new.stack, new.volume, "", devices)).prepare()
+    except ValueError as error:
+        raise InvalidSetting(str(error)) from error
+    except FsError as error:
+        raise RequestRefused(f"{error}. Nothing was written") from error
+
+
+def require_security(new: VolumeSettings) -> None:
+    """Raises FsError if the export rules need Kerberos or TLS, and this node cannot provide it."""
+    _kerberos.require(new.volume, new.clients)
+    _tls.require(new.volume, new.clients)
+
+
+def require_same_services(name: str, new_name: str, *, force: bool) -> None:
+    """Services follow a volume by its name, so they must be attached to the new name before a rename."""
+    if (units := Units(name).wanted()) and Units(new_name).wanted() != units and not force:
+        follow = f"`systemctl add-wants {Units(new_name).target} {' '.join(units)}` on every node first, or use --force"
+        raise RequestRefused(f"these services would not follow it: {follow}. Nothing was changed")
+
+
+def create_volume(
+    devices: Sequence[str],
+    new: VolumeSettings,
+    cluster: Config,
+    *,
+    witness: str,
+    snapshot_percent: int,
+    overwrite: bool,
+    say: Say,
+) -> Label:
+    """Formats the disks as one volume. `witness` is the one of them that is a mirror witness, or empty."""
+
+    def assembly(uuid: str, parts: tuple[str, ...]) -> Assembly:
+        return Assembly(Stack.of(new.stack, new.volume, uuid, parts), snapshot_percent)
+
+    join, record = assembly if new.stack else None, epochs(new.volume)
+    return format_volume(devices, new, cluster.identity, **record, join=join, witness=witness, force=overwrite, say=say)
+
+
+def create_witness(device: str, cluster: Config, *, overwrite: bool, say: Say) -> Label:
+    new = VolumeSettings(volume="witness", cluster_name=cluster.cluster.name, fstype=WITNESS_FS, lease_s=1, grace_s=1)
+    return format_volume([device], new, cluster.identity, **epochs(RECORD), force=overwrite, say=say)

@@ -1,0 +1,114 @@
+"""Finds the disks of a volume on this node, and checks them. Nothing here reserves or writes a disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TypedDict
+
+from fencing._joining import refuse_misfit
+from fencing.acquisition.acquire import Intent
+from fencing.devices import _discover
+from fencing.devices._disk import wwid as wwid_of
+from fencing.devices._partitions import known_data_bytes
+from fencing.label import Label
+from fencing.mirror.members import COMPLETE
+from hactl.config.settings import Config
+from hactl.errors import RequestRefused
+from hactl.volume.record import Records
+from hactl.volume.settings import InvalidSetting
+from hactl.volume.storage.sets import LunSet, devices_of, gather
+
+STABLE, BOOT = Path("/var/lib/hactl"), Path("/run/hactl")
+Say = Callable[[str], None]
+
+
+class NoDisksSeen(RequestRefused):
+    """This node sees no disk with a label of the volume."""
+
+
+class EpochArguments(TypedDict):
+    floor: int
+    intent: Intent
+
+
+def epochs(name: str) -> EpochArguments:
+    """The arguments of `fencing.acquisition.acquire` that come from the records of this node."""
+    records = Records(STABLE, BOOT)
+    return {"floor": records.floor(name), "intent": partial(records.intend, name)}
+
+
+def visible_disks() -> list[tuple[str, str]]:
+    """The device file and WWID of every disk that this host sees."""
+    return [(disk.device, disk.wwid) for disk in _discover.disks() if disk.wwid]
+
+
+def named_wwid(device: str) -> str:
+    """Raises InvalidSetting if the device is not a disk."""
+    try:
+        return wwid_of(device)
+    except OSError as error:
+        raise InvalidSetting(f"{device}: {error.strerror or error}") from error
+
+
+def wwid_or_name(disk: str) -> str:
+    """Accepts a device file, or the WWID of a disk that may be gone."""
+    return named_wwid(disk) if "/" in disk else disk
+
+
+def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:
+    """The disks of a volume that this node sees, which may not be all, and the WWIDs of the disks without a label."""
+    seen = []
+    for disk in _discover.disks():
+        with suppress(OSError):  # It has been removed since it was listed.
+            seen.append(_discover.look_at(disk.device))
+    found, _ = gather(seen, cluster.cluster.uuid)
+    mine = [luns for luns in found.values() if luns.label.volume == name]
+    if not mine:
+        raise NoDisksSeen(f"volume {name}: this node sees none of its disks. Nothing was changed")
+    if len(mine) > 1:
+        what = f"volume {name}: {len(mine)} volumes of this name are seen on this node"
+        raise RequestRefused(f"{what}. Nothing was changed")
+    return mine[0], {disk.wwid for disk in seen if disk.label is None}
+
+
+def served_luns(mirror: Mapping[str, str], devices: str) -> LunSet | None:
+    """The label of a served volume and its LUNs on this node; of a mirror, one complete leg. None if this node cannot
+    read the label. Only one LUN is read, since others may not answer."""
+    listed = _discover.disks()
+    complete = [disk.device for disk in listed if mirror.get(disk.wwid) == COMPLETE]
+    first = complete[0] if complete else devices.partition(", ")[0]
+    disk = _discover.look_at(first) if first in [disk.device for disk in listed] else None
+    if disk is None or not isinstance(disk.label, Label):
+        return None
+    return LunSet(label=disk.label, devices=devices_of(disk.label, [disk] if complete else listed))
+
+
+def refuse_misfits(luns: LunSet | None, devices: Collection[str], leaving: str) -> None:
+    """Checks sector size and partition size before the test of a new disk reserves it. The primary checks again."""
+    for device in devices:
+        if luns is not None and named_wwid(device) not in luns.label.wwids:
+            refuse_misfit(device, luns.label, luns.devices, leaving)
+
+
+def refuse_short_partition(mirror: Mapping[str, str], leaving: str) -> None:
+    """A primary that is up to date extends the partition of the leg that stays. An older one does not."""
+    complete = {wwid for wwid, state in mirror.items() if state == COMPLETE} - {leaving}
+    for device in (device for device, wwid in visible_disks() if wwid in complete):
+        label = _discover.look_at(device).label
+        if isinstance(label, Label) and known_data_bytes(device) < label.data_bytes:
+            raise RequestRefused(
+                f"the data partition of {device} is smaller than the file system. An up-to-date node extends it "
+                "within seconds of serving the volume, if the LUN has room. Nothing was changed"
+            )
+
+
+def require_joined(name: str, devices: Collection[str]) -> None:
+    """A change of LUNs also ends when it is cancelled, so only the labels show that it succeeded."""
+    for device in devices:
+        label = _discover.look_at(device).label
+        if not isinstance(label, Label) or label.volume != name or named_wwid(device) in label.leaving:
+            why = f"the change was cancelled, or {device} cannot be read"
+            raise RequestRefused(f"{why}; see `hactl volume show {name}`")

@@ -1,0 +1,73 @@
+"""Decides whether a command may take the disks of a volume, and which data it would put at risk. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from fencing.errors import some
+from fencing.label import MIRROR, Label
+from fencing.mirror import members
+from hactl.errors import RequestRefused
+from hactl.protocol.volumes import StopState
+from hactl.volume.storage.sets import LunSet
+
+_LOSS: dict[str, str] = {
+    members.COMPLETE: "if the volume was served without this leg after it failed, ALL WRITES SINCE THEN ARE LOST",
+    members.STALE: "the volume was served without this leg: ALL WRITES SINCE IT FAILED ARE LOST",
+    members.COPYING: "this leg was catching up: it is a mixture of old and new, and ANY FILE MAY BE LOST OR DAMAGED",
+    members.BLANK: "this leg is new, or was restored to an earlier state: ALL DATA MAY BE LOST",
+}
+
+
+def require_stopped(name: str, state: StopState, *, force: bool = False) -> None:
+    """`force` accepts a node that cannot serve the volume any more but still has it mounted."""
+    if not state.stopped:
+        raise RequestRefused(f"volume {name} is not stopped: `hactl volume stop {name}` first. Nothing was changed")
+    if state.holders and not force:
+        raise RequestRefused(
+            f"{some(state.holders)} has not released volume {name}; see `hactl status`. To take the disks from that "
+            f"node, run `hactl volume stop {name} --force`. Nothing was changed"
+        )
+
+
+def require_takeable(label: Label, state: StopState, *, force: bool) -> None:
+    """Raises RequestRefused unless the cluster allows this node to take the disks with this label now."""
+    require_stopped(label.volume, state, force=force)
+    if state.uuid not in ("", label.volume_uuid):
+        why = "the disks on this node belong to another volume of this name"
+    elif label.epoch < state.epoch:
+        why = f"its label has epoch {label.epoch} on this node and {state.epoch} on another; use that node"
+    elif state.doubt and (label.wanted != "stopped" or state.holders):
+        why = f"its stop is not certain, because {state.doubt}"
+    else:
+        return
+    raise RequestRefused(f"volume {label.volume}: {why}. Nothing was changed")
+
+
+def cancellable(luns: LunSet) -> tuple[str, ...]:
+    """The LUNs that an unserved volume loses if its change is cancelled. Empty if no change is under way."""
+    label, name = luns.label, luns.label.volume
+    new = label.joining or label.leaving
+    if not new:
+        return ()
+    if label.stack == MIRROR:
+        raise RequestRefused(f"volume {name} is a mirror with a witness: start it first. Nothing was changed")
+    if label.stack == "md" and not label.leaving:
+        raise RequestRefused(f"{some(new)} takes the place of a LUN that is gone: use `hactl volume replace-lun`")
+    if unseen := sorted(set(label.wwids) - {*new, *luns.devices}):
+        raise RequestRefused(f"this node does not see {some(unseen)}, which volume {name} needs. Nothing was changed")
+    return new
+
+
+def md_may_lose_writes(name: str, staying: Sequence[int], new: Sequence[int]) -> bool:
+    """Compares the event counts of the md members that stay with those of the new members that can be read.
+    Raises RequestRefused if the members that stay certainly lack writes."""
+    # md also counts a member as current that missed one update of the superblocks.
+    if not max(staying) or max(new, default=0) > max(staying) + 1:
+        raise RequestRefused(f"the newest data of volume {name} are on the new LUN alone. Nothing was changed")
+    return min(staying) + 1 < max(staying) and not new
+
+
+def loss_of_forcing(newest: Label, wwid: str, own: Label) -> str:
+    """Describes what is lost if this leg becomes the whole volume. `own` is the label on the leg."""
+    return _LOSS[members.BLANK if members.went_back(newest, wwid, own) else members.of(newest)[wwid].state]

@@ -1,0 +1,220 @@
+"""Changes, checks, recovers and removes a stopped volume."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from fencing._format import remove_volume, stopped_volume
+from fencing.acquisition import restored
+from fencing.acquisition.handle import Handle, label_of, read_labels, update_label
+from fencing.acquisition.timing import Stopwatch
+from fencing.devices._partitions import extend_data, partition, wipe
+from fencing.errors import some
+from fencing.label import COPIES, MIRROR, Label
+from fencing.mirror import members
+from fs._tools import run
+from fs.mount import snapshots
+from fs.mount._assemble import Assembly
+from fs.mount._check import Checker
+from fs.mount.snapshots import Snapshot
+from fs.mount.superblock import CheckOutcome
+from fs.stack import KINDS, Stack
+from hactl.config.settings import Config
+from hactl.errors import HaError, RequestRefused
+from hactl.protocol.volumes import StopState
+from hactl.volume.offline.disks import Say, epochs, seen_luns
+from hactl.volume.offline.rules import require_stopped, require_takeable
+from hactl.volume.storage.fenced_disk import SETTLE_S
+from hactl.volume.storage.sets import LunSet
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoppedVolume:
+    """A volume that the cluster holds stopped, whether or not its label says so yet. Each operation records the stop
+    first. `state` asks the cluster; `lost` are the WWIDs of LUNs that this node cannot use."""
+
+    cluster: Config
+    luns: LunSet
+    lost: tuple[str, ...]
+    state: Callable[[], StopState]
+    say: Say
+    force: bool = False
+
+    @classmethod
+    def find(
+        cls, name: str, cluster: Config, state: Callable[[], StopState], say: Say, *, force: bool = False
+    ) -> StoppedVolume:
+        """Reads only. Raises RequestRefused if the volume is not stopped, or if this node has outdated disks."""
+        require_stopped(name, state(), force=force)
+        luns, blank = seen_luns(name, cluster)
+        lost = tuple(sorted(set(luns.label.wwids) - luns.devices.keys() - blank))
+        require_takeable(luns.label, state(), force=force)
+        return cls(cluster=cluster, luns=luns, lost=lost, state=state, say=say, force=force)
+
+    @property
+    def name(self) -> str:
+        return self.luns.label.volume
+
+    def require_usable(self) -> None:
+        """All LUNs must be there; of a mirror, a majority with a complete leg."""
+        if self.luns.gone:
+            ready = self.state().ready
+            elsewhere = f"; run this command on {ready[0]}" if ready else ""
+            raise RequestRefused(f"volume {self.name}: {self.luns.gone}{elsewhere}. Nothing was changed")
+
+    def record_stop(self) -> None:
+        """Makes the stop survive a new leader and restarts. One LUN is enough, since the newest label counts."""
+        label, state = self.luns.label, self.state()
+        if label.wanted == "stopped" and label.epoch >= state.epoch_meant and not state.holders:
+            return
+        if label.stack == MIRROR and not members.is_majority(label, self.luns.devices):
+            raise RequestRefused(f"volume {self.name}: {self.luns.gone}")
+        with self._owned(whole=False) as (_, handle):
+            if handle.label is None:
+                raise HaError(f"volume {self.name}: too few LUNs of its mirror have an up-to-date label")
+
+    def change(self, settings: Mapping[str, Any]) -> None:
+        """Writes other settings to the label."""
+        self.require_usable()
+
+        def changed(label: Label) -> Label:
+            renamed: dict[str, Any] = {"first_name": label.server_name} if "volume" in settings else {}
+            return replace(label, **settings, **renamed)
+
+        with self._owned(change=changed):
+            pass
+
+    def check(self, *, repair: bool, discard_log: bool) -> tuple[CheckOutcome, int]:
+        """Returns the outcome, and the number of errors that the superblock records afterwards."""
+        self.require_usable()
+        with self._owned() as (label, handle):
+            _refuse_restored(label, handle)
+            leg = min(members.having(label, members.COMPLETE) & self.luns.devices.keys())
+            if label.stack == MIRROR:  # An earlier release may have made the partition too small.
+                extend_data(self.luns.devices[leg], label.data_bytes)
+            before_write = partial(self._give_up_other_legs, handle, leg)
+            joined = Assembly(self._stack(label, leg))
+            try:
+                joined.assemble()
+                checker = Checker(volume=self.name, fstype=label.fstype, device=joined.stack.device, say=self.say)
+                if repair:
+                    before_write()
+                outcome = checker.repair(discard_log=discard_log) if repair else checker.check(before_write)
+                return outcome, checker.recorded_errors()
+            finally:
+                joined.disassemble()
+
+    def _stack(self, label: Label, leg: str) -> Stack:
+        """A mirror is checked on one leg."""
+        parts = {wwid: partition(device, 2) for wwid, device in self.luns.devices.items()}
+        if label.stack == MIRROR:
+            return Stack.of("", self.name, label.volume_uuid, (parts[leg],))
+        joining, leaving = (tuple(parts[wwid] for wwid in wwids) for wwids in (label.joining, label.leaving))
+        stack = Stack.of(label.stack, self.name, label.volume_uuid, tuple(parts.values()))
+        return replace(stack, joining=joining, leaving=leaving)
+
+    def _give_up_other_legs(self, handle: Handle, leg: str) -> None:
+        """The label must record this BEFORE one leg is written without the others."""
+        if label_of(handle).stack == MIRROR and (others := members.legs(label_of(handle)) - {leg}):
+            for _ in range(COPIES):
+                update_label(handle, lambda label: members.forgetting(label, others))
+            self.say(f"writing to the leg {leg}; {some(sorted(others))} gets a full copy when the volume starts")
+
+    def where_data_stays(self) -> list[str]:
+        """For each leg of a mirror, a sentence on whether it has the data. Only the label records that."""
+        label, devices, lines = self.luns.label, self.luns.devices, []
+        for wwid in sorted(members.legs(label)) if label.stack == MIRROR else ():
+            state = members.of(label)[wwid].state
+            where = partition(devices[wwid], 2) if wwid in devices else "not seen on this node"
+            verdict = "has the complete data" if state == members.COMPLETE else f"is {state}: DO NOT USE its data"
+            lines.append(f"the leg {wwid} ({where}) {verdict}")
+        return lines
+
+    def remove(self, *, with_data: bool) -> None:
+        """Removes label and reservation from the LUNs that are left."""
+        with self._owned(whole=False) as (_, handle):
+            remove_volume(handle, list(self.luns.devices.values()), with_data=with_data)
+
+    def accept_restore(self) -> tuple[str, ...]:
+        """Lets the volume be served although some LUNs went back, and returns their WWIDs. A restored member of an md
+        mirror is emptied, and the next primary copies all data to it. It can be repeated after an interruption."""
+        self.require_usable()
+        if not restored.has_rounds(self.luns.label):
+            raise RequestRefused(f"volume {self.name} is not an LVM or md volume on several LUNs. Nothing was changed")
+        with self._owned() as (label, handle):
+            wwids = restored.restored(read_labels(handle.luns, handle.spread, Stopwatch(time.monotonic)))
+            if wwids and KINDS[label.stack].copies:
+                joining = tuple(sorted({*label.joining, *wwids}))
+                if label.leaving or set(label.wwids) <= set(joining):
+                    raise RequestRefused(
+                        f"no LUN of volume {self.name} is known to be complete and current: undo the restore, or "
+                        "restore all its LUNs from one consistent snapshot. No data was changed"
+                    )
+                for wwid in wwids:  # md would trust its superblock, and copy only what the bitmap lists
+                    wipe(partition(self.luns.devices[wwid], 2))
+                for _ in range(COPIES):
+                    update_label(handle, lambda label: replace(label, joining=joining))
+            restored.accept(handle, wwids)
+        return wwids
+
+    def list_snapshots(self) -> list[Snapshot]:
+        with self._volume_group() as stack:
+            return snapshots.inactive(run(self.name, *stack.list_volumes()))
+
+    def remove_snapshot(self, name: str) -> None:
+        with self._volume_group() as stack:
+            if name not in [snapshot.name for snapshot in snapshots.inactive(run(self.name, *stack.list_volumes()))]:
+                raise RequestRefused(f"there is no snapshot {name}; see `hactl volume snapshot list {self.name}`")
+            run(self.name, *stack.remove_snapshots([name]))
+
+    @contextmanager
+    def _volume_group(self) -> Iterator[Stack]:
+        """It is not activated, so this also works with a snapshot that the kernel cannot load."""
+        self.require_usable()
+        if not self.luns.label.stack.startswith("lvm"):
+            raise RequestRefused(f"volume {self.name}: only a volume on LVM can have snapshots")
+        with self._owned() as (label, handle):
+            _refuse_restored(label, handle)  # LVM would update old metadata.
+            stack = self._stack(label, "")
+            # A volume group keeps its old name until a renamed volume is activated.
+            if (former := run(self.name, *stack.find_group()).strip()) not in ("", stack.name):
+                run(self.name, *stack.rename_group(former))
+            yield stack
+
+    @contextmanager
+    def _owned(
+        self, *, whole: bool = True, change: Callable[[Label], Label] = replace
+    ) -> Iterator[tuple[Label, Handle]]:
+        """The label is always written. Otherwise the next primary would have to wait for writes of this epoch."""
+        record = epochs(self.name)
+
+        def intent(epoch: int) -> None:
+            # A question or a slow disk may have taken a long time.
+            require_takeable(self.luns.label, self.state(), force=self.force)
+            record["intent"](epoch)
+
+        def settle() -> None:
+            self.say(f"waiting {SETTLE_S} s for the writes of an earlier primary to end")
+            time.sleep(SETTLE_S)
+
+        with stopped_volume(
+            list(self.luns.devices.values()),
+            self.cluster.identity,
+            floor=max(record["floor"], self.state().epoch_meant),
+            intent=intent,
+            whole=whole,
+            settle=settle,
+            stopped_at=self.luns.label.epoch,
+            change=change,
+        ) as owned:
+            yield owned
+
+
+def _refuse_restored(label: Label, handle: Handle) -> None:
+    found = read_labels(handle.luns, handle.spread, Stopwatch(time.monotonic))
+    restored.refuse_restored(label, found, handle.luns, handle.spread)
