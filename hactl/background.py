@@ -7,18 +7,18 @@ next one starts from the records.
 from __future__ import annotations
 
 import asyncio
+import logging
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from hactl.journal import WARNING
+_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
 class Background:
-    log: Callable[[str], None]
     failing: dict[str, str] = field(default_factory=dict)
     """What failed at its last attempt, and why."""
     _tasks: set[asyncio.Task[Any]] = field(default_factory=set)
@@ -45,11 +45,11 @@ class Background:
             *_, (frame, line) = traceback.walk_tb(wrong.__traceback__)
             why = f"{type(wrong).__name__}: {wrong}"
             if self.failing.get(what) != why:
-                self.log(f"{WARNING}{what} failed and will be tried again: {why} ({frame.f_code.co_filename}:{line})")
+                _log.warning("%s failed and will be tried again: %s (%s:%s)", what, why, frame.f_code.co_filename, line)
             self.failing[what] = why
         else:
             if self.failing.pop(what, None) is not None:
-                self.log(f"{what} works again")
+                _log.info("%s works again", what)
 
     def problems(self) -> list[str]:
         return [f"{what} fails on this node: {why}" for what, why in sorted(self.failing.items())]

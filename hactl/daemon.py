@@ -16,7 +16,6 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Coroutine
-from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -24,17 +23,19 @@ from fencing.devices._disk import RawDisk
 from fs.health._link_events import watch_links
 from fs.mount._io_stats import own_io
 from hactl.api.handlers import Handlers
+from hactl.api.recent_log import RecentLog
 from hactl.cluster.history.store import BOOT
 from hactl.cluster.messages import REPEAT_S
 from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError
-from hactl.journal import NOTICE, WARNING, JournalHandler
 from hactl.node import Node
 from hactl.volume.clients import LOOK_EVERY_S, agents
 from hactl.volume.storage.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
-from nodewatch._host import notify_systemd, write_log
+from nodewatch._host import NOTICE, notify_systemd, start_logging
 from nodewatch.ipc._client import NodeWatchUnreachable
+
+_log = logging.getLogger("hactl.daemon")  # `__name__` is "__main__" here
 
 BEAT_S = 0.5
 BEATS_PER_NOTICE = 6
@@ -47,8 +48,9 @@ NOT_NEEDED = 69
 
 
 class Hactld:
-    def __init__(self, config: Config, paths: Paths, clock: HostClock, log: Callable[[str], object]) -> None:
-        self.node = Node(config, paths, clock, log)
+    def __init__(self, config: Config, paths: Paths, clock: HostClock, recent_log: RecentLog) -> None:
+        self.node = Node(config, paths, clock)
+        self._recent_log = recent_log
         self._paths = paths
         self._boot_noted = False
 
@@ -61,7 +63,7 @@ class Hactld:
             if ended.done():
                 return
             if failure:
-                node.journal.say(f"{WARNING}{failure}; hactld restarts")
+                _log.warning("%s; hactld restarts", failure)
                 ended.set_exception(HaError(failure))
             else:
                 ended.set_result(None)
@@ -85,12 +87,12 @@ class Hactld:
                 await asyncio.sleep(node.config.cluster.timing.lease_ms / 1000)
             tasks += [loop.create_task(work) for work in (self._react(), self._repeat(), node.state_check.watch())]
             await asyncio.gather(node.volumes.scan(), self._load_expected())
-            server = await Handlers(node).listen(self._paths.boot / "hactl.sock")
+            server = await Handlers(node, self._recent_log).listen(self._paths.boot / "hactl.sock")
             stack.callback(server.close)
-            notices = NvmeNotices(node.volumes.running, node.journal.say)
+            notices = NvmeNotices(node.volumes.running)
             notices.open()
             stack.callback(notices.close)
-            node.journal.say(f"{NOTICE}hactld of {node.config.me} is up, cluster {node.config.cluster.name}")
+            _log.log(NOTICE, "hactld of %s is up, cluster %s", node.config.me, node.config.cluster.name)
             tasks += [loop.create_task(work) for work in (node.volumes.watch(), *self._optional())]
             done, _ = await asyncio.wait([ended, *tasks], return_when=asyncio.FIRST_COMPLETED)
             for task in tasks:
@@ -175,12 +177,12 @@ def main() -> None:
         print(f"hactld: {config.me} only votes (votes_only): it needs only hactl-nodewatch", file=sys.stderr)
         raise SystemExit(NOT_NEEDED)
     clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
-    log = partial(write_log, "hactld")
-    logging.getLogger().addHandler(JournalHandler(log))
+    start_logging("hactld", "hactl")
+    logging.getLogger("hactl").addHandler(recent_log := RecentLog())
     RawDisk.around_io = own_io
     gc.collect()
     gc.freeze()  # else a full collection walks all modules, for tens of milliseconds, also in a takeover
-    asyncio.run(run_process(lambda: Hactld(config, paths, clock, log).run()))
+    asyncio.run(run_process(lambda: Hactld(config, paths, clock, recent_log).run()))
 
 
 async def run_process(run: Callable[[], Coroutine[Any, Any, None]]) -> NoReturn:

@@ -4,12 +4,14 @@ volumes."""
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from hactl.errors import HaError
-from hactl.journal import WARNING
+
+_log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 WAITING_MAX = 256
@@ -19,8 +21,7 @@ ANSWER_S = 5.0
 class FileThread:
     """Calls run one after the other, in order."""
 
-    def __init__(self, log: Callable[[str], None]) -> None:
-        self._log = log
+    def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="files")
         self._waiting = 0
 
@@ -29,12 +30,12 @@ class FileThread:
 
         def ended(done: asyncio.Future[object]) -> None:
             if not done.cancelled() and done.exception() is not None:
-                self._log(f"{WARNING}{what} not written: {done.exception()}")
+                _log.warning("%s not written: %s", what, done.exception())
 
         try:
             self._start(call).add_done_callback(ended)
         except HaError as full:
-            self._log(f"{WARNING}{what} not written: {full}")
+            _log.warning("%s not written: %s", what, full)
 
     async def result(self, call: Callable[[], T]) -> T:
         """What the call returns or raises. HaError if it takes too long; it then continues in the background."""

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -51,7 +52,6 @@ from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths
 from hactl.errors import HaError, RequestRefused
 from hactl.file_thread import FileThread
-from hactl.journal import INFO, WARNING, Journal
 from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
@@ -70,6 +70,8 @@ from nodewatch._host import clock_ms
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 from nodewatch.ipc.view import View
 
+_log = logging.getLogger(__name__)
+
 COMMAND_S = 10.0
 """How long the leader may take to answer a command."""
 HOLD_S = 0.3
@@ -77,18 +79,16 @@ HOLD_S = 0.3
 
 
 class Node:
-    def __init__(self, config: Config, paths: Paths, clock: HostClock, log: Callable[[str], object]) -> None:
+    def __init__(self, config: Config, paths: Paths, clock: HostClock) -> None:
         """Raises HaError for a configuration that cannot be used on this host."""
         self.config = config
         self.clock = clock
-        self.journal = Journal(log, clock.unix_ms)
-        say = self.journal.say
-        self.background = Background(say)
+        self.background = Background()
         self.records = Records(paths.stable, paths.boot)
-        self.files = FileThread(say)
+        self.files = FileThread()
         self.history = History(paths.stable / "cluster-history.jsonl", self.files, paths.stable / "history.jsonl")
         self.takeovers = TakeoverCounts()
-        self.state_check = StateCheck(self.records, say, self.changed)
+        self.state_check = StateCheck(self.records, self.changed)
         self.expected = ExpectedVolumes(self.records, self.files)
         self.nodewatch = NodeWatchClient()
         self.messenger = Messenger(
@@ -99,7 +99,7 @@ class Node:
             background=self.background,
         )
         self.replica = HistoryReplica(
-            history=self.history, send=self.messenger.send, log=say, unix_ms=clock.unix_ms, count=self.takeovers.add
+            history=self.history, send=self.messenger.send, unix_ms=clock.unix_ms, count=self.takeovers.add
         )
         self.members = MemberReports(me=config.me, overdue_ms=config.cluster.silence_ms)
         self.fencer = Fencer(
@@ -113,7 +113,6 @@ class Node:
             revoke=self.nodewatch.revoke,
             restore=self._restore,
             send=self._send_assign,
-            log=say,
             fencer=self.fencer,
         )
         self.gate = GateKeeper(self.nodewatch, wait_s=config.cluster.timing.lease_ms / 1000 * 2)
@@ -123,7 +122,6 @@ class Node:
             state_check=self.state_check,
             gate=self.gate,
             clock=clock,
-            log=say,
             changed=self.changed,
             finished=lambda takeover: self.replica.record(TAKEOVER, takeover.as_json()),
             found=self._found,
@@ -136,7 +134,6 @@ class Node:
             watch=self.nodewatch,
             send=self.messenger.send,
             taken=self._configured,
-            log=say,
         )
         self.witness = Witness(
             config=config,
@@ -152,7 +149,6 @@ class Node:
             me=config.me,
             argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
             results=PreflightResults(paths.stable),
-            log=say,
             now_s=clock.monotonic_s,
         )
         self.exerciser: Exerciser | None = None
@@ -228,8 +224,8 @@ class Node:
         lease = view.lease_left_ms > 0 and not view.revoked
         if lease != self._lease:
             self._lease = lease
-            level, state = (INFO, "held") if lease else (WARNING, "lost")
-            self.journal.say(f"{level}lease {state}: quorum={view.quorum} revoked={view.revoked}")
+            level, state = (logging.INFO, "held") if lease else (logging.WARNING, "lost")
+            _log.log(level, "lease %s: quorum=%s revoked=%s", state, view.quorum, view.revoked)
             for runtime in self.volumes.running():
                 runtime.feed(LeaseChanged(held=lease))
         if self.leads:
@@ -468,7 +464,7 @@ class Node:
         """Have the leader move this node's volumes away and assign none to it, until `wanted` is false again or hactld
         restarts."""
         self.standby = wanted
-        self.journal.say(f"standby {'wanted: volumes are moved away' if wanted else 'ended'}")
+        _log.info("standby %s", "wanted: volumes are moved away" if wanted else "ended")
         self.dirty.set()
 
     def rescan(self, removed: str) -> None:

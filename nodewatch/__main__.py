@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import socket
 import sys
 
-from nodewatch._host import StartError, log
+from nodewatch._host import StartError, start_logging
 from nodewatch._service import Service
+
+_log = logging.getLogger("nodewatch")
 
 EXIT_REFUSED = 2
 
@@ -23,12 +26,13 @@ def main() -> int:
     parser.add_argument("--no-realtime", action="store_true", help="ordinary scheduling, no locked memory")
     parser.add_argument("--view", action="store_true", help="print the running process's view as JSON and exit")
     chosen = parser.parse_args()
+    start_logging("hactl-nodewatch", "nodewatch")
     if chosen.view:
         return _print_view(chosen.socket)
     try:
         Service(chosen.config, chosen.node, chosen.socket, chosen.state).run(realtime=not chosen.no_realtime)
     except StartError as error:
-        log(str(error), serious=True)
+        _log.warning("%s", error)
         return EXIT_REFUSED
     return 0
 
@@ -40,7 +44,7 @@ def _print_view(path: str) -> int:
             link.connect(path)
             print(link.recv(262_144).decode())
         except OSError as error:
-            log(f"no answer on {path}: {error}; is hactl-nodewatch running?", serious=True)
+            _log.warning("no answer on %s: %s; is hactl-nodewatch running?", path, error)
             return EXIT_REFUSED
     return 0
 

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
+import logging
 import os
 import re
 import socket
 import struct
 import sys
 import time
-from functools import cache
 
-_PRIORITY_MARK = re.compile(r"<[0-7]>")
-_NAMED = re.compile(r"\b(volume|node|epoch|event)=([\w.-]+)")
-_ENTERED = re.compile(r"\w->(\w+)")
-_JOURNAL = "/run/systemd/journal/socket"
+_log = logging.getLogger(__name__)
+
+NOTICE = 25
+"""The level for what an administrator may want to find later. docs/administration.md describes all levels."""
+FIELDS = ("volume", "node", "epoch", "event")
+JOURNAL = "/run/systemd/journal/socket"
+_PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, NOTICE: 5}
+_PRIORITY_INFO = 6
+_PLACEHOLDER = re.compile(r"(?:(\w+)=)?%")
 _FIELD_BYTES_MAX = 50_000
 _PRIORITY = 10
 _MCL_CURRENT = 1
@@ -31,41 +35,56 @@ def clock_ms() -> int:
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
 
-def log(text: str, serious: bool = False) -> None:
-    """One line of node watch's log."""
-    write_log("hactl-nodewatch", f"<4>{text}" if serious else text)
-
-
-def write_log(identifier: str, text: str) -> None:
-    """One entry for the journal, or a line on stderr if that is not the journal. `text` may begin with a priority
-    (sd-daemon(3)); what it names as `volume=v1` becomes a field of the entry as well, and `a->b` the event b.
-
-    Never waits: journald may hang with the disk that it writes to, and what it cannot take at once is lost."""
-    priority, text = (text[1], text[3:]) if _PRIORITY_MARK.match(text) else ("6", text)
-    journal = _journal()
-    if journal is None:
-        sys.stderr.write(f"{identifier}: {text}\n")
-        sys.stderr.flush()
-        return
-    fields = {"MESSAGE": text, "PRIORITY": priority, "SYSLOG_IDENTIFIER": identifier}
-    if entered := _ENTERED.search(text):
-        fields["EVENT"] = entered[1]
-    fields |= {name.upper(): value for name, value in _NAMED.findall(text)}
-    entry = b"".join(
-        name.encode() + b"\n" + struct.pack("<Q", len(value)) + value + b"\n"
-        for name, value in ((name, value.encode(errors="replace")[:_FIELD_BYTES_MAX]) for name, value in fields.items())
-    )
-    with contextlib.suppress(OSError):
-        journal.sendto(entry, socket.MSG_DONTWAIT, _JOURNAL)
-
-
-@cache
-def _journal() -> socket.socket | None:
-    """Opened once: a process that ran out of descriptors can still log that."""
+def start_logging(identifier: str, package: str) -> None:
+    """Logs everything from `package` and the warnings of all other code. Uses stderr if that is not the journal."""
     stderr = os.fstat(2)
-    if os.environ.get("JOURNAL_STREAM") != f"{stderr.st_dev}:{stderr.st_ino}":
-        return None
-    return socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    handler: logging.Handler
+    if os.environ.get("JOURNAL_STREAM") == f"{stderr.st_dev}:{stderr.st_ino}":
+        handler = JournalHandler(identifier, JOURNAL)
+    else:
+        handler = logging.StreamHandler(sys.stderr)
+        handler.setFormatter(logging.Formatter(f"{identifier}: %(message)s"))
+    logging.getLogger().addHandler(handler)
+    logging.getLogger(package).setLevel(logging.INFO)
+
+
+class JournalHandler(logging.Handler):
+    """Sends records to journald, and drops what it cannot take at once: it may hang with the disk that it writes to.
+    The handler of python-systemd would wait. The socket is opened once, so a lack of descriptors can still be logged.
+
+    An entry gets its `FIELDS` from the record's `extra`, or from the arguments that the format string names, as in
+    `"volume=%s is gone"`. Text inside an argument therefore never becomes a field.
+    """
+
+    def __init__(self, identifier: str, path: str) -> None:
+        super().__init__()
+        self._identifier = identifier
+        self._path = path
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            self._socket.sendto(self._entry(record), socket.MSG_DONTWAIT, self._path)
+        except OSError:
+            pass
+        except Exception:
+            self.handleError(record)
+
+    def _entry(self, record: logging.LogRecord) -> bytes:
+        arguments = record.args if isinstance(record.args, tuple) else ()
+        names = _PLACEHOLDER.findall(str(record.msg).replace("%%", ""))
+        known = dict(zip(names, arguments, strict=False)) | vars(record)
+        fields = {
+            "MESSAGE": self.format(record),
+            "PRIORITY": _PRIORITIES.get(record.levelno, _PRIORITY_INFO),
+            "SYSLOG_IDENTIFIER": self._identifier,
+            **{name.upper(): known[name] for name in FIELDS if known.get(name) not in (None, "")},
+        }
+        entry = b""
+        for name, value in fields.items():
+            data = str(value).encode(errors="replace")[:_FIELD_BYTES_MAX]
+            entry += name.encode() + b"\n" + struct.pack("<Q", len(data)) + data + b"\n"
+        return entry
 
 
 def enable_realtime() -> None:
@@ -73,10 +92,10 @@ def enable_realtime() -> None:
     try:
         os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(_PRIORITY))
     except OSError as error:
-        log(f"not scheduled in real time: {error.strerror}")
+        _log.info("not scheduled in real time: %s", error.strerror)
     # ONFAULT: keep what was touched, do not load whole libraries for it.
     if ctypes.CDLL(None, use_errno=True).mlockall(_MCL_CURRENT | _MCL_ONFAULT) != 0:
-        log(f"memory not locked: {os.strerror(ctypes.get_errno())}")
+        _log.info("memory not locked: %s", os.strerror(ctypes.get_errno()))
 
 
 def notify_systemd(state: str) -> None:
@@ -87,4 +106,4 @@ def notify_systemd(state: str) -> None:
         try:
             notify.sendto(state.encode(), "\0" + path[1:] if path.startswith("@") else path)
         except OSError as error:
-            log(f"systemd not notified of {state}: {error.strerror}")
+            _log.info("systemd not notified of %s: %s", state, error.strerror)

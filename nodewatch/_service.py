@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import gc
 import json
+import logging
 import os
 import select
 import signal
@@ -21,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from nodewatch import events as ev
-from nodewatch._host import StartError, clock_ms, enable_realtime, log, notify_systemd
+from nodewatch._host import StartError, clock_ms, enable_realtime, notify_systemd
 from nodewatch.config import keyring
 from nodewatch.config.cluster import COROSYNC, ClusterConfig, ConfigError, NodeConfig
 from nodewatch.config.parser import parse_config
@@ -39,6 +40,8 @@ from nodewatch.lease import _filter
 from nodewatch.lease._gate import BadGate, Gate, HeldGates
 from nodewatch.lease._watchdog import HostWatchdog, WatchdogUnusable
 from nodewatch.witness.rules import RaceCall
+
+_log = logging.getLogger(__name__)
 
 _BIND_PATIENCE_S = 10.0
 _UNSENT_EVERY_MS = 60_000
@@ -92,11 +95,11 @@ class Service:
         stored = replace(loaded, generation=next_generation(loaded, int(time.time() * 1000)))
         file.save(stored)
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._writer = StableWriter(file, self._wake_fd, lambda text: log(text, serious=True))
+        self._writer = StableWriter(file, self._wake_fd, _log.warning)
         self._watchdog = HostWatchdog(config, Path(socket_path).with_name("watchdog-armed"))
         refused = _filter.refused()
         if refused:
-            log(f"this kernel refuses the filter that shuts gates in time, so takeovers take longer: {refused}", True)
+            _log.warning("this kernel refuses the filter that shuts gates in time; failovers take longer: %s", refused)
         self._watch = NodeWatch(
             config=config,
             me=me,
@@ -121,16 +124,16 @@ class Service:
         self._unsent_logged_ms: int | None = None
         self._receive_due_ms = self._turn_ms = 0
         for warning in config.warnings():
-            log(warning, serious=True)
+            _log.warning("%s", warning)
         # Last: from here on the host is reset if this process does not go on.
         if self._watchdog.left_armed:
-            log("the watchdog is armed since before; it is opened when it may be patted", serious=True)
+            _log.warning("the watchdog is armed since before; it is opened when it may be patted")
         else:
             try:
                 self._watchdog.open()
             except WatchdogUnusable as error:
                 raise StartError(f"{error}; or remove the section") from error
-        log(f"node={me.name} number={me.number} generation={stored.generation} term={stored.term} started")
+        _log.info("node=%s number=%s generation=%s term=%s started", me.name, me.number, stored.generation, stored.term)
 
     def _open_engine(self) -> Engine:
         """Raises StartError."""
@@ -186,7 +189,7 @@ class Service:
         self._feed(ev.Farewell(now_ms=clock_ms()))
         self._engine.close()
         self._listener.close()
-        log("stopped")
+        _log.info("stopped")
 
     # --- events in ------------------------------------------------------------------------------------------------
 
@@ -204,14 +207,14 @@ class Service:
         self._receive_due_ms = self._turn_ms + _RECEIVE_EVERY_MS
         for arrival in self._engine.receive(ready):
             if isinstance(arrival, ev.Log):
-                log(arrival.text, arrival.serious)
+                _write_log(arrival)
             else:
                 self._feed(arrival if arrival.now_ms else replace(arrival, now_ms=clock_ms()))
 
     def _connect(self) -> None:
         accepted = self._listener.accept(len(self._connections))
         if isinstance(accepted, str):
-            log(accepted, serious=True)
+            _log.warning("%s", accepted)
         elif accepted is not None:
             self._connections[accepted.fileno()] = accepted
             self._engine.poll.register(accepted, select.EPOLLIN)
@@ -224,7 +227,7 @@ class Service:
             try:
                 received = connection.receive()
             except ValueError as error:
-                log(f"hactld's socket: {error}; hung up", serious=True)
+                _log.warning("hactld's socket: %s; hung up", error)
                 received = None
             if received is None:
                 self._hang_up(connection)
@@ -234,7 +237,7 @@ class Service:
                 if message:
                     self._command(connection, message, fds)
             except (KeyError, TypeError, ValueError, BadGate, ChangeRefused, StartError) as error:
-                log(f"hactld's message {str(message)[:200]} is not valid: {error!r}", serious=True)
+                _log.warning("hactld's message %s is not valid: %r", str(message)[:200], error)
             finally:
                 Connection.close_all(fds)
         self._watch_output(connection)
@@ -247,7 +250,7 @@ class Service:
             connection.send(self._view())
             return
         if not connection.is_daemon:
-            log(f"ignored {kind!r} of a client that did not say hello", serious=True)
+            _log.warning("ignored %r of a client that did not say hello", kind)
             return
         match kind:
             case "send":
@@ -346,7 +349,7 @@ class Service:
                 case ev.StartAnew():
                     self._stopping = True  # systemd starts the next process
                 case ev.Log():
-                    log(effect.text, effect.serious)
+                    _write_log(effect)
 
     def _transmit(self, effect: ev.Transmit) -> None:
         lost = self._engine.send(effect.to, effect.datagram, effect.link)
@@ -355,7 +358,7 @@ class Service:
             now, before = clock_ms(), self._unsent_logged_ms
             if before is None or now - before >= _UNSENT_EVERY_MS:
                 self._unsent_logged_ms = now
-                log(f"{self._unsent} packets not sent, last {lost[-1]} (logged once a minute)", True)
+                _log.warning("%s packets not sent, last %s (logged once a minute)", self._unsent, lost[-1])
                 self._unsent = 0
 
     def _tell_daemon(self, packet: bytes) -> None:
@@ -373,10 +376,14 @@ class Service:
         if connection.fileno() not in self._connections:
             return
         if connection.overflowed:
-            log("a client does not read its messages: hung up", serious=True)
+            _log.warning("a client does not read its messages: hung up")
             connection.overflowed = False
             self._hang_up(connection)
             return
         if connection.waiting != (connection.fileno() in self._blocked):
             self._blocked ^= {connection.fileno()}
             self._engine.poll.modify(connection, select.EPOLLIN | (select.EPOLLOUT if connection.waiting else 0))
+
+
+def _write_log(line: ev.Log) -> None:
+    _log.log(logging.WARNING if line.serious else logging.INFO, "%s", line.text, extra=line.fields)

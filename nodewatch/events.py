@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from nodewatch.config.cluster import ClusterConfig
@@ -328,10 +328,11 @@ class StartAnew:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Log:
-    """One line for people. `serious`: something is wrong that somebody must mend."""
+    """One line of the log. `serious` makes it a warning, and `fields` are the fields of its journal entry."""
 
     text: str
     serious: bool = False
+    fields: Mapping[str, object] = field(default_factory=dict, compare=False)
 
 
 Effect = (

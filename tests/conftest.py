@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 import time
@@ -24,6 +25,12 @@ def golden() -> Callable[[str, str], None]:
         assert text == path.read_text()
 
     return compare
+
+
+@pytest.fixture(autouse=True)
+def _log_as_the_daemons_do() -> None:
+    for package in ("hactl", "nodewatch"):
+        logging.getLogger(package).setLevel(logging.INFO)
 
 
 class Pulse:

@@ -19,6 +19,7 @@ from fencing.port import Lun
 from hactl import __version__
 from hactl.api import aliases
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
+from hactl.api.recent_log import RecentLog
 from hactl.api.server import Api, Args, Verb
 from hactl.api.status import cluster_status
 from hactl.api.stopping import stop_state
@@ -89,8 +90,9 @@ def command_text(verb: str, args: Args) -> str:
 class Handlers:
     """The node as the API and the metrics show it."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, recent_log: RecentLog | None = None) -> None:
         self._node = node
+        self._recent_log = recent_log or RecentLog()
 
     async def listen(self, path: Path) -> asyncio.AbstractServer:
         """At `path`."""
@@ -360,9 +362,9 @@ class Handlers:
         """The status, again with every new line of the journal and at least once a second."""
         while True:
             state = self.state()
-            state["events"] = self._node.journal.last()
+            state["events"] = [asdict(line) for line in self._recent_log.last()]
             yield state
-            await self._node.journal.changed(WATCH_S)
+            await self._recent_log.changed(WATCH_S)
 
     async def events(self, args: Args) -> AsyncIterator[dict[str, Any] | None]:
         async for event in subscribe(self._node.history, args.get("after", ""), args.get("follow") == "yes"):

@@ -5,6 +5,7 @@ On a node that does not lead it only remembers which nodes an administrator keep
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
@@ -15,7 +16,8 @@ from hactl.cluster.messages import Assign
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement import PlacementPlan
 from hactl.errors import RequestRefused
-from hactl.journal import WARNING
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -25,7 +27,6 @@ class Leader:
     revoke: Callable[[str], None]
     restore: Callable[[str], None]
     send: Callable[[Assign], None]
-    log: Callable[[str], None]
     fencer: Fencer
     plan: PlacementPlan | None = None
     kept_out: frozenset[str] = frozenset()
@@ -43,12 +44,12 @@ class Leader:
         self.kept_out = plan.kept_out
         for volume, why in plan.blocked.items():
             if known.blocked.get(volume) != why:
-                self.log(f"{WARNING}leader: volume={volume} not assigned: {why}")
+                _log.warning("leader: volume=%s not assigned: %s", volume, why)
         for name in plan.revokes:
             self.revoke(name)
         for name in plan.restores:
             if name not in known.restores:  # until node watch did it, every decision asks for it
-                self.log(f"leader: node={name} is back and released what others took; its right to serve is restored")
+                _log.info("leader: node=%s is back and released what others took; its right to serve is restored", name)
             self.restore(name)
         self.fencer.switch_off(plan.power)
         assign = plan.message(self.fencer.status(facts))
@@ -57,10 +58,9 @@ class Leader:
         if repeat or begun_again or (assign.volumes, assign.fenced) != (sent.volumes, sent.fenced):
             for volume, current in assign.volumes.items():
                 if sent.volumes.get(volume) != current:
-                    self.log(
-                        f"leader: volume={volume} term={current.order.term} number={current.order.number} "
-                        f"node={current.node or '-'} cause={current.cause!r} wait_ms={current.wait_ms}"
-                    )
+                    order, node = current.order, current.node or "-"
+                    line = "leader: volume=%s term=%s number=%s node=%s cause=%r wait_ms=%s"
+                    _log.info(line, volume, order.term, order.number, node, current.cause, current.wait_ms)
             self._sent = assign
             self.send(assign)
 
@@ -78,7 +78,7 @@ class Leader:
         elif verb == "unfence":
             self.fencer.unfence(args["node"], power_on=args.get("level") == Level.POWER)
         self.plan = plan
-        self.log(f"leader: command {verb} {args}")
+        _log.info("leader: command %s %s", verb, args)
         self.decide(facts, repeat=True)
         return {"target": self.plan.prefer.get(args.get("volume", ""), "")}
 

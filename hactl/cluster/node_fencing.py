@@ -7,6 +7,7 @@ not learn it: it runs the agent again, and waits for the watchdog from the start
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -17,6 +18,8 @@ from hactl.cluster.members import ClusterFacts
 from hactl.errors import RequestRefused
 from nodewatch.config.options import Agent, Fencing
 from nodewatch.ipc.view import NodeView
+
+_log = logging.getLogger(__name__)
 
 RETRY_MS = 10_000
 """After which an agent that failed is run again."""
@@ -66,7 +69,7 @@ class Fencer:
                 lost.generation = max(lost.generation, node.generation)
                 if lost.power is Power.OFF and lost.generation > lost.generation_off:
                     lost.power, lost.text = Power.UNTRIED, ""
-                    self.background.log(f"fencing: {name} has power again")
+                    _log.info("fencing: %s has power again", name)
                 if name in self._requested:
                     self.switch_off([name])
 
@@ -102,7 +105,7 @@ class Fencer:
             result = await _fence_agent.switch(agent, "on")
         except Exception as failed:
             result = f"not known to be on: {failed}"
-        self.background.log(f"fencing: node={agent.node} {result}")
+        _log.info("fencing: node=%s %s", agent.node, result)
 
     def _agent(self, name: str) -> Agent:
         agent = self.config.agent(name)
@@ -118,7 +121,7 @@ class Fencer:
                 continue
             again = lost.power is Power.FAILED and self.now_ms() - lost.ended_ms >= RETRY_MS
             if lost.power is Power.UNTRIED or again:
-                self.background.log(f"fencing: node={name} level=power agent={agent.agent} begun")
+                _log.info("fencing: node=%s level=power agent=%s begun", name, agent.agent)
                 lost.power, lost.generation_off = Power.RUNNING, lost.generation
                 lost.task = asyncio.get_running_loop().create_task(self._switch_off(lost, agent))
 
@@ -132,7 +135,7 @@ class Fencer:
             lost.tries += 1
         lost.ended_ms = self.now_ms()
         took_ms = lost.ended_ms - began_ms
-        self.background.log(f"fencing: node={agent.node} level=power {lost.power} after {took_ms} ms: {lost.text}")
+        _log.info("fencing: node=%s level=power %s after %s ms: %s", agent.node, lost.power, took_ms, lost.text)
         self.changed()
 
     async def check_agents(self) -> None:

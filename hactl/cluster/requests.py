@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,6 +14,8 @@ from hactl.cluster.fragments import Reassembly
 from hactl.cluster.messages import Message, MessageError, NodeReply, NodeRequest
 from hactl.errors import HaError, NoAnswer, RequestRefused
 from nodewatch.ipc._client import NodeWatchClient
+
+_log = logging.getLogger(__name__)
 
 RESEND_S = 3.0
 REPLIES_KEPT = 64
@@ -45,7 +48,7 @@ class Messenger:
         try:
             parts = fragments.split(messages.encode(message), ident=self._sent)
         except MessageError as wrong:
-            self.background.log(f"{type(message).__name__} not sent: {wrong}")
+            _log.info("%s not sent: %s", type(message).__name__, wrong)
             return
         for part in parts:
             self.nodewatch.send(to, part)
@@ -57,7 +60,7 @@ class Messenger:
             if whole is not None:
                 self._deliver(sender, messages.decode(whole))
         except MessageError as wrong:
-            self.background.log(f"message from {sender} dropped: {wrong}")
+            _log.info("message from %s dropped: %s", sender, wrong)
 
     def _deliver(self, sender: str, message: Message) -> None:
         if isinstance(message, NodeReply):

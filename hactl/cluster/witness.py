@@ -8,6 +8,7 @@ fresh acknowledgement a lease ends by itself.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -24,6 +25,8 @@ from hactl.background import Background
 from hactl.config.settings import Config
 from hactl.volume.record import Records
 from nodewatch._host import clock_ms
+
+_log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 READ_S = 5.0
@@ -152,7 +155,7 @@ class Witness:
                 why.append(f"{each.wwid}: {wrong or type(wrong).__name__}")
         outcome = tally(len(self.luns), taken=len(taken), lost=beaten)
         text = "; ".join(why)
-        self.background.log(f"witness: claim of epoch {epoch} {outcome}{': ' + text if text else ''}")
+        _log.info("witness: claim of epoch %s %s%s", epoch, outcome, ": " + text if text else "")
         self.tell({"t": "raced", "id": ident, "outcome": outcome, "epoch": epoch, "claimed": taken, "why": text})
         self.changed()
 
@@ -231,7 +234,7 @@ class Witness:
         self.tell({"t": "witness", "luns": luns, "problem": "; ".join(problems)})
         if problems != before:
             for problem in problems:
-                self.background.log(problem)
+                _log.info("%s", problem)
             self.changed()
 
     # --- for `hactl status` ---------------------------------------------------------------------------------------

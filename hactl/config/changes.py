@@ -17,6 +17,7 @@ of the key file tells which of the two is newer.
 
 from __future__ import annotations
 
+import logging
 import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -34,6 +35,8 @@ from nodewatch.consensus.membership import Change, ChangeRefused, change_from, n
 from nodewatch.ipc._client import NodeWatchClient
 from nodewatch.ipc.view import ConfigView, View
 
+_log = logging.getLogger(__name__)
+
 VERBS = frozenset({"node-add", "node-remove", "key-rotate"})
 _CANNOT = (ChangeRefused, ConfigFileError, BadKeys, OSError)
 """Why a change cannot be made on this node."""
@@ -47,7 +50,6 @@ class Changes:
     watch: NodeWatchClient
     send: Callable[[str, Message], None]
     taken: Callable[[Config], None]
-    log: Callable[[str], None]
     removed: str = ""
     """Not empty: this node was removed, and what to do about it."""
     trouble: str = ""
@@ -112,19 +114,19 @@ class Changes:
         if change.remove == self.files.config.number:
             if not self.removed:
                 self.removed = "this node was removed: run `systemctl disable --now hactl-nodewatch hactld` here"
-                self.log(self.removed)
+                _log.info("%s", self.removed)
             self.watch.yield_()
             return
         self.files.make(change)
         self.trouble = ""
-        self.log(f"configuration version={change.version}: {describe(change, self.files.cluster)}")
+        _log.info("configuration version=%s: %s", change.version, describe(change, self.files.cluster))
         self.taken(self.files.config)
         self.watch.reconfigure(change.to_plain())
 
     def _report(self, trouble: str) -> None:
         if trouble != self.trouble:
             self.trouble = trouble
-            self.log(trouble)
+            _log.info("%s", trouble)
 
     # -- what is due now -----------------------------------------------------------------------------------------
 
@@ -243,7 +245,7 @@ class Changes:
         except _CANNOT as wrong:
             raise RequestRefused(str(wrong)) from wrong
         what = describe(change, self.files.cluster)
-        self.log(f"leader: configuration version={change.version} proposed: {what}")
+        _log.info("leader: configuration version=%s proposed: %s", change.version, what)
         return {"version": str(change.version), "what": what}
 
     def _addition(self, args: dict[str, str], view: View, facts: ClusterFacts, force: bool) -> Change:

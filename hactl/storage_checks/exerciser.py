@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, tzinfo
@@ -23,6 +24,8 @@ from hactl.storage_checks.exercise import GOOD, ExerciseRecord, ExerciseResult, 
 from hactl.volume.timeline import HostClock
 from nodewatch.config.options import Exercise
 from nodewatch.decode import structure
+
+_log = logging.getLogger(__name__)
 
 CAUSE = "exercise"
 EVERY_S = 5.0
@@ -75,7 +78,7 @@ class Exerciser:
         except FileNotFoundError:
             return
         except (OSError, ValueError) as wrong:
-            self.background.log(f"{self.path} is not used, and will be replaced: {wrong}")
+            _log.info("%s is not used, and will be replaced: %s", self.path, wrong)
 
     def _keep(self, record: ExerciseRecord) -> None:
         self.record = record
@@ -113,7 +116,7 @@ class Exerciser:
             self._keep(replace(self.record, reads={**self.record.reads, volume: result}, next_mb=next_mb))
 
     def _result(self, volume: str, what: str, occasion: str, text: str, detail: str) -> ExerciseResult:
-        self.background.log(f"exercise: volume={volume} {what} {text}: {detail}")
+        _log.info("exercise: volume=%s %s %s: %s", volume, what, text, detail)
         return ExerciseResult(occasion=occasion, text=text, unix_ms=int(self.clock.unix_ms()), detail=detail)
 
     async def swap_due(self) -> None:
@@ -136,7 +139,7 @@ class Exerciser:
             swapped = [each["volume"] for each in takeovers if each["cause"] == cause]
             volume, why = exercise.next_swap(self.record, now, facts, plan, swapped)
             if why and why != self.waits:
-                self.background.log(f"exercise: no swap begins: {why}")
+                _log.info("exercise: no swap begins: %s", why)
             self.waits = why
             if volume:
                 self._begin(volume, cause, now, facts, plan)
@@ -148,7 +151,7 @@ class Exerciser:
         except RequestRefused as refused:
             self.waits = str(refused)
             return
-        self.background.log(f"exercise: volume={volume} swaps from {current.node} to {target}")
+        _log.info("exercise: volume=%s swaps from %s to %s", volume, current.node, target)
         self.swap = Swap(
             volume=volume, source=current.node, target=target, order=current.order, begun_ms=facts.now_ms, occasion=now
         )

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import logging
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable, Sequence
@@ -19,6 +20,8 @@ from typing import Any
 from hactl.cluster.messages import PreflightRequest
 from hactl.errors import HaError, RequestRefused
 from hactl.storage_checks.results import PreflightResult, PreflightResults
+
+_log = logging.getLogger(__name__)
 
 IDLE_S = 30.0
 """A session without a request for so long was abandoned: another preflight may take its place."""
@@ -77,7 +80,6 @@ class PreflightRelay:
     me: str
     argv: Sequence[str]
     results: PreflightResults
-    log: Callable[[str], None]
     now_s: Callable[[], float]
     _process: PreflightProcess | None = None
     _used_s: float = 0.0
@@ -114,14 +116,15 @@ class PreflightRelay:
             await self.close()
         process = await asyncio.create_subprocess_exec(*self.argv, stdin=PIPE, stdout=PIPE, limit=LINE_BYTES_MAX)
         self._process, self._used_s = PreflightProcess(session, process), self.now_s()
-        self.log(f"preflight {session} began")
+        _log.info("preflight %s began", session)
         return {}
 
     async def close(self) -> None:
         process, self._process = self._process, None
         if process is not None:
             ended = await process.end()
-            self.log(f"preflight {process.session} {'ended' if ended else 'does not end: a device hangs its process'}")
+            outcome = "ended" if ended else "does not end: a device hangs its process"
+            _log.info("preflight %s %s", process.session, outcome)
 
 
 async def _host_facts(command: Sequence[str]) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any
 
 from fencing.acquisition.handle import label_of
@@ -18,6 +19,8 @@ from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirrored import MirroredDisk
+
+_log = logging.getLogger(__name__)
 
 STILL_RECLAIMING = "clients are still coming back from the last move: try again in some seconds"
 
@@ -57,7 +60,7 @@ async def carry_out(wanted: VolumeChange, volumes: Inventory) -> dict[str, Any]:
         raise HaError(f"volume {failed}") from failed
     except (FencingError, HandleLost, OSError) as failed:
         raise HaError(f"volume {wanted.volume}: {failed}") from failed
-    volumes.log(f"volume={wanted.volume} changed: {result or wanted.settings()}")
+    _log.info("volume=%s changed: %s", wanted.volume, result or wanted.settings())
     volumes.changed()
     return result
 

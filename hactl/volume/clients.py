@@ -14,6 +14,7 @@ Rules:
 
 from __future__ import annotations
 
+import logging
 import time
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -28,6 +29,8 @@ from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import SERVED, VolumePhase
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.options import Agent
+
+_log = logging.getLogger(__name__)
 
 LOOK_EVERY_S = 0.3
 ASK_AGAIN_S = 10.0
@@ -60,9 +63,7 @@ class Clients:
         name = client.encode("latin-1")
         done = await each.runtime.executor.on_service(lambda service: service.clients.evict(name, silent_s))
         if done:
-            self.background.log(
-                f"volume={each.label.volume} client {client!r} is dead, {why}: what it had locked is free"
-            )
+            _log.info("volume=%s client %r is dead, %s: what it had locked is free", each.label.volume, client, why)
         return done
 
     async def find_dead(self) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field, replace
@@ -28,7 +29,6 @@ from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import ORDER_NONE, OrderNumber, VolumeReport
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
-from hactl.journal import WARNING
 from hactl.volume import state_machine
 from hactl.volume.executor import Executor
 from hactl.volume.gate import GateKeeper
@@ -49,6 +49,8 @@ from hactl.volume.storage.service_spec import service_settings, service_spec
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import HostClock, Timeline
 
+_log = logging.getLogger(__name__)
+
 TEND_EVERY_S = 2.0
 SCAN_EVERY_S = 5.0
 TAKING = frozenset({VolumePhase.MOUNTING, VolumePhase.EXPORTING, VolumePhase.WAITING})
@@ -68,7 +70,6 @@ class Inventory:
     state_check: StateCheck
     gate: GateKeeper
     clock: HostClock
-    log: Callable[[str], None]
     changed: Callable[[], None]
     finished: Callable[[Takeover], None]
     found: Callable[[str, VolumeRuntime], None]
@@ -102,7 +103,7 @@ class Inventory:
             label = replace(held.label, volume=name)
             luns = LunSet(label=label, devices=lun_sets.devices_of(label, listed))
             if luns.gone and label.stack != MIRROR:
-                self.log(f"volume={name} was held by this node, and is not adopted: {luns.gone}")
+                _log.info("volume=%s was held by this node, and is not adopted: %s", name, luns.gone)
                 continue
             for disk in listed:
                 if disk.wwid in luns.devices:
@@ -147,7 +148,7 @@ class Inventory:
                 self._add(luns, before)
         for name, each in list(self.seen.items()):
             if each.label.volume_uuid in self._removed - ours.keys() and not each.runtime.machine.holding:
-                self.log(f"volume={name} was removed")
+                _log.info("volume=%s was removed", name)
                 self._drop(each)
                 self.changed()
             else:
@@ -191,7 +192,7 @@ class Inventory:
     def _log_unusable(self, unusable: dict[str, str]) -> None:
         for device, why in unusable.items():
             if self.unusable.get(device) != why:
-                self.log(f"{WARNING}device={device}: {why}")
+                _log.warning("device=%s: %s", device, why)
         self.unusable = unusable
 
     def _refresh(self, each: LocalVolume, luns: LunSet | None, rivals: list[LunSet]) -> None:
@@ -213,7 +214,7 @@ class Inventory:
         if label.volume == each.label.volume:
             each.label = label
         elif label.volume not in self.seen:
-            self.log(f"volume={each.label.volume} is called {label.volume} now")
+            _log.info("volume=%s is called %s now", each.label.volume, label.volume)
             del self.seen[each.label.volume]
             each.label, self.seen[label.volume] = label, each
             self.found(label.volume, each.runtime)
@@ -232,17 +233,18 @@ class Inventory:
         if known is not None:
             if known.label.volume_uuid == label.volume_uuid:
                 order = known.runtime.machine.order  # an older one may still be known for its new name
-            self.log(f"volume={label.volume} on {luns.describe()} was {known.runtime.name} on {known.luns.describe()}")
+            before = f"{known.runtime.name} on {known.luns.describe()}"
+            _log.info("volume=%s on %s was %s", label.volume, luns.describe(), before)
             self._drop(known)
         try:
             each = self._make(luns, order)
         except Exception as wrong:
-            self.log(f"volume={label.volume} device={luns.describe()} cannot be used: {wrong}")
+            _log.info("volume=%s device=%s cannot be used: %s", label.volume, luns.describe(), wrong)
             self.unusable[luns.describe()] = str(wrong)
             return
         self.seen[label.volume] = each
         found = some(tuple(luns.devices))
-        self.log(f"volume={label.volume} found on {luns.describe()} ({found}), epoch={label.epoch}")
+        _log.info("volume=%s found on %s (%s), epoch=%s", label.volume, luns.describe(), found, label.epoch)
         held = self.records.held().get(label.volume)
         if held is not None and held.label.volume_uuid == label.volume_uuid:
             each.runtime.machine, runs = state_machine.adopting(
@@ -262,7 +264,6 @@ class Inventory:
 
     def _make(self, luns: LunSet, order: OrderNumber) -> LocalVolume:
         label = luns.label
-        loop = asyncio.get_running_loop()
 
         def newest() -> Label:
             handle = each.disk.handle
@@ -283,7 +284,7 @@ class Inventory:
 
         def service() -> VolumeService:
             named, lifetime_s = replace(newest(), volume=label.volume), self.config.cluster.timing.gate_lifetime_s
-            return VolumeService(service_spec(mirror if mirrored else luns, named, lifetime_s, self.log))
+            return VolumeService(service_spec(mirror if mirrored else luns, named, lifetime_s))
 
         def changed() -> None:
             each.monitor.follow_phase()
@@ -296,7 +297,6 @@ class Inventory:
             records=self.records,
             machine=lambda: each.runtime.machine,
             clock=self.clock,
-            log=lambda text: loop.call_soon_threadsafe(self.log, text),
         )
         runtime = VolumeRuntime(
             machine=state_machine.Volume(
@@ -313,7 +313,6 @@ class Inventory:
                 timeline=Timeline(node=self.config.me, clock=self.clock),
             ),
             background=self.background,
-            log=self.log,
             changed=changed,
             finished=self.finished,
             handle=lambda: each.key_and_epoch(),
@@ -364,7 +363,7 @@ class Inventory:
             if not retired():
                 return
             for address in await asyncio.get_running_loop().run_in_executor(self._paths_thread, bring_back):
-                self.log(f"path={address}: its transport is up again, scanned for it")
+                _log.info("path=%s: its transport is up again, scanned for it", address)
 
     async def count_paths(self) -> None:
         """What the kernel says of them; no disk is asked."""
@@ -376,7 +375,8 @@ class Inventory:
             if each.paths != before:
                 self.changed()
                 if each.paths.trouble != before.trouble:
-                    self.log(f"volume={each.label.volume} {each.paths.trouble or 'all paths to its disks work again'}")
+                    news = each.paths.trouble or "all paths to its disks work again"
+                    _log.info("volume=%s %s", each.label.volume, news)
 
     def condition(self) -> dict[str, dict[str, Any]]:
         """Of each volume, for the metrics: its paths as (working, lost); its mirror's disks and its file system only
@@ -445,7 +445,7 @@ class Inventory:
         before = each.change.describe()
         await each.change.go_on()
         if (now := each.change.describe()) != before:
-            self.log(f"volume={each.label.volume} {now or 'its LUNs are as they were wanted'}")
+            _log.info("volume=%s %s", each.label.volume, now or "its LUNs are as they were wanted")
             self.changed()
 
     async def note_snapshots(self, each: LocalVolume, there: bool) -> None:

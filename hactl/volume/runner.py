@@ -8,14 +8,13 @@ message and nothing else.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from hactl.background import Background
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
-from hactl.journal import CRITICAL, ERROR, INFO, NOTICE
 from hactl.volume import state_machine
 from hactl.volume.executor import Executor
 from hactl.volume.health.backoff import Backoff
@@ -31,8 +30,11 @@ from hactl.volume.state_machine import (
     VolumePhase,
     VolumeStep,
 )
+from nodewatch._host import NOTICE
 
-PRIORITIES = {VolumePhase.SERVING: NOTICE, VolumePhase.SUSPENDED: ERROR, VolumePhase.STUCK: ERROR}
+_log = logging.getLogger(__name__)
+
+PRIORITIES = {VolumePhase.SERVING: NOTICE, VolumePhase.SUSPENDED: logging.ERROR, VolumePhase.STUCK: logging.ERROR}
 """Of the line that says that a volume entered that phase."""
 VOLUME_STEPS = frozenset({VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT, VolumeStep.RESET, VolumeStep.OPEN})
 """A failure of these steps is likely to recur, so it counts for the back-off."""
@@ -45,7 +47,6 @@ class VolumeRuntime:
     machine: Volume
     executor: Executor
     background: Background
-    log: Callable[[str], None]
     changed: Callable[[], None]
     """Called after every transition, before the steps that it started begin."""
     finished: Callable[[Takeover], None]
@@ -146,8 +147,7 @@ class VolumeRuntime:
             self._unrecorded = False
         except OSError as failed:
             self._unrecorded = True
-            line = f"volume={self.name} the order to leave it cannot be recorded: {failed}"
-            self._observe(lambda: self.log(line))
+            _log.info("volume=%s the order to leave it cannot be recorded: %s", self.name, failed)
 
     def wake(self) -> None:
         """Node watch opened the address again by itself: neighbours and clients must learn of it."""
@@ -157,7 +157,7 @@ class VolumeRuntime:
         try:
             await self.executor.on_service(lambda service: service.wake_clients())
         except Exception as failed:
-            self.log(f"volume={self.name} the address is back, but clients were not notified: {failed}")
+            _log.info("volume=%s the address is back, but clients were not notified: %s", self.name, failed)
 
     def launch(self, run: RunStep) -> None:
         self.background.start(self._run(run))
@@ -190,7 +190,7 @@ class VolumeRuntime:
         after = self.machine
         broken = state_machine.check(after)
         if broken:
-            self._observe(lambda: self.log(f"{CRITICAL}volume={self.name} INVARIANT BROKEN: {'; '.join(broken)}"))
+            self._observe(lambda: _log.critical("volume=%s INVARIANT BROKEN: %s", self.name, "; ".join(broken)))
         if (after.phase, after.failure, after.order) == (before.phase, before.failure, before.order):
             return
         if after.phase is not before.phase:
@@ -203,21 +203,19 @@ class VolumeRuntime:
         try:
             observer()
         except Exception as failed:
-            with contextlib.suppress(Exception):
-                self.log(f"volume={self.name} not recorded (the volume itself is not affected): {failed}")
+            _log.info("volume=%s not recorded (the volume itself is not affected): %s", self.name, failed)
 
     def _log_transition(self, before: Volume, after: Volume, event: VolumeEvent) -> None:
         if before.phase is VolumePhase.LEAVING and after.phase is VolumePhase.STANDBY:
-            self.log(f"volume={self.name} left: {self.executor.timeline.left}")
+            _log.info("volume=%s left: %s", self.name, self.executor.timeline.left)
         key, epoch = self.handle()
         step = getattr(event, "step", None)
         cause = type(event).__name__ + (f"({step})" if step else "")
         if after.failure != before.failure:
             cause = after.failure
-        level = PRIORITIES.get(after.phase, INFO)
-        self.log(
-            f"{level}volume={self.name} epoch={epoch} key=0x{key:016x} {before.phase}->{after.phase} cause={cause!r}"
-        )
+        level = PRIORITIES.get(after.phase, logging.INFO)
+        line = "volume=%s epoch=%s key=0x%016x %s->%s cause=%r"
+        _log.log(level, line, self.name, epoch, key, before.phase, after.phase, cause, extra={"event": after.phase})
 
     def _finish_takeover(self, after: Volume) -> None:
         timeline = self.executor.timeline

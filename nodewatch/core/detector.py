@@ -28,7 +28,7 @@ def hear_again(state: State, peer: Peer) -> None:
     """An authentic message of a peer that was not alive."""
     if not peer.departed and not absent(state, peer):
         before, peer.overdue = peer.condition, False
-        state.announce_of(peer, f"{before}->alive")
+        state.announce_of(peer, f"{before}->alive", event="alive")
 
 
 def take_goodbye(state: State, peer: Peer) -> None:
@@ -36,7 +36,7 @@ def take_goodbye(state: State, peer: Peer) -> None:
     if not peer.departed:
         peer.departed = peer.overdue = True
         state.urgent = True
-        state.log(f"node={peer.config.name} alive->overdue cause=goodbye")
+        state.log_of(peer, "alive->overdue cause=goodbye", event="overdue")
 
 
 def take_group(state: State, event: ev.GroupChanged) -> None:
@@ -48,7 +48,7 @@ def take_group(state: State, event: ev.GroupChanged) -> None:
     for peer in state.peers.values():
         if peer.alive and absent(state, peer):
             peer.overdue = True
-            state.log(f"node={peer.config.name} alive->overdue cause=left corosync's group")
+            state.log_of(peer, "alive->overdue cause=left corosync's group", event="overdue")
 
 
 def find_overdue(state: State) -> None:
@@ -60,14 +60,14 @@ def find_overdue(state: State) -> None:
         silence_ms = peer.silent_ms(now)
         if silence_ms is not None and not peer.overdue and silence_ms >= peer.limit_ms(state.liveness.overdue_ms):
             peer.overdue = True
-            state.announce_of(peer, f"alive->overdue cause=silence of {silence_ms} ms")
+            state.announce_of(peer, f"alive->overdue cause=silence of {silence_ms} ms", event="overdue")
 
 
 def follow_voters(state: State, peer: Peer) -> None:
     """The peer is revoked. If it is not watched here, and no voter hears it, its own silence is not waited for."""
     if not peer.watched and peer.alive and peer.number not in heard_by(state):
         peer.overdue = True
-        state.announce_of(peer, "alive->overdue cause=no voter hears it")
+        state.announce_of(peer, "alive->overdue cause=no voter hears it", event="overdue")
 
 
 def heard_by(state: State) -> dict[int, tuple[str, ...]]:

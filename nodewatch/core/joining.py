@@ -21,7 +21,7 @@ def take_status(state: State, peer: Peer, before: NodeStatus | None) -> None:
         state.revocation.table.forget(peer.number)
         state.membership.forget(peer.number)
         if state.has_state:
-            state.log(f"node={name} has no state: it grants nothing yet")
+            state.log(f"node={name} has no state: it grants nothing yet", node=name)
     if peer.my_entry is not None and peer.my_entry.flags & EntryFlag.WENT_BACK:
         if state.consensus.rejoin is None:
             state.log(f"this node's state is older than what it reported to {name}: was it restored?", serious=True)

@@ -76,7 +76,7 @@ def look(state: State, stall_ms: int) -> None:
 
 def _disturb(state: State, why: str) -> None:
     if state.liveness.quick:
-        state.log(f"pace quick->patient cause={why}")
+        state.log(f"pace quick->patient cause={why}", event="patient")
         state.urgent = True
     # Leases begin with a late acknowledgement: a process that has just started need not wait as long.
     # Never sooner than R11 allows, which `calm_from_ms` begins with.

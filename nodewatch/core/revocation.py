@@ -144,7 +144,7 @@ def _hears_few(state: State, silent: Peer) -> bool:
 
 
 def _report(state: State, number: int, what: str) -> None:
-    state.announce(f"node={state.name(number)} {what} term={state.revocation.table.term}")
+    state.announce(f"node={state.name(number)} {what} term={state.revocation.table.term}", node=state.name(number))
 
 
 # --- every node's part ------------------------------------------------------------------------------------------------

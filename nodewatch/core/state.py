@@ -259,23 +259,26 @@ class State:
         self.effects.clear()
         return effects
 
-    def log(self, text: str, serious: bool = False) -> None:
-        self.effects.append(ev.Log(text=text, serious=serious))
+    def log(self, text: str, serious: bool = False, **fields: object) -> None:
+        self.effects.append(ev.Log(text=text, serious=serious, fields=fields))
+
+    def log_of(self, peer: Peer, text: str, serious: bool = False, **fields: object) -> None:
+        self.log(f"node={peer.config.name} {text}", serious, node=peer.config.name, **fields)
 
     def lose_messages(self, count: int) -> None:
         """So many messages to another hactld were not delivered."""
         if count:
             self.admission.drops[UNDELIVERED] += count
 
-    def announce(self, text: str = "", serious: bool = False) -> None:
+    def announce(self, text: str = "", serious: bool = False, **fields: object) -> None:
         """Something changed that peers and hactld wait for; `text` is for the log."""
         self.unsettled = self.urgent = self.changed = True
         if text:
-            self.log(text, serious)
+            self.log(text, serious, **fields)
 
-    def announce_of(self, peer: Peer, text: str) -> None:
+    def announce_of(self, peer: Peer, text: str, **fields: object) -> None:
         """Nobody waits for what one non-voter finds of another."""
         self.changed = True
-        self.log(f"node={peer.config.name} {text}")
+        self.log_of(peer, text, False, **fields)
         if peer.watched:
             self.announce()

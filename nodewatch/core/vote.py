@@ -41,7 +41,8 @@ def take(state: State, event: ev.WitnessRead | ev.Raced | ev.WitnessChecked | ev
         case ev.WitnessChecked():
             if arbitration.gone(event.epoch, now):
                 state.effects.append(ev.WatchWitness(epoch=0))
-                state.announce(f"witness using->lost cause=the claim of epoch {event.epoch} is gone", serious=True)
+                line = f"witness using->lost cause=the claim of epoch {event.epoch} is gone"
+                state.announce(line, serious=True, event="lost")
         case ev.WitnessForced():
             _force(state)
 
@@ -59,7 +60,7 @@ def _take_outcome(state: State, event: ev.Raced) -> None:
         arbitration.not_won(event.id, now)
     late = "" if arbitration.phase != before else ", too late: not used"
     line = f"witness {before}->{arbitration.phase} cause={event.outcome} epoch={event.epoch} {event.why}{late}"
-    state.announce(line.rstrip(), serious=event.outcome != "won")
+    state.announce(line.rstrip(), serious=event.outcome != "won", event=arbitration.phase, epoch=event.epoch)
 
 
 def _force(state: State) -> None:
@@ -117,7 +118,8 @@ def settle(state: State) -> None:
             state.effects.append(ev.WatchWitness(epoch=0))
         waits = f" waits_for={arbitration.waits_for}" if arbitration.waits_for else ""
         change = arbitration.phase if before[0] == arbitration.phase else f"{before[0]}->{arbitration.phase}"
-        state.announce(f"witness {change} nodes={len(heard) + 1}{waits}", serious=bool(waits))
+        entered = None if before[0] == arbitration.phase else arbitration.phase
+        state.announce(f"witness {change} nodes={len(heard) + 1}{waits}", serious=bool(waits), event=entered)
     if _in_order(state, heard):
         arbitration.remember(now)
     if arbitration.uses and arbitration.checked_ms is not None and state.leads:
@@ -133,7 +135,8 @@ def resume(state: State) -> None:
 def _race(state: State, call: RaceCall) -> None:
     state.effects.append(call)
     expected = " ".join(f"{wwid}={epoch}" for wwid, epoch in call.expected.items())
-    state.announce(f"witness idle->racing {'FORCED' if call.forced else f'expected {expected}'}", serious=call.forced)
+    how = "FORCED" if call.forced else f"expected {expected}"
+    state.announce(f"witness idle->racing {how}", serious=call.forced, event="racing")
 
 
 def _situation(state: State, heard: list[Peer]) -> Situation:

@@ -291,7 +291,7 @@ def _look_at_daemon(state: State) -> None:
     if status != state.daemon.status:
         change = f"{state.daemon.status.name.lower()}->{status.name.lower()}"
         state.daemon.status = status
-        state.announce(f"hactld {change}", serious=status == DaemonStatus.HUNG)
+        state.announce(f"hactld {change}", serious=status == DaemonStatus.HUNG, event=status.name.lower())
         if status == DaemonStatus.OK:
             vote.resume(state)
 
@@ -335,7 +335,8 @@ def _elect(state: State) -> None:
     if (after.term, after.role, after.leader) != (before.term, before.role, before.leader):
         state.changed = True
         was = "" if after.role == before.role else f"{before.role.label}->"
-        state.log(f"term={after.term} role={was}{after.role.label} leader={state.name(after.leader) or 'none'}")
+        line = f"term={after.term} role={was}{after.role.label} leader={state.name(after.leader) or 'none'}"
+        state.log(line, event=after.role.label if was else None)
     if after.rivals - before.rivals:
         state.log(f"INVARIANT BROKEN: {sorted(after.rivals)} also lead term {after.term}", serious=True)
 

@@ -9,13 +9,16 @@ deadline decides. Only this process has that memory, so hactld cannot open such 
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import select
 import socket
 import struct
 
-from nodewatch._host import clock_ms, log
+from nodewatch._host import clock_ms
 from nodewatch.lease._filter import Deadline
+
+_log = logging.getLogger(__name__)
 
 _NLMSGHDR = struct.Struct("=LHHLL")
 _NLMSG_ERROR = 2
@@ -191,7 +194,7 @@ class HeldGates:
                 gate.release()
                 raise
             if error:
-                log(f"volume={volume} its address closes by lifetime, not by filter: {os.strerror(error)}", True)
+                _log.warning("volume=%s its address closes by lifetime, not by filter: %s", volume, os.strerror(error))
         self.release(volume)
         self._gates[volume] = gate
         return gate.exact
@@ -216,7 +219,7 @@ class HeldGates:
         if error != gate.last_error:
             gate.last_error = error
             outcome = f"not renewed: {os.strerror(error)}" if error else "renewed again"
-            log(f"volume={volume} gate {outcome}", bool(error))
+            _log.log(logging.WARNING if error else logging.INFO, "volume=%s gate %s", volume, outcome)
         return error
 
     def refuse(self, volumes: tuple[str, ...]) -> None:
@@ -224,7 +227,7 @@ class HeldGates:
             gate = self._gates.get(volume)
             error = 0 if gate is None else gate.refuse()
             if error:
-                log(f"volume={volume} requests not held back before its gate closes: {os.strerror(error)}", True)
+                _log.warning("volume=%s requests not held back before its gate closes: %s", volume, os.strerror(error))
 
     def close(self, volumes: tuple[str, ...]) -> dict[str, bool]:
         """Which are surely closed."""
@@ -234,6 +237,7 @@ class HeldGates:
             error = 0 if gate is None else gate.close()
             results[volume] = not error
             if gate is not None and (not error or error != gate.last_error):
-                log(f"volume={volume} gate {f'not closed: {os.strerror(error)}' if error else 'closed'}", bool(error))
+                outcome = f"not closed: {os.strerror(error)}" if error else "closed"
+                _log.log(logging.WARNING if error else logging.INFO, "volume=%s gate %s", volume, outcome)
                 gate.last_error = error
         return results

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import logging
 import os
 import struct
 from pathlib import Path
 
-from nodewatch._host import clock_ms, log
+from nodewatch._host import clock_ms
 from nodewatch.config.cluster import ClusterConfig
+
+_log = logging.getLogger(__name__)
 
 INFO = struct.Struct("=II32s")
 """struct watchdog_info: options, firmware_version, identity."""
@@ -103,7 +106,7 @@ class HostWatchdog:
             )
         self._device = device
         self._mark.touch()
-        log(f"watchdog {path} ({device.identity}) armed: {device.timeout_s} s")
+        _log.info("watchdog %s (%s) armed: %s s", path, device.identity, device.timeout_s)
 
     def pat(self, not_after_ms: int | None) -> None:
         if not_after_ms is not None and clock_ms() >= not_after_ms:
@@ -114,7 +117,7 @@ class HostWatchdog:
             if self._device is not None:
                 self._device.pat()
         except (WatchdogUnusable, OSError) as error:
-            log(f"watchdog not patted: {error}", serious=True)
+            _log.warning("watchdog not patted: %s", error)
 
     def disarm(self) -> None:
         if self._device is not None:

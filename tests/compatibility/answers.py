@@ -59,7 +59,7 @@ class SimulatedSocket:
         """Returns the requests with one reply, and those with a stream of replies."""
         with patch("hactl.api.handlers.Api") as api:
             api.return_value.listen = lambda path: asyncio.sleep(0)
-            self._wait(daemon, Handlers(daemon.node).listen(None))
+            self._wait(daemon, Handlers(daemon.node, daemon.recent_log).listen(None))
         return api.call_args.args[:2]
 
     def ask(self, verb, **args):

@@ -14,7 +14,7 @@ class PromptFiles(FileThread):
     """Runs each call at once, without a thread or an event loop."""
 
     def __init__(self) -> None:
-        super().__init__(print)
+        super().__init__()
 
     def write(self, what: str, call: Callable[[], object]) -> None:
         call()

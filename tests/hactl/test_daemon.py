@@ -117,7 +117,7 @@ async def run(self):
     for _ in range(5000):
         logging.getLogger("fs.address._defence").warning("volume=%s again", "v1")
 
-_host._JOURNAL = sys.argv.pop()
+_host.JOURNAL = sys.argv.pop()
 os.environ["JOURNAL_STREAM"] = f"{os.fstat(2).st_dev}:{os.fstat(2).st_ino}"
 daemon.load = lambda path: SimpleNamespace(me="n1", votes_only=())
 daemon.Hactld.__init__, daemon.Hactld.run = lambda *args, **more: None, run

@@ -12,14 +12,13 @@ from hactl.errors import HaError
 from hactl.file_thread import FileThread
 
 
-def test_writes_to_a_disk_that_hangs_wait_in_order_and_only_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_to_a_disk_that_hangs_wait_in_order_and_only_so_many(monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     monkeypatch.setattr(file_thread, "WAITING_MAX", 4)
     monkeypatch.setattr(file_thread, "ANSWER_S", 0.05)
     answers, written = threading.Event(), list[int]()
-    log: list[str] = []
 
     async def go() -> None:
-        files = FileThread(log.append)
+        files = FileThread()
         files.write("nothing", answers.wait)
         for number in range(2):
             files.write(f"line {number}", lambda number=number: written.append(number))  # type: ignore[misc]
@@ -35,16 +34,15 @@ def test_writes_to_a_disk_that_hangs_wait_in_order_and_only_so_many(monkeypatch:
 
     asyncio.run(go())
     assert written == [0, 1, 2]
-    assert log == ["<4>line 3 not written: 4 reads and writes wait for a disk that does not answer"]
+    assert caplog.messages == ["line 3 not written: 4 reads and writes wait for a disk that does not answer"]
 
 
-def test_a_write_that_fails_is_logged_and_the_next_one_is_done() -> None:
-    log: list[str] = []
+def test_a_write_that_fails_is_logged_and_the_next_one_is_done(caplog) -> None:
 
     async def go() -> int:
-        files = FileThread(log.append)
+        files = FileThread()
         files.write("a line", lambda: 1 // 0)
         return await files.result(lambda: 5)
 
     assert asyncio.run(go()) == 5
-    assert log == ["<4>a line not written: integer division or modulo by zero"]
+    assert caplog.messages == ["a line not written: integer division or modulo by zero"]

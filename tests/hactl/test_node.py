@@ -27,7 +27,7 @@ def taker(tmp_path):
         cluster = replace(cluster, fencing=replace(cluster.fencing, distrust=distrust))
         paths = Paths(config=tmp_path / "hactl.toml", stable=tmp_path, boot=tmp_path)
         clock = HostClock(monotonic_s=time.monotonic, unix_ms=time.time, pause_s=time.sleep)
-        node = Node(Config(cluster=cluster, me="n1", number=1), paths, clock, print)
+        node = Node(Config(cluster=cluster, me="n1", number=1), paths, clock)
         node.nodewatch.view = VIEW
         node.gate = Mock(leased=AsyncMock(return_value=False))
         label = SimpleNamespace(risk=risk, volume_uuid="u")

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import zlib
 from collections.abc import Container, Iterator
 from dataclasses import replace
@@ -287,7 +288,7 @@ class NoApi:
 class NoNotices:
     """Only NVMe disks send notices; the simulated ones are SCSI."""
 
-    def __init__(self, runtimes: object, log: object) -> None:
+    def __init__(self, runtimes: object) -> None:
         pass
 
     def open(self) -> None:
@@ -295,6 +296,21 @@ class NoNotices:
 
     def close(self) -> None:
         pass
+
+
+class StoryHandler(logging.Handler):
+    """Writes the log of the hactld that runs into the story."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self._world = world
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if (process := self._world.current) is not None:
+            self._world.note(process.host.name, f"hactld {record.getMessage()}")
+            process.host.daemon.recent_log.handle(record)
+        if record.levelno >= logging.CRITICAL:
+            self._world.fail(f"{process.host.name}: {record.getMessage()}")
 
 
 @contextlib.contextmanager
@@ -318,7 +334,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.daemon.boot_id": lambda: str(process().host.boots),
             "hactl.node.Records": SimRecords,
             "hactl.node.History": SimHistory,
-            "hactl.daemon.Handlers": lambda node: NoApi(process().host.daemon),
+            "hactl.daemon.Handlers": lambda node, recent_log: NoApi(process().host.daemon),
             "hactl.volume.record.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
@@ -331,6 +347,9 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.storage.service_spec.partition": lambda device, number: device,
         }.items():
             stack.enter_context(patch(target, stand_in))
+        log = logging.getLogger("hactl")
+        log.setLevel(logging.INFO)
+        stack.enter_context(patch.multiple(log, handlers=[StoryHandler(world)], propagate=False))
         try:
             yield
         finally:

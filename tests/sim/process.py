@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from hactl.api.recent_log import RecentLog
 from hactl.config.settings import Paths
 from hactl.daemon import Hactld
 from hactl.errors import HaError
@@ -480,6 +481,7 @@ class DaemonProcess(Process):
         super().__init__(host)
         self.loop: VirtualLoop | None = None
         self.node: Node | None = None
+        self.recent_log = RecentLog()
         self.link: Link | None = None
         self.listening = False
         """Its socket for administrators is open."""
@@ -517,7 +519,7 @@ class DaemonProcess(Process):
                 boot=SimPath(host.files, "/run/hactl"),  # type: ignore[arg-type]
             ),
             HostClock(monotonic_s=lambda: host.clock() / 1000, unix_ms=host.wall_ms, pause_s=self._pause_s),
-            self._log,
+            self.recent_log,
         )
         self.node = hactld.node
         self._tasks = [loop.create_task(self._main(hactld))]
@@ -560,8 +562,3 @@ class DaemonProcess(Process):
 
     def note(self, text: str) -> None:
         self.world.note(self.host.name, f"hactld {text}")
-
-    def _log(self, text: str) -> None:
-        self.note(text)
-        if "INVARIANT BROKEN" in text:
-            self.world.fail(f"{self.host.name}: {text}")

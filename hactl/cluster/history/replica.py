@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from hactl.cluster.history.store import History, log_line
+from hactl.cluster.history.store import History
 from hactl.cluster.messages import HistoryQuery, HistoryState, Message, TakeoverFinished
-from hactl.journal import WARNING
+from nodewatch._host import FIELDS, NOTICE
 from nodewatch.ipc.view import View
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -18,7 +21,6 @@ class HistoryReplica:
 
     history: History
     send: Callable[[str, Message], None]
-    log: Callable[[str], None]
     unix_ms: Callable[[], float]
     count: Callable[[Mapping[str, Any]], None]
     """Receives each entry that was made just now, on any node."""
@@ -28,10 +30,10 @@ class HistoryReplica:
     def record(self, kind: str, body: Mapping[str, Any]) -> None:
         """Adds an entry to the history of every node, and to the log of this one."""
         entry = self.history.make(kind, body, self.unix_ms())
-        self.log(log_line(entry))
+        _log_entry(entry)
         self.count(entry)
         if not self.history.add(entry):
-            self.log(f"{WARNING}the history refused this node's own entry; please report it: {entry!r:.500}")
+            _log.warning("the history refused this node's own entry; please report it: %.500r", entry)
         self.send("*", TakeoverFinished(takeover=entry))
 
     def heard(self, node: str, state: HistoryState) -> None:
@@ -59,3 +61,13 @@ class HistoryReplica:
         if others:
             self._queries += 1
             self.send(others[self._queries % len(others)], HistoryQuery(known=self.history.known()))
+
+
+def _log_entry(entry: Mapping[str, Any]) -> None:
+    """Steps and dates are only in `hactl history`."""
+    left_out = ("kind", "number", "unix_ms", "steps")
+    words = (f"{name}={value}" for name, value in entry.items() if name not in left_out and value not in ("", None))
+    failed, gone = entry.get("verdict") == "failed", entry.get("state") in ("lost", "revoked", "stopped")
+    level = logging.ERROR if failed else logging.WARNING if gone else NOTICE
+    fields = {name: entry[name] for name in FIELDS if name in entry}
+    _log.log(level, "event=%s %s", entry["kind"], " ".join(words), extra=fields)

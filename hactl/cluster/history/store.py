@@ -30,7 +30,6 @@ from fs._atomic_file import write_atomic
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import HistoryState
 from hactl.file_thread import FileThread
-from hactl.journal import ERROR, NOTICE, WARNING
 from hactl.protocol.history import TimedStep
 from nodewatch.decode import FromAnyRelease, structure
 from nodewatch.ipc.view import View
@@ -96,16 +95,6 @@ class _TakeoverEntry(_Entry):
     key: str
     verdict: str
     steps: tuple[_Step, ...]
-
-
-def log_line(entry: Mapping[str, Any]) -> str:
-    """With its priority. Steps and dates are in `hactl history`."""
-    left_out = ("kind", "number", "unix_ms", "steps")
-    words = " ".join(
-        f"{name}={value}" for name, value in entry.items() if name not in left_out and value not in ("", None)
-    )
-    failed, gone = entry.get("verdict") == "failed", entry.get("state") in ("lost", "revoked", "stopped")
-    return f"{ERROR if failed else WARNING if gone else NOTICE}event={entry['kind']} {words}"
 
 
 def _begin_ms(takeover: dict[str, Any]) -> int:

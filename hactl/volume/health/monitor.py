@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter
 from dataclasses import dataclass, field
 
 from fs.health.faults import ServiceCheck, ServiceFault
-from hactl.journal import ERROR, NOTICE, WARNING
 from hactl.volume.health.verdict import REPORT_MS, Health, HealthVerdict
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
+from nodewatch._host import NOTICE
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -71,7 +74,7 @@ class HealthMonitor:
         if served and (not health.faults or health.verdict.fault is not None):
             self.checked = True
         if health.verdict != before:
-            self._log(before, health.verdict)
+            self._log_verdict(before, health.verdict)
         if health.connected != runtime.machine.connected:
             runtime.tick()
             runtime.feed(NetworkChanged(connected=health.connected, served_ms=health.healthy_ms))
@@ -97,19 +100,18 @@ class HealthMonitor:
         try:
             await self.runtime.executor.on_service(lambda service: service.restart_tracking())
         except Exception as error:
-            self.runtime.log(f"{ERROR}volume={self.runtime.name} client tracking was not restarted: {error}")
+            _log.error("volume=%s client tracking was not restarted: %s", self.runtime.name, error)
         else:
             self.repairs[ServiceFault.TRACKER] += 1
 
-    def _log(self, before: HealthVerdict, verdict: HealthVerdict) -> None:
-        subject = f"volume={self.runtime.name}"
+    def _log_verdict(self, before: HealthVerdict, verdict: HealthVerdict) -> None:
         if verdict.fault is None:
             if not before.repair:
-                self.runtime.log(f"{NOTICE}{subject} fault={before.fault} is no longer found")
+                _log.log(NOTICE, "volume=%s fault=%s is no longer found", self.runtime.name, before.fault)
             return
         action = ""
         if verdict.repair:
             action = "; repairing it"
         elif verdict.hand_over and self.runtime.machine.holding:
             action = "; the volume moves if another node is ready"
-        self.runtime.log(f"{WARNING}{subject} fault={verdict.fault}: {verdict.text}{action}")
+        _log.warning("volume=%s fault=%s: %s%s", self.runtime.name, verdict.fault, verdict.text, action)

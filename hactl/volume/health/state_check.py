@@ -4,11 +4,14 @@ it."""
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from hactl.volume.record import Records
+
+_log = logging.getLogger(__name__)
 
 EVERY_S = 5.0
 ANSWER_S = 3.0
@@ -20,7 +23,6 @@ class StateCheck:
     """Writes a small file to the state directory now and then. `changed` is called when the result changed."""
 
     records: Records
-    log: Callable[[str], None]
     changed: Callable[[], None]
     trouble: str = "not known yet whether the state directory takes writes"
     """Why this node can take no volume, "" = it can."""
@@ -58,6 +60,6 @@ class StateCheck:
     def _note(self, trouble: str) -> None:
         if trouble != self.trouble:
             if trouble:
-                self.log(f"this node can take no volume: {trouble}")
+                _log.info("this node can take no volume: %s", trouble)
             self.trouble = trouble
             self.changed()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -30,6 +31,8 @@ from hactl.volume.record import Held, Records
 from hactl.volume.state_machine import Volume
 from hactl.volume.timeline import HostClock
 
+_log = logging.getLogger(__name__)
+
 SETTLE_S = 15
 """How long a device gets to finish the writes of an old owner, where nothing shows their end
 (`fencing/acquisition/in_flight.py`). This is an assumption about storage, the only one of its kind: writes that a
@@ -54,7 +57,6 @@ class FencedDisk:
     records: Records
     machine: Callable[[], Volume]
     clock: HostClock
-    log: Callable[[str], object]
     handle: Handle | None = None
     answers: int = 0
     """Counts the answers of the disks to `acquire`, and its pauses."""
@@ -160,16 +162,12 @@ class FencedDisk:
         self._beside = {key: known.get(key, now_s) for key in strangers}
         for foreign in foreign_keys(strangers, self.identity.tag):
             if foreign not in known:
-                self.log(
-                    f"volume={self.volume} {describe_key(foreign)} is registered beside this node and may write "
-                    "the disk; find who uses it, and have that key unregistered"
-                )
+                line = "volume=%s %s is registered beside this node and may write the disk; %s"
+                _log.info(line, self.volume, describe_key(foreign), "find who uses it, and have that key unregistered")
         lasting = [key for key, since_s in self._beside.items() if now_s - since_s >= TAKEOVER_S]
         for key in map(Key.parse, handles.expel(handle, lasting)):
-            self.log(
-                f"volume={self.volume} key={key} node={key.node} epoch={key.epoch} was registered beside this node "
-                "and could write the disk (a command that arrived late?): removed"
-            )
+            what = "was registered beside this node and could write the disk (a command that arrived late?): removed"
+            _log.info("volume=%s key=%s node=%s epoch=%s %s", self.volume, key, key.node, key.epoch, what)
 
     def _held(self) -> Held:
         held = self.records.held().get(self.volume)

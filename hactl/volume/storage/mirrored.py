@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -28,10 +29,12 @@ from fs.mount._mirror import MirrorDevice
 from fs.mount.mirror import CopyProgress
 from fs.stack import KINDS
 from hactl.background import Background
-from hactl.journal import NOTICE, WARNING
 from hactl.volume.executor import Executor
 from hactl.volume.storage.fenced_disk import SETTLE_S, FencedDisk, HandleLost
 from hactl.volume.storage.keeper import MirrorKeeper
+from nodewatch._host import NOTICE
+
+_log = logging.getLogger(__name__)
 
 GUARD_EVERY_S = 0.1
 TEND_EVERY_S = 0.5
@@ -96,7 +99,7 @@ class MirroredDisk(FencedDisk):
             self.records.hold(self.volume, replace(held, label=label))
             for wwid, member in members.of(label).items():
                 if wwid not in members.having(held.label, MemberState(member.state)):
-                    self.log(f"{NOTICE}volume={self.volume} mirror: {wwid} is {member.state}")
+                    _log.log(NOTICE, "volume=%s mirror: %s is %s", self.volume, wwid, member.state)
 
     def _own(self, handle: MirrorHandle) -> None:
         self.handle = handle
@@ -134,7 +137,7 @@ class MirroredDisk(FencedDisk):
 
     def _log_unfenced(self, unfenced: dict[str, str]) -> None:
         for wwid, why in unfenced.items() - self._unfenced.items():
-            self.log(f"{WARNING}volume={self.volume} mirror: {wwid} cannot be taken yet: {why}")
+            _log.warning("volume=%s mirror: %s cannot be taken yet: %s", self.volume, wwid, why)
         self._unfenced = unfenced
 
     def _adopt(self) -> None:

@@ -7,6 +7,7 @@ host was disconnected) that comes by itself.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -15,6 +16,8 @@ from fencing.devices._nvme_host import FenceEvents, read_notifications
 from fencing.errors import FencingError
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import NoticeReceived
+
+_log = logging.getLogger(__name__)
 
 READS_MAX = 16
 """Controllers that are read at a time. A silent one keeps its thread, and never more than one."""
@@ -25,7 +28,6 @@ class NvmeNotices:
     """Runs on the event loop; what may block runs on a thread."""
 
     runtimes: Callable[[], Iterable[VolumeRuntime]]
-    log: Callable[[str], None]
     _events: FenceEvents | None = None
     _reading: dict[str, asyncio.Task[None]] = field(default_factory=dict)
     """By the name of the controller."""
@@ -36,7 +38,7 @@ class NvmeNotices:
         try:
             self._events = FenceEvents()
         except OSError as wrong:
-            self.log(f"no notices of NVMe reservations: {wrong}")
+            _log.info("no notices of NVMe reservations: %s", wrong)
             return
         asyncio.get_running_loop().add_reader(self._events.fileno(), self._ready)
 
@@ -50,7 +52,7 @@ class NvmeNotices:
         found = self._events.drain()
         if not found:
             return
-        self.log("verifying now: " + ", ".join(f"{name}: {why}" for name, why in sorted(found.items())))
+        _log.info("verifying now: %s", ", ".join(f"{name}: {why}" for name, why in sorted(found.items())))
         for runtime in self.runtimes():
             runtime.feed(NoticeReceived(now_ms=runtime.now_ms()))
         for name in found.keys() - self._reading.keys():
@@ -61,8 +63,8 @@ class NvmeNotices:
         try:
             reading = asyncio.get_running_loop().run_in_executor(self._threads, lambda: list(read_notifications(name)))
             for notice in await reading:
-                self.log(f"nvme={name} {notice}")
+                _log.info("nvme=%s %s", name, notice)
         except (FencingError, OSError) as wrong:
-            self.log(f"nvme={name} its reservation notices cannot be read: {wrong}")
+            _log.info("nvme=%s its reservation notices cannot be read: %s", name, wrong)
         finally:
             del self._reading[name]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import logging
 from dataclasses import replace
 
 from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET
@@ -15,12 +15,12 @@ from fs.nfs import grace
 from fs.stack import Stack
 from hactl.volume.storage.sets import LunSet
 
+_log = logging.getLogger(__name__)
+
 _RECORDS_BYTES = RECORDS_END - RECORDS_OFFSET
 
 
-def service_spec(
-    storage: LunSet | MirrorDevice, label: Label, gate_lifetime_s: int, log: Callable[[str], None]
-) -> VolumeSpec:
+def service_spec(storage: LunSet | MirrorDevice, label: Label, gate_lifetime_s: int) -> VolumeSpec:
     """May wait for a path. A label of e040837 may have an unsafe NFS lease or grace period, which is corrected."""
     if isinstance(storage, MirrorDevice):
         stack = Stack.of("", label.volume, label.volume_uuid, (storage.data,))
@@ -31,7 +31,8 @@ def service_spec(
         room = Room(label_partitions, RECORDS_OFFSET - LABEL_OFFSETS[0], _RECORDS_BYTES)
     lease_s, grace_s = grace.corrected(label.lease_s, label.grace_s)
     for violation in grace.violations(label.lease_s, label.grace_s):
-        log(f"volume={label.volume} its label: {violation}. Served with lease_s = {lease_s}, grace_s = {grace_s}")
+        line = "volume=%s its label: %s. Served with lease_s = %s, grace_s = %s"
+        _log.info(line, label.volume, violation, lease_s, grace_s)
     return VolumeSpec(
         name=label.volume,
         device=stack.device,

@@ -20,15 +20,13 @@ class Rig:
         self.sent: list[Assign] = []
         self.revoked: list[str] = []
         self.restored: list[str] = []
-        self.log: list[str] = []
         fencer = Fencer(
-            config=Fencing(), reset_after_ms=None, now_ms=lambda: 0, background=Background(print), changed=lambda: None
+            config=Fencing(), reset_after_ms=None, now_ms=lambda: 0, background=Background(), changed=lambda: None
         )
         self.leader = Leader(
             revoke=self.revoked.append,
             restore=self.restored.append,
             send=self.sent.append,
-            log=self.log.append,
             fencer=fencer,
         )
 
@@ -63,12 +61,12 @@ def test_the_next_leader_goes_on_keeping_out_a_fenced_node() -> None:
     assert rig.sent[-1].kept_out == ("n1",)
 
 
-def test_that_a_node_is_restored_is_logged_once_however_often_node_watch_is_asked() -> None:
+def test_that_a_node_is_restored_is_logged_once_however_often_node_watch_is_asked(caplog) -> None:
     rig = Rig()
     back = {**SERVED, "n3": node(revoked=True, confirmed=True)}
     for _ in range(3):
         rig.leader.decide(facts(**back))
-    assert rig.restored == ["n3"] * 3 and sum("restored" in line for line in rig.log) == 1
+    assert rig.restored == ["n3"] * 3 and sum("restored" in line for line in caplog.messages) == 1
 
 
 def test_a_command_takes_effect_at_once_and_a_wrong_one_changes_nothing() -> None:

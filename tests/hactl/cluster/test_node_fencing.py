@@ -36,7 +36,7 @@ class Rig:
             config=CONFIG,
             reset_after_ms=30_000,
             now_ms=lambda: self.now_ms,
-            background=Background(print),
+            background=Background(),
             changed=lambda: None,
         )
         monkeypatch.setattr(_fence_agent, "switch", self._switch)

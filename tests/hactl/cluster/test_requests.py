@@ -24,7 +24,6 @@ class Net:
         self.sent: list[str] = []
         self.done: list[str] = []
         self.received: list[tuple[str, Message]] = []
-        self.log: list[str] = []
         self.nodes = {name: self._node(name) for name in ("n1", "n2")}
 
     def _node(self, name: str) -> Messenger:
@@ -34,7 +33,7 @@ class Net:
             nodewatch=nodewatch,
             receive=lambda sender, message: self.received.append((sender, message)),
             carry_out=self._carry_out,
-            background=Background(self.log.append),
+            background=Background(),
         )
 
     def _send(self, sender: str, to: str, body: dict[str, Any]) -> None:
@@ -86,14 +85,14 @@ def test_a_node_that_does_not_answer_is_an_unknown_outcome() -> None:
     play(scene)
 
 
-def test_other_messages_are_passed_on_and_what_is_not_understood_is_logged() -> None:
+def test_other_messages_are_passed_on_and_what_is_not_understood_is_logged(caplog) -> None:
     async def scene() -> None:
         net = Net()
         net.nodes["n1"].send("n2", Rescan())
         net.nodes["n2"].take("n1", {"kind": "Nonsense"})
         await asyncio.sleep(0.01)
         assert net.received == [("n1", Rescan())]
-        assert "message from n1 dropped" in net.log[0]
+        assert "message from n1 dropped" in caplog.messages[0]
 
     play(scene)
 

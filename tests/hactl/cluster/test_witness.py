@@ -72,7 +72,7 @@ class Bench:
             records=Records(path, path),
             tell=self.told[me].append,
             devices=lambda: {wwid: f"{me}:{wwid}" for wwid in self.seen},
-            background=Background(lambda line: None),
+            background=Background(),
             changed=lambda: None,
         )
 

@@ -45,7 +45,6 @@ class ShippedNode(ChangingNode):
             watch=self,
             send=self.send,
             taken=lambda config: None,
-            log=lambda line: self.sim.note(self, line),
         )
 
     def kill(self) -> None:

@@ -36,7 +36,6 @@ class Rig:
         self.reads: list[tuple[str, int, int]] = []
         self.moves: list[tuple[str, str]] = []
         self.takeovers: list[dict[str, Any]] = []
-        self.log: list[str] = []
         self.leading: tuple[ClusterFacts, PlacementPlan] | None = None
         self.made = self.make()
 
@@ -47,7 +46,7 @@ class Rig:
             clock=HostClock(monotonic_s=float, unix_ms=lambda: at(self.when).timestamp() * 1000, pause_s=print),
             files=PromptFiles(),
             history=SimpleNamespace(read=self.read_history),  # type: ignore[arg-type]
-            background=Background(self.log.append),
+            background=Background(),
             move=self.move,
             leading=lambda: self.leading,
             standing_by=lambda: {"v1": ["/dev/sdx"]},
@@ -137,6 +136,7 @@ def test_a_move_that_is_refused_is_no_swap(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["{", "null", '{"reads": {"v1": {}}}', '{"next_mb": 3}'])
-def test_a_corrupt_record_is_logged_and_replaced(tmp_path: Path, text: str) -> None:
+def test_a_corrupt_record_is_logged_and_replaced(tmp_path: Path, text: str, caplog) -> None:
     (tmp_path / "exercise.json").write_text(text)
-    assert "will be replaced" in Rig(tmp_path).log[0]
+    Rig(tmp_path)
+    assert "will be replaced" in caplog.text

@@ -44,7 +44,6 @@ class Rig:
             me="n2",
             argv=(sys.executable, "-c", HELPER, str(self.ended)),
             results=PreflightResults(directory),
-            log=lambda line: None,
             now_s=lambda: self.now_s,
         )
 

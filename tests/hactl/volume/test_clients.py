@@ -52,7 +52,7 @@ class Served:
             seen={"v1": each}, served=lambda name: each, config=SimpleNamespace(cluster=cluster)
         )
         self._started: list[asyncio.Task[object]] = []
-        background = Background(print)
+        background = Background()
         monkeypatch.setattr(Background, "start", lambda _, work: self._started.append(asyncio.ensure_future(work)))
         self.clients = Clients(volumes=volumes, background=background)
         monkeypatch.setattr(_fence_agent, "is_off", self._is_off)

@@ -18,10 +18,9 @@ from tests.fencing.conftest import CLUSTER, label_for
 
 
 class Node:
-    """One node's FencedDisk on a shared unit, and its log."""
+    """One node's FencedDisk on a shared unit."""
 
     def __init__(self, unit: FakeLogicalUnit, number: int, folder: Path, port: bytes = b"") -> None:
-        self.log: list[str] = []
         self.now_s = 0.0
         self.identity = Identity(cluster_uuid=CLUSTER, node=number, node_name=f"n{number}")
         self.disk = FencedDisk(
@@ -31,7 +30,6 @@ class Node:
             records=Records(folder / f"n{number}/stable", folder / f"n{number}/boot"),
             machine=lambda: Volume(name="v1", mine=True),
             clock=HostClock(monotonic_s=lambda: self.now_s, unix_ms=lambda: 0.0, pause_s=lambda seconds: None),
-            log=self.log.append,
         )
 
     @property
@@ -48,43 +46,43 @@ def unit() -> FakeLogicalUnit:
 
 
 def test_a_registration_that_came_late_is_removed_and_reported_with_its_node(
-    unit: FakeLogicalUnit, tmp_path: Path
-) -> None:
+    unit: FakeLogicalUnit, tmp_path: Path, caplog) -> None:
     old, owner = Node(unit, 1, tmp_path), Node(unit, 2, tmp_path)
     old.disk.acquire()
     owner.disk.acquire()
     unit.connect(b"n1/late").register(0, old.key.value)
     owner.disk.verify()
     assert unit.state().exclusive_to(owner.key.value)
-    [line] = owner.log
+    [line] = caplog.messages
     assert f"key={old.key} node=1 epoch=1" in line and "removed" in line
     with pytest.raises(HandleLost):
         old.disk.verify()
 
 
-def test_a_key_of_a_takeover_under_way_is_removed_only_after_a_while(unit: FakeLogicalUnit, tmp_path: Path) -> None:
+def test_a_key_of_a_takeover_under_way_is_removed_only_after_a_while(
+    unit: FakeLogicalUnit, tmp_path: Path, caplog
+) -> None:
     owner = Node(unit, 1, tmp_path)
     owner.disk.acquire()
     newer = Identity(cluster_uuid=CLUSTER, node=3, node_name="n3").key(9)
     unit.connect(b"n3").register(0, newer.value)
     for owner.now_s in (1.0, fenced_disk.TAKEOVER_S):
         owner.disk.verify()
-        assert newer.value in unit.state().keys and owner.log == []
+        assert newer.value in unit.state().keys and caplog.messages == []
     owner.now_s = 1.0 + fenced_disk.TAKEOVER_S
     owner.disk.verify()
-    assert unit.state().exclusive_to(owner.key.value) and "node=3 epoch=9" in owner.log[0]
+    assert unit.state().exclusive_to(owner.key.value) and "node=3 epoch=9" in caplog.messages[0]
 
 
 def test_a_key_of_another_tool_beside_the_owner_is_reported_once_and_stays(
-    unit: FakeLogicalUnit, tmp_path: Path
-) -> None:
+    unit: FakeLogicalUnit, tmp_path: Path, caplog) -> None:
     owner = Node(unit, 1, tmp_path)
     owner.disk.acquire()
     unit.connect(b"other").register(0, 0xABCD0001)
     for owner.now_s in (1.0, 2.0, 100.0):
         owner.disk.verify()
     assert 0xABCD0001 in unit.state().keys
-    [line] = owner.log
+    [line] = caplog.messages
     assert show_key(0xABCD0001) in line and "fence_scsi" in line and "may write the disk" in line
 
 

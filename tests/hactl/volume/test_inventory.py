@@ -105,13 +105,12 @@ def node(seen: Disks, tmp_path: Path) -> Inventory:
         state_check=SimpleNamespace(trouble=""),  # type: ignore[arg-type]
         gate=SimpleNamespace(is_open=lambda volume: False),  # type: ignore[arg-type]
         clock=HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 0.0, pause_s=lambda seconds: None),
-        log=lambda line: None,
         changed=lambda: None,
         finished=lambda takeover: None,
         found=lambda name, runtime: None,
         forbid=AsyncMock(return_value=""),
         all_read_labels=lambda format: None,
-        background=Background(lambda line: None),
+        background=Background(),
     )
 
 
@@ -139,17 +138,16 @@ def held(label: Label = LABEL) -> Held:
     return Held(key=1 << 40, epoch=label.epoch, order=OrderNumber(term=1, number=2), label=label)
 
 
-def test_a_label_with_a_grace_shorter_than_the_lease_is_served_with_one_that_holds(node: Inventory) -> None:
-    log: list[str] = []
+def test_a_label_with_a_grace_shorter_than_the_lease_is_served_with_one_that_holds(node: Inventory, caplog) -> None:
     label = replace(LABEL, lease_s=60, grace_s=10)
-    spec = service_spec.service_spec(LunSet(label=label, devices={"naa.1": "/dev/sda"}), label, 1, log.append)
+    spec = service_spec.service_spec(LunSet(label=label, devices={"naa.1": "/dev/sda"}), label, 1)
     assert (spec.lease_s, spec.grace_s) == (60, 60)
-    assert "grace_s = 10 < lease_s = 60" in log[0]
+    assert "grace_s = 10 < lease_s = 60" in caplog.messages[0]
 
 
 def test_records_lie_on_each_disk_since_any_may_be_replaced(node: Inventory) -> None:
     luns = LunSet(label=LABEL, devices={"naa.1": "/dev/sda", "naa.2": "/dev/sdb"})
-    room = service_spec.service_spec(luns, luns.label, 1, print).room
+    room = service_spec.service_spec(luns, luns.label, 1).room
     assert room.partitions == ("/dev/sda1", "/dev/sdb1")
     assert (LABEL_OFFSETS[0] + room.offset, room.size) == (RECORDS_OFFSET, RECORDS_END - RECORDS_OFFSET)
 

@@ -110,7 +110,6 @@ class Node:
             records=Records(self.folder / f"n{self.number}/stable", self.folder / f"n{self.number}/boot"),
             machine=lambda: Volume(name="v1", mine=True),
             clock=HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 0.0, pause_s=lambda seconds: None),
-            log=lambda line: None,
         )
         self.change = LunChange(
             taken=frozenset(self.luns.devices),

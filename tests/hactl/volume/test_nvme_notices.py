@@ -49,31 +49,31 @@ def notices(monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, list[str | Ex
     yield waiting
 
 
-async def after(events: Events) -> tuple[Runtime, list[str]]:
-    runtime, lines = Runtime(), list[str]()
-    watch = NvmeNotices(lambda: [runtime], lines.append)  # type: ignore[arg-type]
+async def after(events: Events) -> Runtime:
+    runtime = Runtime()
+    watch = NvmeNotices(lambda: [runtime])  # type: ignore[arg-type]
     watch._events = events  # type: ignore[assignment]
     watch._ready()
     await asyncio.gather(*watch._reading.values())
     watch._ready()
     assert watch._reading == {}
-    return runtime, lines
+    return runtime
 
 
-def test_a_notice_verifies_every_handle_and_is_read_off_the_controller(notices) -> None:
+def test_a_notice_verifies_every_handle_and_is_read_off_the_controller(notices, caplog) -> None:
     notices["nvme0"] = ["nsid=7 registration preempted"]
-    runtime, lines = asyncio.run(after(Events(nvme0="reservation notice")))
+    runtime = asyncio.run(after(Events(nvme0="reservation notice")))
     assert runtime.fed == [state_machine.NoticeReceived(now_ms=7500)]
-    assert "nvme0: reservation notice" in lines[0] and "nsid=7 registration preempted" in lines[1]
+    assert "nvme0: reservation notice" in caplog.messages[0] and "nsid=7 registration preempted" in caplog.messages[1]
     assert notices == {}
 
 
-def test_notices_that_cannot_be_read_are_logged_and_change_nothing(notices) -> None:
+def test_notices_that_cannot_be_read_are_logged_and_change_nothing(notices, caplog) -> None:
     notices["nvme1"] = [NotDelivered("no such device", device="/dev/nvme1", operation="read")]
-    runtime, lines = asyncio.run(after(Events(nvme1="connected")))
-    assert runtime.fed == [state_machine.NoticeReceived(now_ms=7500)] and "cannot be read" in lines[1]
+    runtime = asyncio.run(after(Events(nvme1="connected")))
+    assert runtime.fed == [state_machine.NoticeReceived(now_ms=7500)] and "cannot be read" in caplog.messages[1]
 
 
-def test_without_an_event_nothing_is_done(notices) -> None:
-    runtime, lines = asyncio.run(after(Events()))
-    assert runtime.fed == [] and lines == []
+def test_without_an_event_nothing_is_done(notices, caplog) -> None:
+    runtime = asyncio.run(after(Events()))
+    assert runtime.fed == [] and caplog.messages == []

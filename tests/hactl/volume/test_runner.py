@@ -175,7 +175,6 @@ class Rig:
 
     def __init__(self) -> None:
         self.ports = Ports()
-        self.log: list[str] = []
         self.takeovers: list[Takeover] = []
         clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
         self.runtime = VolumeRuntime(
@@ -189,8 +188,7 @@ class Rig:
                 gate=GateOf(self.ports),
                 timeline=Timeline(node="n2", clock=clock),
             ),
-            background=Background(print),
-            log=self.log.append,
+            background=Background(),
             changed=lambda: None,
             finished=self.takeovers.append,
             handle=lambda: (0xAB, 5),
@@ -280,7 +278,7 @@ def test_a_node_that_cannot_write_the_import_leaves_the_legacy_records_to_the_ne
     asyncio.run(go())
 
 
-def test_a_handle_lost_while_serving_unmounts_by_force_and_logs_why() -> None:
+def test_a_handle_lost_while_serving_unmounts_by_force_and_logs_why(caplog) -> None:
     async def go() -> None:
         rig = Rig()
         rig.runtime.feed(LeaseChanged(held=True))
@@ -299,7 +297,7 @@ def test_a_handle_lost_while_serving_unmounts_by_force_and_logs_why() -> None:
             "force-unmount",
             "forget",
         ]
-        assert any("my key is not registered any more" in line for line in rig.log)
+        assert any("my key is not registered any more" in line for line in caplog.messages)
 
     asyncio.run(go())
 
@@ -409,14 +407,14 @@ async def lose_the_handle_in_grace(rig: Rig) -> None:
 
 @pytest.mark.parametrize("end", [fail_to_mount, lose_the_handle_in_grace])
 def test_a_volume_is_left_in_order_though_nothing_can_be_recorded(end: Callable[[Rig], Awaitable[None]]) -> None:
-    """/var is full: the history, the log and the report of the new state all fail."""
+    """/var is full: the history and the report of the new state both fail."""
 
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     async def go() -> None:
         rig = Rig()
-        rig.runtime.finished = rig.runtime.log = rig.runtime.changed = fail
+        rig.runtime.finished = rig.runtime.changed = fail
         rig.runtime.feed(LeaseChanged(held=True))
         await end(rig)
         await rig.until(lambda: "forget" in rig.ports.calls and rig.runtime.machine.phase is VolumePhase.STANDBY)

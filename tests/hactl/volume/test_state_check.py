@@ -23,7 +23,7 @@ def test_a_write_that_fails_is_a_reason_to_take_no_volume(wrong: Exception, trou
 
     records = SimpleNamespace(directory="/state", try_write=write, free_bytes=lambda: 1 << 20)
     changes: list[str] = []
-    check = StateCheck(records, print, lambda: changes.append(check.trouble))  # type: ignore[arg-type]
+    check = StateCheck(records, lambda: changes.append(check.trouble))  # type: ignore[arg-type]
     asyncio.run(check._check())
     assert changes[0].startswith(trouble)
     records.try_write = lambda: None

@@ -12,16 +12,15 @@ from tests.hactl.api.examples import ME, VIEW
 from tests.hactl.conftest import PromptFiles
 
 
-def replica(path, send=lambda to, message: None, log=print, count=print):
+def replica(path, send=lambda to, message: None, count=print):
     history = History(path, PromptFiles(), path.with_suffix(".former"))
-    return HistoryReplica(history=history, send=send, log=log, unix_ms=lambda: 1, count=count)
+    return HistoryReplica(history=history, send=send, unix_ms=lambda: 1, count=count)
 
 
 @pytest.mark.parametrize(("cause", "refused"), [("", False), ("long" * ENTRY_BYTES_MAX, True)], ids=["good", "bad"])
-def test_an_own_entry_that_the_history_refuses_is_logged(tmp_path, cause, refused):
-    lines = []
-    replica(tmp_path / "n1", log=lines.append).record("leader", {"cause": cause, "node": "n2", "term": 1})
-    assert ("refused" in lines[-1]) is refused
+def test_an_own_entry_that_the_history_refuses_is_logged(tmp_path, cause, refused, caplog):
+    replica(tmp_path / "n1").record("leader", {"cause": cause, "node": "n2", "term": 1})
+    assert ("refused" in caplog.messages[-1]) is refused
 
 
 def test_a_node_asks_those_that_have_another_history_and_gets_what_it_lacks(tmp_path):
