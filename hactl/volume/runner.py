@@ -59,8 +59,8 @@ class VolumeRuntime:
     """Set while the service on this node is so faulty that it asks for a handover, which counts as a failure."""
     _interrupted_ms: int | None = None
     """Since when clients have been without full service."""
-    _resumed_ms: int | None = None
-    """When the last overdue interruption ended."""
+    resumed_ms: int | None = None
+    """When the last overdue interruption or long fault ended."""
     _timer: asyncio.TimerHandle | None = None
     _unrecorded: bool = False
     """The order to leave the volume could not be recorded."""
@@ -82,7 +82,7 @@ class VolumeRuntime:
     @property
     def just_resumed(self) -> bool:
         """A long interruption has ended too recently for a new fault to be noticed. Clients might see both as one."""
-        return self._resumed_ms is not None and self.now_ms() - self._resumed_ms < DOUBT_MS
+        return self.resumed_ms is not None and self.now_ms() - self.resumed_ms < DOUBT_MS
 
     def progress(self) -> int:
         """For the leader (`messages.VolumeReport`)."""
@@ -106,7 +106,7 @@ class VolumeRuntime:
             return
         if after.phase in (VolumePhase.SERVING, VolumePhase.STANDBY):
             if self.overdue and after.phase is VolumePhase.SERVING:
-                self._resumed_ms = self.now_ms()
+                self.resumed_ms = self.now_ms()
             self._interrupted_ms = None
         elif self._interrupted_ms is None:
             self._interrupted_ms = self.now_ms()

@@ -11,6 +11,7 @@ from fencing.label import Label
 from fs.errors import FsError
 from fs.health.faults import ServiceFault
 from hactl.cluster.history.events import events_of
+from hactl.volume.state_machine import DOUBT_MS
 
 from . import kernel
 from .cluster import Cluster, seams
@@ -129,6 +130,7 @@ def test_a_frozen_or_overloaded_server_keeps_its_volume_and_is_reported(cluster:
     assert not clients_are_served(cluster)
     setattr(primary.kernel.mounts["v1"], condition, False)
     assert clients_are_served(cluster)
+    run(cluster, DOUBT_MS)
     assert (server(cluster), cluster.checker.takeovers, complaints(primary)) == (primary, takeovers, [])
 
 
@@ -231,6 +233,18 @@ def test_a_volume_is_named_for_a_moment_after_a_long_interruption(cluster):
     assert reported_everywhere(cluster, "only just resumed")
     run(cluster, 6000)
     assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
+def test_a_disk_that_falls_silent_as_a_frozen_file_system_thaws_leaves_no_gap_in_the_status(cluster):
+    primary = server(cluster)
+    primary.kernel.mounts["v1"].frozen = True
+    run(cluster, 6000)
+    primary.kernel.mounts["v1"].frozen = False
+    for path in primary.paths.values():
+        path.cut("cut", 60_000)
+    for _ in range(30):
+        run(cluster, 100)
+        assert complaints(primary)
 
 
 def test_the_report_of_a_primary_that_was_just_unreachable_is_doubted(cluster):

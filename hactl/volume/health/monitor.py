@@ -70,7 +70,10 @@ class HealthMonitor:
 
     def _judge(self, check: ServiceCheck, *, served: bool = False) -> None:
         runtime, before = self.runtime, self.health.verdict
+        outage = self.health.long_fault
         self.health = health = self.health.after(check, runtime.now_ms())
+        if outage and health.verdict.fault is None:
+            runtime.resumed_ms = health.now_ms
         if served and (not health.faults or health.verdict.fault is not None):
             self.checked = True
         if health.verdict != before:

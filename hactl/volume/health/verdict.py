@@ -126,6 +126,12 @@ class Health:
         return min([CHECK_EVERY_MS, *(each for each in left_ms if each > 0)])
 
     @property
+    def long_fault(self) -> bool:
+        """The reported fault has lasted for `REPORT_MS`."""
+        fault = self.verdict.fault
+        return fault is not None and self.now_ms - self.since_ms.get(fault, self.now_ms) >= REPORT_MS
+
+    @property
     def connected(self) -> bool:
         return self.verdict.fault is not ServiceFault.NETWORK
 
