@@ -23,7 +23,7 @@ from hactl.api.errands import Errands
 from hactl.api.metrics import TakeoverCounts
 from hactl.background import Background
 from hactl.cluster import levels, messages, placement
-from hactl.cluster.explain import explain_losses
+from hactl.cluster.explain import explain
 from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import TAKEOVER, History
@@ -52,6 +52,8 @@ from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths
 from hactl.errors import HaError, RequestRefused
 from hactl.file_thread import FileThread
+from hactl.protocol.codec import encode
+from hactl.protocol.placement import Explain
 from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
@@ -458,7 +460,7 @@ class Node:
     def explain(self, args: dict[str, str]) -> dict[str, Any]:
         facts = self.facts()
         plan = self.leader.plan or placement.begin(facts.term, facts, self.leader.kept_out)
-        return explain_losses(args.get("lost", ""), plan, facts, self.view, self.config.cluster)
+        return dict(encode(explain(Explain.from_args(args), plan, facts, self.view, self.config.cluster)))
 
     def stand_by(self, wanted: bool) -> None:
         """Have the leader move this node's volumes away and assign none to it, until `wanted` is false again or hactld

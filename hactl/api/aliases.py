@@ -5,15 +5,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from dataclasses import replace
+
+from hactl.protocol.codec import encode
+from hactl.protocol.nodes import NodeDetail
+from hactl.protocol.status import (
+    ClusterStatus,
+)
 
 
-def of_status(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the fields that moved into `nodes[]`."""
-    return {key: {node["name"]: node[key] for node in status["nodes"]} for key in ("evidence", "links")}
+def of_status(status: ClusterStatus) -> ClusterStatus:
+    """Adds the fields that moved into `nodes[]`."""
+    evidence = {node.name: node.evidence for node in status.nodes}
+    return replace(status, evidence=evidence, links={node.name: node.links for node in status.nodes})
 
 
-def of_node(node: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the field that is now named `revoke`."""
-    return {"bar": {"barred" if key == "revoked" else key: value for key, value in node["revoke"].items()}}
+def of_node(node: NodeDetail) -> NodeDetail:
+    """Adds the field that is now named `revoke`."""
+    bar = {"barred" if key == "revoked" else key: value for key, value in encode(node.revoke).items()}
+    return replace(node, bar=bar)

@@ -3,22 +3,21 @@ descriptors, and for its time: however many scrapers there are, it is asked once
 
 from __future__ import annotations
 
-import json
 import os
-import socket
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any
 
 from prometheus_client import CollectorRegistry, Metric
 from prometheus_client.registry import Collector
 
 from hactl.api.metrics import counters, families, gauges
+from hactl.errors import CommandFailed, HaError
 from hactl.monitor._server import MetricsServer, Unavailable
+from hactl.protocol.client import call
+from hactl.protocol.metrics import GetMetrics, NodeMetrics
 
-SOCKET = "/run/hactl/hactl.sock"
 KEY = Path("/etc/hactl/cluster.key")
 ANSWER_S = 5.0
 FRESH_S = 1.0
@@ -29,37 +28,31 @@ _TICKS_S = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
-def ask(path: str) -> dict[str, Any]:
-    """hactld's answer to the verb `metrics`. Raises Unavailable."""
+def ask() -> NodeMetrics:
+    """Raises Unavailable."""
     try:
-        with socket.socket(socket.AF_UNIX) as link:
-            link.settimeout(ANSWER_S)
-            link.connect(path)
-            link.sendall(b'{"verb": "metrics"}\n')
-            with link.makefile("rb") as lines:
-                answer = json.loads(lines.readline())
-    except (OSError, ValueError) as wrong:
-        raise Unavailable(f"hactld does not answer: {wrong}") from wrong
-    if not answer["ok"]:
-        raise Unavailable(f"hactld: {answer['error']}")
-    return dict(answer["result"])
+        return call(GetMetrics(), ANSWER_S)
+    except CommandFailed as error:
+        raise Unavailable(f"hactld does not answer: {error.__cause__ or error}") from error
+    except HaError as error:
+        raise Unavailable(f"hactld: {error}") from error
 
 
 class NodeCollector(Collector):
     """What it returns is `FRESH_S` old at most."""
 
-    def __init__(self, path: str, address: list[Any]) -> None:
-        self._path, self._address = path, address
+    def __init__(self, address: tuple[str, int]) -> None:
+        self._address = address
         self._made_s = 0.0
         self._metrics: list[Metric] = []
 
     def collect(self) -> list[Metric]:
         if not self._metrics or time.monotonic() - self._made_s > FRESH_S:
-            answer = ask(self._path)
-            if answer["listen"] != self._address:
+            answer = ask()
+            if answer.listen != self._address:
                 os._exit(0)  # hactl.toml has changed: systemd starts the next one
-            found = [*families(answer), *_key_age(), *processes({**answer["pids"], "hactl-metrics": os.getpid()})]
-            self._metrics = of_cluster(found, answer["status"]["cluster"])
+            found = [*families(answer), *_key_age(), *processes({**answer.pids, "hactl-metrics": os.getpid()})]
+            self._metrics = of_cluster(found, answer.status.cluster)
             self._made_s = time.monotonic()
         return self._metrics
 
@@ -105,14 +98,14 @@ def main() -> None:
     """Until it is killed. hactld says where to listen: it may have to be waited for."""
     while True:
         try:
-            address = ask(SOCKET)["listen"]
+            address = ask().listen
             break
         except Unavailable:
             time.sleep(RETRY_S)
     if address is None:
         raise SystemExit(NOT_NEEDED)
     registry = CollectorRegistry()
-    registry.register(NodeCollector(SOCKET, address))
+    registry.register(NodeCollector(address))
     try:
         server = MetricsServer(address[0], address[1], registry)
     except OSError as wrong:

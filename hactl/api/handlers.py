@@ -8,7 +8,7 @@ import os
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,11 @@ from hactl.cluster.messages import (
 from hactl.config import changes
 from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
+from hactl.protocol.codec import encode
+from hactl.protocol.nodes import NodeDetail
+from hactl.protocol.status import (
+    ClusterStatus,
+)
 from hactl.protocol.volumes import RECORD_STOP_S
 from hactl.storage_checks.keys import key_rows
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
@@ -133,7 +138,7 @@ class Handlers:
             "takeovers": node.takeovers.families(),
         }
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> ClusterStatus:
         node = self._node
         view, facts = node.view, node.facts()
         state = cluster_status(
@@ -142,17 +147,15 @@ class Handlers:
             facts,
             plan=node.leader.plan,
             fenced=node.fenced,
+            progress=changes.progress(view, node.config.cluster),
             problems=self._problems(),
             view_is_current=node.freshness.view_is_current(facts.now_ms),
             catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
             missing=unreported(node.expected.uuids, facts),
         )
-        state["exercise"] = node.exerciser.show() if node.exerciser is not None else None
-        state["witness"] = node.witness.show(view.witness) if view.witness else None
-        state["lease_left_ms"] = view.lease_left_ms
-        state["config"] = changes.progress(view, node.config.cluster)
-        state["watchdog"] = view.watchdog
-        return state | aliases.of_status(state)
+        exercise = node.exerciser.show() if node.exerciser is not None else None
+        witness = node.witness.show(view.witness) if view.witness else None
+        return aliases.of_status(replace(state, exercise=exercise, witness=witness))
 
     def _problems(self) -> list[str]:
         """Those of this node and of the whole cluster; volumes and nodes have their own."""
@@ -171,15 +174,15 @@ class Handlers:
             *node.witness.problems(view.witness),
         ]
 
-    async def status(self, args: Args) -> dict[str, Any]:
+    async def status(self, args: Args) -> ClusterStatus:
         return self.state()
 
-    async def nodes(self, args: Args) -> list[dict[str, Any]]:
+    async def nodes(self, args: Args) -> list[NodeDetail]:
         """Each node, and what its state is based on."""
         view, state = self._node.view, self.state()
         age_ms = self._node.view_age_ms()
-        nodes = [node_status(view, row, state["volumes"], seen_ms_ago=age_ms) for row in state["nodes"]]
-        return [node | aliases.of_node(node) for node in nodes]
+        nodes = [node_status(view, row, state.volumes, seen_ms_ago=age_ms) for row in state.nodes]
+        return [aliases.of_node(node) for node in nodes]
 
     async def history(self, args: Args) -> list[dict[str, Any]]:
         """Takeovers, or entries of all kinds."""
@@ -345,13 +348,13 @@ class Handlers:
         return await self._clients(args["volume"], evict=args["client"], silent_s=float(args["silent_s"]))
 
     async def _clients(self, volume: str, **what: Any) -> list[dict[str, Any]]:
-        found = [each for each in self.state()["volumes"] if each["name"] == volume]
-        if not found or found[0]["nfs"] is None:
-            server = found[0]["server"] if found else None
+        found = [each for each in self.state().volumes if each.name == volume]
+        if not found or found[0].nfs is None:
+            server = found[0].server if found else None
             why = f"{server} is about to serve it, or has an older release" if server else "no node serves it now"
             raise RequestRefused(f"volume {volume}: its clients are not known: {why}")
         request = ClientsRequest(ident=uuid.uuid4().hex, volume=volume, **what)
-        answer = await self._node.messenger.request(found[0]["server"], request, CHANGE_S)
+        answer = await self._node.messenger.request(found[0].server or "", request, CHANGE_S)
         return [{"volume": volume, **row} for row in answer["clients"]]
 
     async def rescan(self, args: Args) -> dict[str, str]:
@@ -361,7 +364,7 @@ class Handlers:
     async def watch(self, args: Args) -> AsyncIterator[dict[str, Any]]:
         """The status, again with every new line of the journal and at least once a second."""
         while True:
-            state = self.state()
+            state = encode(self.state())
             state["events"] = [asdict(line) for line in self._recent_log.last()]
             yield state
             await self._recent_log.changed(WATCH_S)

@@ -4,33 +4,39 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import product
-from typing import Any
+from typing import Any, TypeVar
 
 from prometheus_client import Counter, Histogram, Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from hactl.cluster.messages import HANDED_OVER
+from hactl.protocol.metrics import DiskCondition, NodeMetrics, PlainMetric
+from hactl.protocol.status import (
+    ClusterStatus,
+    MemberStatus,
+    NfsStatus,
+    VolumeStatus,
+)
 
+T = TypeVar("T")
 BUCKETS_S = (0.1, 0.25, 0.5, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 120.0)
 CAUSES = ("failure", "move", "start")
 RESULTS = ("serving", "failed")
 OUTCOME = ("volume", "cause", "result")
 Samples = Iterable[tuple[Sequence[str], float]]
 """Each has the values of the labels, and the value."""
-PlainMetric = tuple[str, str, str, list[tuple[dict[str, str], float, str]]]
-"""A metric on hactld's socket: name, type, help text and samples. A sample has its labels, value and name suffix."""
 
 
-def families(answer: Mapping[str, Any]) -> Iterator[Metric]:
+def families(answer: NodeMetrics) -> Iterator[Metric]:
     """All of a node."""
-    status, me = answer["status"], answer["status"]["me"]
-    yield gauges("hactl_build_info", "Always 1", ["node", "version"], [([me, answer["version"]], 1)])
+    status, me = answer.status, answer.status.me
+    yield gauges("hactl_build_info", "Always 1", ["node", "version"], [([me, answer.version], 1)])
     yield from _cluster(status)
-    yield from _nodes(status["nodes"])
-    yield from _volumes(status["volumes"], [each["name"] for each in status.get("missing_volumes", [])], me)
-    yield from _disks(answer["disks"], me)
-    takeovers, steps = answer["takeovers"]
-    yield _takeovers(takeovers, [volume["name"] for volume in status["volumes"]])
+    yield from _nodes(status.nodes)
+    yield from _volumes(status.volumes, [each.name for each in status.missing_volumes], me)
+    yield from _disks(answer.disks, me)
+    takeovers, steps = answer.takeovers
+    yield _takeovers(takeovers, [volume.name for volume in status.volumes])
     yield _histogram(steps)
 
 
@@ -48,76 +54,82 @@ def counters(name: str, text: str, labels: Sequence[str], samples: Samples) -> M
     return family
 
 
-def _cluster(status: dict[str, Any]) -> Iterator[Metric]:
+def _cluster(status: ClusterStatus) -> Iterator[Metric]:
     def one(name: str, text: str, value: float) -> Metric:
         return gauges(name, text, [], [([], value)])
 
-    yield one("hactl_quorum", "This node reaches a majority of the nodes", status["quorum"])
-    yield one("hactl_leader", "This node is the leader", status["leader"] == status["me"])
-    yield one("hactl_problems", "Problems of the whole cluster in `hactl status`", len(status["problems"]))
-    if witness := status.get("witness"):
-        reachable = all(lun["reachable"] for lun in witness["luns"])
+    yield one("hactl_quorum", "This node reaches a majority of the nodes", status.quorum)
+    yield one("hactl_leader", "This node is the leader", status.leader == status.me)
+    yield one("hactl_problems", "Problems of the whole cluster in `hactl status`", len(status.problems))
+    if witness := status.witness:
+        reachable = all(lun.reachable for lun in witness.luns)
         yield one("hactl_witness_reachable", "This node can read every LUN of the witness", reachable)
-        yield one("hactl_witness_in_use", "Some reachable node uses the witness", bool(witness["used_by"]))
-    if exercise := status.get("exercise"):
-        results = {(kind, volume): each for kind in ("reads", "swaps") for volume, each in exercise[kind].items()}
+        yield one("hactl_witness_in_use", "Some reachable node uses the witness", bool(witness.used_by))
+    if exercise := status.exercise:
+        kinds = {"reads": exercise.reads, "swaps": exercise.swaps}
+        results = {(kind, volume): each for kind, outcomes in kinds.items() for volume, each in outcomes.items()}
         labels = ("kind", "volume")
-        failed = [(key, not each["good"]) for key, each in results.items()]
+        failed = [(key, not each.good) for key, each in results.items()]
         yield gauges("hactl_exercise_failed", "The last exercise on this node found a fault", labels, failed)
-        ended = [(key, each["unix_ms"] / 1000) for key, each in results.items()]
+        ended = [(key, each.unix_ms / 1000) for key, each in results.items()]
         yield gauges("hactl_exercise_end_seconds", "When the last one ended, Unix time", labels, ended)
 
 
-def _nodes(nodes: list[dict[str, Any]]) -> Iterator[Metric]:
-    def each(name: str, text: str, value: Callable[[dict[str, Any]], bool]) -> Metric:
-        return gauges(name, text, ["node"], [([node["name"]], value(node)) for node in nodes])
+def _nodes(nodes: Sequence[MemberStatus]) -> Iterator[Metric]:
+    def each(name: str, text: str, value: Callable[[MemberStatus], bool]) -> Metric:
+        return gauges(name, text, ["node"], [([node.name], value(node)) for node in nodes])
 
-    yield each("hactl_node_alive", "The node is reachable", lambda node: node["state"] == "alive")
-    yield each("hactl_node_ready", "The node could take any volume now", lambda node: node["ready"])
-    yield each("hactl_node_unfit", "Its state directory is not writable", lambda node: bool(node["unfit"]))
+    yield each("hactl_node_alive", "The node is reachable", lambda node: node.state == "alive")
+    yield each("hactl_node_ready", "The node could take any volume now", lambda node: node.ready)
+    yield each("hactl_node_unfit", "Its state directory is not writable", lambda node: bool(node.unfit))
 
 
-def _volumes(volumes: list[dict[str, Any]], missing: list[str], me: str) -> Iterator[Metric]:
-    def each(name: str, text: str, value: Callable[[dict[str, Any]], float]) -> Metric:
-        return gauges(name, text, ["volume"], [([volume["name"]], value(volume)) for volume in volumes])
+def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> Iterator[Metric]:
+    def each(name: str, text: str, value: Callable[[VolumeStatus], float | None]) -> Metric:
+        return _by_volume(name, text, {volume.name: volume for volume in volumes}, value)
 
-    def served(volume: dict[str, Any]) -> bool:
-        return volume["state"] in ("serving", "reclaiming")
+    def served(volume: VolumeStatus) -> bool:
+        return volume.state in ("serving", "reclaiming")
 
-    yield each("hactl_volume_serving", "This node serves the volume", lambda v: served(v) and v["server"] == me)
-    down = [([volume["name"]], not served(volume) and volume["wanted"] == "started") for volume in volumes]
+    yield each("hactl_volume_serving", "This node serves the volume", lambda v: served(v) and v.server == me)
+    down = [([volume.name], not served(volume) and volume.wanted == "started") for volume in volumes]
     down += [([name], True) for name in missing]
     yield gauges("hactl_volume_down", "No node serves it, and one should", ["volume"], down)
-    faults = [([volume["name"], volume["fault"]], 1) for volume in volumes if volume.get("fault")]
+    faults = [([volume.name, volume.fault], 1) for volume in volumes if volume.fault]
     yield gauges("hactl_volume_fault", "Why clients cannot use the volume on its primary", ["volume", "cause"], faults)
-    yield each("hactl_volume_backup_ready", "Another node could take it", lambda v: v["next"] is not None)
-    yield each("hactl_volume_epoch", "The epoch on the volume's label", lambda v: v["epoch"])
-    aged = [([volume["name"]], volume["snapshot_age_s"]) for volume in volumes if volume["snapshot_age_s"] is not None]
-    yield gauges("hactl_volume_snapshot_age_seconds", "Age of the volume's newest snapshot", ["volume"], aged)
-    yield each("hactl_volume_problems", "Problems listed for the volume", lambda v: len(v["problems"]))
-    for key, name, text in (
-        ("left_bytes", "hactl_volume_copy_left_bytes", "What a leg of the mirror that catches up still lacks"),
-        ("bytes_per_s", "hactl_volume_copy_bytes_per_second", "How fast it catches up"),
-        ("left_s", "hactl_volume_copy_left_seconds", "How long that will take"),
-    ):
-        values = [([volume["name"]], volume["copy"][key]) for volume in volumes if volume.get("copy")]
-        yield gauges(name, text, ["volume"], [each for each in values if each[1] is not None])
-    yield from _clients({volume["name"]: volume["nfs"] for volume in volumes if volume["nfs"]})
+    yield each("hactl_volume_backup_ready", "Another node could take it", lambda v: v.next is not None)
+    yield each("hactl_volume_epoch", "The epoch on the volume's label", lambda v: v.epoch)
+    yield each("hactl_volume_snapshot_age_seconds", "Age of the volume's newest snapshot", lambda v: v.snapshot_age_s)
+    yield each("hactl_volume_problems", "Problems listed for the volume", lambda v: len(v.problems))
+    copies = {volume.name: volume.copy for volume in volumes if volume.copy}
+    text = "What a leg of the mirror that catches up still lacks"
+    yield _by_volume("hactl_volume_copy_left_bytes", text, copies, lambda copy: copy.left_bytes)
+    yield _by_volume("hactl_volume_copy_bytes_per_second", "How fast it catches up", copies, lambda c: c.bytes_per_s)
+    yield _by_volume("hactl_volume_copy_left_seconds", "How long that will take", copies, lambda copy: copy.left_s)
+    yield from _clients({volume.name: volume.nfs for volume in volumes if volume.nfs})
 
 
-def _clients(counts: dict[str, dict[str, Any]]) -> Iterator[Metric]:
+def _by_volume(name: str, text: str, parts: Mapping[str, T], value: Callable[[T], float | None]) -> Metric:
+    """Returns a gauge with a sample for each volume whose value is known."""
+    values = ((volume, value(part)) for volume, part in parts.items())
+    return gauges(name, text, ["volume"], [([volume], known) for volume, known in values if known is not None])
+
+
+def _clients(counts: Mapping[str, NfsStatus]) -> Iterator[Metric]:
     """Of the volumes that are served."""
 
-    def each(name: str, text: str, key: str) -> Metric:
-        return gauges(name, text, ["volume"], [([volume], nfs[key]) for volume, nfs in counts.items()])
+    def each(name: str, text: str, value: Callable[[NfsStatus], int]) -> Metric:
+        return _by_volume(name, text, counts, value)
 
-    yield each("hactl_volume_clients_known", "NFS clients; after a takeover, those that may reclaim", "known")
-    yield each("hactl_volume_clients_back", "NFS clients that are there; after a takeover, those of the known", "back")
-    yield each("hactl_volume_client_states", "Files that NFS clients have open, and locks", "states")
-    yield each("hactl_volume_grace_left_seconds", "How long new opens wait for clients at most", "grace_left_s")
+    yield each("hactl_volume_clients_known", "NFS clients; after a takeover, those that may reclaim", lambda n: n.known)
+    text = "NFS clients that are there; after a takeover, those of the known"
+    yield each("hactl_volume_clients_back", text, lambda nfs: nfs.back)
+    yield each("hactl_volume_client_states", "Files that NFS clients have open, and locks", lambda nfs: nfs.states)
+    text = "How long new opens wait for clients at most"
+    yield each("hactl_volume_grace_left_seconds", text, lambda nfs: nfs.grace_left_s)
 
 
-def _disks(disks: dict[str, dict[str, Any]], me: str) -> Iterator[Metric]:
+def _disks(disks: Mapping[str, DiskCondition], me: str) -> Iterator[Metric]:
     """Of the volumes that this node sees: `volume/storage/redundancy.py`."""
 
     def counted(name: str, text: str, counts: dict[str, tuple[int, int]]) -> Metric:
@@ -129,25 +141,20 @@ def _disks(disks: dict[str, dict[str, Any]], me: str) -> Iterator[Metric]:
         ]
         return gauges(name, text, ["node", "volume", "state"], samples)
 
-    usages = {volume: each["usage"] for volume, each in disks.items() if each["usage"]}
-    mirrors = {volume: usage["mirror"] for volume, usage in usages.items() if any(usage["mirror"])}
-    paths = {volume: each["paths"] for volume, each in disks.items()}
-    repairs = [
-        ([me, volume, cause], count)
-        for volume, each in disks.items()
-        for cause, count in each.get("repairs", {}).items()
-    ]
+    usages = {volume: disk.usage for volume, disk in disks.items() if disk.usage}
+    mirrors = {volume: usage.mirror for volume, usage in usages.items() if any(usage.mirror)}
+    paths = {volume: disk.paths for volume, disk in disks.items()}
+    repairs = [([me, volume, cause], count) for volume, disk in disks.items() for cause, count in disk.repairs.items()]
     text = "Repairs of the volume's service on this node"
     yield counters("hactl_volume_repairs_total", text, ["node", "volume", "cause"], repairs)
     yield counted("hactl_volume_paths", "Paths of this node to the volume's disks", paths)
     yield counted("hactl_volume_mirror_disks", "Disks of a served mirror; lost: not up to date", mirrors)
-    for key, name, text in (
-        ("size_bytes", "hactl_volume_size_bytes", "Size of the served file system"),
-        ("free_bytes", "hactl_volume_free_bytes", "What clients can still write there"),
-        ("files_free", "hactl_volume_files_free", "How many files they can still make there"),
-        ("errors", "hactl_volume_file_system_errors", "Errors that ext4 has counted since it was last checked"),
-    ):
-        yield gauges(name, text, ["volume"], [([volume], usage[key]) for volume, usage in usages.items()])
+    yield _by_volume("hactl_volume_size_bytes", "Size of the served file system", usages, lambda u: u.size_bytes)
+    yield _by_volume("hactl_volume_free_bytes", "What clients can still write there", usages, lambda u: u.free_bytes)
+    text = "How many files they can still make there"
+    yield _by_volume("hactl_volume_files_free", text, usages, lambda usage: usage.files_free)
+    text = "Errors that ext4 has counted since it was last checked"
+    yield _by_volume("hactl_volume_file_system_errors", text, usages, lambda usage: usage.errors)
 
 
 class TakeoverCounts:

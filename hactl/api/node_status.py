@@ -6,42 +6,45 @@ apart from what this node saw itself: only the latter counts for leases, votes a
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict
-from typing import Any
+from collections.abc import Sequence
 
+from hactl.protocol.codec import convert
+from hactl.protocol.nodes import LinkDetail, NodeDetail, RevocationDetail, WitnessUse
+from hactl.protocol.status import (
+    MemberStatus,
+    VolumeStatus,
+)
 from nodewatch.ipc.view import NodeView, View
 
-_SHOWN = ("state", "why", "generation", "daemon", "heard_ms_ago", "rtt_ms", "probe", "reachable_from")
-_REVOCATION = ("revoked", "confirmed", "safe_in_ms", "promised_by", "gave_up")
 
-
-def node_status(
-    view: View, row: Mapping[str, Any], volumes: Sequence[Mapping[str, Any]], *, seen_ms_ago: int
-) -> dict[str, Any]:
+def node_status(view: View, row: MemberStatus, volumes: Sequence[VolumeStatus], *, seen_ms_ago: int) -> NodeDetail:
     """`row` and `volumes`: this node and all volumes in `hactl status`. `seen_ms_ago`: the age of the view."""
-    name, votes_only = row["name"], row["votes_only"]
-    plain = asdict(view.nodes[name])
-    links = [{"link": place, **link} for place, link in enumerate(plain["links"], start=1)]
-    for each, own in zip(links, view.nodes[view.me].links, strict=False):
-        each["from"] = own.address
-    return {
-        "schema": 1,
-        "name": name,
-        "number": row["number"],
-        "seen_from": view.me,
-        "seen_ms_ago": seen_ms_ago,
-        **{key: plain[key] for key in _SHOWN},
-        "links": links,
-        "revoke": {**{key: plain[key] for key in _REVOCATION}, "seen_by_leader": view.role == "leader"},
-        "votes_only": votes_only,
-        "witness": _witness_of(view, name),
-        "watchdog": view.watchdog if name == view.me else None,
-        "ready": row["ready"],
-        "reasons": row["reasons"],
-        "volumes": {volume["name"]: volume["phases"][name] for volume in volumes if name in volume["phases"]},
-        "verdicts": verdicts(view, name, votes_only=votes_only),
-    }
+    name, node = row.name, view.nodes[row.name]
+    own = dict(enumerate(link.address for link in view.nodes[view.me].links))
+    links = (convert(LinkDetail, link, link=at + 1, from_=own.get(at, "")) for at, link in enumerate(node.links))
+    return NodeDetail(
+        name=name,
+        number=row.number,
+        seen_from=view.me,
+        seen_ms_ago=seen_ms_ago,
+        state=node.state,
+        why=node.why,
+        generation=node.generation,
+        daemon=node.daemon,
+        heard_ms_ago=node.heard_ms_ago,
+        rtt_ms=node.rtt_ms,
+        probe=node.probe,
+        reachable_from=node.reachable_from,
+        links=tuple(links),
+        revoke=convert(RevocationDetail, node, seen_by_leader=view.role == "leader"),
+        votes_only=row.votes_only,
+        witness=_witness_of(view, name),
+        watchdog=view.watchdog if name == view.me else None,
+        ready=row.ready,
+        reasons=row.reasons,
+        volumes={volume.name: volume.phases[name] for volume in volumes if name in volume.phases},
+        verdicts=tuple(verdicts(view, name, votes_only=row.votes_only)),
+    )
 
 
 def verdicts(view: View, name: str, *, votes_only: bool = False) -> list[str]:
@@ -58,23 +61,23 @@ def verdicts(view: View, name: str, *, votes_only: bool = False) -> list[str]:
     ]
 
 
-def _witness_of(view: View, name: str) -> dict[str, Any] | None:
+def _witness_of(view: View, name: str) -> WitnessUse | None:
     """Whether the node uses the witness, and which LUNs it claimed last. None = there is no witness."""
     if not view.witness:
         return None
     luns = [lun["wwid"] for lun in view.witness["luns"] if lun["claimed_by"] == name]
-    return {"uses": name in view.witness["used_by"], "claimed_last": luns}
+    return WitnessUse(uses=name in view.witness["used_by"], claimed_last=tuple(luns))
 
 
 def _witness(view: View, name: str) -> list[str]:
     part = _witness_of(view, name)
     if part is None:
         return []
-    if part["uses"]:
+    if part.uses:
         return ["it uses the witness: it reached only half of the nodes, and the witness's vote makes a majority"]
     if name == view.me and view.witness["state"] == "lost":
         return ["it lost the witness, and serves nothing until it reaches a majority of nodes"]
-    return ["it does not use the witness"] if part["claimed_last"] else []
+    return ["it does not use the witness"] if part.claimed_last else []
 
 
 def _watchdog(trouble: str | None) -> str:

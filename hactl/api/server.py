@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from hactl.errors import HaError
+from hactl.protocol.codec import encode
 from nodewatch.decode import structure
 from nodewatch.ipc._server import peer_uid
 
@@ -92,7 +93,7 @@ class Api:
             self._busy += 1
             try:
                 async for result in self._answers(line, writer.get_extra_info("socket")):
-                    await _send(writer, {"ok": True, "result": result})
+                    await _send(writer, {"ok": True, "result": encode(result)})
             except HaError as refused:
                 await _send(writer, {"ok": False, "error": str(refused), "kind": type(refused).__name__})
             finally:

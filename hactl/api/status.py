@@ -1,13 +1,9 @@
-"""What `hactl status` shows, as data. Pure.
-
-Other tools rely on the form of `cluster_status`; it is documented in docs/administration.md.
-"""
+"""What `hactl status` shows, as data. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from dataclasses import asdict
-from typing import Any
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 
 from fs.health.faults import ServiceFault
 from fs.nfs import grace
@@ -17,6 +13,17 @@ from hactl.cluster.members import UNREACHABLE, ClusterFacts, MemberFacts, node_r
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.settings import Config
+from hactl.protocol.codec import convert
+from hactl.protocol.status import (
+    ClusterStatus,
+    ConfigProgress,
+    CopyStatus,
+    LunChangeStatus,
+    MemberStatus,
+    MissingVolume,
+    NfsStatus,
+    VolumeStatus,
+)
 from nodewatch.ipc.view import NodeView, View
 
 STATES = ("serving", "reclaiming", "suspended", "leaving", "stuck")
@@ -30,11 +37,12 @@ def cluster_status(
     *,
     plan: PlacementPlan | None,
     fenced: Mapping[str, Mapping[str, str]],
+    progress: ConfigProgress,
     problems: list[str],
     view_is_current: bool = True,
     catching_up: Collection[str] = (),
     missing: Mapping[str, str] | None = None,
-) -> dict[str, Any]:
+) -> ClusterStatus:
     """The whole cluster as this node sees it. Only the leader knows `plan`. `missing` has the UUID of each started
     volume that no node reports."""
     missing = missing or {}
@@ -45,34 +53,42 @@ def cluster_status(
         problems = ["no leader is elected yet: until then no node can take over a volume", *problems]
     if plan is None:
         plan = placement.begin(view.term, facts, frozenset())
-    nodes = [
-        {"name": name, "number": number, **_node(view.nodes[name], facts.nodes.get(name)), "fenced": fenced.get(name)}
-        for name, number in sorted(config.numbers.items(), key=lambda item: item[1])
-        if name in view.nodes  # node watch may not have the newest configuration yet
-    ]
-    volumes = [_volume(name, facts, plan) for name in facts.volumes()]
-    for volume in volumes:
-        if volume["wanted"] == "started" and volume["ready"] and not (view.quorum and view.leader):
-            volume["problems"].append("it cannot fail over until a leader is elected")
-        if volume["server"] in catching_up:
-            volume["problems"].append(f"its state may be outdated, because reports of {volume['server']} were missed")
     if not view_is_current:
         problems = [f"node watch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
-        for volume in volumes:
-            volume["problems"].append(f"its state is unknown, because {view.me} has no current view of the cluster")
-    return {
-        "schema": 1,
-        "cluster": config.cluster.name,
-        "me": view.me,
-        "leader": view.leader,
-        "term": view.term,
-        "quorum": view.quorum,
-        "nodes": nodes,
-        "non_voters": sorted(config.cluster.non_voters),
-        "volumes": volumes,
-        "missing_volumes": [{"name": name, "uuid": uuid} for name, uuid in missing.items()],
-        "problems": problems,
-    }
+    volumes = []
+    for name in facts.volumes():
+        volume = _volume(name, facts, plan)
+        doubts = _doubts(volume, view, view_is_current, catching_up)
+        volumes.append(replace(volume, problems=(*volume.problems, *doubts)))
+    return ClusterStatus(
+        cluster=config.cluster.name,
+        me=view.me,
+        leader=view.leader,
+        term=view.term,
+        quorum=view.quorum,
+        nodes=tuple(
+            _node(name, number, view.nodes[name], facts.nodes.get(name), fenced.get(name))
+            for name, number in sorted(config.numbers.items(), key=lambda item: item[1])
+            if name in view.nodes  # node watch may not have the newest configuration yet
+        ),
+        non_voters=tuple(sorted(config.cluster.non_voters)),
+        volumes=tuple(volumes),
+        missing_volumes=tuple(MissingVolume(name=name, uuid=uuid) for name, uuid in missing.items()),
+        problems=tuple(problems),
+        lease_left_ms=view.lease_left_ms,
+        config=progress,
+        watchdog=view.watchdog,
+    )
+
+
+def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up: Collection[str]) -> Iterator[str]:
+    """The problems of a volume that follow from the state of the cluster, or from what this node has missed."""
+    if volume.wanted == "started" and volume.ready and not (view.quorum and view.leader):
+        yield "it cannot fail over until a leader is elected"
+    if volume.server in catching_up:
+        yield f"its state may be outdated, because reports of {volume.server} were missed"
+    if not view_is_current:
+        yield f"its state is unknown, because {view.me} has no current view of the cluster"
 
 
 def _missing(volume: str) -> str:
@@ -82,25 +98,30 @@ def _missing(volume: str) -> str:
     )
 
 
-def _node(view: NodeView, facts: MemberFacts | None) -> dict[str, Any]:
+def _node(
+    name: str, number: int, view: NodeView, facts: MemberFacts | None, fenced: Mapping[str, str] | None
+) -> MemberStatus:
     """`facts`: None for a node that only votes. It has no hactld, and is ready when it is reachable."""
     alive = view.state == "alive"
-    reasons = [] if alive else [UNREACHABLE]
+    reasons, report = [] if alive else [UNREACHABLE], None
     if facts is not None:
-        reasons = node_reasons(facts)
-    return {
-        "state": "revoked" if view.revoked else "alive" if alive else "overdue",
-        "daemon": "only votes" if facts is None else view.daemon,
-        "votes_only": facts is None,
-        "unfit": facts.report.unfit if facts is not None and facts.report is not None else "",
-        "version": facts.report.version if facts is not None and facts.report is not None else "",
-        "label_format": facts.report.label_format if facts is not None and facts.report is not None else 0,
-        "ready": not reasons,
-        "reasons": reasons,
-        "evidence": view.why,
-        "links": [link.state for link in view.links],
-        "config_version": view.config_version,
-    }
+        reasons, report = node_reasons(facts), facts.report
+    return MemberStatus(
+        name=name,
+        number=number,
+        state="revoked" if view.revoked else "alive" if alive else "overdue",
+        daemon="only votes" if facts is None else view.daemon,
+        votes_only=facts is None,
+        unfit=report.unfit if report else "",
+        version=report.version if report else "",
+        label_format=report.label_format if report else 0,
+        ready=not reasons,
+        reasons=tuple(reasons),
+        evidence=view.why,
+        links=tuple(link.state for link in view.links),
+        config_version=view.config_version,
+        fenced=fenced,
+    )
 
 
 def _server(volume: str, facts: ClusterFacts) -> tuple[str, VolumeReport | None]:
@@ -116,7 +137,7 @@ def _server(volume: str, facts: ClusterFacts) -> tuple[str, VolumeReport | None]
     return name, report
 
 
-def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, Any]:
+def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStatus:
     label = facts.latest(volume)
     server, report = _server(volume, facts)
     wanted = placement.wanted(plan, volume, facts)
@@ -128,51 +149,49 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> dict[str, 
         state = "stopped" if wanted == "stopped" else "down"
     fit = placement.candidates(plan, volume, facts)
     reports = sorted(facts.reports_of(volume).items())
-    return {
-        "name": volume,
-        "state": state,
-        "server": server or None,
-        "fault": report.fault or None if report is not None else None,
-        "in_transit": report is not None and _in_transit(report),
-        "epoch": label.epoch,
-        "key": f"0x{report.key:016x}" if report and report.key else None,
-        "next": next((name for name in fit if name != server), None),
-        "ready": [name for name in fit if name != server],
-        "wanted": wanted,
-        "uuid": (report or label).uuid,
-        "address": label.address,
-        "clients": list(label.clients),
-        "nodes": list(label.nodes),
-        "risk": label.risk,
-        "lease_s": label.lease_s,
-        "grace_s": label.grace_s,
-        "weight": label.weight,
-        "threads": label.threads,
-        "grace_s_max": grace.longest_s(label.grace_s),
-        "owner": label.owner or None,
-        "snapshot_age_s": _age_s(report, facts) if report is not None else None,
-        "nfs": _clients(report.nfs) if report is not None and report.nfs is not None else None,
-        "mirror": dict(report.mirror) if report is not None else {},
-        "copy": asdict(report.copy) if report is not None and report.copy is not None else None,
-        "devices": {node: each.device for node, each in reports if each.device},
-        "change": _change(report, facts.reports_of(volume), fit),
-        "phases": {node: each.phase for node, each in reports},
-        "problems": _problems(volume, facts, wanted, server, fit, plan.blocked.get(volume, "")),
-    }
+    return VolumeStatus(
+        name=volume,
+        state=state,
+        server=server or None,
+        fault=report.fault or None if report is not None else None,
+        in_transit=report is not None and _in_transit(report),
+        epoch=label.epoch,
+        key=f"0x{report.key:016x}" if report and report.key else None,
+        next=next((name for name in fit if name != server), None),
+        ready=tuple(name for name in fit if name != server),
+        wanted=wanted,
+        uuid=(report or label).uuid,
+        address=label.address,
+        clients=label.clients,
+        nodes=label.nodes,
+        risk=label.risk,
+        lease_s=label.lease_s,
+        grace_s=label.grace_s,
+        weight=label.weight,
+        threads=label.threads,
+        grace_s_max=grace.longest_s(label.grace_s),
+        owner=label.owner or None,
+        snapshot_age_s=_age_s(report, facts) if report is not None else None,
+        nfs=_clients(report.nfs) if report is not None and report.nfs is not None else None,
+        mirror=dict(report.mirror) if report is not None else {},
+        copy=convert(CopyStatus, report.copy) if report is not None and report.copy is not None else None,
+        devices={node: each.device for node, each in reports if each.device},
+        change=_change(report, facts.reports_of(volume), fit),
+        phases={node: each.phase for node, each in reports},
+        problems=tuple(_problems(volume, facts, wanted, server, fit, plan.blocked.get(volume, ""))),
+    )
 
 
-def _clients(counts: ClientCounts) -> dict[str, Any]:
+def _clients(counts: ClientCounts) -> NfsStatus:
     """A primary of release 0.1.0 reports the names as the clients sent them."""
-    return asdict(counts) | {"awaited": tuple(map(printable, counts.awaited))}
+    return convert(NfsStatus, counts, awaited=tuple(map(printable, counts.awaited)))
 
 
-def _change(server: VolumeReport | None, reports: Mapping[str, VolumeReport], fit: list[str]) -> dict[str, Any] | None:
-    """What is under way with the volume's LUNs. `next`: if that goes on when the volume moves, the nodes that could
-    take it with the LUNs that it has then; else None."""
+def _change(server: VolumeReport | None, reports: Mapping[str, VolumeReport], fit: list[str]) -> LunChangeStatus | None:
     if server is None or not server.change:
         return None
-    ready = [name for name in fit if reports[name].luns == server.luns_next and not reports[name].holding]
-    return {"what": server.change, "next": ready if server.luns != server.luns_next else None}
+    ready = tuple(name for name in fit if reports[name].luns == server.luns_next and not reports[name].holding)
+    return LunChangeStatus(what=server.change, next=ready if server.luns != server.luns_next else None)
 
 
 def _age_s(report: VolumeReport, facts: ClusterFacts) -> int | None:

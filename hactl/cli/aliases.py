@@ -13,8 +13,8 @@ from typing import Any
 import click
 
 from hactl.cli import render
-from hactl.cli.client import ask
 from hactl.cli.options import DISK, json_option
+from hactl.protocol.client import call
 
 
 @cache
@@ -103,11 +103,12 @@ class _History(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         from hactl.cli.show import table
+        from hactl.protocol.history import GetHistory
 
         @click.command(cmd_name, hidden=True)
         @json_option
         def takeovers(json_wanted: bool) -> None:
-            found = ask("history", volume=cmd_name)
+            found = call(GetHistory(volume=cmd_name))
             text = table(found) if found else f"no takeover of a volume {cmd_name!r} is on record"
             render.show(found, text, json_wanted or ctx.params["json_wanted"])
 

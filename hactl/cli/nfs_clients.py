@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from dataclasses import replace
 
 import click
 
 from fs.nfs.clients import printable
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail, find, wait_until
+from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, json_option
+from hactl.protocol.client import call
+from hactl.protocol.codec import encode
+from hactl.protocol.status import (
+    GetStatus,
+)
+from hactl.protocol.volumes import EvictClient, GetClients, VolumeClient
 
 ROUNDED_S = 3.0
 """Whole seconds are added and compared, some of them by another host."""
@@ -31,9 +37,9 @@ def client_list(volume: str | None, json_wanted: bool) -> None:
     yet: nobody may open files until then), expired (silent for longer than its lease; its locks are kept until somebody
     else wants them).
     """
-    names = [volume] if volume else [each["name"] for each in ask("status")["volumes"] if each["nfs"]]
+    names = [volume] if volume else [each.name for each in call(GetStatus()).volumes if each.nfs]
     rows = [row for name in names for row in _clients(name)]
-    shown = [{**row, "client": row["name"], "silent": _seconds(row["silent_s"])} for row in rows]
+    shown = [encode(row) | {"client": row.name, "silent": _seconds(row.silent_s)} for row in rows]
     text = render.table("volume client address nfs opens locks silent state", shown) if rows else "no clients"
     render.show(rows, text, json_wanted)
 
@@ -49,38 +55,39 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     After a takeover nobody waits for it any longer.
     """
     wait_until(
-        lambda found: found["nfs"] is not None,
-        read=lambda: find("volume", volume, ask("status")["volumes"]),
-        show=lambda found: f"{found['state']} on {found['server'] or 'no node'}",
+        lambda found: found.nfs is not None,
+        read=lambda: named("volume", volume, call(GetStatus()).volumes),
+        show=lambda found: f"{found.state} on {found.server or 'no node'}",
         what=f"volume {volume}",
         timeout_s=timeout_s,
         hint=lambda _: "If it is served, its server has an older release; see `hactl upgrade --check`",
     )
     asked_s, rows = time.monotonic(), _clients(volume)
     one = _chosen(name, rows)
-    heard = "it is not back since the takeover" if one["silent_s"] is None else f"last heard {one['silent_s']} s ago"
-    had = "" if one["opens"] is None else f", {one['opens']} files open, {one['locks']} locks"
+    heard = "it is not back since the takeover" if one.silent_s is None else f"last heard {one.silent_s} s ago"
+    had = "" if one.opens is None else f", {one.opens} files open, {one.locks} locks"
     click.echo(
-        f"{one['name']} ({one['address'] or 'address not known'}): {one['state']}, {heard}{had}\n"
+        f"{one.name} ({one.address or 'address not known'}): {one.state}, {heard}{had}\n"
         "If it still runs and is only unreachable, other clients get its locks while its applications work on under\n"
         "them, until they get I/O errors: files may be damaged. Check it on site: it must be off, or cut off for good."
     )
-    if not yes and not click.confirm(f"Is {one['name']} off?"):
+    if not yes and not click.confirm(f"Is {one.name} off?"):
         fail("nothing was changed", Exit.REFUSED)
-    silent_s = (one["silent_s"] or 0) + time.monotonic() - asked_s - ROUNDED_S
-    ask("evict", volume=volume, client=one["id"], silent_s=f"{max(silent_s, 0):.1f}")
-    click.echo(f"{one['name']} is evicted from {volume}: what it had open and locked is free")
+    silent_s = (one.silent_s or 0) + time.monotonic() - asked_s - ROUNDED_S
+    call(EvictClient(volume=volume, client=one.id, silent_s=round(max(silent_s, 0.0), 1)))
+    click.echo(f"{one.name} is evicted from {volume}: what it had open and locked is free")
 
 
-def _clients(volume: str) -> list[dict[str, Any]]:
+def _clients(volume: str) -> list[VolumeClient]:
     """A primary that runs an older release does not escape the names."""
-    return [{**row, "name": printable(row["name"])} for row in ask("clients", volume=volume)]
+    rows = call(GetClients(volume=volume))
+    return [row if row.name == printable(row.name) else replace(row, name=printable(row.name)) for row in rows]
 
 
-def _chosen(name: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
-    found = [row for row in rows if name in (row["name"], row["address"], row["id"])]
+def _chosen(name: str, rows: list[VolumeClient]) -> VolumeClient:
+    found = [row for row in rows if name in (row.name, row.address, row.id)]
     if len(found) != 1:
-        which = ", ".join(f"{row['name']} ({row['address'] or '-'})" for row in found or rows) or "none"
+        which = ", ".join(f"{row.name} ({row.address or '-'})" for row in found or rows) or "none"
         fail(f"{len(found) or 'no'} clients are called {name!r}; there are: {which}. Nothing was changed", Exit.USAGE)
     return found[0]
 

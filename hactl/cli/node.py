@@ -3,20 +3,45 @@
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hactl.cli import render
-from hactl.cli.client import POLL_S, Exit, ask, fail, find, wait_until
+from hactl.cli.client import POLL_S, Exit, fail, named, wait_until
 from hactl.cli.options import NODE, config_option, json_option
 from hactl.config.changes import addition
 from hactl.config.files import changed, for_node
 from hactl.config.settings import read_cluster
+from hactl.protocol.client import call
+from hactl.protocol.nodes import (
+    AddNode,
+    ConfigRequest,
+    DrainNode,
+    GetNodes,
+    RemoveNode,
+    ResumeNode,
+    RotateKey,
+    StartWithout,
+)
+from hactl.protocol.status import (
+    ClusterStatus,
+    ConfigProgress,
+    GetStatus,
+    VolumeStatus,
+)
 
 OTHERS_S = 2.0
 """A drain is refused when no other node becomes ready within this time."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigChanged:
+    what: str
+    version: int
+    seconds: float
+    unheard: tuple[str, ...]
 
 
 @click.group()
@@ -28,11 +53,11 @@ def node() -> None:
 @json_option
 def node_list(json_wanted: bool) -> None:
     """Every configured node: its state, and whether it could take over."""
-    state = ask("status")
-    each = state["nodes"]
-    lines = [f"\n  {one['name']}: {line}" for one in each for line in (*one["reasons"], one["evidence"])]
-    if non_voters := state.get("non_voters"):
-        lines.append(f"\n  voters: {', '.join(one['name'] for one in each if one['name'] not in non_voters)}")
+    state = call(GetStatus())
+    each = state.nodes
+    lines = [f"\n  {one.name}: {line}" for one in each for line in (*one.reasons, one.evidence)]
+    if state.non_voters:
+        lines.append(f"\n  voters: {', '.join(one.name for one in each if one.name not in state.non_voters)}")
     render.show(each, render.nodes(each, details=True) + "".join(lines), json_wanted)
 
 
@@ -41,7 +66,7 @@ def node_list(json_wanted: bool) -> None:
 @json_option
 def node_show(name: str, json_wanted: bool) -> None:
     """Everything about one node, as this node sees it."""
-    one = find("node", name, ask("nodes"))
+    one = named("node", name, call(GetNodes()))
     render.show(one, render.node(one), json_wanted)
 
 
@@ -54,24 +79,24 @@ def node_drain(timeout_s: float) -> None:
     """
     began = time.monotonic()
     stuck_since: float | None = None
-    ask("drain")
-    while left := _held(state := ask("status")):
+    call(DrainNode())
+    while left := _held(state := call(GetStatus())):
         now = time.monotonic()
-        stuck_since = (stuck_since or now) if any(volume["next"] is None for volume in left) else None
-        names = ", ".join(volume["name"] for volume in left)
+        stuck_since = (stuck_since or now) if any(volume.next is None for volume in left) else None
+        names = ", ".join(volume.name for volume in left)
         if stuck_since is not None and now - stuck_since >= OTHERS_S:
-            ask("resume")
-            fail(f"no other node is ready to take {names}: {state['me']} keeps them. See `hactl status`", Exit.REFUSED)
+            call(ResumeNode())
+            fail(f"no other node is ready to take {names}: {state.me} keeps them. See `hactl status`", Exit.REFUSED)
         if now - began >= timeout_s:
-            fail(f"{state['me']} still has {names}, and stays on standby; see `hactl status`", Exit.UNKNOWN)
+            fail(f"{state.me} still has {names}, and stays on standby; see `hactl status`", Exit.UNKNOWN)
         time.sleep(POLL_S)
-    click.echo(f"{state['me']} is on standby and has no volume, after {time.monotonic() - began:.1f} s")
+    click.echo(f"{state.me} is on standby and has no volume, after {time.monotonic() - began:.1f} s")
 
 
 @node.command("resume")
 def node_resume() -> None:
     """Let THIS node take volumes again after `hactl node drain`."""
-    ask("resume")
+    call(ResumeNode())
     click.echo("this node may take volumes again")
 
 
@@ -91,13 +116,13 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
     )
     if not yes and not click.confirm(f"Is {listed} switched off?"):
         fail("nothing was changed", Exit.REFUSED)
-    ask("start-without", nodes=",".join(names))
+    call(StartWithout(nodes=names))
     click.echo("Done. `hactl status` shows when this node takes part.")
 
 
-def _held(state: dict[str, Any]) -> list[dict[str, Any]]:
+def _held(state: ClusterStatus) -> list[VolumeStatus]:
     """The volumes that this node holds, or is about to take or release."""
-    return [volume for volume in state["volumes"] if volume["phases"].get(state["me"], "standby") != "standby"]
+    return [volume for volume in state.volumes if volume.phases.get(state.me, "standby") != "standby"]
 
 
 _timeout = click.option(
@@ -138,14 +163,13 @@ def node_add(
     Best in this order: print its hactl.toml with --prepare, copy that and cluster.key to the new host (by scp,
     mode 0600), start its daemons, then run this command without --prepare: the new node counts at once.
     """
-    args = {"node": name, "number": str(number), "addresses": ",".join(addresses), "votes_only": _yes_no(votes_only)}
-    args["domain"] = domain
-    text = prepared(config, args)
+    request = AddNode(node=name, number=number, addresses=addresses, votes_only=votes_only, domain=domain, force=force)
+    text = prepared(config, request)
     if prepare:
         click.echo(text, nl=False)
         return
-    result = change_members("node-add", timeout_s, {**args, "force": _yes_no(force)})
-    if name in result["unheard"]:
+    result = change_members(request, timeout_s)
+    if name in result.unheard:
         click.echo(
             f"{name} is unreachable. Copy {config} and cluster.key (mode 0600) to its /etc/hactl, then:", err=True
         )
@@ -163,7 +187,7 @@ def node_remove(name: str, force: bool, timeout_s: float, json_wanted: bool) -> 
 
     Its number is not free afterwards: other nodes need other numbers.
     """
-    result = change_members("node-remove", timeout_s, {"node": name, "force": _yes_no(force)})
+    result = change_members(RemoveNode(node=name, force=force), timeout_s)
     click.echo(f"If {name} still runs, run `systemctl disable --now hactl-nodewatch hactld` there", err=True)
     _show(result, json_wanted)
 
@@ -185,17 +209,15 @@ def node_replace(
     One of seven voters is always removed first, so that NEW gets its vote.
     """
     cluster = read_cluster(config)
-    alive = find("node", old, ask("status")["nodes"])["state"] == "alive"
+    alive = named("node", old, call(GetStatus()).nodes).state == "alive"
     add_first = alive and (old in cluster.non_voters or not cluster.has_all_voters)
-    args = {"node": new, "number": str(number), "addresses": ",".join(addresses)}
-    prepared(config, args)
-    removal: tuple[str, dict[str, str]] = ("node-remove", {"node": old, "force": "yes"})
-    steps = [("node-add", args), removal] if add_first else [removal, ("node-add", args)]
+    add, remove = AddNode(node=new, number=number, addresses=addresses), RemoveNode(node=old, force=True)
+    prepared(config, add)
     began = time.monotonic()
-    for verb, each in steps:
-        result = change_members(verb, timeout_s, each)
+    for request in (add, remove) if add_first else (remove, add):
+        result = change_members(request, timeout_s)
     seconds = round(time.monotonic() - began, 1)
-    _show({**result, "what": f"replace {old} by {new} (number {number})", "seconds": seconds}, json_wanted)
+    _show(replace(result, what=f"replace {old} by {new} (number {number})", seconds=seconds), json_wanted)
 
 
 @click.group()
@@ -212,51 +234,47 @@ def key_rotate(timeout_s: float, json_wanted: bool) -> None:
     It is sent encrypted with the present key. If somebody who can listen on the network knows that one, stop the
     cluster and copy a new key file to each node instead.
     """
-    _show(change_members("key-rotate", timeout_s, {}), json_wanted)
+    _show(change_members(RotateKey(), timeout_s), json_wanted)
 
 
-def prepared(config: Path, args: dict[str, str]) -> str:
+def prepared(config: Path, request: AddNode) -> str:
     """The new node's hactl.toml."""
-    change = addition(read_cluster(config), args)
-    return for_node(changed(config.read_text(), change)[0], args["node"])
+    change = addition(read_cluster(config), request)
+    return for_node(changed(config.read_text(), change)[0], request.node)
 
 
-def change_members(verb: str, timeout_s: float, args: dict[str, str]) -> dict[str, Any]:
+def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:
     """Have the leader begin a change of the configuration, and wait until every node has it."""
     began = time.monotonic()
-    answer = ask(verb, **args)
-    target = int(answer["version"])
+    answer = call(request)
+    target = int(answer.version)
 
-    def done(state: dict[str, Any]) -> bool:
-        if verb == "key-rotate" and (state["version"] < target + 2 or len(state["keys"]) != 1):
+    def done(state: ConfigProgress) -> bool:
+        if isinstance(request, RotateKey) and (state.version < target + 2 or len(state.keys) != 1):
             return False  # two more changes follow the first
-        return state["version"] >= target and state["change"] is None and not state["behind"]
+        return state.version >= target and state.change is None and not state.behind
 
     state = wait_until(
         done,
-        read=lambda: ask("status")["config"],
+        read=lambda: call(GetStatus()).config,
         show=_progress,
-        what=answer["what"],
+        what=answer.what,
         timeout_s=timeout_s,
         hint=lambda state: "It continues by itself once the missing nodes are reachable; see `hactl status`",
     )
-    unheard = [name for name, version in state["versions"].items() if version == 0]
+    unheard = [name for name, version in state.versions.items() if version == 0]
     seconds = round(time.monotonic() - began, 1)
-    return {"what": answer["what"], "version": state["version"], "seconds": seconds, "unheard": unheard}
+    return ConfigChanged(what=answer.what, version=state.version, seconds=seconds, unheard=tuple(unheard))
 
 
-def _progress(state: dict[str, Any]) -> str:
-    if state["change"] is not None:
-        how = "chosen" if state["chosen"] else f"accepted by {', '.join(state['accepted_by']) or 'no node yet'}"
-        return f"version {state['version'] + 1}: {state['change']}, {how}"
-    late = f", but not yet on {', '.join(state['behind'])}" if state["behind"] else ""
-    return f"version {state['version']} is in force{late}"
+def _progress(state: ConfigProgress) -> str:
+    if state.change is not None:
+        how = "chosen" if state.chosen else f"accepted by {', '.join(state.accepted_by) or 'no node yet'}"
+        return f"version {state.version + 1}: {state.change}, {how}"
+    late = f", but not yet on {', '.join(state.behind)}" if state.behind else ""
+    return f"version {state.version} is in force{late}"
 
 
-def _show(result: dict[str, Any], json_wanted: bool) -> None:
-    text = f"{result['what']}: done, version {result['version']} of the configuration, after {result['seconds']:g} s"
+def _show(result: ConfigChanged, json_wanted: bool) -> None:
+    text = f"{result.what}: done, version {result.version} of the configuration, after {result.seconds:g} s"
     render.show(result, text, json_wanted)
-
-
-def _yes_no(flag: bool) -> str:
-    return "yes" if flag else "no"

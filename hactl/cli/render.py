@@ -1,26 +1,34 @@
-"""Text for people, from what hactld answers in JSON."""
+"""Text for people, from the replies of hactld."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
+
+from hactl.protocol.codec import encode
+
+if TYPE_CHECKING:
+    from hactl.protocol.history import ClusterEvent, HistoryEntry
+    from hactl.protocol.nodes import NodeDetail
+    from hactl.protocol.placement import Explanation, Succession
+    from hactl.protocol.status import ClusterStatus, MemberStatus, VolumeStatus, WatchedLine, WitnessStatus
 
 Rows = list[dict[str, Any]]
 
 
-def show(value: Any, text: str, json_wanted: bool) -> None:
-    click.echo(json.dumps(value, indent=2) if json_wanted else text)
+def show(value: object, text: str, json_wanted: bool) -> None:
+    click.echo(json.dumps(encode(value), indent=2) if json_wanted else text)
 
 
-def table(keys: str, rows: Iterable[Mapping[str, Any]]) -> str:
-    """A column for each of these keys of the rows, under its name."""
+def table(keys: str, rows: Iterable[object]) -> str:
+    """A column for each of these keys of the rows' JSON, under its name."""
     columns = keys.split()
     heading = [key.upper().replace("_", " ") for key in columns]
-    cells = [heading, *[[plain(row.get(key)) for key in columns] for row in rows]]
+    cells = [heading, *[[plain(row.get(key)) for key in columns] for row in map(encode, rows)]]
     widths = [max(len(text) for text in column) for column in zip(*cells, strict=True)]
     lines = ["  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)) for row in cells]
     return "\n".join(line.rstrip() for line in lines)
@@ -37,113 +45,110 @@ def plain(value: object) -> str:
     return "-" if value in (None, "") else str(value)
 
 
-def status(state: dict[str, Any]) -> str:
+def status(state: ClusterStatus) -> str:
     """The whole cluster; what is wrong comes last, where the eye stays."""
     lines = wrong(state)
     parts = [
-        f"cluster {state['cluster']}   leader {plain(state['leader'])} (term {state['term']})   "
-        f"quorum {'yes' if state['quorum'] else 'NO'}   seen from {state['me']} "
-        f"(watchdog {'off' if state.get('watchdog') is None else 'on'})",
-        "\n".join([volumes(state["volumes"]), *reclaiming(state["volumes"])]),
-        *[f"volume {each['name']}: {each['change']['what']}" for each in state["volumes"] if each["change"]],
-        nodes(state["nodes"]),
-        *([witness(state["witness"])] if state.get("witness") else []),
+        f"cluster {state.cluster}   leader {plain(state.leader)} (term {state.term})   "
+        f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me} "
+        f"(watchdog {'off' if state.watchdog is None else 'on'})",
+        "\n".join([volumes(state.volumes), *reclaiming(state.volumes)]),
+        *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
+        nodes(state.nodes),
+        *([witness(state.witness)] if state.witness else []),
         "\n  ".join(["Wrong:", *lines]) if lines else "Nothing is wrong.",
     ]
     return "\n\n".join(parts)
 
 
-def wrong(state: dict[str, Any]) -> list[str]:
+def wrong(state: ClusterStatus) -> list[str]:
     """Everything that is not as it should be."""
-    lines = list(state["problems"])
-    lines += [f"node {n['name']}: {reason}" for n in state["nodes"] for reason in n["reasons"]]
-    return lines + [f"volume {v['name']}: {problem}" for v in state["volumes"] for problem in v["problems"]]
+    lines = list(state.problems)
+    lines += [f"node {node.name}: {reason}" for node in state.nodes for reason in node.reasons]
+    return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in row.problems]
 
 
-def volumes(rows: Rows) -> str:
+def volumes(rows: Sequence[VolumeStatus]) -> str:
     if not rows:
         return "no volumes; add one with `hactl volume add NAME DISK --address …`"
-    shown = [{**row, "volume": row["name"], "state": row["state"].replace("down", "DOWN")} for row in rows]
+    shown = [encode(row) | {"volume": row.name, "state": row.state.replace("down", "DOWN")} for row in rows]
     return table("volume state server epoch key next address", shown)
 
 
-def reclaiming(rows: Rows) -> list[str]:
+def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
     """After a takeover: how far its clients are."""
     lines = []
     for row in rows:
-        if row["state"] == "reclaiming" and (nfs := row.get("nfs")):
-            had = f" of {nfs['states_before']}" if nfs["states_before"] else ""
+        if row.state == "reclaiming" and (nfs := row.nfs):
+            had = f" of {nfs.states_before}" if nfs.states_before else ""
             lines.append(
-                f"  {row['name']}: {nfs['back']} of {nfs['known']} clients are back, with {nfs['states']}{had} opens "
-                f"and locks; others may open files in {nfs['grace_left_s']} s at the latest"
+                f"  {row.name}: {nfs.back} of {nfs.known} clients are back, with {nfs.states}{had} opens "
+                f"and locks; others may open files in {nfs.grace_left_s} s at the latest"
             )
-            if left := nfs["known"] - nfs["back"]:
-                names = ", ".join(nfs["awaited"]) + (", ..." if left > len(nfs["awaited"]) else "")
-                lines.append(f"  awaited: {names}. If one is dead: `hactl client evict {row['name']} CLIENT`")
+            if left := nfs.known - nfs.back:
+                names = ", ".join(nfs.awaited) + (", ..." if left > len(nfs.awaited) else "")
+                lines.append(f"  awaited: {names}. If one is dead: `hactl client evict {row.name} CLIENT`")
     return lines
 
 
-def nodes(rows: Rows, details: bool = False) -> str:
-    columns = "node number state daemon ready" + (" fenced" if any(row["fenced"] for row in rows) else "")
-    shown = [{**row, "node": row["name"], "links": " ".join(row["links"])} for row in rows]
+def nodes(rows: Sequence[MemberStatus], details: bool = False) -> str:
+    columns = "node number state daemon ready" + (" fenced" if any(row.fenced for row in rows) else "")
+    shown = [encode(row) | {"node": row.name, "links": " ".join(row.links)} for row in rows]
     return table(columns + (" links config_version" if details else ""), shown)
 
 
-def node(one: dict[str, Any]) -> str:
+def node(one: NodeDetail) -> str:
     """Everything about one node: verdicts in words, then its links."""
     lines = [
-        f"node {one['name']} (number {one['number']})   {one['state']}   seen from {one['seen_from']} "
-        f"{one['seen_ms_ago']} ms ago\n",
-        *one["verdicts"],
-        f"generation {one['generation']}" + (f", round trip {one['rtt_ms']:g} ms" if one["rtt_ms"] else ""),
-        *[f"not ready: {reason}" for reason in one["reasons"]],
-        *[f"volume {volume}: {phase}" for volume, phase in one["volumes"].items()],
+        f"node {one.name} (number {one.number})   {one.state}   seen from {one.seen_from} {one.seen_ms_ago} ms ago\n",
+        *one.verdicts,
+        f"generation {one.generation}" + (f", round trip {one.rtt_ms:g} ms" if one.rtt_ms else ""),
+        *[f"not ready: {reason}" for reason in one.reasons],
+        *[f"volume {volume}: {phase}" for volume, phase in one.volumes.items()],
     ]
-    links = table("link from address state heard_ms_ago rtt_ms loss_percent hears_us why", one["links"])
+    links = table("link from address state heard_ms_ago rtt_ms loss_percent hears_us why", one.links)
     return "\n  ".join(lines) + f"\n\n{links}"
 
 
-def witness(shown: dict[str, Any]) -> str:
-    used = f"used by {', '.join(shown['used_by'])}" if shown["used_by"] else "not in use"
-    return f"witness  {used}\n{table('wwid device reachable epoch claimed_by why', shown['luns'])}"
+def witness(shown: WitnessStatus) -> str:
+    used = f"used by {', '.join(shown.used_by)}" if shown.used_by else "not in use"
+    return f"witness  {used}\n{table('wwid device reachable epoch claimed_by why', shown.luns)}"
 
 
 def checks(rows: Rows) -> str:
     return "\n".join(f"{'ok  ' if row['ok'] else 'FAIL'}  {row['name']}: {row['detail']}" for row in rows)
 
 
-def placed(volume: dict[str, Any]) -> str:
-    """Why it is where it is, and who is next."""
-    last, server = volume["last_takeover"], volume["server"]
-    lines = [f"volume {volume['volume']} is served by {server}" if server else f"volume {volume['volume']}: NOT SERVED"]
+def placed(volume: Succession, last: HistoryEntry | None) -> str:
+    """Why a volume is where it is, and which node is next. `last` is its last takeover."""
+    server = volume.server
+    lines = [f"volume {volume.volume} is served by {server}" if server else f"volume {volume.volume}: NOT SERVED"]
     if last is not None:
-        when = datetime.fromtimestamp(last["unix_ms"] / 1000)
-        result = "" if last["verdict"] == "serving" else " FAILED"
-        lines.append(
-            f"last takeover{result}: {when:%Y-%m-%d %H:%M:%S}, by {last['to']}: {last['cause']} ({last['id']})"
-        )
-    for number, each in enumerate(volume["others"], 1):
-        why = f"cannot take it: {each['cannot']}" if each["cannot"] else "could take it now"
-        why += f"; it comes before the next one since {each['before']}" if each["before"] else ""
-        lines.append(f"{'-' if each['cannot'] else number}  {each['node']} {why}")
+        when = datetime.fromtimestamp(last.unix_ms / 1000)
+        result = "" if last.verdict == "serving" else " FAILED"
+        lines.append(f"last takeover{result}: {when:%Y-%m-%d %H:%M:%S}, by {last.to}: {last.cause} ({last.id})")
+    for number, each in enumerate(volume.others, 1):
+        why = f"cannot take it: {each.cannot}" if each.cannot else "could take it now"
+        why += f"; it comes before the next one since {each.before}" if each.before else ""
+        lines.append(f"{'-' if each.cannot else number}  {each.node} {why}")
     return "\n  ".join(lines)
 
 
-def without(found: dict[str, Any], lost: Iterable[str]) -> str:
+def without(found: Explanation, lost: Iterable[str]) -> str:
     """What would happen if these nodes failed."""
     lines = [f"If {' and '.join(lost)} lost power now:"]
-    if found["votes_left"] < found["votes_needed"]:
-        what = f"votes left: {found['votes_left']}, needed: {found['votes_needed']}"
+    if found.votes_left < found.votes_needed:
+        what = f"votes left: {found.votes_left}, needed: {found.votes_needed}"
         return f"{lines[0]}\n  NO VOLUME would be served: {what}"
-    for each in found["after_loss"]:
-        waits = f", but not at once: {each['waits']}" if each["waits"] else ""
-        lines.append(f"{each['volume']} would go to {each['to'] or 'NOBODY'}{waits}")
-    return "\n  ".join(lines if found["after_loss"] else [*lines, "no volume would move"])
+    for each in found.after_loss:
+        waits = f", but not at once: {each.waits}" if each.waits else ""
+        lines.append(f"{each.volume} would go to {each.to or 'NOBODY'}{waits}")
+    return "\n  ".join(lines if found.after_loss else [*lines, "no volume would move"])
 
 
-def event(entry: dict[str, Any]) -> str:
-    when = datetime.fromtimestamp(entry["unix_ms"] / 1000)
-    return f"{when:%H:%M:%S}.{entry['unix_ms'] % 1000:03d}  {entry['text']}"
+def event(entry: ClusterEvent | WatchedLine) -> str:
+    when = datetime.fromtimestamp(entry.unix_ms / 1000)
+    return f"{when:%H:%M:%S}.{entry.unix_ms % 1000:03d}  {entry.text}"
 
 
 _SUMMARY = {

@@ -5,20 +5,26 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail, stream
+from hactl.cli.client import Exit, fail
 from hactl.cli.options import NODE, VOLUME, json_option
+from hactl.protocol.client import call, stream
+from hactl.protocol.codec import encode
+from hactl.protocol.history import GetEvents, GetHistory, HistoryEntry, TimedStep
+from hactl.protocol.placement import Explain
+from hactl.protocol.status import (
+    GetStatus,
+    WatchStatus,
+)
 
 SECONDS = {"m": 60, "h": 3600, "d": 86_400}
-Entry = dict[str, Any]
 
 
 @click.command()
@@ -26,7 +32,7 @@ Entry = dict[str, Any]
 @click.option("--check", "checking", is_flag=True, help="Exit with 5 when anything is wrong.")
 def status(json_wanted: bool, checking: bool) -> None:
     """Where each volume is, who would take it next, and what is wrong."""
-    state = ask("status")
+    state = call(GetStatus())
     render.show(state, render.status(state), json_wanted)
     if checking and render.wrong(state):
         raise SystemExit(int(Exit.DEGRADED))
@@ -37,10 +43,10 @@ def status(json_wanted: bool, checking: bool) -> None:
 def watch(json_wanted: bool) -> None:
     """The status, live. Ctrl-C ends it."""
     with suppress(KeyboardInterrupt):
-        for state in stream("watch"):
+        for state in stream(WatchStatus()):
             if not json_wanted:
                 click.clear()
-            events = "\n".join(render.event(entry) for entry in state["events"])
+            events = "\n".join(render.event(entry) for entry in state.events)
             render.show(state, f"{render.status(state)}\n\n{events}", json_wanted)
 
 
@@ -55,9 +61,9 @@ def events(follow: bool, after: str, json_wanted: bool) -> None:
     hactld stops.
     """
     with suppress(KeyboardInterrupt):
-        for event in stream("events", after=after, follow="yes" if follow else "no"):
-            click.echo(json.dumps(event) if json_wanted else f"{render.event(event)}  [{event['cursor']}]")
-            after = event["cursor"]
+        for event in stream(GetEvents(after=after, follow=follow)):
+            click.echo(json.dumps(encode(event)) if json_wanted else f"{render.event(event)}  [{event.cursor}]")
+            after = event.cursor
         if follow:
             fail("hactld has stopped" + (f"; resume with --after {after}" if after else ""), Exit.UNREACHABLE)
 
@@ -71,22 +77,26 @@ def explain(name: str | None, lost: tuple[str, ...], json_wanted: bool) -> None:
 
     The leader answers with the same code that decides when they do. Nothing is changed.
     """
-    state = ask("status")
-    nodes = {node["name"]: node for node in state["nodes"]}
-    volumes = [volume["name"] for volume in state["volumes"]]
+    state = call(GetStatus())
+    nodes = {node.name: node for node in state.nodes}
+    volumes = [volume.name for volume in state.volumes]
     if name is not None and name not in {*nodes, *volumes}:
         fail(f"there is no volume or node {name!r}; there are: {', '.join([*volumes, *nodes])}", Exit.USAGE)
     if name is not None and name in nodes and not lost:
         lost = (name,)
-    found = ask("explain", lost=",".join(lost))
-    found["volumes"] = [each for each in found["volumes"] if name == each["volume"] or (name is None and not lost)]
-    for each in found["volumes"]:
-        taken = ask("history", volume=each["volume"])
-        each["last_takeover"] = taken[-1] if taken else None
-    text = [render.placed(each) for each in found["volumes"]]
+    found = call(Explain(lost=lost))
+    text, shown = [], []
+    for volume in found.volumes:
+        if name == volume.volume or (name is None and not lost):
+            takeovers = call(GetHistory(volume=volume.volume))
+            last = takeovers[-1] if takeovers else None
+            text.append(render.placed(volume, last))
+            shown.append(encode(volume) | {"last_takeover": last})
     if name in nodes:
-        text.append("\n  ".join([f"node {name}: {nodes[name]['evidence']}", *nodes[name]["reasons"]]))
-    render.show(found, "\n\n".join([*text, *([render.without(found, lost)] if lost else [])]), json_wanted)
+        text.append("\n  ".join([f"node {name}: {nodes[name].evidence}", *nodes[name].reasons]))
+    if lost:
+        text.append(render.without(found, lost))
+    render.show(encode(found) | {"volumes": shown}, "\n\n".join(text), json_wanted)
 
 
 class Since(click.ParamType):  # type: ignore[type-arg]
@@ -120,11 +130,8 @@ def history(ctx: click.Context, volume: str, since: float | None, html: Path | N
     It is the same on every node. STALL: how long nobody served the volume. `hactl history show ID` has all steps.
     """
     if ctx.invoked_subcommand is None:
-        _show(
-            [entry for entry in ask("history", kind="all", volume=volume) if entry["unix_ms"] >= (since or 0)],
-            html,
-            json_wanted,
-        )
+        entries = call(GetHistory(kind="all", volume=volume))
+        _show([entry for entry in entries if entry.unix_ms >= (since or 0)], html, json_wanted)
 
 
 @history.command("show")
@@ -133,101 +140,99 @@ def history(ctx: click.Context, volume: str, since: float | None, html: Path | N
 @json_option
 def one_entry(ident: str, html: Path | None, json_wanted: bool) -> None:
     """One entry, a takeover with all its steps. The first characters of its ID are enough."""
-    found = [entry for entry in ask("history", kind="all") if entry["id"].startswith(ident)]
+    found = [entry for entry in call(GetHistory(kind="all")) if entry.id.startswith(ident)]
     if len(found) != 1:
         fail(f"{len(found) or 'no'} entries have an ID that begins with {ident}; see `hactl history`", Exit.USAGE)
     _show(found, html, json_wanted, steps=True)
 
 
-def _show(entries: list[Entry], html: Path | None, json_wanted: bool, *, steps: bool = False) -> None:
+def _show(entries: Sequence[HistoryEntry], html: Path | None, json_wanted: bool, *, steps: bool = False) -> None:
     if html is not None:
         html.write_text(page(entries))
-    text = "\n\n".join([table(entries), *(_steps(entry) for entry in entries if steps and entry.get("steps"))])
+    text = "\n\n".join([table(entries), *(_steps(entry) for entry in entries if steps and entry.steps)])
     render.show(entries, text if entries else "nothing is on record", json_wanted)
 
 
-def table(entries: list[Entry]) -> str:
+def table(entries: Sequence[HistoryEntry]) -> str:
     return render.table("when id what stall decided_by why", [row(entry) for entry in entries])
 
 
-def row(entry: Entry) -> dict[str, str]:
+def row(entry: HistoryEntry) -> dict[str, str]:
     """Of any release: a newer one may have other kinds."""
-    what, by = entry["kind"], entry.get("by", "")
+    what, by = entry.kind, entry.by
     match what:
         case "takeover":
-            failed = "" if entry["verdict"] == "serving" else " FAILED"
-            what, by = f"{entry['volume']}: {entry['from'] or '-'} -> {entry['to']}{failed}", entry.get("leader", "")
+            failed = "" if entry.verdict == "serving" else " FAILED"
+            what, by = f"{entry.volume}: {entry.from_ or '-'} -> {entry.to}{failed}", entry.leader
         case "node":
-            what = f"{entry['node']} {entry['state']}"
+            what = f"{entry.node} {entry.state}"
         case "boot":
-            what = f"{entry['node']} rebooted"
+            what = f"{entry.node} rebooted"
         case "leader":
-            what = f"{entry['node']} leads"
+            what = f"{entry.node} leads"
         case "command":
-            what = f"command {entry['command']}"
-    stall_ms = entry["stall_ms"]
+            what = f"command {entry.command}"
+    stall_ms = entry.stall_ms
     return {
-        "when": f"{datetime.fromtimestamp(entry['unix_ms'] / 1000):%Y-%m-%d %H:%M:%S}",
-        "id": entry["id"],
+        "when": f"{datetime.fromtimestamp(entry.unix_ms / 1000):%Y-%m-%d %H:%M:%S}",
+        "id": entry.id,
         "what": what,
         "stall": "" if stall_ms is None else f"{stall_ms / 1000:.1f} s",
         "decided_by": by,
-        "why": entry["cause"],
+        "why": entry.cause,
     }
 
 
-def joined(steps: list[Entry]) -> Iterator[tuple[str, float, float, Entry]]:
+def joined(steps: Sequence[TimedStep]) -> Iterator[tuple[str, float, float, TimedStep]]:
     """(name, begin, end, step) in ms since the first one began. The leader's clock and the taker's may differ by days:
     what the leader noted ended when the taker was assigned the volume."""
-    begun = next((index for index, step in enumerate(steps) if step["name"] == "assigned"), 0)
+    begun = next((index for index, step in enumerate(steps) if step.name == "assigned"), 0)
     known, own = steps[:begun], steps[begun:]
     before_ms = 0.0
     if known:
-        zero_ms = min(step["start_unix_ms"] for step in known)
-        before_ms = max(step["end_unix_ms"] for step in known) - zero_ms
+        zero_ms = min(step.start_unix_ms for step in known)
+        before_ms = max(step.end_unix_ms for step in known) - zero_ms
         for step in known:
-            yield step["name"], step["start_unix_ms"] - zero_ms, step["end_unix_ms"] - zero_ms, step
+            yield step.name, step.start_unix_ms - zero_ms, step.end_unix_ms - zero_ms, step
     for step in own:
-        start_ms, end_ms = (
-            step[name] - own[0]["start_unix_ms"] + before_ms for name in ("start_unix_ms", "end_unix_ms")
-        )
-        yield step["name"], start_ms, end_ms, step
+        start_ms, end_ms = (ms - own[0].start_unix_ms + before_ms for ms in (step.start_unix_ms, step.end_unix_ms))
+        yield step.name, start_ms, end_ms, step
 
 
-def _steps(takeover: Entry) -> str:
+def _steps(takeover: HistoryEntry) -> str:
     rows = [
         {
             "step": name,
             "after_ms": round(start_ms),
             "took_ms": round(end_ms - start_ms),
-            "node": step["node"],
-            "detail": step["detail"],
+            "node": step.node,
+            "detail": step.detail,
         }
-        for name, start_ms, end_ms, step in joined(takeover["steps"])
+        for name, start_ms, end_ms, step in joined(takeover.steps)
     ]
-    fenced = f", {takeover['from']} fenced by: {takeover['fenced']}" if takeover.get("fenced") else ""
-    head = f"epoch {takeover['epoch']}, key {takeover['key']}{fenced}"
+    fenced = f", {takeover.from_} fenced by: {takeover.fenced}" if takeover.fenced else ""
+    head = f"epoch {takeover.epoch}, key {takeover.key}{fenced}"
     return f"{head}\n\n{render.table('step after_ms took_ms node detail', rows)}"
 
 
-def page(entries: list[Entry]) -> str:
+def page(entries: Sequence[HistoryEntry]) -> str:
     """It looks like the report of a drill."""
     from hactl.api.picture import page as drawn  # few commands need it
 
-    pictures = {_title(entry): _picture(entry) for entry in reversed(entries) if entry.get("steps")}
+    pictures = {_title(entry): _picture(entry) for entry in reversed(entries) if entry.steps}
     return drawn("History", table(entries), pictures)
 
 
-def _title(entry: Entry) -> str:
+def _title(entry: HistoryEntry) -> str:
     shown = row(entry)
     return f"{shown['when']}  {shown['what']}: {shown['why']}"
 
 
-def _picture(takeover: Entry) -> str:
+def _picture(takeover: HistoryEntry) -> str:
     """From the last sign of the old server until the clients are back."""
     from hactl.api.picture import Picture
 
-    steps = list(joined(takeover["steps"]))
+    steps = list(joined(takeover.steps))
     end_ms = max(end_ms for _, _, end_ms, _ in steps) + 1
     drawn = Picture(-end_ms / 20, end_ms * 1.05, 0)
     for name, start_ms, end_ms, _ in steps:

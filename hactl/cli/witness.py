@@ -10,7 +10,8 @@ from hactl.cli import render
 from hactl.cli.client import Exit, ask, fail
 from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
 from hactl.config.settings import load
-from hactl.protocol.client import SOCKET
+from hactl.protocol.client import SOCKET, call
+from hactl.protocol.status import GetStatus
 from hactl.storage_checks.fitness import refuse_unfit
 from hactl.volume.offline.create import create_witness
 
@@ -29,7 +30,7 @@ def witness() -> None:
 @json_option
 def witness_show(json_wanted: bool) -> None:
     """Whether each LUN is reachable, who claimed it last, and who uses it."""
-    shown = ask("status").get("witness")
+    shown = call(GetStatus()).witness
     if not shown:
         fail("no witness is configured: see docs/administration.md, Two nodes", Exit.USAGE)
     render.show(shown, render.witness(shown), json_wanted)

@@ -6,34 +6,41 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 from itertools import pairwise
-from typing import Any
 
 from hactl.cluster import placement
 from hactl.cluster.levels import Level, Power, Proof
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.placement import PREFERRED, PlacementPlan
 from hactl.errors import RequestRefused
+from hactl.protocol.placement import Explain, Explanation, PredictedMove, Succession, Successor
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.quorum import majority
 from nodewatch.ipc.view import View
 
 
-def explain_losses(
-    names: str, plan: PlacementPlan, facts: ClusterFacts, view: View, cluster: ClusterConfig
-) -> dict[str, Any]:
-    """Returns `explain` with the votes that are left without these nodes. `names` is separated by commas."""
-    lost = set(names.split(",")) - {""}
+def explain(
+    request: Explain, plan: PlacementPlan, facts: ClusterFacts, view: View, cluster: ClusterConfig
+) -> Explanation:
+    """Raises RequestRefused for an unknown node."""
+    lost = set(request.lost) - {""}
     if unknown := lost - view.nodes.keys():
         raise RequestRefused(f"no node {min(unknown)!r}; there are {', '.join(sorted(view.nodes))}")
     uncounted = lost | cluster.non_voters
     left = sum(node.state == "alive" for name, node in view.nodes.items() if name not in uncounted)
     left += bool(cluster.witness)
-    return {**explain(plan, facts, lost), "votes_left": left, "votes_needed": majority(cluster.votes)}
+    return Explanation(
+        volumes=tuple(
+            Succession(volume=name, server=facts.holder(name), others=successors(plan, name, facts))
+            for name in facts.volumes()
+        ),
+        after_loss=after_loss(plan, facts, lost),
+        votes_left=left,
+        votes_needed=majority(cluster.votes),
+    )
 
 
-def successors(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> list[dict[str, str]]:
-    """Every node that does not have the volume, the next one first. `cannot`: why it could not take it now; `before`:
-    why it comes before the next node that could."""
+def successors(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Successor, ...]:
+    """Every node that does not have the volume, the next one first."""
     reports, ranks = facts.reports_of(volume), placement.ranked(plan, volume, facts)
     others = [name for name in ranks if name != facts.holder(volume)]
     cannot = {name: placement.unfit(plan, name, reports.get(name), facts) for name in others}
@@ -44,15 +51,14 @@ def successors(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> list[di
         before[name] = next(why for why, here in zip(PREFERRED, differs, strict=True) if here)
     rest = {name: why for name, why in cannot.items() if why}
     rest |= {name: "it is not in the volume's list of nodes" for name in sorted(facts.nodes) if name not in ranks}
-    return [
-        *({"node": name, "cannot": "", "before": before.get(name, "")} for name in fit),
-        *({"node": name, "cannot": why, "before": ""} for name, why in rest.items()),
-    ]
+    return (
+        *(Successor(node=name, before=before.get(name, "")) for name in fit),
+        *(Successor(node=name, cannot=why) for name, why in rest.items()),
+    )
 
 
-def after_loss(plan: PlacementPlan, facts: ClusterFacts, lost: Collection[str]) -> list[dict[str, str]]:
-    """The volumes of these nodes, if all of them lost their power at once: who would get each (`to`, "" = nobody), and
-    what it would have to wait for."""
+def after_loss(plan: PlacementPlan, facts: ClusterFacts, lost: Collection[str]) -> tuple[PredictedMove, ...]:
+    """Returns where the volumes of these nodes would go if all of the nodes lost their power at once."""
 
     def gone(proof: Proof) -> ClusterFacts:
         def of(name: str, node: MemberFacts) -> MemberFacts:
@@ -69,22 +75,12 @@ def after_loss(plan: PlacementPlan, facts: ClusterFacts, lost: Collection[str]) 
     last = placement.decide(first, gone(Proof(power=Power.OFF))) if provable else first
     moved = [(name, facts.holder(name)) for name in facts.volumes() if facts.holder(name) in lost]
     given = {name: last.table[name].node for name, _ in moved if name in last.table}
-    return [
-        {
-            "volume": name,
-            "from": source,
-            "to": given.get(name, "") if given.get(name) not in lost else "",
-            "waits": first.blocked.get(name, ""),
-        }
+    return tuple(
+        PredictedMove(
+            volume=name,
+            from_=source,
+            to=given.get(name, "") if given.get(name) not in lost else "",
+            waits=first.blocked.get(name, ""),
+        )
         for name, source in moved
-    ]
-
-
-def explain(plan: PlacementPlan, facts: ClusterFacts, lost: Collection[str]) -> dict[str, Any]:
-    return {
-        "volumes": [
-            {"volume": name, "server": facts.holder(name), "others": successors(plan, name, facts)}
-            for name in facts.volumes()
-        ],
-        "after_loss": after_loss(plan, facts, lost),
-    }
+    )

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import log2
 from statistics import median
-from typing import Any
 
 from hactl.cluster.messages import ClientCounts
+from hactl.protocol.history import HistoryEntry, TimedStep
 
 ALIKE = 5
 """Takeovers that count at most: the newest of those within a factor of two of the most alike."""
@@ -43,22 +43,21 @@ def reclaimed(clients: ClientCounts) -> str:
     return f"{clients.back} of {clients.known} clients, {clients.states} opens and locks{missing}"
 
 
-def forecast(takeovers: Sequence[dict[str, Any]], volume: str, clients: int, states: int) -> Forecast | None:
-    """`takeovers` as `hactl history --json` has them. None: no failure of that volume's server is on record from which
-    all clients came back."""
+def forecast(takeovers: Sequence[HistoryEntry], volume: str, clients: int, states: int) -> Forecast | None:
+    """Returns None if no failover of that volume is on record after which all clients came back."""
     wanted = _effort(clients, states)
-    served = [each for each in takeovers if each["volume"] == volume and each["verdict"] == "serving"]
+    served = [each for each in takeovers if each.volume == volume and each.verdict == "serving"]
     found = []
     for each in served:
-        steps = {step["name"]: step for step in each["steps"]}
-        if each.get("stall_ms") is None or not {"detect", "address", "reclaim"} <= steps.keys():
+        steps = {step.name: step for step in each.steps}
+        if each.stall_ms is None or not {"detect", "address", "reclaim"} <= steps.keys():
             continue
-        detail = _DETAIL.fullmatch(steps["reclaim"]["detail"])
+        detail = _DETAIL.fullmatch(steps["reclaim"].detail)
         if detail is None or detail["back"] != detail["known"]:
             continue
         effort = _effort(int(detail["known"]), int(detail["states"]))
-        took_ms = steps["reclaim"]["end_unix_ms"] - steps["address"]["end_unix_ms"]
-        found.append((abs(log2(effort / wanted)), each["stall_ms"], took_ms / effort))
+        took_ms = steps["reclaim"].end_unix_ms - steps["address"].end_unix_ms
+        found.append((abs(log2(effort / wanted)), each.stall_ms, took_ms / effort))
     if not found:
         return None
     nearest = min(found)[0]
@@ -67,16 +66,16 @@ def forecast(takeovers: Sequence[dict[str, Any]], volume: str, clients: int, sta
     return Forecast(
         opened_ms=opened_ms,
         back_ms=opened_ms + wanted * median(unit_ms for _, _, unit_ms in alike),
-        full_journal_ms=_full_journal_ms([step for each in served for step in each["steps"]]),
+        full_journal_ms=_full_journal_ms([step for each in served for step in each.steps]),
         takeovers=len(alike),
     )
 
 
-def _full_journal_ms(steps: Sequence[dict[str, Any]]) -> float:
+def _full_journal_ms(steps: Sequence[TimedStep]) -> float:
     replays = [
-        (int(found["read"]) / int(found["size"]), float(step["end_unix_ms"] - step["start_unix_ms"]))
+        (int(found["read"]) / int(found["size"]), float(step.end_unix_ms - step.start_unix_ms))
         for step in steps
-        if (found := _JOURNAL.search(step["detail"]))
+        if (found := _JOURNAL.search(step.detail))
     ]
     share, took_ms = max(replays, default=(1.0, 0.0))
     return took_ms / share

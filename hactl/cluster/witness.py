@@ -12,7 +12,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -23,6 +23,11 @@ from fencing.model import Key, ReservationState
 from fencing.port import Lun
 from hactl.background import Background
 from hactl.config.settings import Config
+from hactl.protocol.codec import decode
+from hactl.protocol.status import (
+    WitnessLunStatus,
+    WitnessStatus,
+)
 from hactl.volume.record import Records
 from nodewatch._host import clock_ms
 
@@ -252,21 +257,21 @@ class Witness:
             problems.append(f"{what}; if the others are off permanently, run `hactl witness force`")
         return problems
 
-    def show(self, view: Mapping[str, Any]) -> dict[str, Any]:
+    def show(self, view: Mapping[str, Any]) -> WitnessStatus:
         """`View.witness`, with what this node sees of each LUN."""
         names = {number: name for name, number in self.config.numbers.items()} | {NOBODY: ""}
-        luns = [
-            {
-                "wwid": each.wwid,
-                "device": self.devices().get(each.wwid, ""),
-                "reachable": not each.why,
-                "epoch": each.standing.epoch if each.standing is not None else None,
-                "claimed_by": names.get(each.standing.owner, "?") if each.standing is not None else None,
-                "why": each.why,
-            }
+        luns = tuple(
+            WitnessLunStatus(
+                wwid=each.wwid,
+                device=self.devices().get(each.wwid, ""),
+                reachable=not each.why,
+                epoch=each.standing.epoch if each.standing is not None else None,
+                claimed_by=names.get(each.standing.owner, "?") if each.standing is not None else None,
+                why=each.why,
+            )
             for each in self.luns
-        ]
-        return {**view, "luns": luns}
+        )
+        return replace(decode(WitnessStatus, {**view, "luns": ()}), luns=luns)
 
     def close(self) -> None:
         for each in self.luns:

@@ -28,6 +28,12 @@ from hactl.cluster.messages import ChangeDetails, ChangeProposal, ChangeQuery, M
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config
 from hactl.errors import ConfigFileError, RequestRefused
+from hactl.protocol.nodes import (
+    AddNode,
+)
+from hactl.protocol.status import (
+    ConfigProgress,
+)
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES, BadKeys, key_id, parse
 from nodewatch.config.quorum import majority
@@ -250,7 +256,7 @@ class Changes:
 
     def _addition(self, args: dict[str, str], view: View, facts: ClusterFacts, force: bool) -> Change:
         cluster = self.files.cluster
-        change = addition(cluster, args)
+        change = addition(cluster, AddNode.from_args(args))
         after = change.applied(cluster)
         if after.non_voters and not cluster.non_voters:
             older = [name for name, node in facts.nodes.items() if node.report is None or not node.report.deltas]
@@ -310,20 +316,19 @@ class Changes:
         return Change(**self._successor(), keys=(key_id(present), key_id(key)))
 
 
-def addition(cluster: ClusterConfig, args: dict[str, str]) -> Change:
-    """The change that adds a node: `node`, `number`, `addresses` (separated by commas), `votes_only`, `domain`. Raises
-    RequestRefused."""
-    first, *further = [address.strip() for address in args.get("addresses", "").split(",")]
-    if not args.get("number", "").isdigit():
+def addition(cluster: ClusterConfig, request: AddNode) -> Change:
+    """Returns the change that adds a node. Raises RequestRefused."""
+    first, *further = [address.strip() for address in ",".join(request.addresses).split(",")]
+    if request.number < 1:
         raise RequestRefused("a node needs a number from 1 to 4095 that no node ever had")
     new = NodeConfig(
-        name=args.get("node", ""),
-        number=int(args["number"]),
+        name=request.node,
+        number=request.number,
         address=first,
         further=tuple(further),
-        votes_only=args.get("votes_only") == "yes",
-        voter=args.get("votes_only") == "yes" or not cluster.has_all_voters,
-        domain=args.get("domain", ""),
+        votes_only=bool(request.votes_only),
+        voter=request.votes_only or not cluster.has_all_voters,
+        domain=request.domain,
     )
     return Change(version=cluster.version + 1, previous=cluster.digest().hex(), add=new)
 
@@ -354,39 +359,39 @@ def describe(change: Change, cluster: ClusterConfig) -> str:
     return f"keys {change.keys[0]} (encrypts) and {change.keys[1]}"
 
 
-def progress(view: View, cluster: ClusterConfig) -> dict[str, Any]:
+def progress(view: View, cluster: ClusterConfig) -> ConfigProgress:
     """The part of `hactl status` about the configuration."""
     accepted = view.config.accepted
-    return {
-        "version": view.config.version,
-        "digest": view.config.digest,
-        "change": None if accepted is None else describe(change_from(accepted["change"]), cluster),
-        "accepted_by": list(view.config.accepted_by),
-        "chosen": view.config.safe_in_ms is not None,
-        "versions": {name: node.config_version for name, node in view.nodes.items()},
-        "behind": behind(view),
-        "keys": list(cluster.keys),
-    }
+    return ConfigProgress(
+        version=view.config.version,
+        digest=view.config.digest,
+        change=None if accepted is None else describe(change_from(accepted["change"]), cluster),
+        accepted_by=view.config.accepted_by,
+        chosen=view.config.safe_in_ms is not None,
+        versions={name: node.config_version for name, node in view.nodes.items()},
+        behind=tuple(behind(view)),
+        keys=cluster.keys,
+    )
 
 
 def problems(view: View, cluster: ClusterConfig) -> list[str]:
     """For `hactl status`: a change in progress, and nodes with another configuration."""
     state = progress(view, cluster)
     lines = []
-    if state["change"] is not None:
-        how = "chosen" if state["chosen"] else f"accepted by {', '.join(state['accepted_by'])}"
-        known = f" ({how})" if state["accepted_by"] else ""  # by the leader alone
-        lines.append(f"the configuration is being changed: {state['change']}{known}")
+    if state.change is not None:
+        how = "chosen" if state.chosen else f"accepted by {', '.join(state.accepted_by)}"
+        known = f" ({how})" if state.accepted_by else ""  # by the leader alone
+        lines.append(f"the configuration is being changed: {state.change}{known}")
     elif len(cluster.keys) > 1:
-        away = [name for name, version in state["versions"].items() if version != state["version"]]
+        away = [name for name, version in state.versions.items() if version != state.version]
         lines.append(f"the cluster key is being changed: waiting for {', '.join(away) or 'the next step'}")
     lines += [
-        f"{name} has version {state['versions'][name]} of the configuration, not {state['version']}: if this stays, "
+        f"{name} has version {state.versions[name]} of the configuration, not {state.version}: if this stays, "
         "copy hactl.toml and cluster.key to it, and restart hactl-nodewatch there"
-        for name in state["behind"]
+        for name in state.behind
     ]
     return lines + [
         f"node {name} has another hactl.toml: make the files equal, and restart hactl-nodewatch there"
         for name in view.config_mismatch
-        if not 0 < state["versions"][name] < state["version"]
+        if not 0 < state.versions[name] < state.version
     ]

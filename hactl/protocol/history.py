@@ -24,7 +24,7 @@ class HistoryEntry(Payload):
 
     id: str
     kind: str
-    number: int
+    number: int = 0
     unix_ms: int
     cause: str
     volume: str = ""

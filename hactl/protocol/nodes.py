@@ -125,7 +125,7 @@ class AddNode(RootRequest[ConfigChangeBegun]):
 
     VERB = "node-add"
     node: str
-    number: int
+    number: int = 0
     addresses: tuple[str, ...]
     votes_only: bool | None = None
     domain: str = ""

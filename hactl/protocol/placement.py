@@ -9,7 +9,7 @@ from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlacementReply(Payload):
-    target: str
+    target: str = ""
     """The node to which the volume is being moved, or ""."""
 
 

@@ -130,12 +130,12 @@ class WitnessStatus(Payload):
     """The quorum witness. `View.witness` explains the fields."""
 
     state: str
-    epoch: int
-    checked_ms_ago: int | None
+    epoch: int = 0
+    checked_ms_ago: int | None = None
     used_by: tuple[str, ...]
     luns: tuple[WitnessLunStatus, ...]
-    problem: str
-    waits_for: str
+    problem: str = ""
+    waits_for: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

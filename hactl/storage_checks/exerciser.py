@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, tzinfo
 from pathlib import Path
-from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from fs._atomic_file import write_atomic
@@ -19,6 +18,11 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement import PlacementPlan
 from hactl.errors import HaError, RequestRefused
 from hactl.file_thread import FileThread
+from hactl.protocol.codec import convert
+from hactl.protocol.status import (
+    ExerciseOutcome,
+    ExerciseStatus,
+)
 from hactl.storage_checks import _reads, exercise
 from hactl.storage_checks.exercise import GOOD, ExerciseRecord, ExerciseResult, Swap
 from hactl.volume.timeline import HostClock
@@ -165,14 +169,15 @@ class Exerciser:
             result = self._result(swap.volume, "swap", swap.occasion, text, detail)
             self._keep(replace(self.record, swaps={**self.record.swaps, swap.volume: result}))
 
-    def show(self) -> dict[str, Any]:
-        """For `hactl status --json`."""
-
-        def rows(results: Mapping[str, ExerciseResult]) -> dict[str, dict[str, Any]]:
-            return {volume: {**asdict(result), "good": result.good} for volume, result in results.items()}
-
-        shown = {"window": self.config.window.text, "zone": self.config.zone, "open": bool(self.now)}
-        return {**shown, "waits": self.waits, "reads": rows(self.record.reads), "swaps": rows(self.record.swaps)}
+    def show(self) -> ExerciseStatus:
+        return ExerciseStatus(
+            window=self.config.window.text,
+            zone=self.config.zone,
+            open=bool(self.now),
+            waits=self.waits,
+            reads={volume: convert(ExerciseOutcome, result) for volume, result in self.record.reads.items()},
+            swaps={volume: convert(ExerciseOutcome, result) for volume, result in self.record.swaps.items()},
+        )
 
     def problems(self) -> list[str]:
         """What the last exercises found, until a later one finds it repaired."""

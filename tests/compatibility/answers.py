@@ -14,6 +14,8 @@ from hactl.api.handlers import Handlers
 from hactl.api.metrics import families
 from hactl.cli.main import main
 from hactl.monitor.probe import ProbedVolume, ProbeMetrics, Source
+from hactl.protocol.codec import decode, encode
+from hactl.protocol.metrics import NodeMetrics
 from tests.hactl.config.examples import TEXT
 from tests.sim.cluster import Cluster, seams
 from tests.sim.world import World
@@ -66,7 +68,7 @@ class SimulatedSocket:
         daemon = self.cluster.leader().daemon
         single, streams = self.verbs(daemon)
         work = single[verb]({"by": "root", **args}) if verb in single else anext(streams[verb](args))
-        return json.loads(json.dumps(self._wait(daemon, work)))
+        return json.loads(json.dumps(encode(self._wait(daemon, work))))
 
     def _wait(self, daemon, work):
         tasks = []
@@ -97,9 +99,11 @@ class SimulatedSocket:
 
 def metric_facts(answer):
     """The answer gets the parts that the simulated cluster lacks."""
-    status, result = answer["status"], {"v1": {"good": True, "unix_ms": 1}}
-    status |= {"witness": {"luns": [], "used_by": []}, "exercise": {"reads": result, "swaps": result}}
-    copy = {"left_bytes": 1, "bytes_per_s": 1, "left_s": 1}
+    status, result = answer["status"], {"v1": {"occasion": "", "text": "", "good": True, "unix_ms": 1}}
+    witness = {"state": "idle", "luns": [], "used_by": []}
+    exercise = dict.fromkeys(("window", "zone", "open", "waits")) | {"reads": result, "swaps": result}
+    status |= {"witness": witness, "exercise": exercise}
+    copy = {"percent": 1, "left_bytes": 1, "bytes_per_s": 1, "left_s": 1}
     status["volumes"][0] |= {"snapshot_age_s": 1, "copy": copy, "fault": "network"}
     answer["disks"]["v1"]["usage"] = {"size_bytes": 1, "free_bytes": 1, "files_free": 1, "errors": 0, "mirror": [1, 1]}
     for name, labels in samples(answer):
@@ -112,7 +116,7 @@ def samples(answer):
     probe = ProbeMetrics()
     ProbedVolume(Source.parse("v1=192.0.2.50:/"), probe)
     with patch.object(exporter, "KEY", Path(__file__)):
-        node = [*families(answer), *exporter._key_age(), *exporter.processes({"hactld": 1})]
+        node = [*families(decode(NodeMetrics, answer)), *exporter._key_age(), *exporter.processes({"hactld": 1})]
     for metric in (*exporter.of_cluster(node, "sim"), *probe.registry.collect()):
         yield from ((sample.name, sample.labels) for sample in metric.samples)
 

@@ -8,6 +8,7 @@ import json
 import pytest
 
 from hactl.api.handlers import Handlers
+from hactl.protocol.codec import encode
 
 from .cluster import Cluster, seams
 from .world import World
@@ -23,5 +24,5 @@ def test_every_node_answers(verb: str) -> None:
         for host in cluster.hosts.values():
             assert host.daemon.node is not None
             answer = asyncio.run(getattr(Handlers(host.daemon.node), verb)({}))
-            assert json.dumps(answer)
+            assert json.dumps(encode(answer))
         cluster.bury()

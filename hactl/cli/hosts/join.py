@@ -32,6 +32,7 @@ from hactl.cli.options import config_option
 from hactl.config.files import ConfigFile
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.protocol.nodes import AddNode
 from hactl.volume.offline.disks import STABLE
 from nodewatch.config.rules import DEFAULT_PORT
 
@@ -163,12 +164,12 @@ def invite(config: Path) -> None:
     files = ConfigFile(cluster, config, STABLE)
     number = max(*cluster.numbers.values(), *(change.remove for change in files.changes.values()), 0) + 1
 
-    def addition(name: str, address: str) -> dict[str, str]:
+    def addition(name: str, address: str) -> AddNode:
         # force: the cluster may need the new node for its majority, and it runs already
-        return {"node": name, "number": str(number), "addresses": address, "votes_only": "no", "force": "yes"}
+        return AddNode(node=name, number=number, addresses=(address,), votes_only=False, force=True)
 
     def add(name: str, address: str) -> str:
-        return f"{change_members('node-add', ANSWER_S / 2, addition(name, address))['what']}: done"
+        return f"{change_members(addition(name, address), ANSWER_S / 2).what}: done"
 
     invitation = Invitation(
         token=Fernet.generate_key().decode(),

@@ -30,6 +30,8 @@ from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, plan
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.protocol.client import call
+from hactl.protocol.status import GetStatus
 from hactl.protocol.volumes import RECORD_STOP_S, StopState
 from hactl.volume.offline.create import require_same_services
 from hactl.volume.offline.rules import require_stopped
@@ -51,7 +53,7 @@ _timeout = click.option("--timeout", "timeout_s", default=60.0, show_default=Tru
 @json_option
 def volume_list(json_wanted: bool) -> None:
     """Every volume: where it is, its epoch and key, and who would take it next."""
-    each = ask("status")["volumes"]
+    each = call(GetStatus()).volumes
     render.show(each, render.volumes(each), json_wanted)
 
 

@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+from hactl.api.metrics import TakeoverCounts
 from hactl.api.node_status import node_status
 from hactl.api.status import cluster_status
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.placement import PlacementPlan
+from hactl.protocol.codec import decode, encode
+from hactl.protocol.metrics import NodeMetrics
+from hactl.protocol.status import (
+    ClusterStatus,
+    ConfigProgress,
+    MemberStatus,
+)
 from nodewatch.ipc.view import LinkView, NodeView, ProbeView, View
-from tests.hactl.cluster.examples import facts
+from tests.hactl.cluster.examples import SERVED, facts
 
 ME = NodeView(
     state="alive",
@@ -59,12 +68,17 @@ VIEW = View(
     yielded=False,
     nodes={"n1": ME, "n2": SILENT},
 )
-ROW: dict[str, Any] = {"name": "n2", "number": 2, "votes_only": False, "ready": False, "reasons": ["unreachable"]}
-NODE = node_status(VIEW, ROW, [{"name": "v1", "phases": {"n2": "backup"}}], seen_ms_ago=40)
-"""What `hactl node show n2` gets."""
+CONFIG = ConfigProgress(
+    version=2, digest="00", change=None, accepted_by=(), chosen=False, versions={"n1": 2, "n4": 0}, behind=(), keys=()
+)
 
 
-def status(
+def status(*args: Any, **more: Any) -> dict[str, Any]:
+    """`typed_status` as it is on the socket."""
+    return dict(encode(typed_status(*args, **more)))
+
+
+def typed_status(
     plan: PlacementPlan | None = None,
     contested: Mapping[str, str] | None = None,
     domains: Mapping[str, str] | None = None,
@@ -72,7 +86,7 @@ def status(
     leader: str | None = "n2",
     missing: Mapping[str, str] | None = None,
     **nodes: MemberFacts,
-) -> dict[str, Any]:
+) -> ClusterStatus:
     """Of a cluster of these nodes; n2 leads."""
     seen = {
         name: replace(ME, state="alive" if node.alive else "overdue", revoked=node.revoked, daemon=node.daemon)  # type: ignore[arg-type]
@@ -87,7 +101,22 @@ def status(
         replace(facts(**nodes), contested=contested or {}, domains=domains or {}),
         plan=plan,
         fenced={},
+        progress=CONFIG,
         problems=[],
         view_is_current=view_is_current,
         missing=missing,
     )
+
+
+ROW = MemberStatus(
+    name="n2", number=2, state="revoked", daemon="ok", ready=False, reasons=("unreachable",), fenced=None
+)
+NODE = node_status(VIEW, ROW, [replace(typed_status(**SERVED).volumes[0], phases={"n2": "backup"})], seen_ms_ago=40)
+"""What `hactl node show n2` gets."""
+
+
+def node_metrics(state: ClusterStatus, disks: Any = None, counts: TakeoverCounts | None = None) -> NodeMetrics:
+    """The reply to `metrics`, after its way through the socket."""
+    takeovers = (counts or TakeoverCounts()).families()
+    reply = NodeMetrics(listen=None, version="1", pids={}, status=state, disks=disks or {}, takeovers=takeovers)
+    return decode(NodeMetrics, json.loads(json.dumps(encode(reply))))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 from pathlib import Path
@@ -16,7 +15,11 @@ from hactl.api import exporter
 from hactl.api.metrics import TakeoverCounts, cause_of, families
 from hactl.cluster.messages import ClientCounts
 from hactl.monitor._server import Unavailable
-from tests.hactl.api.examples import status
+from hactl.protocol.metrics import NodeMetrics
+from hactl.protocol.status import (
+    ClusterStatus,
+)
+from tests.hactl.api.examples import node_metrics, typed_status
 from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.test_alert_rules import PATH
 
@@ -28,21 +31,10 @@ def takeover(cause: str = "n1 is overdue and revoked", verdict: str = "serving",
     return {"volume": "v1", "from": "n1", "to": "n2", "cause": cause, "verdict": verdict, "steps": steps}
 
 
-def answer(counts: TakeoverCounts | None = None, **changed: Any) -> dict[str, Any]:
+def answer(counts: TakeoverCounts | None = None, status: ClusterStatus | None = None) -> NodeMetrics:
     """Of hactld on n1, as it arrives."""
-    return dict(
-        json.loads(
-            json.dumps(
-                {
-                    "version": "1",
-                    "status": status(**SERVED),
-                    "disks": {"v1": {"paths": (1, 1), "usage": USAGE}, "v2": {"paths": (2, 0), "usage": None}},
-                    "takeovers": (counts or TakeoverCounts()).families(),
-                    **changed,
-                }
-            )
-        )
-    )
+    disks = {"v1": {"paths": (1, 1), "usage": USAGE}, "v2": {"paths": (2, 0), "usage": None}}
+    return node_metrics(status or typed_status(**SERVED), disks, counts)
 
 
 def render(metrics, cluster):
@@ -55,7 +47,7 @@ def text(counts: TakeoverCounts | None = None, **changed: Any) -> str:
 
 def test_clients_are_counted_where_the_server_counts_them() -> None:
     counts = ClientCounts(known=5, back=3, states=40, grace_left_s=8)
-    lines = text(status=status(**{**SERVED, "n1": node(volume("reclaiming", nfs=counts))})).splitlines()
+    lines = text(status=typed_status(**{**SERVED, "n1": node(volume("reclaiming", nfs=counts))})).splitlines()
     assert 'hactl_volume_clients_known{cluster="demo",volume="v1"} 5.0' in lines
     assert 'hactl_volume_clients_back{cluster="demo",volume="v1"} 3.0' in lines
     assert 'hactl_volume_grace_left_seconds{cluster="demo",volume="v1"} 8.0' in lines
@@ -117,6 +109,7 @@ def test_promtool_finds_nothing_wrong(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout + done.stderr) == (0, b"")
 
 
-def test_without_hactld_a_scrape_fails(tmp_path: Path) -> None:
+def test_without_hactld_a_scrape_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hactl.protocol.client.SOCKET", str(tmp_path / "none.sock"))
     with pytest.raises(Unavailable, match="hactld does not answer"):
-        exporter.NodeCollector(str(tmp_path / "none.sock"), ["192.0.2.11", 9747]).collect()
+        exporter.NodeCollector(("192.0.2.11", 9747)).collect()

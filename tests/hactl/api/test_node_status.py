@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from hactl.api.node_status import node_status, refusal_to_start_without, verdicts, without_state
+from hactl.protocol.codec import encode
 from tests.hactl.api.examples import ME, NODE, ROW, SILENT, VIEW
 
 
@@ -17,13 +18,13 @@ def said(role: str = "leader", **changes: Any) -> str:
 
 
 def test_the_data_hold_the_evidence_by_link_and_the_hearsay_apart() -> None:
-    first, second = NODE["links"]
-    assert (first["link"], first["from"], first["address"], first["hears_us"]) == (1, "192.0.2.11", "192.0.2.12", False)
-    assert second["why"] == "no cable"
-    assert NODE["probe"]["told_by"] == {"n3": 12}
-    assert NODE["reachable_from"] == ("n3",)
-    assert NODE["revoke"]["promised_by"] == ("n1", "n3")
-    assert (NODE["ready"], NODE["seen_ms_ago"], NODE["volumes"]) == (False, 40, {"v1": "backup"})
+    first, second = NODE.links
+    assert (first.link, first.from_, first.address, first.hears_us) == (1, "192.0.2.11", "192.0.2.12", False)
+    assert second.why == "no cable"
+    assert NODE.probe.told_by == {"n3": 12}
+    assert NODE.reachable_from == ("n3",)
+    assert NODE.revoke.promised_by == ("n1", "n3")
+    assert (NODE.ready, NODE.seen_ms_ago, NODE.volumes) == (False, 40, {"v1": "backup"})
 
 
 def test_a_silent_node_is_explained_from_the_silence_to_the_end_of_its_lease() -> None:
@@ -59,11 +60,11 @@ def test_a_node_that_only_votes_and_one_that_uses_the_witness_say_so() -> None:
         "waits_for": "",
     }
     view = replace(VIEW, witness=witness)
-    told = node_status(view, {**ROW, "votes_only": True}, [], seen_ms_ago=0)
-    assert told["witness"] == {"uses": True, "claimed_last": ["naa.1"]}
-    assert any("it only votes" in line for line in told["verdicts"])
-    assert any("it uses the witness" in line for line in told["verdicts"])
-    assert NODE["witness"] is None
+    told = node_status(view, replace(ROW, votes_only=True), [], seen_ms_ago=0)
+    assert encode(told.witness) == {"uses": True, "claimed_last": ["naa.1"]}
+    assert any("it only votes" in line for line in told.verdicts)
+    assert any("it uses the witness" in line for line in told.verdicts)
+    assert NODE.witness is None
 
 
 def test_a_node_without_state_says_whom_it_waits_for_and_what_to_type() -> None:

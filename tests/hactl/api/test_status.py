@@ -11,7 +11,11 @@ from hactl.cluster import placement
 from hactl.cluster.members import SAME_NAME
 from hactl.cluster.messages import ClientCounts, OrderNumber
 from hactl.cluster.placement import PlacementPlan
-from tests.hactl.api.examples import status
+from hactl.protocol.codec import encode
+from hactl.protocol.status import (
+    ClusterStatus,
+)
+from tests.hactl.api.examples import node_metrics, typed_status
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, volume
 
 FIRST_ORDER = OrderNumber(term=3, number=1)
@@ -22,28 +26,28 @@ def samples_of(metric):
 
 
 def test_a_healthy_cluster_has_nothing_wrong_and_a_next_node() -> None:
-    state = status(**SERVED)
-    (one,) = state["volumes"]
-    assert (one["state"], one["server"], one["next"], one["problems"]) == ("serving", "n1", "n2", [])
-    assert all(each["ready"] for each in state["nodes"])
+    state = typed_status(**SERVED)
+    (one,) = state.volumes
+    assert (one.state, one.server, one.next, one.problems) == ("serving", "n1", "n2", ())
+    assert all(each.ready for each in state.nodes)
     assert "Nothing is wrong." in render.status(state)
 
 
 def test_the_age_of_a_volumes_newest_snapshot_is_shown_and_measured() -> None:
     made = SERVED | {"n1": node(volume("serving", snapshot_unix_s=1))}
-    assert [status(**each)["volumes"][0]["snapshot_age_s"] for each in (SERVED, made)] == [None, 99]
+    assert [typed_status(**each).volumes[0].snapshot_age_s for each in (SERVED, made)] == [None, 99]
 
-    def measured(state: dict[str, Any]) -> list[Any]:
-        answer = {"status": state, "version": "1", "disks": {}, "takeovers": metrics.TakeoverCounts().families()}
+    def measured(state: ClusterStatus) -> list[Any]:
+        answer = node_metrics(state)
         (age,) = (each for each in metrics.families(answer) if each.name == "hactl_volume_snapshot_age_seconds")
         return samples_of(age)
 
-    assert [measured(status(**each)) for each in (SERVED, made)] == [[], [({"volume": "v1"}, 99)]]
+    assert [measured(typed_status(**each)) for each in (SERVED, made)] == [[], [({"volume": "v1"}, 99)]]
 
 
 def test_a_node_that_could_not_take_over_is_not_ready_and_says_why() -> None:
-    state = status(n1=SERVED["n1"], n2=node(volume(ready=False, why="no PR OUT")), n3=gone())
-    ready = {each["name"]: each["ready"] for each in state["nodes"]}
+    state = typed_status(n1=SERVED["n1"], n2=node(volume(ready=False, why="no PR OUT")), n3=gone())
+    ready = {each.name: each.ready for each in state.nodes}
     assert ready == {"n1": True, "n2": False, "n3": False}
     text = render.status(state)
     assert "node n2: v1: no PR OUT" in text
@@ -53,46 +57,49 @@ def test_a_node_that_could_not_take_over_is_not_ready_and_says_why() -> None:
 
 def test_a_fault_of_the_service_is_in_the_status_and_in_the_metrics() -> None:
     cut_off = volume("waiting", fault="network", why="interface eth1 is down")
-    state = status(**SERVED | {"n1": node(cut_off)})
-    assert (state["volumes"][0]["state"], state["volumes"][0]["fault"]) == ("suspended", "network")
+    state = typed_status(**SERVED | {"n1": node(cut_off)})
+    assert (state.volumes[0].state, state.volumes[0].fault) == ("suspended", "network")
     assert render.wrong(state) == ["volume v1: n1: interface eth1 is down"]
     disks = {"v1": {"paths": (1, 0), "usage": None, "repairs": {"nfsd": 2}}}
-    answer = {"status": state, "version": "1", "disks": disks, "takeovers": metrics.TakeoverCounts().families()}
+    answer = node_metrics(state, disks)
     samples = {family.name: samples_of(family) for family in metrics.families(answer)}
     assert samples["hactl_volume_fault"] == [({"volume": "v1", "cause": "network"}, 1)]
-    assert samples["hactl_volume_repairs"] == [({"node": state["me"], "volume": "v1", "cause": "nfsd"}, 2)]
+    assert samples["hactl_volume_repairs"] == [({"node": state.me, "volume": "v1", "cause": "nfsd"}, 2)]
 
 
 def test_a_volume_that_no_node_serves_is_a_problem_even_if_all_nodes_are_ready() -> None:
-    assert render.wrong(status(n1=node(), n2=node(), n3=node())) == ["volume v1: no node serves it"]
+    assert render.wrong(typed_status(n1=node(), n2=node(), n3=node())) == ["volume v1: no node serves it"]
 
 
 def test_a_node_whose_node_watch_is_silent_does_not_call_a_volume_healthy() -> None:
-    assert "volume v1: its state is unknown" in render.wrong(status(view_is_current=False, **SERVED))[-1]
+    assert "volume v1: its state is unknown" in render.wrong(typed_status(view_is_current=False, **SERVED))[-1]
 
 
 def test_without_a_leader_each_started_volume_is_named():
-    assert render.wrong(status(leader=None, **SERVED))[-1] == "volume v1: it cannot fail over until a leader is elected"
+    assert (
+        render.wrong(typed_status(leader=None, **SERVED))[-1]
+        == "volume v1: it cannot fail over until a leader is elected"
+    )
 
 
 def test_a_started_volume_that_no_node_reports_is_down():
-    state = status(missing={"v2": "uuid-2"}, **SERVED)
-    assert state["missing_volumes"] == [{"name": "v2", "uuid": "uuid-2"}]
+    state = typed_status(missing={"v2": "uuid-2"}, **SERVED)
+    assert encode(state.missing_volumes) == [{"name": "v2", "uuid": "uuid-2"}]
     assert [line.partition(":")[0] for line in render.wrong(state)] == ["volume v2"]
-    answer = {"status": state, "version": "1", "disks": {}, "takeovers": metrics.TakeoverCounts().families()}
+    answer = node_metrics(state)
     (down,) = (family for family in metrics.families(answer) if family.name == "hactl_volume_down")
     assert samples_of(down) == [({"volume": "v1"}, 0), ({"volume": "v2"}, 1)]
 
 
 def test_the_name_of_an_awaited_client_cannot_control_the_terminal():
     clients = ClientCounts(known=1, awaited=("evil\x1b[2J",), grace_left_s=5)
-    text = render.status(status(**SERVED | {"n1": node(volume("reclaiming", nfs=clients))}))
+    text = render.status(typed_status(**SERVED | {"n1": node(volume("reclaiming", nfs=clients))}))
     assert "awaited: evil\\x1b[2J" in text
 
 
 def test_a_failover_is_incomplete_until_the_new_primary_has_counted_its_clients() -> None:
-    assert "is not complete" in render.wrong(status(**SERVED | {"n1": node(volume("reclaiming"))}))[0]
-    assert render.wrong(status(**SERVED | {"n1": node(volume("reclaiming", nfs=ClientCounts()))})) == []
+    assert "is not complete" in render.wrong(typed_status(**SERVED | {"n1": node(volume("reclaiming"))}))[0]
+    assert render.wrong(typed_status(**SERVED | {"n1": node(volume("reclaiming", nfs=ClientCounts()))})) == []
 
 
 def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
@@ -104,15 +111,14 @@ def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
 
 def test_a_lost_path_is_a_problem_of_a_volume_that_is_served() -> None:
     why = "1 of 2 paths to naa.1 work (sdb is transport-offline)"
-    state = status(**{**SERVED, "n1": node(volume("serving", degraded=why))})
+    state = typed_status(**{**SERVED, "n1": node(volume("serving", degraded=why))})
     assert f"volume v1: n1: {why}" in render.status(state)
 
 
 def test_a_backup_in_the_servers_domain_is_a_problem_if_no_other_comes_first() -> None:
     def problems(**domains: str) -> list[str]:
-        (one,) = status(domains=domains, **SERVED)["volumes"]
-        assert isinstance(one["problems"], list)
-        return one["problems"]
+        (one,) = typed_status(domains=domains, **SERVED).volumes
+        return list(one.problems)
 
     assert problems(n1="a", n2="a", n3="b") == problems() == []
     assert problems(n1="a", n2="a", n3="a") == ["n1 and n2, which takes over from it, are in one domain: a"]
@@ -122,33 +128,33 @@ def test_a_volume_that_nobody_could_take_says_what_each_attempt_met() -> None:
     """The disk decides: a node may be ready by all that it can see, and fail."""
     key = "acquire: /dev/sda: in use by somebody outside this cluster: 0x00000000abcd0001"
     failed = node(volume(why=key, failed=OrderNumber(term=3, number=7)))
-    text = render.status(status(n1=gone(), n2=failed, n3=node()))
+    text = render.status(typed_status(n1=gone(), n2=failed, n3=node()))
     assert f"volume v1: n2: {key}" in text
-    served = status(n1=SERVED["n1"], n2=failed, n3=node())
-    assert served["volumes"][0]["problems"] == [], "an old attempt is no problem once another node serves"
+    served = typed_status(n1=SERVED["n1"], n2=failed, n3=node())
+    assert served.volumes[0].problems == (), "an old attempt is no problem once another node serves"
 
 
 def test_two_volumes_of_one_name_are_told_once_and_no_node_is_called_ready() -> None:
     why = "2 volumes have this name (...)"
     backup = node(volume(ready=False, why=SAME_NAME, uuid="u2"))
-    state = status(contested={"v1": why}, n1=node(volume("serving", uuid="u1")), n2=backup, n3=backup)
-    (one,) = state["volumes"]
-    assert one["uuid"] == "u1" and one["problems"] == [why, "no other node could take it now"]
-    assert [each["reasons"] for each in state["nodes"]] == [[], [f"v1: {SAME_NAME}"], [f"v1: {SAME_NAME}"]]
+    state = typed_status(contested={"v1": why}, n1=node(volume("serving", uuid="u1")), n2=backup, n3=backup)
+    (one,) = state.volumes
+    assert one.uuid == "u1" and one.problems == (why, "no other node could take it now")
+    assert [each.reasons for each in state.nodes] == [(), (f"v1: {SAME_NAME}",), (f"v1: {SAME_NAME}",)]
 
 
 def test_a_volume_that_nobody_serves_is_down() -> None:
-    state = status(n1=gone(), n2=node(), n3=node())
-    assert (state["volumes"][0]["state"], state["volumes"][0]["server"]) == ("down", None)
+    state = typed_status(n1=gone(), n2=node(), n3=node())
+    assert (state.volumes[0].state, state.volumes[0].server) == ("down", None)
 
 
 def test_a_barred_node_is_not_shown_as_the_server() -> None:
     revoked = replace(SERVED["n1"], revoked=True, confirmed=True)
-    state = status(n1=revoked, n2=node(volume("mounting")), n3=node())
-    assert (state["volumes"][0]["server"], state["volumes"][0]["state"]) == ("n2", "starting")
+    state = typed_status(n1=revoked, n2=node(volume("mounting")), n3=node())
+    assert (state.volumes[0].server, state.volumes[0].state) == ("n2", "starting")
 
 
 def test_a_volume_wanted_stopped_is_stopped_and_no_problem() -> None:
     seen = facts(**{name: node(volume(wanted="stopped")) for name in ("n1", "n2", "n3")})
-    state = status(placement.decide(PlacementPlan(), seen), **seen.nodes)
-    assert (state["volumes"][0]["state"], state["volumes"][0]["problems"]) == ("stopped", [])
+    state = typed_status(placement.decide(PlacementPlan(), seen), **seen.nodes)
+    assert (state.volumes[0].state, state.volumes[0].problems) == ("stopped", ())

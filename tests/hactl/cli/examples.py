@@ -17,15 +17,5 @@ def run(*args: str) -> Result:
 
 INIT = ["init", "demo", "--node", "n1=1,192.0.2.11", "--node", "n2=2,192.0.2.12"]
 
-CONFIG_STATE: dict[str, Any] = {
-    "version": 2,
-    "digest": "00",
-    "change": None,
-    "accepted_by": [],
-    "chosen": False,
-    "versions": {"n1": 2, "n4": 0},
-    "behind": [],
-    "keys": [],
-}
-
-STATE = status(**SERVED) | {"config": CONFIG_STATE}
+STATE = status(**SERVED)
+CONFIG_STATE: dict[str, Any] = STATE["config"]

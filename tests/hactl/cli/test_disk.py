@@ -20,7 +20,7 @@ from hactl.storage_checks.results import PreflightResult, PreflightResults
 from hactl.volume.offline import create as offline_create
 from hactl.volume.offline import disks
 from tests.fencing.conftest import label_for
-from tests.hactl.api.examples import status
+from tests.hactl.api.examples import status, typed_status
 from tests.hactl.cli.examples import INIT, run
 from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.hactl.storage_checks.fake_cluster import CONFIG
@@ -140,7 +140,7 @@ def test_the_status_shows_an_accepted_risk_for_as_long_as_the_volume_lives() -> 
     (one,) = state["volumes"]
     assert one["risk"] == "late-writes"
     assert any("late-writes" in line and "accepted" in line for line in one["problems"])
-    assert "volume v1: its storage breaks promises (late-writes)" in render.status(state)
+    assert "volume v1: its storage breaks promises (late-writes)" in render.status(typed_status(**risky))
     assert all("storage breaks" not in line for line in status(**SERVED)["volumes"][0]["problems"])
 
 

@@ -10,7 +10,11 @@ from click.testing import CliRunner
 from hactl.cli import render
 from hactl.cli.main import main
 from hactl.cluster.messages import ClientCounts
-from tests.hactl.api.examples import status
+from hactl.protocol.codec import encode
+from hactl.protocol.status import (
+    ClusterStatus,
+)
+from tests.hactl.api.examples import typed_status
 from tests.hactl.cli.examples import run
 from tests.hactl.cluster.examples import SERVED, node, volume
 
@@ -28,12 +32,12 @@ ROW = {
 COUNTS = ClientCounts(known=3, back=1, awaited=("c2 (10.77.1.22)", "c3"), states=9, states_before=20, grace_left_s=7)
 
 
-def states(phase: str, counts: ClientCounts | None) -> dict[str, Any]:
-    return status(**{**SERVED, "n1": node(volume(phase, nfs=counts))})
+def states(phase: str, counts: ClientCounts | None) -> ClusterStatus:
+    return typed_status(**{**SERVED, "n1": node(volume(phase, nfs=counts))})
 
 
 def answers(daemon: dict[str, Any]) -> None:
-    daemon["status"] = {"ok": True, "result": states("serving", replace(COUNTS, awaited=(), grace_left_s=0))}
+    daemon["status"] = {"ok": True, "result": encode(states("serving", replace(COUNTS, awaited=(), grace_left_s=0)))}
     daemon["clients"] = {"ok": True, "result": [ROW]}
 
 

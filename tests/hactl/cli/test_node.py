@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from hactl.cli import node as node_commands
 from hactl.cli.main import main
+from hactl.protocol.codec import encode
 from nodewatch.config.parser import parse_config
 from tests.hactl.api.examples import NODE
 from tests.hactl.cli.examples import CONFIG_STATE, STATE, run
@@ -23,7 +24,7 @@ def test_a_node_list_shows_the_state_of_each_link(daemon: dict[str, Any]) -> Non
 
 
 def test_a_node_show_has_its_verdicts_and_links(daemon: dict[str, Any]) -> None:
-    daemon["nodes"] = {"ok": True, "result": [NODE]}
+    daemon["nodes"] = {"ok": True, "result": [encode(NODE)]}
     output = run("node", "show", "n2").output
     for text in (
         "n3 received a heartbeat 12 ms ago",
@@ -33,11 +34,11 @@ def test_a_node_show_has_its_verdicts_and_links(daemon: dict[str, Any]) -> None:
         "volume v1: backup",
     ):
         assert text in output
-    assert json.loads(run("node", "show", "n2", "--json").output) == json.loads(json.dumps(NODE))
+    assert json.loads(run("node", "show", "n2", "--json").output) == encode(NODE)
 
 
 def test_a_node_show_of_an_unknown_node_is_a_usage_error(daemon: dict[str, Any]) -> None:
-    daemon["nodes"] = {"ok": True, "result": [NODE]}
+    daemon["nodes"] = {"ok": True, "result": [encode(NODE)]}
     result = run("node", "show", "n9")
     assert result.exit_code == 2
     assert "there are: n2" in result.output

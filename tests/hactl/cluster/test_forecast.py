@@ -2,28 +2,30 @@
 
 from __future__ import annotations
 
-from typing import Any
+from dataclasses import replace
 
 import pytest
 
 from fs.mount.superblock import SuperBlock
 from hactl.cluster.forecast import forecast, reclaimed
 from hactl.cluster.messages import ClientCounts
+from hactl.protocol.history import HistoryEntry, TimedStep
 
 
-def takeover(clients: int, states: int, reclaim_ms: float, *, opened_ms: float = 2000, back: int | None = None) -> Any:
+def step(name: str, start_ms: float, end_ms: float, detail: str = "") -> TimedStep:
+    return TimedStep(name=name, node="n2", start_unix_ms=start_ms, end_unix_ms=end_ms, detail=detail)
+
+
+def takeover(clients: int, states: int, reclaim_ms: float, *, back: int | None = None) -> HistoryEntry:
     counts = ClientCounts(known=clients, back=clients if back is None else back, states=states)
-    steps = [
-        {"name": "detect", "start_unix_ms": 86_400e3, "end_unix_ms": 86_401e3, "detail": ""},  # the leader's clock
-        {"name": "address", "start_unix_ms": opened_ms - 10, "end_unix_ms": opened_ms, "detail": ""},
-        {
-            "name": "reclaim",
-            "start_unix_ms": opened_ms + 10,
-            "end_unix_ms": opened_ms + reclaim_ms,
-            "detail": reclaimed(counts),
-        },
-    ]
-    return {"volume": "v1", "verdict": "serving", "stall_ms": opened_ms, "steps": steps}
+    steps = (
+        step("detect", 86_400e3, 86_401e3),  # the leader's clock
+        step("address", 1990, 2000),
+        step("reclaim", 2010, 2000 + reclaim_ms, reclaimed(counts)),
+    )
+    return HistoryEntry(
+        id="1", kind="takeover", unix_ms=0, cause="", volume="v1", verdict="serving", stall_ms=2000, steps=steps
+    )
 
 
 def test_more_clients_take_longer_and_the_way_to_them_does_not() -> None:
@@ -42,15 +44,16 @@ def test_the_takeovers_most_like_it_count() -> None:
 
 def test_nothing_is_forecast_from_other_volumes_planned_moves_and_takeovers_that_somebody_was_missing_from() -> None:
     missing, planned = takeover(3, 5, 10_000, back=2), takeover(3, 5, 30)
-    del planned["steps"][0]
-    assert forecast([missing, planned, {**takeover(3, 5, 30), "volume": "v2"}], "v1", 3, 5) is None
+    planned = replace(planned, steps=planned.steps[1:])
+    assert forecast([missing, planned, replace(takeover(3, 5, 30), volume="v2")], "v1", 3, 5) is None
 
 
 def test_a_full_journal_is_replayed_at_the_speed_of_the_largest_replay() -> None:
     block = SuperBlock(fstype="ext4", dirty=True, had_errors=False, journal_bytes=64 << 20)
-    known = [takeover(3, 5, 30) for _ in range(3)]
-    for each, (read_mib, took_ms) in zip(known, ((0, 40), (16, 200), (1, 50)), strict=True):
-        detail = block.describe(read_mib << 20)
-        each["steps"].append({"name": "replay", "start_unix_ms": 0, "end_unix_ms": took_ms, "detail": detail})
+    one = takeover(3, 5, 30)
+    known = [
+        replace(one, steps=(*one.steps, step("replay", 0, took_ms, block.describe(read_mib << 20))))
+        for read_mib, took_ms in ((0, 40), (16, 200), (1, 50))
+    ]
     found = forecast(known, "v1", 3, 5)
     assert found is not None and found.full_journal_ms == 800

@@ -179,7 +179,7 @@ def test_reads_tell_epochs_and_owners_and_name_what_is_wrong(bench: Callable[[in
     assert told["luns"] == {"naa.1": [2, 1], "naa.2": [2, 1]}
     assert told["problem"] == "witness LUN naa.3: this node does not see it"
     shown = here.nodes["n2"].show({"used_by": ["n1"], "state": "idle"})
-    assert [lun["claimed_by"] for lun in shown["luns"]] == ["n1", "n1", None]
+    assert [lun.claimed_by for lun in shown.luns] == ["n1", "n1", None]
     assert "used by n1" in render.witness(shown)
 
 

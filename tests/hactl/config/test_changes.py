@@ -14,6 +14,9 @@ from hactl.cluster import messages
 from hactl.config import changes
 from hactl.config.changes import Changes, addition, progress
 from hactl.errors import RequestRefused
+from hactl.protocol.nodes import (
+    AddNode,
+)
 from nodewatch import events as ev
 from nodewatch.config import keyring
 from nodewatch.consensus.membership import change_from
@@ -208,7 +211,7 @@ def test_a_node_that_was_away_gets_what_it_missed_one_step_at_a_time(sim: Shippe
     sim.until(lambda: sim.newest.version == 2)
     sim.run_until(sim.now + 4000)
     view = sim.hosts[1].watch.view(sim.hosts[1].clock())  # type: ignore[union-attr]
-    assert progress(view, sim.newest)["versions"]["n4"] == 2
+    assert progress(view, sim.newest).versions["n4"] == 2
     sim.hosts[3].daemon_up = True
     sim.hosts[3].start()
     sim.until_done(2)
@@ -285,7 +288,7 @@ def test_a_number_that_was_another_nodes_is_not_given_again(sim: ShippedSimulati
 def test_an_offer_of_somebody_who_does_not_lead_is_ignored(sim: ShippedSimulation) -> None:
     host: Any = sim.hosts[2]
     view = host.watch.view(host.clock())
-    step = addition(host.cluster, ADD_N4[1])
+    step = addition(host.cluster, AddNode.from_args(ADD_N4[1]))
     offer = messages.ChangeProposal(term=view.term, change=step.to_plain(), digest="0" * 16, secret="")
     for sender, term in (("n3", view.term), (view.leader, view.term - 1)):
         host.hactld.take(sender, replace(offer, term=term), view)

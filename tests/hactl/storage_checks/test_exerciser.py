@@ -89,7 +89,7 @@ def test_reads_are_done_once_per_window_through_every_path_and_go_on_where_the_l
     rig.when = "2026-11-29T03:10"
     rig.run()
     assert rig.reads[2:] == [("/dev/sdx-a", 8, 8), ("/dev/sdx-b", 8, 8)]
-    assert rig.made.problems() == [] and "16 MiB on 2 paths" in rig.made.show()["reads"]["v1"]["detail"]
+    assert rig.made.problems() == [] and "16 MiB on 2 paths" in rig.made.show().reads["v1"].detail
 
 
 def test_a_read_that_fails_is_a_problem_until_a_later_one_is_good(tmp_path: Path) -> None:
