@@ -30,6 +30,7 @@ from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError
 from hactl.node import Node
 from hactl.volume.clients import LOOK_EVERY_S, agents
+from hactl.volume.health.upkeep import PathWatch
 from hactl.volume.storage.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
 from nodewatch._host import NOTICE, notify_systemd, start_logging
@@ -117,12 +118,13 @@ class Hactld:
 
     def _optional(self) -> list[Coroutine[Any, Any, None]]:
         node, repeat = self.node, self.node.background.repeat
+        paths = PathWatch(node.volumes.seen)
         work = [
-            repeat("bringing paths back", node.volumes.bring_paths_back, REPEAT_S),
+            repeat("bringing paths back", paths.bring_back, REPEAT_S),
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
             repeat("recording the boot of this node", self._record_reboot, EXCHANGE_S),
             repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),
-            repeat("looking at the paths", node.volumes.count_paths, COUNT_PATHS_S),
+            repeat("looking at the paths", paths.count, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
         ]
         if agents(node.config.cluster):

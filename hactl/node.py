@@ -58,12 +58,13 @@ from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.storage_checks.results import PreflightResults
-from hactl.volume import admin, snapshots
+from hactl.volume import admin
 from hactl.volume.clients import Clients
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
+from hactl.volume.local import NodeContext
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, LeaseChanged, VolumeStep
@@ -118,19 +119,18 @@ class Node:
             fencer=self.fencer,
         )
         self.gate = GateKeeper(self.nodewatch, wait_s=config.cluster.timing.lease_ms / 1000 * 2)
-        self.volumes = Inventory(
+        context = NodeContext(
             config=config,
             records=self.records,
-            state_check=self.state_check,
             gate=self.gate,
             clock=clock,
             changed=self.changed,
             finished=lambda takeover: self.replica.record(TAKEOVER, takeover.as_json()),
-            found=self._found,
             forbid=self.veto_reason,
             all_read_labels=self._all_read_labels,
             background=self.background,
         )
+        self.volumes = Inventory(context, found=self._found)
         self.changes = Changes(
             files=ConfigFile(config, paths.config, paths.stable),
             watch=self.nodewatch,
@@ -141,11 +141,11 @@ class Node:
             config=config,
             records=self.records,
             tell=self.nodewatch.witness,
-            devices=lambda: self.volumes.devices,
+            devices=lambda: context.devices,
             background=self.background,
             changed=self.changed,
         )
-        self.clients = Clients(volumes=self.volumes, background=self.background)
+        self.clients = Clients(volumes=self.volumes.seen)
         self.errands = Errands(config=paths.config)
         self.preflights = PreflightRelay(
             me=config.me,
@@ -279,7 +279,7 @@ class Node:
     def _configured(self, config: Config) -> None:
         """The configuration changed by a node or a key: no served volume depends on that."""
         self.fencer.config = config.cluster.fencing
-        self.config = self.volumes.config = self.witness.config = config
+        self.config = self.volumes.node.config = self.witness.config = config
 
     def _found(self, name: str, runtime: VolumeRuntime) -> None:
         """A volume is new on this node, or has a new name."""
@@ -357,7 +357,7 @@ class Node:
             base=assign.base if assign is not None and assign.term == term else 0,
             standby=self.standby or self.view.waits_for is not None,  # without state its node watch gives it no lease
             unfit=self.state_check.trouble,
-            volumes=self.volumes.reports(),
+            volumes=self.volumes.reports(self.state_check.trouble),
             version=__version__,
             label_format=label.FORMAT,
             history=self._history,
@@ -436,11 +436,11 @@ class Node:
             case LeaderRequest():
                 return self._carry_out(request.verb, request.args)
             case VolumeChange():
-                return await admin.carry_out(request, self.volumes)
+                return dict(encode(await admin.change(self.volumes.served(request.volume), request.request())) or {})
             case SnapshotRequest():
-                return await snapshots.carry_out(request, self.volumes)
+                return dict(encode(await admin.snapshot(self.volumes.served(request.volume), request)) or {})
             case ClientsRequest():
-                return await self.clients.carry_out(request)
+                return dict(encode(await self.clients.carry_out(self.volumes.served(request.volume), request)))
             case messages.AddressProbe():
                 return await self.errands.probe_address(request.address)
             case messages.RecordStop():

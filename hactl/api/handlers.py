@@ -134,7 +134,7 @@ class Handlers:
             "version": __version__,
             "pids": {"hactld": os.getpid(), "hactl-nodewatch": node.nodewatch.pid()},
             "status": self.state(),
-            "disks": node.volumes.condition(),
+            "disks": {name: volume.condition() for name, volume in sorted(node.volumes.seen.items())},
             "takeovers": node.takeovers.families(),
         }
 
@@ -233,9 +233,9 @@ class Handlers:
         on_disk = each.runtime.executor.on_disk
         try:
             async with asyncio.timeout(KEYS_S):
-                return [(lun, await on_disk(lun.port.read)) for lun in await on_disk(each.disk.luns)]
+                return [(lun, await on_disk(lun.port.read)) for lun in await on_disk(each.storage.disk.luns)]
         except TimeoutError:
-            what = f"{each.luns.describe()} did not answer within {KEYS_S:g} s; check its paths and its target"
+            what = f"{each.storage.luns.describe()} did not answer within {KEYS_S:g} s; check its paths and its target"
             raise HaError(f"volume {volume}: {what}") from None
         except (FencingError, OSError) as wrong:
             raise HaError(f"volume {volume}: {wrong}") from wrong

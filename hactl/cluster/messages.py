@@ -14,6 +14,7 @@ from typing import Any, get_args
 
 from fs.mount.mirror import CopyProgress
 from hactl.protocol.changes import VolumeChange as VolumeChange
+from hactl.protocol.volumes import SnapshotRow
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
 REPEAT_S = 1.0
@@ -305,13 +306,38 @@ class PreflightRequest(FromAnyRelease):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotRequest(FromAnyRelease):
-    """For the node that serves the volume (`volume/snapshots.py`)."""
+    """For the node that serves the volume (`volume/admin.py`)."""
 
     ident: str
     volume: str
     verb: str
     name: str = ""
     keep: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotMade:
+    name: str
+    removed: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotRemoved:
+    left: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotMounted:
+    name: str
+    path: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotList:
+    snapshots: tuple[SnapshotRow, ...]
+
+
+SnapshotResult = SnapshotMade | SnapshotRemoved | SnapshotMounted | SnapshotList | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,75 +1,96 @@
-"""Carries out an administrator's changes to a volume that this node serves."""
+"""Carries out an administrator's requests for a volume that this node serves: changes, and snapshots."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, replace
+from typing import assert_never
 
 from fencing.acquisition.handle import label_of
 from fencing.devices._partitions import grow_data
 from fencing.errors import FencingError, some
-from fencing.label import MIRROR, SINCE
+from fencing.label import MIRROR, SINCE, Label
 from fs.errors import FsError
 from fs.model import interfaces
-from hactl.cluster.messages import VolumeChange
+from fs.mount import snapshots
+from fs.mount._snapshots import Snapshots
+from hactl.cluster import messages
 from hactl.errors import HaError, RequestRefused
-from hactl.volume.inventory import Inventory
+from hactl.protocol import changes
+from hactl.protocol.codec import convert
+from hactl.protocol.volumes import SnapshotRow
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.storage.fenced_disk import HandleLost
-from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.storage.interface import OLDER_RELEASE
 
 _log = logging.getLogger(__name__)
 
 STILL_RECLAIMING = "clients are still coming back from the last move: try again in some seconds"
 
 
-async def carry_out(wanted: VolumeChange, volumes: Inventory) -> dict[str, Any]:
-    """Write other settings into the label of a volume that is served here. They are in force from its next take on,
-    on whichever node: that one makes its service from the label that it found. Growth is there at once."""
-    volume = volumes.served(wanted.volume)
-    result: dict[str, Any] = {}
-    try:
-        if wanted.cancel:
-            result = await volume.change.cancel()
-            if volume.disk.handle is not None:
-                volumes.relabel(volume, label_of(volume.disk.handle))
-        elif wanted.witness or (isinstance(volume.disk, MirroredDisk) and (wanted.joins or wanted.leaves)):
-            if volume.label.stack != MIRROR and wanted.witness and not volumes.all_read_labels(SINCE["states"]):
-                raise RequestRefused("not every node is known to have a release that can do this")
-            volumes.relabel(volume, await volume.change.begin_mirror(wanted))
-        elif wanted.sites or wanted.copy_mb_s:
-            await volume.change.tune_mirror(wanted)
-        elif wanted.joins:
-            if not volumes.all_read_labels(SINCE["joining"]):
-                raise RequestRefused("not every node is known to have a release that can do this")
-            await volume.change.begin(wanted.joins, wanted.leaves)
-        elif wanted.grow:
-            result = await _grow(volume, wanted, volumes)
-        else:
-            await _refuse_cut_off(volume, wanted)
-            await _refuse_short_grace(volume, wanted)
-            served = interfaces(wanted.address) if wanted.address is not None else ()
-            await volume.runtime.executor.on_service(lambda service: service.allow(wanted.clients or (), served))
-            settings = wanted.settings()
-            if wanted.name is not None:
-                settings["first_name"] = volume.label.server_name
-            volumes.relabel(volume, await volume.runtime.executor.on_disk(lambda: volume.disk.change(settings)))
-    except FsError as failed:
-        raise HaError(f"volume {failed}") from failed
-    except (FencingError, HandleLost, OSError) as failed:
-        raise HaError(f"volume {wanted.volume}: {failed}") from failed
-    _log.info("volume=%s changed: %s", wanted.volume, result or wanted.settings())
-    volumes.changed()
+async def change(volume: LocalVolume, request: changes.ChangeRequest) -> changes.Grown | changes.Cancelled | None:
+    """Raises HaError if the change is refused or fails."""
+    result: changes.Grown | changes.Cancelled | None = None
+    with _as_ha_error(request.volume, (FencingError, HandleLost, OSError)):
+        match request:
+            case changes.ChangeSettings():
+                await _change_settings(volume, request)
+            case changes.Grow():
+                result = await _grow(volume, request)
+            case changes.ChangeLuns():
+                await _change_luns(volume, request)
+            case changes.AddLeg():
+                await _add_leg(volume, request)
+            case changes.RemoveLeg():
+                volume.relabel(await volume.storage.remove_leg(request.leaves))
+            case changes.TuneMirror():
+                await volume.storage.tune_mirror(request)
+            case changes.CancelChange():
+                result = await _cancel(volume)
+            case _ as unreachable:
+                assert_never(unreachable)
+    settings = request.settings() if isinstance(request, changes.ChangeSettings) else {}
+    _log.info("volume=%s changed: %s", request.volume, asdict(result) if result else settings)
+    volume.node.changed()
     return result
 
 
-async def _refuse_cut_off(volume: LocalVolume, wanted: VolumeChange) -> None:
+@contextmanager
+def _as_ha_error(name: str, failures: tuple[type[Exception], ...]) -> Iterator[None]:
+    try:
+        yield
+    except FsError as error:
+        raise HaError(f"volume {error}") from error
+    except failures as error:
+        raise HaError(f"volume {name}: {error}") from error
+
+
+async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings) -> None:
+    """The settings take effect when a node next takes the volume, since that node makes its service from the label."""
+    executor = volume.runtime.executor
+    await _refuse_cut_off(volume, request)
+    await _refuse_short_grace(volume, request)
+    addresses = interfaces(request.address) if request.address is not None else ()
+    await executor.on_service(lambda service: service.allow(request.clients or (), addresses))
+    settings = request.settings()
+    if request.name is not None:
+        settings["first_name"] = volume.label.server_name
+
+    def write() -> Label:
+        return volume.storage.disk.update(lambda label: replace(label, **settings), copies=1)
+
+    volume.relabel(await executor.on_disk(write))
+
+
+async def _refuse_cut_off(volume: LocalVolume, request: changes.ChangeSettings) -> None:
     """Clients of an address that is given up would wait for it for ever."""
-    if wanted.address is None or wanted.force:
+    if request.address is None or request.force:
         return
-    dropped = set(interfaces(volume.label.address)) - set(interfaces(wanted.address))
+    dropped = set(interfaces(volume.label.address)) - set(interfaces(request.address))
     if dropped and volume.runtime.machine.phase is VolumePhase.RECLAIMING:
         raise RequestRefused(STILL_RECLAIMING)
     if clients := await volume.runtime.executor.on_service(lambda service: service.clients_of(dropped)):
@@ -79,12 +100,12 @@ async def _refuse_cut_off(volume: LocalVolume, wanted: VolumeChange) -> None:
         )
 
 
-async def _refuse_short_grace(volume: LocalVolume, wanted: VolumeChange) -> None:
+async def _refuse_short_grace(volume: LocalVolume, request: changes.ChangeSettings) -> None:
     """Clients learn another lease from the next server. Until then an idle one renews the lease that it has, and
     finds out that late that it must reclaim."""
-    if wanted.lease_s is None and wanted.grace_s is None:
+    if request.lease_s is None and request.grace_s is None:
         return
-    grace_s = volume.label.grace_s if wanted.grace_s is None else wanted.grace_s
+    grace_s = volume.label.grace_s if request.grace_s is None else request.grace_s
     if grace_s < volume.label.grace_s and volume.runtime.machine.phase is VolumePhase.RECLAIMING:
         raise RequestRefused(STILL_RECLAIMING)
     lease_s = await volume.runtime.executor.on_service(lambda service: service.lease_s())
@@ -95,14 +116,79 @@ async def _refuse_short_grace(volume: LocalVolume, wanted: VolumeChange) -> None
         )
 
 
-async def _grow(volume: LocalVolume, wanted: VolumeChange, volumes: Inventory) -> dict[str, Any]:
-    executor = volume.runtime.executor
-    if isinstance(volume.disk, MirroredDisk) or volume.label.stack == MIRROR:
+async def _grow(volume: LocalVolume, request: changes.Grow) -> changes.Grown:
+    storage, executor = volume.storage, volume.runtime.executor
+    if not storage.can_grow(volume.label):
         raise RequestRefused("a mirror cannot grow: `hactl volume remove-leg`, `grow`, then `add-leg`")
-    await executor.on_snapshots(lambda own: own.refuse_growth(wanted.snapshot_percent))
-    await executor.on_disk(volume.disk.verify)  # a disk that is silent now would not report its new size
-    for device in volume.luns.devices.values():
+    await executor.on_snapshots(lambda own: own.refuse_growth(request.snapshot_percent))
+    await executor.on_disk(storage.disk.verify)  # a disk that is silent now would not report its new size
+    for device in storage.luns.devices.values():
         await asyncio.to_thread(grow_data, device)  # may wait for a path, which the disk's own thread must not
-    volumes.relabel(volume, await executor.on_disk(volume.disk.record_sizes))
-    before, after = await executor.on_long(lambda service: service.grow(wanted.snapshot_percent))
-    return {"bytes_before": before, "bytes_after": after}
+    volume.relabel(await executor.on_disk(storage.disk.record_sizes))
+    before, after = await executor.on_long(lambda service: service.grow(request.snapshot_percent))
+    return changes.Grown(bytes_before=before, bytes_after=after)
+
+
+async def _change_luns(volume: LocalVolume, request: changes.ChangeLuns) -> None:
+    if label := await volume.storage.change_luns(request.joins, request.leaves, volume.node.all_read_labels):
+        volume.relabel(label)
+
+
+async def _add_leg(volume: LocalVolume, request: changes.AddLeg) -> None:
+    if volume.label.stack != MIRROR and not volume.node.all_read_labels(SINCE["states"]):
+        raise RequestRefused(OLDER_RELEASE)
+    volume.relabel(await volume.storage.change_legs(request.joins, request.witness, ""))
+
+
+async def _cancel(volume: LocalVolume) -> changes.Cancelled:
+    result = await volume.storage.cancel()
+    if volume.storage.disk.handle is not None:
+        volume.relabel(label_of(volume.storage.disk.handle))
+    return result
+
+
+async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> messages.SnapshotResult:
+    """A volume that begins to leave this node does not wait for a new snapshot, which is refused then."""
+    executor = volume.runtime.executor
+    with _as_ha_error(request.volume, (FencingError, HandleLost)):
+        if request.verb == "create":
+            await _note_snapshots(volume, True)
+            own = await executor.on_service(lambda service: service.snapshots)
+            await asyncio.to_thread(own.flush)
+            if not volume.served or volume.label.volume != request.volume:
+                raise volume.node.not_served(request.volume)
+        new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)
+        result = await executor.on_snapshots(lambda own: _on_snapshots(request, own, new))
+        if isinstance(result, messages.SnapshotRemoved) and not result.left:
+            await _note_snapshots(volume, False)
+    return result
+
+
+async def _note_snapshots(volume: LocalVolume, present: bool) -> None:
+    """The label shows snapshots from BEFORE the first one is made until the last one is gone."""
+    if volume.label.snapshots is present:
+        return
+    if present and not volume.node.all_read_labels(SINCE["snapshots"]):
+        why = "some node has an older release or is unreachable, and could not release a volume with snapshots"
+        raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
+    disk, executor = volume.storage.disk, volume.runtime.executor
+    volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: replace(label, snapshots=present))))
+
+
+def _on_snapshots(request: messages.SnapshotRequest, own: Snapshots, new: str) -> messages.SnapshotResult:
+    match request.verb:
+        case "create":
+            return messages.SnapshotMade(name=new, removed=own.make(new, request.keep))
+        case "remove":
+            return messages.SnapshotRemoved(left=own.remove(request.name))
+        case "mount":
+            return messages.SnapshotMounted(name=own.mount(request.name), path=str(own.path))
+        case "unmount":
+            own.unmount()
+        case "list":
+            mounted = own.mounted()
+            rows = (convert(SnapshotRow, each, mounted=each.name == mounted) for each in own.look().snapshots)
+            return messages.SnapshotList(snapshots=tuple(rows))
+        case _:
+            raise RequestRefused(f"this release does not know how to {request.verb!r} a snapshot")
+    return None

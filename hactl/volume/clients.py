@@ -16,15 +16,13 @@ from __future__ import annotations
 
 import logging
 import time
-from dataclasses import asdict, dataclass, field
-from typing import Any
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from fs.nfs.clients import ClientRow, ClientState
-from hactl.background import Background
 from hactl.cluster import _fence_agent
 from hactl.cluster.messages import ClientsRequest
 from hactl.errors import HaError, RequestRefused
-from hactl.volume.inventory import Inventory
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import SERVED, VolumePhase
 from nodewatch.config.cluster import ClusterConfig
@@ -41,50 +39,53 @@ _WITH_CLIENTS = SERVED | {VolumePhase.WAITING, VolumePhase.VERIFYING, VolumePhas
 _SUSPECT = (ClientState.AWAITED, ClientState.EXPIRED)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientList:
+    clients: list[ClientRow]
+
+
 @dataclass(slots=True, kw_only=True)
 class Clients:
-    volumes: Inventory
-    background: Background
+    volumes: Mapping[str, LocalVolume]
     _ask_again_s: dict[tuple[str, bool], float] = field(default_factory=dict)
     """By address, and whether it was a suspect."""
     _wrong: set[str] = field(default_factory=set)
     """Clients whose agent reads another host."""
 
-    async def carry_out(self, wanted: ClientsRequest) -> dict[str, Any]:
-        each = self.volumes.served(wanted.volume)
-        if wanted.evict and not await self._evict(each, wanted.evict, wanted.silent_s, "as an administrator said"):
+    async def carry_out(self, volume: LocalVolume, request: ClientsRequest) -> ClientList:
+        if request.evict and not await self._evict(volume, request.evict, request.silent_s, "as an administrator said"):
             raise RequestRefused("that client sent something meanwhile, so it is alive. Nothing was changed")
-        return {"clients": [asdict(row) for row in await self._list(each)]}
+        return ClientList(clients=await self._list(volume))
 
-    async def _list(self, each: LocalVolume) -> list[ClientRow]:
-        return await each.runtime.executor.on_service(lambda service: service.clients.rows())
+    async def _list(self, volume: LocalVolume) -> list[ClientRow]:
+        return await volume.runtime.executor.on_service(lambda service: service.clients.rows())
 
-    async def _evict(self, each: LocalVolume, client: str, silent_s: float, why: str) -> bool:
+    async def _evict(self, volume: LocalVolume, client: str, silent_s: float, why: str) -> bool:
         name = client.encode("latin-1")
-        done = await each.runtime.executor.on_service(lambda service: service.clients.evict(name, silent_s))
+        done = await volume.runtime.executor.on_service(lambda service: service.clients.evict(name, silent_s))
         if done:
-            _log.info("volume=%s client %r is dead, %s: what it had locked is free", each.label.volume, client, why)
+            _log.info("volume=%s client %r is dead, %s: what it had locked is free", volume.label.volume, client, why)
         return done
 
     async def find_dead(self) -> None:
         """Evicts clients that are awaited or have expired, if their power is off, and tries the agents of others."""
-        for each in list(self.volumes.seen.values()):
-            if each.runtime.machine.phase in _WITH_CLIENTS:
-                for row in await self._list(each):
+        for volume in list(self.volumes.values()):
+            if volume.runtime.machine.phase in _WITH_CLIENTS:
+                for row in await self._list(volume):
                     if row.address is not None and row.state in (*_SUSPECT, ClientState.ACTIVE):
-                        self._ask_for_power(each, row, row.address)
+                        self._ask_for_power(volume, row, row.address)
 
-    def _ask_for_power(self, each: LocalVolume, row: ClientRow, address: str) -> None:
+    def _ask_for_power(self, volume: LocalVolume, row: ClientRow, address: str) -> None:
         """Its agent may take long, and others must not wait for that."""
-        agent, now_s = agents(self.volumes.config.cluster).get(address), time.monotonic()
+        agent, now_s = agents(volume.node.config.cluster).get(address), time.monotonic()
         asked = address, row.state in _SUSPECT
         if agent is not None and now_s >= self._ask_again_s.get(asked, 0.0):
             self._ask_again_s[asked] = now_s + agent.timeout_s + (ASK_AGAIN_S if row.state in _SUSPECT else CHECK_S)
-            self.background.start(self._look_at_power(each, row, address, agent))
+            volume.node.background.start(self._look_at_power(volume, row, address, agent))
 
-    async def _look_at_power(self, each: LocalVolume, row: ClientRow, address: str, agent: Agent) -> None:
+    async def _look_at_power(self, volume: LocalVolume, row: ClientRow, address: str, agent: Agent) -> None:
         began_s = time.monotonic()
-        with self.background.attempt(f"reading the power of client {address}"):
+        with volume.node.background.attempt(f"reading the power of client {address}"):
             off = await _fence_agent.is_off(agent)
             if row.state not in _SUSPECT:
                 (self._wrong.add if off else self._wrong.discard)(address)
@@ -92,7 +93,7 @@ class Clients:
                 raise HaError(f"{agent.agent} reports off while the client is heard: does it read another host?")
             if off:
                 silent_s = time.monotonic() - began_s
-                await self._evict(each, row.id, silent_s, f"since its power is off, reports {agent.agent}")
+                await self._evict(volume, row.id, silent_s, f"since its power is off, reports {agent.agent}")
 
 
 def agents(cluster: ClusterConfig) -> dict[str, Agent]:

@@ -385,7 +385,7 @@ class Executor:
             await self.on_service(lambda service: service.remove_address())
             await self.on_service(lambda service: service.stop_nfsd())
         note = await self.on_service(lambda service: service.import_legacy_records())
-        await self.on_disk(lambda: self.disk.note(records_apart=True))
+        await self.on_disk(lambda: self.disk.note(lambda label: replace(label, records_apart=True)))
         await self.on_service(lambda service: service.remove_legacy_records())
         self.timeline.add("records", start_s, note)
 

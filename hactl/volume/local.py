@@ -3,37 +3,79 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, replace
 
 from fencing.label import MIRROR, Label, MemberState
 from fs.model import Usage
+from hactl.background import Background
+from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
+from hactl.config.settings import Config
+from hactl.errors import RequestRefused
 from hactl.volume import state_machine
 from hactl.volume.executor import repair_advice
+from hactl.volume.gate import GateKeeper
 from hactl.volume.health.monitor import HealthMonitor
+from hactl.volume.health.verdict import REPAIRABLE
+from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import SERVED, VolumePhase
-from hactl.volume.storage.change import LunChange
-from hactl.volume.storage.fenced_disk import FencedDisk
-from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
+from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.redundancy import PathCount
-from hactl.volume.storage.sets import LunSet
+from hactl.volume.timeline import HostClock
 
 READY_S = state_machine.GIVE_UP_MS / 1000
 """So long does the answer to "could this node take the volume?" count. A primary gives a silent disk up after the same
 time: when its volume goes to another node, one whose disk fell silent with the primary's is not taken for ready."""
 
 
-@dataclass(slots=True)
-class LocalVolume:
-    """One volume: its newest label, and why this node could not take it ("" = it could)."""
+@dataclass(slots=True, kw_only=True)
+class NodeContext:
+    """What all volumes of a node share."""
 
+    config: Config
+    records: Records
+    gate: GateKeeper
+    clock: HostClock
+    background: Background
+    changed: Callable[[], None]
+    finished: Callable[[Takeover], None]
+    forbid: Callable[[str, VolumeStep], Awaitable[str]]
+    """Called just before each step of a volume. Returns why the step must not be done now, or "" if it may."""
+    all_read_labels: Callable[[int], bool | None]
+    """Returns whether every node can read labels of this format, or None if that is not known."""
+    devices: dict[str, str] = field(default_factory=dict)
+    """The device of every disk that the last scan listed, by WWID."""
+    scan_due: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set to have the disks read soon."""
+
+    def not_served(self, name: str) -> RequestRefused:
+        return RequestRefused(f"{self.config.me} does not serve volume {name}; see `hactl status`")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeCondition:
+    """What the metrics show of a volume on this node."""
+
+    paths: tuple[int, int]
+    """How many paths work, and how many are lost."""
+    usage: Usage | None
+    """It is None unless this node serves the volume."""
+    repairs: dict[str, int]
+
+
+@dataclass(slots=True, kw_only=True)
+class LocalVolume:
+    """One volume with its newest label. All methods run on the event loop."""
+
+    node: NodeContext
     label: Label
-    luns: LunSet
+    storage: VolumeStorage
     runtime: VolumeRuntime
     monitor: HealthMonitor
-    disk: FencedDisk
-    change: LunChange
+    renamed: Callable[[LocalVolume, Label], None]
+    """Receives a label with another name, and applies it unless that name is taken."""
     claims: dict[str, str]
     """Every volume of this name that is seen: UUID -> its LUNs."""
     checked_s: float
@@ -41,6 +83,7 @@ class LocalVolume:
     awaits: str = ""
     """What the check under way waits for."""
     why: str = "not checked yet"
+    """Why the last check found that this node could not take the volume; "" = it could."""
     gone: str = ""
     """Which of its disks are not seen; "" = none."""
     services: str = ""
@@ -52,16 +95,37 @@ class LocalVolume:
     """Of its file system, when it was last served here."""
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
     """The health checks and the upkeep of a mirror. They are cancelled when the volume is dropped."""
+    dropped: bool = False
 
     @property
-    def mirror(self) -> dict[str, str]:
-        """The state of each LUN of a mirror with a witness, while this node owns it."""
-        return self.disk.states() if isinstance(self.disk, MirroredDisk) else {}
+    def served(self) -> bool:
+        return self.runtime.machine.phase in SERVED
+
+    def relabel(self, label: Label) -> None:
+        if label.volume == self.label.volume:
+            self.label = label
+        elif not self.dropped:
+            self.renamed(self, label)
+
+    def drop(self) -> None:
+        """The disk's thread may be waiting for a disk that is gone, so the disks are closed when that wait ends."""
+        self.dropped = True
+        for task in self.tasks:
+            task.cancel()
+        self.node.background.start(self.runtime.executor.on_disk(self.storage.disk.close))
+        self.runtime.executor.close()
+
+    def condition(self) -> VolumeCondition:
+        usage = self.usage if self.served else None
+        if usage and (states := self.storage.states()):
+            usage = replace(usage, mirror=(len(states) - len(self.lacking), len(self.lacking)))
+        repairs = {fault.value: self.monitor.repairs[fault] for fault in REPAIRABLE}
+        return VolumeCondition(paths=(self.paths.working, self.paths.lost), usage=usage, repairs=repairs)
 
     @property
     def lacking(self) -> list[str]:
-        well = (MemberState.COMPLETE, MemberState.WITNESS)
-        return [f"{wwid} of its mirror is {state}" for wwid, state in self.mirror.items() if state not in well]
+        states, well = self.storage.states(), (MemberState.COMPLETE, MemberState.WITNESS)
+        return [f"{wwid} of its mirror is {state}" for wwid, state in states.items() if state not in well]
 
     @property
     def degraded(self) -> str:
@@ -72,12 +136,12 @@ class LocalVolume:
 
     def key_and_epoch(self) -> tuple[int, int]:
         """Of this node's handle; without one, 0 and the label's epoch."""
-        handle = self.disk.handle
+        handle = self.storage.disk.handle
         return (handle.key.value, handle.epoch) if handle is not None else (0, self.label.epoch)
 
-    def report(self, me: str, unfit: str) -> VolumeReport:
+    def report(self, unfit: str) -> VolumeReport:
         """`unfit`: why this node can take no volume at all."""
-        machine, label, handle = self.runtime.machine, self.label, self.disk.handle
+        machine, label, handle = self.runtime.machine, self.label, self.storage.disk.handle
         idle = machine.phase is VolumePhase.STANDBY
         unready = why = self.gone or self.unready()
         if machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED) or (not why and machine.failed != ORDER_NONE):
@@ -98,13 +162,13 @@ class LocalVolume:
             order=machine.order,
             failed=machine.failed,
             epoch=max(label.epoch, handle.epoch if handle else 0),
-            owner=me if handle else label.owner,
+            owner=self.node.config.me if handle else label.owner,
             wanted=label.wanted,
             nodes=label.nodes,
             key=handle.key.value if handle else 0,
             address=label.address,
             clients=label.clients,
-            device=self.luns.describe(),
+            device=self.storage.luns.describe(),
             risk=label.risk,
             lease_s=label.lease_s,
             grace_s=label.grace_s,
@@ -116,20 +180,20 @@ class LocalVolume:
             claims=self.claims,
             may_serve=self.runtime.may_serve,
             progress=self.runtime.progress(),
-            epoch_meant=self.disk.epoch_meant,
-            luns=0 if isinstance(self.disk, MirroredDisk) else len(self.luns.devices),
+            epoch_meant=self.storage.disk.epoch_meant,
+            luns=len(self.storage.taken),
             luns_next=0 if label.stack == MIRROR else len(label.wwids),
-            change=self.change.describe(),
+            change=self.storage.describe(),
             shut_ms=self.runtime.executor.timeline.shut_ms,
             left=self.runtime.executor.timeline.left,
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=self.degraded,
-            mirror=self.mirror,
+            mirror=self.storage.states(),
             fault=fault,
             unchecked=machine.phase in SERVED and not self.monitor.checked,
             hand_over=machine.holding and health.verdict.hand_over,
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
-            copy=self.disk.copy if isinstance(self.disk, MirroredDisk) else None,
+            copy=self.storage.copy,
         )
 
     def _fault(self) -> tuple[str, str]:

@@ -338,13 +338,13 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.record.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
-            "hactl.volume.inventory.retired": list,
-            "hactl.volume.inventory.path_states": lambda devices: {device: {device: ""} for device in devices},
+            "hactl.volume.health.upkeep.retired": list,
+            "hactl.volume.health.upkeep.path_states": lambda devices: {device: {device: ""} for device in devices},
             "hactl.volume.storage.disks.disks": disks,
             "hactl.volume.storage.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
-            "hactl.volume.inventory.open_lun": lambda device: open_lun(process().host, device),
-            "hactl.volume.inventory.VolumeService": lambda spec: SimVolumeService(process().host, spec),
-            "hactl.volume.storage.service_spec.partition": lambda device, number: device,
+            "hactl.volume.wiring.open_lun": lambda device: open_lun(process().host, device),
+            "hactl.volume.wiring.VolumeService": lambda spec: SimVolumeService(process().host, spec),
+            "hactl.volume.storage.lun_set.partition": lambda device, number: device,
         }.items():
             stack.enter_context(patch(target, stand_in))
         log = logging.getLogger("hactl")

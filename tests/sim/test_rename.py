@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from hactl.cluster.messages import VolumeChange
+from hactl.protocol.changes import ChangeSettings
 from hactl.volume import admin
 
 from .cluster import Cluster, seams
@@ -18,8 +18,7 @@ SETTLED_MS = 8000
 def rename(cluster: Cluster, server: Host, old: str = "v1", new: str = "w1") -> None:
     node = server.daemon.node
     assert node is not None
-    change = VolumeChange(ident="1", volume=old, name=new)
-    server.daemon.spawn(admin.carry_out(change, node.volumes))
+    server.daemon.spawn(admin.change(node.volumes.served(old), ChangeSettings(volume=old, name=new)))
 
 
 def started(world: World) -> Cluster:

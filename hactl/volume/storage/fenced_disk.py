@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any
 
 from fencing.acquisition import acquire as acquiring
 from fencing.acquisition import handle as handles
@@ -188,7 +187,7 @@ class FencedDisk:
             with self._writing_labels:
                 for _ in range(2):  # every snapshot from before the unmount is then too old
                     next_round(self.handle, self._spread)
-        self.change({"wanted": "stopped"})
+        self.update(lambda label: replace(label, wanted="stopped"), copies=1)
 
     def tend_labels(self) -> None:
         """Called every few seconds while the volume is served, so that a restored LUN of a set can be detected.
@@ -202,18 +201,14 @@ class FencedDisk:
                 next_round(handle, in_turn)
 
     def assemble(self) -> None:
-        """Before the mount, on its thread. Only a mirror is joined by what owns its LUNs (`luns/mirrored.py`)."""
+        """Before the mount, on its thread. Only a mirror is joined by what owns its LUNs (`mirrored.py`)."""
 
     def disassemble(self) -> None:
         """After the unmount."""
 
-    def change(self, settings: Mapping[str, Any]) -> Label:
-        """What the label says of the volume; nobody but the owner can write it."""
-        return self.update(lambda label: replace(label, **settings), copies=1)
-
     def update(self, change: Callable[[Label], Label], *, copies: int = COPIES) -> Label:
-        """As `change`. An older hactl refuses a disk with one copy that it cannot read, so what is in another format
-        afterwards is written to both. `change` must give the same when it is repeated."""
+        """Changes the label, which only the owner can write. An older hactl refuses a disk with one copy that it cannot
+        read, so a change of the format is written to both. `change` must give the same when it is repeated."""
         if self.handle is None:
             raise HandleLost(f"volume {self.volume}: there is no handle to change its label with")
         with self._writing_labels:
@@ -221,11 +216,11 @@ class FencedDisk:
                 label = handles.update_label(self.handle, change)
         return label
 
-    def note(self, **settings: Any) -> Label:
+    def note(self, change: Callable[[Label], Label]) -> Label:
         """What an older hactl must know, or not read: where hactl's records of the clients are, and whether there are
         snapshots. It refuses a disk with one copy of the label that it cannot read, so both must say it. The next
         hactld of this boot must know it before it reads a disk."""
-        label = self.update(lambda label: replace(label, **settings))
+        label = self.update(change)
         self.records.hold(self.volume, replace(self.records.held()[self.volume], label=label))
         return label
 

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any
 
 from fencing.acquisition.ownership import Lost
 from fencing.acquisition.timing import StepTime
@@ -155,8 +154,8 @@ class MirroredDisk(FencedDisk):
     def update(self, change: Callable[[Label], Label], *, copies: int = COPIES) -> Label:
         return self.keeper.update(change)
 
-    def note(self, **settings: Any) -> Label:
-        return self.change(settings)
+    def note(self, change: Callable[[Label], Label]) -> Label:
+        return self.update(change)
 
     def assemble(self) -> None:
         self.keeper.assemble()

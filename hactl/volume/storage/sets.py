@@ -38,6 +38,11 @@ class LunSet:
         count = f"{len(missing)} of its {len(self.label.wwids)} disks"
         return f"{count} are not seen on this node, or cannot be used: {some(missing)}"
 
+    @property
+    def can_be_listed(self) -> bool:
+        """A mirror finds its devices later, and reports which it lacks. Any other volume needs all of them now."""
+        return self.label.stack == MIRROR or not self.gone
+
     def describe(self) -> str:
         """The devices, as text."""
         return some(tuple(self.devices.values()))

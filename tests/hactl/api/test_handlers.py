@@ -28,8 +28,10 @@ def keys_of_volume(read: Callable[[], object]) -> Any:
 
     each = SimpleNamespace(
         runtime=SimpleNamespace(executor=SimpleNamespace(on_disk=on_disk)),
-        disk=SimpleNamespace(luns=lambda: [SimpleNamespace(port=SimpleNamespace(read=read))]),
-        luns=SimpleNamespace(describe=lambda: "/dev/sdq"),
+        storage=SimpleNamespace(
+            disk=SimpleNamespace(luns=lambda: [SimpleNamespace(port=SimpleNamespace(read=read))]),
+            luns=SimpleNamespace(describe=lambda: "/dev/sdq"),
+        ),
     )
     daemon: Any = SimpleNamespace(config=SimpleNamespace(numbers={"n1": 1}), volumes=SimpleNamespace(seen={"v1": each}))
     return asyncio.run(Handlers(daemon).keys({"volume": "v1"}))

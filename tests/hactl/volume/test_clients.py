@@ -47,14 +47,12 @@ class Served:
         agents = tuple(Agent(node=address, agent="fence_ipmilan") for address in (OFF, ON))
         cluster = SimpleNamespace(nodes=(), fencing=SimpleNamespace(clients=agents))
         runtime = SimpleNamespace(machine=SimpleNamespace(phase=VolumePhase.RECLAIMING), executor=self)
-        each = SimpleNamespace(label=SimpleNamespace(volume="v1"), runtime=runtime)
-        volumes: Any = SimpleNamespace(
-            seen={"v1": each}, served=lambda name: each, config=SimpleNamespace(cluster=cluster)
-        )
+        self.background = Background()
+        node = SimpleNamespace(config=SimpleNamespace(cluster=cluster), background=self.background)
+        self.volume: Any = SimpleNamespace(node=node, label=SimpleNamespace(volume="v1"), runtime=runtime)
         self._started: list[asyncio.Task[object]] = []
-        background = Background()
         monkeypatch.setattr(Background, "start", lambda _, work: self._started.append(asyncio.ensure_future(work)))
-        self.clients = Clients(volumes=volumes, background=background)
+        self.clients = Clients(volumes={"v1": self.volume})
         monkeypatch.setattr(_fence_agent, "is_off", self._is_off)
 
     async def on_service(self, call: Callable[[Any], Any]) -> Any:
@@ -88,7 +86,7 @@ def test_an_agent_that_reads_another_host_proves_nothing(monkeypatch: pytest.Mon
     """The client was heard while it was "off". Now it is only idle, or slow."""
     served = Served(monkeypatch, row(OFF, "active"), row(ON, "idle"))
     asyncio.run(served.look())
-    assert served.asked == [OFF] and "does it read another host?" in served.clients.background.problems()[0]
+    assert served.asked == [OFF] and "does it read another host?" in served.background.problems()[0]
     served.rows = (row(OFF, "awaited"),)
     asyncio.run(served.look())
     assert served.asked == [OFF, OFF] and not served.evicted
@@ -110,7 +108,7 @@ def test_what_an_administrator_calls_dead_and_is_heard_meanwhile_is_refused(monk
     served = Served(monkeypatch, row(ON, "idle"), alive=ON)
     wanted = ClientsRequest(ident="1", volume="v1", evict=f"Linux NFSv4.2 {ON}", silent_s=5)
     with pytest.raises(RequestRefused, match="it is alive"):
-        asyncio.run(served.clients.carry_out(wanted))
+        asyncio.run(served.clients.carry_out(served.volume, wanted))
     assert not served.evicted
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -46,7 +47,8 @@ def unit() -> FakeLogicalUnit:
 
 
 def test_a_registration_that_came_late_is_removed_and_reported_with_its_node(
-    unit: FakeLogicalUnit, tmp_path: Path, caplog) -> None:
+    unit: FakeLogicalUnit, tmp_path: Path, caplog
+) -> None:
     old, owner = Node(unit, 1, tmp_path), Node(unit, 2, tmp_path)
     old.disk.acquire()
     owner.disk.acquire()
@@ -75,7 +77,8 @@ def test_a_key_of_a_takeover_under_way_is_removed_only_after_a_while(
 
 
 def test_a_key_of_another_tool_beside_the_owner_is_reported_once_and_stays(
-    unit: FakeLogicalUnit, tmp_path: Path, caplog) -> None:
+    unit: FakeLogicalUnit, tmp_path: Path, caplog
+) -> None:
     owner = Node(unit, 1, tmp_path)
     owner.disk.acquire()
     unit.connect(b"other").register(0, 0xABCD0001)
@@ -109,7 +112,7 @@ def test_the_next_hactld_of_this_boot_knows_where_the_records_of_clients_are(
     owner = Node(unit, 1, tmp_path)
     owner.disk.acquire()
     before = owner.disk.records.held()["v1"]
-    owner.disk.note(records_apart=True)
+    owner.disk.note(lambda label: replace(label, records_apart=True))
     after = owner.disk.records.held()["v1"]
     assert (before.label.records_apart, after.label.records_apart) == (False, True)
     assert owner.disk.handle is not None and owner.disk.handle.label == after.label

@@ -19,10 +19,21 @@ from fencing.mirror.members import MirrorMember
 from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Crash
 from hactl.errors import RequestRefused
-from hactl.volume.storage import change as lun_change
-from hactl.volume.storage import mirror_cancel
+from hactl.protocol.changes import Cancelled
+from hactl.volume.storage import lun_set, mirror_cancel
 from tests.fencing.conftest import label_for
-from tests.hactl.volume.test_lun_change import NEW, OLD, SIZE, Node, Storage, all_of_it, carry_on, open_as, take
+from tests.hactl.volume.test_lun_change import (
+    NEW,
+    OLD,
+    SIZE,
+    Node,
+    Storage,
+    all_of_it,
+    all_read,
+    carry_on,
+    open_as,
+    take,
+)
 from tests.hactl.volume.test_lun_change import storage as storage
 
 Patch = pytest.MonkeyPatch
@@ -42,7 +53,7 @@ def attempts(storage: Storage, after: bool, folder: Path) -> Iterator[tuple[int,
 def begin(storage: Storage, folder: Path, patch: Patch, *, moved: bool) -> Node:
     """naa.1 is being replaced. `moved`: the server has the new LUN, and LVM uses it."""
     server = take(storage, 1, folder, patch)
-    asyncio.run(server.change.begin([NEW], "naa.1"))
+    asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
     if moved:
         server = take(storage, 2, folder, patch)
         storage.data.add(NEW)
@@ -64,7 +75,7 @@ def test_a_cancellation_counts_or_not_wherever_its_node_ends(
         node = carry_on(storage, take(storage, 20, folder, monkeypatch), folder, monkeypatch)
         all_of_it(storage, node, set(OLD) if answer or NEW not in storage.data else {NEW, "naa.2"})
         if not ended:
-            assert steps > 5 and answer == {"cancelled": [NEW], "abandoned": []}
+            assert steps > 5 and answer == Cancelled(cancelled=[NEW], abandoned=[])
             break
 
 
@@ -72,7 +83,7 @@ def test_cancelling_twice_does_not_resume_the_change(storage: Storage, tmp_path:
     server = begin(storage, tmp_path, monkeypatch, moved=True)
     for _ in range(3):
         for _ in range(2):
-            assert asyncio.run(server.change.cancel())["cancelled"] == [NEW]
+            assert asyncio.run(server.change.cancel()).cancelled == [NEW]
         asyncio.run(server.change.go_on())
     all_of_it(storage, carry_on(storage, server, tmp_path, monkeypatch), set(OLD))
 
@@ -87,7 +98,7 @@ def test_a_finished_copy_is_not_cancelled(storage: Storage, tmp_path: Path, monk
 def test_a_new_lun_that_is_gone_is_abandoned(storage: Storage, tmp_path: Path, monkeypatch: Patch) -> None:
     server = begin(storage, tmp_path, monkeypatch, moved=False)
     del storage.units[NEW]
-    assert asyncio.run(server.change.cancel()) == {"cancelled": [NEW], "abandoned": [NEW]}
+    assert asyncio.run(server.change.cancel()) == Cancelled(cancelled=[NEW], abandoned=[NEW])
     all_of_it(storage, server, set(OLD))
 
 
@@ -110,10 +121,10 @@ def test_a_misfit_is_refused_before_anything_changes(storage: Storage, tmp_path:
         raise FormatRefused("its sectors differ", device=NEW)
 
     server = take(storage, 1, tmp_path, monkeypatch)
-    monkeypatch.setattr(lun_change, "refuse_misfit", refuse)
+    monkeypatch.setattr(lun_set, "refuse_misfit", refuse)
     before = [unit.fingerprint() for unit in storage.units.values()]
     with pytest.raises(FormatRefused):
-        asyncio.run(server.change.begin([NEW], "naa.1"))
+        asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
     assert [unit.fingerprint() for unit in storage.units.values()] == before
 
 
@@ -124,7 +135,7 @@ def test_a_volume_that_is_down_for_its_new_lun_gets_rid_of_it(
     def cancel(by: Node) -> None:
         devices, drop = [f"/dev/{wwid}" for wwid in OLD], partial(storage.data.discard, NEW)
         _lost_luns.cancel_unserved(
-            devices, storage.sets().label, by.change.identity, floor=0, intent=lambda _: None, drop=drop, reachable=()
+            devices, storage.sets().label, by.disk.identity, floor=0, intent=lambda _: None, drop=drop, reachable=()
         )
 
     for steps, folder in attempts(storage, after, tmp_path):
@@ -155,8 +166,8 @@ def test_the_lun_that_was_replacing_a_lost_one_takes_its_place(
     open_as(by := Node(storage, 50, tmp_path, storage.sets()), monkeypatch)
     lost = partial(_lost_luns.replace_lost, [f"/dev/{NEW}", "/dev/naa.2"], "naa.1", floor=0, intent=lambda _: None)
     with pytest.raises(FormatRefused, match=f"{NEW} is replacing naa.1 already"):
-        lost("/dev/naa.3", by.change.identity)
-    lost(f"/dev/{NEW}", by.change.identity)
+        lost("/dev/naa.3", by.disk.identity)
+    lost(f"/dev/{NEW}", by.disk.identity)
     node = carry_on(storage, take(storage, 20, tmp_path, monkeypatch), tmp_path, monkeypatch)
     all_of_it(storage, node, {NEW, "naa.2"})
 

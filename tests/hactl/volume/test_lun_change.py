@@ -26,9 +26,9 @@ from fs.stack import Stack
 from hactl.errors import HaError, RequestRefused
 from hactl.volume.record import Records
 from hactl.volume.state_machine import Volume
-from hactl.volume.storage import change as lun_change
-from hactl.volume.storage.change import LunChange
+from hactl.volume.storage import interface, lun_set
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
+from hactl.volume.storage.lun_set import LunSetStorage
 from hactl.volume.storage.sets import LunSet, gather
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import CLUSTER, label_for
@@ -99,7 +99,7 @@ class Node:
     folder: Path
     luns: LunSet
     disk: FencedDisk = field(init=False)
-    change: LunChange = field(init=False)
+    change: LunSetStorage = field(init=False)
 
     def __post_init__(self) -> None:
         identity = Identity(cluster_uuid=CLUSTER, node=self.number, node_name=f"n{self.number}")
@@ -111,11 +111,10 @@ class Node:
             machine=lambda: Volume(name="v1", mine=True),
             clock=HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 0.0, pause_s=lambda seconds: None),
         )
-        self.change = LunChange(
-            taken=frozenset(self.luns.devices),
+        self.change = LunSetStorage(
+            luns=self.luns,
             disk=self.disk,
             executor=self,  # type: ignore[arg-type]
-            identity=identity,
             listed=lambda: {wwid: f"/dev/{wwid}" for wwid in self.storage.units},
         )
 
@@ -164,6 +163,10 @@ class FakeAssembly:
         return ""
 
 
+def all_read(label_format: int) -> bool:
+    return True
+
+
 def open_as(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (_format, _lost_luns):
         monkeypatch.setattr(module, "open_lun", node.open)
@@ -192,11 +195,12 @@ def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
         blank(f"/dev/{lun.wwid}")
 
     monkeypatch.setattr(_format, "erase_labels", erase_labels)
-    monkeypatch.setattr(lun_change, "Assembly", lambda stack: FakeAssembly(made, stack))
-    for module in (lun_change, _lost_luns):
+    monkeypatch.setattr(lun_set, "Assembly", lambda stack: FakeAssembly(made, stack))
+    for module in (lun_set, _lost_luns):
         monkeypatch.setattr(module, "refuse_misfit", lambda *args: SIZE)
-        monkeypatch.setattr(module, "blank", blank)
         monkeypatch.setattr(module, "partition_disk", make_partitions)
+    for module in (interface, _lost_luns):
+        monkeypatch.setattr(module, "blank", blank)
         monkeypatch.setattr(module, "refuse_full", refuse_full)
         monkeypatch.setattr(module, "erase_labels", erase_labels)
     return made
@@ -204,7 +208,8 @@ def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
 
 def take(storage: Storage, number: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     node = Node(storage, number, folder, storage.sets())
-    monkeypatch.setattr(lun_change, "open_lun", node.open)
+    for module in (interface, lun_set):
+        monkeypatch.setattr(module, "open_lun", node.open)
     assert node.luns.gone == ""
     node.disk.acquire()
     assert storage.data <= node.change.taken, "a LUN with data was left out"
@@ -259,7 +264,7 @@ def test_whoever_comes_next_goes_on_or_takes_it_back_wherever_a_node_ends(
         )
         storage.left = steps
         try:
-            asyncio.run(server.change.begin([NEW], old))
+            asyncio.run(server.change.change_luns([NEW], old, all_read))
             carry_on(storage, server, folder, monkeypatch)
         except Crash:
             pass
@@ -305,7 +310,7 @@ def test_what_a_volume_cannot_do_is_refused_before_anything_changes(
     server = take(storage, 1, tmp_path, monkeypatch)
     before = [unit.fingerprint() for unit in storage.units.values()]
     with pytest.raises(RequestRefused, match=says):
-        asyncio.run(server.change.begin([new], old))
+        asyncio.run(server.change.change_luns([new], old, all_read))
     assert [unit.fingerprint() for unit in storage.units.values()] == before
 
 
@@ -313,10 +318,10 @@ def test_a_change_that_was_begun_can_be_asked_for_again(
     storage: Storage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = take(storage, 1, tmp_path, monkeypatch)
-    asyncio.run(server.change.begin([NEW], "naa.1"))
+    asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
     said = server.change.describe()
     assert said == "naa.0 joins, naa.1 leaves: goes on when the volume moves"
-    asyncio.run(server.change.begin([NEW], "naa.1"))
+    asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
     asyncio.run(server.change.go_on())
     assert server.change.describe() == said
 
@@ -337,7 +342,7 @@ def test_a_mirror_gets_another_lun_for_one_that_is_gone_wherever_the_command_end
         lost = storage.units.pop("naa.2")
         by = Node(storage, 50, folder, storage.sets())
         open_as(by, monkeypatch)
-        replaced = partial(_lost_luns.replace_lost, ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.change.identity, floor=0)
+        replaced = partial(_lost_luns.replace_lost, ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.disk.identity, floor=0)
         storage.left = steps
         with suppress(Crash):
             replaced(intent=lambda epoch: None)
@@ -373,7 +378,7 @@ def test_a_disk_that_another_node_uses_meanwhile_is_not_lost(
 
     with pytest.raises(FormatRefused, match="a node has taken volume v1 meanwhile"):
         _lost_luns.replace_lost(
-            ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.change.identity, floor=10, intent=return_and_serve
+            ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.disk.identity, floor=10, intent=return_and_serve
         )
     assert storage.sets().label.wwids == OLD
 
@@ -387,7 +392,7 @@ def test_a_removal_goes_on_wherever_it_ended(storage: Storage, tmp_path: Path, m
     def remove() -> None:
         devices = list(storage.sets().devices.values())
         with _format.stopped_volume(
-            devices, by.change.identity, floor=0, intent=lambda epoch: None, whole=False
+            devices, by.disk.identity, floor=0, intent=lambda epoch: None, whole=False
         ) as owned:
             _format.remove_volume(owned[1], devices, with_data=False)
 

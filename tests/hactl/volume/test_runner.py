@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from fencing.acquisition.timing import StepTime
+from fencing.label import Label
 from fs.model import GraceStatus
 from hactl.background import Background
 from hactl.cluster.history.store import History, Takeover
@@ -24,6 +25,7 @@ from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, RunStep, StepDone, StepFailed, Volume, VolumePhase, VolumeStep
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.timeline import HostClock, Timeline
+from tests.fencing.conftest import label_for
 from tests.hactl.conftest import PromptFiles
 
 
@@ -90,9 +92,9 @@ class Ports:
         self._call("import")
         return "moved off the file system"
 
-    def note(self, records_apart: bool) -> None:
+    def note(self, change: Callable[[Label], Label]) -> None:
         self._call("write-label")
-        self.records_apart = records_apart
+        self.records_apart = change(label_for("naa.1")).records_apart
 
     def remove_legacy_records(self) -> None:
         if self.legacy_records:

@@ -12,22 +12,22 @@ from fs.errors import NotPossible
 from fs.mount.snapshots import Group, Snapshot
 from hactl.cluster.messages import SnapshotRequest
 from hactl.errors import HaError, RequestRefused
-from hactl.volume.snapshots import carry_out
-from hactl.volume.state_machine import VolumePhase
+from hactl.protocol.codec import encode
+from hactl.volume import admin
 from hactl.volume.timeline import HostClock
+from tests.fencing.conftest import label_for
 
 NEW, OLD = "20261223T000000Z", "20261222T000000Z"
 
 
 class Node:
-    """Serves v1, whose snapshots it has. When clients' writes are flushed, the volume may be in another phase."""
+    """Serves v1, whose snapshots it has. When clients' writes are flushed, the volume may have begun to leave."""
 
-    def __init__(self, after_flush: VolumePhase = VolumePhase.SERVING) -> None:
+    def __init__(self, served_after_flush: bool = True) -> None:
         self.made: list[tuple[str, int]] = []
-        self.machine = SimpleNamespace(phase=VolumePhase.SERVING)
         self.noted: list[bool] = []
         own = SimpleNamespace(
-            flush=lambda: setattr(self.machine, "phase", after_flush),
+            flush=lambda: setattr(self.volume, "served", served_after_flush),
             make=lambda name, keep: self.made.append((name, keep)) or (OLD,),
             remove=self.remove,
             mounted=lambda: OLD,
@@ -47,31 +47,42 @@ class Node:
         async def on_snapshots(call: Any) -> Any:
             return call(own)
 
-        async def note_snapshots(each: Any, there: bool) -> None:
-            self.noted.append(there)
+        async def on_disk(call: Any) -> Any:
+            return call()
 
-        executor = SimpleNamespace(on_service=on_service, on_snapshots=on_snapshots)
-        self.each = SimpleNamespace(runtime=SimpleNamespace(executor=executor))
         clock = HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 1_797_984_000_000.0, pause_s=lambda seconds: None)
-        self.volumes: Any = SimpleNamespace(served=self.served, clock=clock, note_snapshots=note_snapshots)
+        executor = SimpleNamespace(on_service=on_service, on_snapshots=on_snapshots, on_disk=on_disk)
+        self.volume: Any = SimpleNamespace(
+            node=SimpleNamespace(clock=clock, all_read_labels=lambda _: True, not_served=self.not_served),
+            label=label_for("naa.1"),
+            served=True,
+            runtime=SimpleNamespace(executor=executor),
+            storage=SimpleNamespace(disk=self),
+            relabel=lambda label: setattr(self.volume, "label", label),
+        )
 
-    def served(self, volume: str) -> object:
-        if (volume, self.machine.phase) != ("v1", VolumePhase.SERVING):
-            raise RequestRefused(f"n1 does not serve volume {volume}")
-        return self.each
+    def note(self, change: Any) -> Any:
+        label = change(self.volume.label)
+        self.noted.append(label.snapshots)
+        return label
+
+    def not_served(self, volume: str) -> RequestRefused:
+        return RequestRefused(f"n1 does not serve volume {volume}")
 
     def remove(self, name: str) -> int:
         if name != OLD:
             raise NotPossible("v1", f"there is no snapshot {name}", "see the list")
         return 0
 
-    def do(self, verb: str, volume: str = "v1", **more: Any) -> dict[str, Any]:
-        return asyncio.run(carry_out(SnapshotRequest(ident="1", volume=volume, verb=verb, **more), self.volumes))
+    def do(self, verb: str, **more: Any) -> Any:
+        """Returns the result as it is sent."""
+        request = SnapshotRequest(ident="1", volume="v1", verb=verb, **more)
+        return encode(asyncio.run(admin.snapshot(self.volume, request)))
 
 
 def test_one_is_called_after_the_time_when_it_is_made() -> None:
     node = Node()
-    assert node.do("create", keep=2) == {"name": NEW, "removed": (OLD,)}
+    assert node.do("create", keep=2) == {"name": NEW, "removed": [OLD]}
     assert node.made == [(NEW, 2)]
 
 
@@ -79,20 +90,15 @@ def test_the_label_says_that_there_are_some_before_the_first_and_until_the_last_
     node = Node()
     node.do("create")
     node.do("list")
-    node.do("remove", name=OLD)
+    assert node.do("remove", name=OLD) == {"left": 0}
     assert node.noted == [True, False]
 
 
 def test_a_volume_that_begins_to_leave_does_not_wait_for_one() -> None:
-    node = Node(after_flush=VolumePhase.LEAVING)
+    node = Node(served_after_flush=False)
     with pytest.raises(RequestRefused, match="does not serve volume v1"):
         node.do("create", keep=2)
     assert node.made == []
-
-
-def test_a_node_that_does_not_serve_the_volume_refuses() -> None:
-    with pytest.raises(RequestRefused, match="does not serve volume v2"):
-        Node().do("list", volume="v2")
 
 
 def test_they_are_listed_with_the_one_that_is_mounted() -> None:

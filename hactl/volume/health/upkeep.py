@@ -1,0 +1,113 @@
+"""Periodic work on the volumes of this node: the readiness of a backup, the upkeep of a primary, and disk paths."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from fencing.devices._disk import path_states
+from fencing.devices._scsi_paths import bring_back, retired
+from hactl.errors import HaError
+from hactl.volume.local import READY_S, LocalVolume
+from hactl.volume.state_machine import VolumePhase
+from hactl.volume.storage.redundancy import PathCounter
+
+_log = logging.getLogger(__name__)
+
+POLL_EVERY_S = 2.0
+TAKING = frozenset({VolumePhase.MOUNTING, VolumePhase.EXPORTING, VolumePhase.WAITING})
+"""Phases with a handle in which the state machine does not check the disk."""
+
+
+async def poll(volume: LocalVolume) -> None:
+    """Keeps a backup ready to take over, and the clients of a primary findable, until the volume is dropped."""
+    node, executor = volume.node, volume.runtime.executor
+    while not volume.dropped:
+        with node.background.attempt(f"looking after volume {volume.label.volume}"):
+            if volume.runtime.machine.phase is VolumePhase.STANDBY:
+                # The previous result expires if this check takes too long, and that must be reported.
+                expiry = asyncio.get_running_loop().call_later(READY_S - POLL_EVERY_S, node.changed)
+                try:
+                    await _check_readiness(volume)
+                finally:
+                    expiry.cancel()
+            elif volume.served:
+                volume.why, volume.checked_s = "", node.clock.monotonic_s()  # The state machine checks the disk.
+                with suppress(Exception):
+                    await executor.tend_clients()
+                if not executor.busy:
+                    volume.services, volume.snapshot_unix_s, volume.usage = await executor.inspect()
+                node.background.start(_continue_lun_change(volume))
+            elif volume.runtime.machine.phase in TAKING:
+                with suppress(Exception):  # The handle keeps what is found, and the state machine verifies it.
+                    await executor.on_disk(volume.storage.disk.verify)
+        await asyncio.sleep(POLL_EVERY_S)
+
+
+async def _check_readiness(volume: LocalVolume) -> None:
+    """Asks the disks and the kernel whether this node could take the volume now."""
+    node, executor = volume.node, volume.runtime.executor
+    began_s, label, why = node.clock.monotonic_s(), None, ""
+    try:
+        volume.awaits = "its disk has not answered"
+        found = await executor.on_disk(volume.storage.disk.check)
+        if found.volume != volume.runtime.name:
+            node.scan_due.set()
+            raise HaError(f"it is called {found.volume} now, and is not prepared under that name yet")
+        if not volume.storage.fits(found):
+            node.scan_due.set()
+        volume.awaits = "the preparation of its export has not ended"
+        await executor.prepare()
+        label = found
+    except Exception as error:
+        why = f"{error}"
+        if why != volume.why:
+            node.scan_due.set()  # The volume may have other LUNs now.
+    before = volume.unready(), volume.label
+    volume.why, volume.checked_s, volume.awaits = why, began_s, ""
+    if label is not None and not volume.runtime.machine.holding:
+        volume.relabel(label)
+    if (volume.unready(), volume.label) != before:
+        node.changed()
+
+
+async def _continue_lun_change(volume: LocalVolume) -> None:
+    before = volume.storage.describe()
+    await volume.storage.go_on()
+    if (now := volume.storage.describe()) != before:
+        _log.info("volume=%s %s", volume.label.volume, now or "its LUNs are as they were wanted")
+        volume.node.changed()
+
+
+@dataclass(slots=True)
+class PathWatch:
+    """Looks after the paths to the disks of all volumes."""
+
+    volumes: Mapping[str, LocalVolume]
+    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "paths"))
+    _counter: PathCounter = field(default_factory=PathCounter)
+
+    async def bring_back(self) -> None:
+        """Restores the paths that an acquisition took out of use, once their transport is up. It may wait forever."""
+        with suppress(OSError):
+            if not retired():
+                return
+            for address in await asyncio.get_running_loop().run_in_executor(self._thread, bring_back):
+                _log.info("path=%s: its transport is up again, scanned for it", address)
+
+    async def count(self) -> None:
+        """Reads the state of the paths from the kernel; no disk is asked."""
+        devices = {device for volume in self.volumes.values() for device in volume.storage.luns.devices.values()}
+        states = await asyncio.to_thread(path_states, devices)
+        for volume in self.volumes.values():
+            before, luns = volume.paths, volume.storage.luns.devices.items()
+            volume.paths = self._counter.count({wwid: states[device] for wwid, device in luns if device in states})
+            if volume.paths != before:
+                volume.node.changed()
+                if volume.paths.trouble != before.trouble:
+                    news = volume.paths.trouble or "all paths to its disks work again"
+                    _log.info("volume=%s %s", volume.label.volume, news)

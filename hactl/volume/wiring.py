@@ -1,0 +1,119 @@
+"""Builds the objects of one volume on this node, and connects them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+
+from fencing.devices._disk import open_lun
+from fencing.label import MIRROR, Label
+from fencing.port import Lun
+from fs._service import VolumeService
+from hactl.cluster.messages import OrderNumber
+from hactl.volume.executor import Executor
+from hactl.volume.health.monitor import HealthMonitor
+from hactl.volume.local import LocalVolume, NodeContext
+from hactl.volume.runner import VolumeRuntime
+from hactl.volume.state_machine import Volume
+from hactl.volume.storage.fenced_disk import FencedDisk
+from hactl.volume.storage.interface import VolumeStorage
+from hactl.volume.storage.lun_set import LunSetStorage
+from hactl.volume.storage.mirror import MirrorStorage
+from hactl.volume.storage.mirrored import MirroredDisk, device_of
+from hactl.volume.storage.sets import LunSet
+from hactl.volume.timeline import Timeline
+
+
+def make_volume(
+    node: NodeContext, luns: LunSet, order: OrderNumber, renamed: Callable[[LocalVolume, Label], None]
+) -> LocalVolume:
+    """Returns a volume in the phase `standby` that follows `order`. No disk is opened, and no task is started."""
+    label = luns.label
+
+    def changed() -> None:
+        volume.monitor.follow_phase()
+        node.changed()
+
+    storage = _make_storage(node, luns, known=lambda: volume.label, machine=lambda: volume.runtime.machine)
+    runtime = VolumeRuntime(
+        machine=Volume(name=label.volume, order=order, fence_early_ms=node.config.cluster.timing.fence_early_ms),
+        executor=storage.executor,
+        background=node.background,
+        changed=changed,
+        finished=node.finished,
+        handle=lambda: volume.key_and_epoch(),
+        forbid=lambda _, step: node.forbid(volume.label.volume, step),
+    )
+    volume: LocalVolume = LocalVolume(
+        node=node,
+        label=label,
+        storage=storage,
+        runtime=runtime,
+        monitor=HealthMonitor(runtime),
+        renamed=renamed,
+        claims={label.volume_uuid: luns.identify()},
+        checked_s=node.clock.monotonic_s(),
+    )
+    return volume
+
+
+def _make_storage(
+    node: NodeContext, luns: LunSet, *, known: Callable[[], Label], machine: Callable[[], Volume]
+) -> VolumeStorage:
+    """This is the only function that chooses the kind of storage. `known` returns the volume's label."""
+    name, mirror = luns.label.volume, device_of(luns.label)
+    kind: type[VolumeStorage] = LunSetStorage
+    make_disk: Callable[..., FencedDisk] = FencedDisk
+    if luns.label.stack == MIRROR or mirror.assembled():  # A last leg is served as a mirror until the volume moves.
+        kind, site = MirrorStorage, node.config.domains.get(node.config.me, "")
+        make_disk = partial(
+            MirroredDisk, device=mirror, known=known, listed=lambda: node.devices, open=_open, site=site
+        )
+    disk = make_disk(
+        volume=name,
+        find=lambda: _open(luns.devices),
+        identity=node.config.identity,
+        records=node.records,
+        machine=machine,
+        clock=node.clock,
+    )
+
+    def newest() -> Label:
+        handle = disk.handle
+        return handle.label if handle is not None and handle.label is not None else known()
+
+    def make_service() -> VolumeService:
+        label = replace(newest(), volume=name)
+        return VolumeService(storage.service_spec(label, node.config.cluster.timing.gate_lifetime_s))
+
+    executor = Executor(
+        disk=disk,
+        make_service=make_service,
+        settings=lambda: _service_settings(newest()),
+        records_apart=lambda: newest().records_apart,
+        gate=node.gate,
+        timeline=Timeline(node=node.config.me, clock=node.clock),
+    )
+    storage = kind(luns=luns, disk=disk, executor=executor, listed=lambda: node.devices)
+    return storage
+
+
+def _service_settings(label: Label) -> tuple[object, ...]:
+    """Returns the fields of the label that need a new service when they change."""
+    return label.clients, label.lease_s, label.grace_s, label.threads, label.address, label.joining, label.leaving
+
+
+def _open(devices: Mapping[str, str]) -> tuple[Lun, ...]:
+    """Opens all LUNs or none. Raises OSError if one cannot be opened, or is not the LUN that was seen."""
+    with ExitStack() as opened:
+        found = []
+        for wwid, device in devices.items():
+            lun = open_lun(device)
+            opened.callback(lun.close)
+            if lun.wwid != wwid:
+                raise OSError(f"{device} was {wwid}, and is {lun.wwid} now")
+            found.append(lun)
+        opened.pop_all()
+    return tuple(found)
