@@ -42,7 +42,7 @@ from hactl.protocol.nodes import NodeDetail
 from hactl.protocol.status import (
     ClusterStatus,
 )
-from hactl.protocol.volumes import RECORD_STOP_S
+from hactl.protocol.volumes import RECORD_STOP_S, KeyRow
 from hactl.storage_checks.keys import key_rows
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
 from hactl.volume.health.expected import unreported
@@ -215,10 +215,10 @@ class Handlers:
         node = self._node
         return await node.command("explain", args) if node.view.leader else node.explain(args)
 
-    async def keys(self, args: Args) -> list[dict[str, Any]]:
+    async def keys(self, args: Args) -> list[KeyRow]:
         """Every key registered on every volume's disks, each explained; those of the witness as last read."""
         node, wanted = self._node, args.get("volume", "")
-        rows: list[dict[str, Any]] = []
+        rows: list[KeyRow] = []
         for name, each in sorted(node.volumes.seen.items()):
             if wanted in ("", name):
                 for lun, state in await self._registrations(name, each):

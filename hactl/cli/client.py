@@ -1,21 +1,18 @@
-"""How a command asks hactld on this node: one JSON object out, one or more back."""
+"""What commands share when they talk to hactld: failing with an exit code, finding a name, and waiting."""
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NoReturn, Protocol, TypeVar
+from collections.abc import Callable, Sequence
+from typing import NoReturn, Protocol, TypeVar
 
 import click
 
 from hactl.errors import CommandFailed
 from hactl.errors import Exit as Exit
-from hactl.protocol import client
 
 T = TypeVar("T")
 POLL_S = 0.1
-ANSWER_SLACK_S = 10.0
 
 
 class HasName(Protocol):
@@ -28,31 +25,6 @@ N = TypeVar("N", bound=HasName)
 
 def fail(text: str, code: Exit) -> NoReturn:
     raise CommandFailed(text, code)
-
-
-def stream(verb: str, timeout_s: float | None = None, /, **args: str) -> Iterator[Any]:
-    return client.exchange(verb, args, timeout_s)
-
-
-def ask(verb: str, timeout_s: float = 30, /, **args: str) -> Any:
-    """The one answer of a verb."""
-    for result in stream(verb, timeout_s, **args):
-        return result
-    fail("hactld closed the connection without an answer; see `journalctl -u hactld`", Exit.UNKNOWN)
-
-
-def trial(session: str, node: str, act: str, wwid: str, args: Mapping[str, str], timeout_s: float) -> dict[str, Any]:
-    """One action of a preflight on a node (`storage_checks/relay.py`). Raises RequestRefused if it failed there."""
-    words = {"node": node, "session": session, "act": act, "wwid": wwid, "args": json.dumps(dict(args))}
-    return dict(ask("trial", timeout_s + ANSWER_SLACK_S, timeout_s=f"{timeout_s:g}", **words))
-
-
-def find(kind: str, name: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
-    """The volume or node (`kind`) of that name."""
-    found = [row for row in rows if row["name"] == name]
-    if not found:
-        fail(f"no {kind} {name!r}; there are: {', '.join(row['name'] for row in rows) or 'none'}", Exit.USAGE)
-    return found[0]
 
 
 def named(kind: str, name: str, rows: Sequence[N]) -> N:

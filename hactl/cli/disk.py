@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from pathlib import Path
 
 import click
@@ -25,7 +24,7 @@ def check(device: str, config: Path, json_wanted: bool) -> None:
     Exit code 5 if a check failed.
     """
     results = check_disk(device, load(config))
-    each = [asdict(result) for result in results]
-    render.show(each, render.checks(each), json_wanted)
+    lines = [f"{'ok  ' if result.ok else 'FAIL'}  {result.name}: {result.detail}" for result in results]
+    render.show(results, "\n".join(lines), json_wanted)
     if not all(result.ok for result in results):
         raise SystemExit(int(Exit.DEGRADED))

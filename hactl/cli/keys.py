@@ -8,9 +8,10 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.client import ask
 from hactl.cli.options import DISK, config_option, json_option
 from hactl.config.settings import load
+from hactl.protocol.client import call
+from hactl.protocol.volumes import GetKeys
 from hactl.storage_checks._device_keys import keys_of_device
 
 _WWID = re.compile(r"(naa|eui|t10|uuid|nvme)\..+")
@@ -28,5 +29,5 @@ def keys(what: str | None, config: Path, json_wanted: bool) -> None:
     if what and (what.startswith("/") or _WWID.fullmatch(what)):
         each = keys_of_device(DISK.convert(what, None, None), load(config))
     else:
-        each = ask("keys", volume=what or "")
+        each = call(GetKeys(volume=what or ""))
     render.show(each, render.table("volume device key holder meaning", each), json_wanted)

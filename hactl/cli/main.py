@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from importlib import import_module
-from typing import Any
 
 import click
 
@@ -56,7 +55,7 @@ def load_command(name: str) -> click.Command:
 
 
 class Lazy(click.Group):
-    def invoke(self, ctx: click.Context) -> Any:
+    def invoke(self, ctx: click.Context) -> object:
         """An error ends the command with one line on stderr."""
         try:
             return super().invoke(ctx)

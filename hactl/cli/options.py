@@ -7,8 +7,10 @@ from pathlib import Path
 import click
 from click.shell_completion import CompletionItem
 
-from hactl.cli.client import Exit, ask, fail
+from hactl.cli.client import Exit, fail
 from hactl.errors import HaError
+from hactl.protocol.client import call
+from hactl.protocol.status import GetStatus
 
 json_option = click.option("--json", "json_wanted", is_flag=True, help="Print JSON instead of a table.")
 yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
@@ -78,10 +80,11 @@ class Named(click.ParamType):  # type: ignore[type-arg]
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
         try:
-            rows = ask("status", 2.0)[f"{self.name}s"]
+            state = call(GetStatus(), 2.0)
         except HaError:
             return []
-        return [CompletionItem(row["name"]) for row in rows if row["name"].startswith(incomplete)]
+        rows = state.volumes if self.name == "volume" else state.nodes
+        return [CompletionItem(row.name) for row in rows if row.name.startswith(incomplete)]
 
 
 def _disks() -> list[tuple[str, str]]:

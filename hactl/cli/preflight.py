@@ -4,26 +4,30 @@ from __future__ import annotations
 
 import time
 import uuid
-from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 
 from fencing.preflight.plan import PreflightOptions
 from fencing.preflight.promises import Verdict
-from fencing.preflight.shared_device import NodeAct
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail, trial
+from hactl.cli.client import Exit, fail
 from hactl.cli.options import DISK, config_option, json_option
 from hactl.config.settings import load
-from hactl.storage_checks.preflight import PreflightRun
-from hactl.storage_checks.results import PreflightResult
+from hactl.protocol.client import call
+from hactl.protocol.status import GetStatus
+from hactl.storage_checks.preflight import DeviceReport, PreflightRun
+from hactl.storage_checks.relay import trial
 from hactl.volume.offline.disks import named_wwid
 
 EXITS = {Verdict.BROKEN: Exit.DEGRADED, Verdict.NOT_TESTED: Exit.UNKNOWN, Verdict.KEPT: Exit.OK}
 """The worst first."""
+_SUMMARY = {
+    Verdict.KEPT: "fit: every promise that was tested is kept",
+    Verdict.BROKEN: "NOT FIT for a volume: a promise is broken",
+    Verdict.NOT_TESTED: "not known to be fit: not everything could be tested",
+}
 
 
 @click.command()
@@ -60,8 +64,8 @@ def preflight(
     """
     named = _wwids(devices)
     cluster = load(config)
-    state = ask("status")
-    nodes = [each for each in state["nodes"] if not each.get("votes_only")]
+    state = call(GetStatus())
+    nodes = [node for node in state.nodes if not node.votes_only]
     options = PreflightOptions(
         rounds=rounds, read_mib=read_mib, restart_s=restart_timeout if restart_target else 0, read_only=read_only
     )
@@ -73,15 +77,16 @@ def preflight(
         say=lambda text: click.echo(f"  {text}", err=True),
         sleep=time.sleep,
         now_s=time.monotonic,
-        silent={each["name"]: "it is unreachable" for each in nodes if each["state"] != "alive"},
+        silent={node.name: "it is unreachable" for node in nodes if node.state != "alive"},
     )
-    alive = [each["name"] for each in nodes if each["state"] == "alive"]
-    found = run.all(named, alive)
-    if not read_only:  # which tests too little for a verdict
-        _keep_results(found, alive, state["me"], run)
-    verdict = next(each for each in EXITS if each in [device["verdict"] for device in found])
-    report = {"schema": 1, "verdict": verdict.value, "devices": found}
-    render.show(report, render.preflight(report, verbose), json_wanted)
+    alive = [node.name for node in nodes if node.state == "alive"]
+    reports = run.all(named, alive)
+    if not read_only:  # That tests too little for a verdict.
+        for report in reports:
+            run.keep_result(report, alive, by=state.me, unix_s=int(time.time()))
+    verdict = next(each for each in EXITS if each in [report.verdict for report in reports])
+    shown = {"schema": 1, "verdict": verdict.value, "devices": [report.to_json() for report in reports]}
+    render.show(shown, "\n\n".join(describe(report, verbose) for report in reports), json_wanted)
     raise SystemExit(int(EXITS[verdict]))
 
 
@@ -96,22 +101,19 @@ def _wwids(devices: tuple[str, ...]) -> dict[str, str]:
     return named
 
 
-def _keep_results(found: list[dict[str, Any]], nodes: list[str], me: str, run: PreflightRun) -> None:
-    """On every node, so that `volume add` finds them wherever it is run."""
-    for each in found:
-        result = PreflightResult(
-            wwid=each["wwid"],
-            verdict=Verdict(each["verdict"]),
-            risk=each["risk"],
-            unix_s=str(int(time.time())),
-            by=me,
-            untested=each["untested"],
-        )
-        answers = run.run(
-            [NodeAct(node=node, wwid=result.wwid, act="keep-result", args=asdict(result)) for node in nodes]
-        )
-        for node, answer in zip(nodes, answers, strict=True):
-            if answer.error:
-                run.say(f"{node} did not store the result: {answer.error}")
-        for risk in sorted({answer.result["risk"] for answer in answers if not answer.error} - {result.risk}):
-            run.say(f"{each['device']}: an earlier preflight found this broken, and this one did not test it: {risk}")
+def describe(report: DeviceReport, verbose: bool) -> str:
+    """Lists the paths of a device, then each promise. One that is not kept comes with its meaning and a remedy."""
+    lines = [f"{report.device}  {report.wwid}", "", render.table("node path disk via state mb_per_s", report.paths), ""]
+    before: tuple[tuple[str, ...], str] = ((), "")
+    for finding in report.promises:
+        kept = finding.verdict is Verdict.KEPT
+        lines.append(f"{finding.verdict.value if kept else finding.verdict.upper():<11} {finding.promise.text.promise}")
+        again = not kept and before == (finding.found, finding.to_do)
+        if not kept or verbose:
+            lines += ["              as above"] if again else [f"              {line}" for line in finding.found]
+        if not kept:
+            lines.append(f"            Means: {finding.means}.")
+            lines += [] if again else [f"            Do: {finding.to_do}."]
+            before = finding.found, finding.to_do
+    lines += [f"LEFT BEHIND {line}" for line in report.left]
+    return "\n".join([*lines, "", f"{report.device} is {_SUMMARY[report.verdict]}."])

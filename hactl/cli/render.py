@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from hactl.protocol.placement import Explanation, Succession
     from hactl.protocol.status import ClusterStatus, MemberStatus, VolumeStatus, WatchedLine, WitnessStatus
 
-Rows = list[dict[str, Any]]
 
 
 def show(value: object, text: str, json_wanted: bool) -> None:
@@ -115,10 +114,6 @@ def witness(shown: WitnessStatus) -> str:
     return f"witness  {used}\n{table('wwid device reachable epoch claimed_by why', shown.luns)}"
 
 
-def checks(rows: Rows) -> str:
-    return "\n".join(f"{'ok  ' if row['ok'] else 'FAIL'}  {row['name']}: {row['detail']}" for row in rows)
-
-
 def placed(volume: Succession, last: HistoryEntry | None) -> str:
     """Why a volume is where it is, and which node is next. `last` is its last takeover."""
     server = volume.server
@@ -149,33 +144,3 @@ def without(found: Explanation, lost: Iterable[str]) -> str:
 def event(entry: ClusterEvent | WatchedLine) -> str:
     when = datetime.fromtimestamp(entry.unix_ms / 1000)
     return f"{when:%H:%M:%S}.{entry.unix_ms % 1000:03d}  {entry.text}"
-
-
-_SUMMARY = {
-    "kept": "fit: every promise that was tested is kept",
-    "broken": "NOT FIT for a volume: a promise is broken",
-    "not tested": "not known to be fit: not everything could be tested",
-}
-
-
-def preflight(report: dict[str, Any], verbose: bool) -> str:
-    return "\n\n".join(_preflighted(device, verbose) for device in report["devices"])
-
-
-def _preflighted(device: dict[str, Any], verbose: bool) -> str:
-    """Its paths, then each promise; of those that are not kept, what that means and what to do."""
-    paths = table("node path disk via state mb_per_s", device["paths"])
-    lines = [f"{device['device']}  {device['wwid']}", "", paths, ""]
-    before: tuple[list[str], str] = ([], "")
-    for each in device["promises"]:
-        kept = each["verdict"] == "kept"
-        lines.append(f"{each['verdict'] if kept else each['verdict'].upper():<11} {each['says']}")
-        again = not kept and before == (each["found"], each["to_do"])
-        if not kept or verbose:
-            lines += ["              as above"] if again else [f"              {line}" for line in each["found"]]
-        if not kept:
-            lines.append(f"            Means: {each['means']}.")
-            lines += [] if again else [f"            Do: {each['to_do']}."]
-            before = each["found"], each["to_do"]
-    lines += [f"LEFT BEHIND {line}" for line in device["left"]]
-    return "\n".join([*lines, "", f"{device['device']} is {_SUMMARY[device['verdict']]}."])

@@ -7,11 +7,13 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail
+from hactl.cli.client import Exit, fail
 from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
 from hactl.config.settings import load
 from hactl.protocol.client import SOCKET, call
+from hactl.protocol.nodes import ForceWitness
 from hactl.protocol.status import GetStatus
+from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_unfit
 from hactl.volume.offline.create import create_witness
 
@@ -50,7 +52,7 @@ def witness_add(device: str, force: bool, config: Path) -> None:
     if wwid not in cluster.cluster.witness:
         click.echo(f'Add it to hactl.toml on every node ([witness] wwids = ["{wwid}"]), and restart hactl-nodewatch.')
     elif Path(SOCKET).exists():
-        ask("rescan")
+        call(RescanDisks())
 
 
 @witness.command("force")
@@ -60,5 +62,5 @@ def witness_force(yes: bool) -> None:
     click.echo(WARNING)
     if not yes:
         confirm("Are all unreachable nodes off?")
-    ask("force-witness")
+    call(ForceWitness())
     click.echo("Requested; `hactl witness show` shows the result.")

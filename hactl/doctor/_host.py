@@ -18,9 +18,10 @@ from fencing.errors import FencingError
 from fencing.label import Label
 from fencing.preflight._facts import node_facts
 from hactl import __version__
-from hactl.cli.client import ask
 from hactl.doctor.rules import DiskFacts, HostFacts
 from hactl.errors import HaError
+from hactl.protocol.client import call
+from hactl.protocol.nodes import GetNodes
 from nodewatch.lease import _filter
 
 STATE = Path("/var/lib/hactl")
@@ -133,14 +134,12 @@ def _unheard() -> list[tuple[str, str]]:
     """(node, address) of heartbeat links that are silent for SILENCE_MS, by this host's daemons; none if they do not
     run."""
     try:
-        nodes = ask("nodes", DISK_S)
+        nodes = call(GetNodes(), DISK_S)
     except HaError:
         return []
-    links = [(node["name"], link) for node in nodes if node["name"] != node["seen_from"] for link in node["links"]]
+    links = [(node.name, link) for node in nodes if node.name != node.seen_from for link in node.links]
     return [
-        (name, link["address"])
-        for name, link in links
-        if link["heard_ms_ago"] is None or link["heard_ms_ago"] >= SILENCE_MS
+        (name, link.address) for name, link in links if link.heard_ms_ago is None or link.heard_ms_ago >= SILENCE_MS
     ]
 
 

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
-from typing import Any
 
 from fs.model import interfaces
+from hactl.protocol.status import VolumeStatus
 
 STATE_MB_LOW = 64
 STALL_S_MAX = 30
@@ -127,7 +127,7 @@ def _finding(weight: Weight, check: str, nodes: Iterable[str], says: str, what: 
 def findings(
     hosts: Hosts,
     silent: Mapping[str, str],
-    volumes: Iterable[Mapping[str, Any]],
+    volumes: Iterable[VolumeStatus],
     blockers: Mapping[str, Blockers | str] | None = None,
 ) -> list[HostFinding]:
     """The worst first. `silent`: nodes without facts, and why. `volumes`: as `hactl status` has them. `blockers` has
@@ -220,17 +220,17 @@ def _links(hosts: Hosts) -> Iterator[HostFinding]:
             yield _finding(Weight.ERROR, "heartbeats", [name, other], says)
 
 
-def _addresses(hosts: Hosts, volumes: Iterable[Mapping[str, Any]]) -> Iterator[HostFinding]:
+def _addresses(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
     for volume in volumes:
-        address = interfaces(volume["address"])[0].ip  # of two it has the same network
+        address = interfaces(volume.address)[0].ip  # of two it has the same network
         lacking = [
             name
             for name, host in hosts.items()
-            if name in (volume["nodes"] or hosts)
+            if name in (volume.nodes or hosts)
             and not any(address in ipaddress.ip_interface(each).network for each in host.networks)
         ]
         if lacking:
-            says = f"no interface is in the network of volume {volume['name']}'s address {volume['address']}"
+            says = f"no interface is in the network of volume {volume.name}'s address {volume.address}"
             yield _finding(Weight.ERROR, "address", lacking, says)
 
 

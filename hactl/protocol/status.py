@@ -87,6 +87,10 @@ class VolumeStatus(Payload):
     phases: Mapping[str, str]
     problems: tuple[str, ...]
 
+    @property
+    def is_served(self) -> bool:
+        return self.state in ("serving", "reclaiming")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MissingVolume(Payload):

@@ -6,12 +6,13 @@ import json
 import os
 import select
 from contextlib import closing, suppress
-from typing import Any
 
 from fencing.devices._disk import open_lun
 from fencing.errors import FencingError, LabelError
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
+from hactl.protocol.codec import decode, encode
+from hactl.protocol.volumes import KeyRow
 from hactl.storage_checks.keys import key_rows, other_clusters
 from hactl.volume.settings import InvalidSetting
 
@@ -19,7 +20,7 @@ ANSWER_S = 10.0
 """How long a device may take to show its keys."""
 
 
-def keys_of_device(device: str, config: Config) -> list[dict[str, Any]]:
+def keys_of_device(device: str, config: Config) -> tuple[KeyRow, ...]:
     """A SCSI command that gets no answer cannot be cancelled, and its process cannot end. So a child process sends it,
     and nobody waits for the child. It closes the terminal's output, or a pipe behind that would stay open."""
     result, sender = os.pipe()
@@ -29,7 +30,7 @@ def keys_of_device(device: str, config: Config) -> list[dict[str, Any]]:
             for output in (1, 2):
                 os.dup2(nothing, output)
             with open(sender, "w") as file:
-                json.dump(_read(device, config), file)
+                json.dump(encode(_read(device, config)), file)
         finally:
             os._exit(0)
     os.close(sender)
@@ -42,10 +43,10 @@ def keys_of_device(device: str, config: Config) -> list[dict[str, Any]]:
     rows, error, opened = json.loads(text)
     if error:
         raise RequestRefused(error) if opened else InvalidSetting(error)
-    return list(rows)
+    return decode(tuple[KeyRow, ...], rows)
 
 
-def _read(device: str, config: Config) -> tuple[list[dict[str, Any]], str | None, bool]:
+def _read(device: str, config: Config) -> tuple[list[KeyRow], str | None, bool]:
     """Returns the rows, the text of an error, and whether the device could be opened."""
     try:
         lun = open_lun(device)

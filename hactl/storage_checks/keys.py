@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from fencing.foreign import tool_of
 from fencing.label import Label
 from fencing.model import PROBE_EPOCH, Key, ReservationState, cluster_tag, show_key
 from hactl.config.settings import Config
+from hactl.protocol.volumes import KeyRow
 
 
 def key_rows(
@@ -19,19 +19,19 @@ def key_rows(
     config: Config,
     epoch: int | None,
     clusters: Mapping[int, str] | None = None,
-) -> list[dict[str, Any]]:
+) -> list[KeyRow]:
     """A row of `hactl keys` for each registration on a device. For `epoch` and `clusters` see `explain_key`."""
     names = {number: name for name, number in config.numbers.items()}
     return [
-        {
-            "volume": volume,
-            "device": device,
-            "wwid": wwid,
-            "key": show_key(registrant.key),
-            "holder": registrant.holder,
-            "generation": state.generation,
-            "meaning": explain_key(registrant.key, config.identity.tag, names, epoch, clusters),
-        }
+        KeyRow(
+            volume=volume,
+            device=device,
+            wwid=wwid,
+            key=show_key(registrant.key),
+            holder=registrant.holder,
+            generation=state.generation,
+            meaning=explain_key(registrant.key, config.identity.tag, names, epoch, clusters),
+        )
         for registrant in state.registrants
     ]
 

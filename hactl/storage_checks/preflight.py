@@ -8,22 +8,54 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import asdict, dataclass, field
 
 from fencing.preflight.facts import NodeFacts
 from fencing.preflight.plan import PreflightOptions, run_preflight
-from fencing.preflight.promises import Verdict, named, worst
+from fencing.preflight.promises import Finding, Verdict, named, worst
 from fencing.preflight.shared_device import ActResult, NodeAct, SharedDevice
 from hactl.errors import HaError, RequestRefused
+from hactl.storage_checks.results import PreflightResult
 from nodewatch.decode import structure
 
 ACT_S = 40.0
 ACTS_S = {"read": 90.0, "flood-end": 120.0, "check": 90.0, "begin": 60.0, "end": 60.0, "leave": 90.0}
 """How long an answer may take: a SCSI command on a dying path takes half a minute, and a node may be busy."""
 
-Carry = Callable[[str, str, str, Mapping[str, str], float], Mapping[str, Any]]
+Carry = Callable[[str, str, str, Mapping[str, str], float], Mapping[str, object]]
 """(node, act, wwid, args, timeout in seconds) -> the result. RequestRefused: it failed there; HaError: no answer."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PathReport:
+    node: str
+    path: str
+    disk: str
+    via: str
+    state: str
+    mb_per_s: float | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeviceReport:
+    """`PreflightResult` explains `risk` and `untested`. `left` lists what the test could not undo."""
+
+    device: str
+    wwid: str
+    verdict: Verdict
+    risk: str
+    untested: str
+    paths: Sequence[PathReport]
+    promises: Sequence[Finding]
+    left: Sequence[str]
+
+    def to_json(self) -> dict[str, object]:
+        promises = [
+            {"promise": finding.promise.value, "says": finding.promise.text.promise}
+            | {"verdict": finding.verdict, "found": finding.found, "means": finding.means, "to_do": finding.to_do}
+            for finding in self.promises
+        ]
+        return asdict(self) | {"promises": promises}
 
 
 @dataclass(slots=True)
@@ -40,7 +72,7 @@ class PreflightRun:
     silent: dict[str, str] = field(default_factory=dict)
     _begun: list[str] = field(default_factory=list)
 
-    def all(self, devices: Mapping[str, str], nodes: Sequence[str]) -> list[dict[str, Any]]:
+    def all(self, devices: Mapping[str, str], nodes: Sequence[str]) -> list[DeviceReport]:
         """A report on every device in turn. The sessions are ended whatever happens, which takes back what they did."""
         try:
             facts = self._begin(devices, nodes)
@@ -67,30 +99,33 @@ class PreflightRun:
                 self.silent[node] = f"its facts are not understood ({wrong})"
         return facts
 
-    def _one(self, wwid: str, device: str, facts: Mapping[str, NodeFacts]) -> dict[str, Any]:
+    def _one(self, wwid: str, device: str, facts: Mapping[str, NodeFacts]) -> DeviceReport:
         self.say(f"{device} ({wwid}) on {', '.join(facts) or 'no node'}")
         shared = SharedDevice(wwid, facts, tag=self.tag, numbers=self.numbers, cluster=self)
         findings = run_preflight(shared, facts, self.silent, self.options)
-        return {
-            "device": device,
-            "wwid": wwid,
-            "verdict": worst(findings).value,
-            "risk": named(findings, Verdict.BROKEN),
-            "untested": named(findings, Verdict.NOT_TESTED),
-            "paths": _paths(wwid, facts, shared.speeds),
-            "promises": [
-                {
-                    "promise": each.promise.value,
-                    "says": each.promise.text.promise,
-                    "verdict": each.verdict.value,
-                    "found": list(each.found),
-                    "means": each.means,
-                    "to_do": each.to_do,
-                }
-                for each in findings
-            ],
-            "left": shared.left,
-        }
+        return DeviceReport(
+            device=device,
+            wwid=wwid,
+            verdict=worst(findings),
+            risk=named(findings, Verdict.BROKEN),
+            untested=named(findings, Verdict.NOT_TESTED),
+            paths=_paths(wwid, facts, shared.speeds),
+            promises=findings,
+            left=shared.left,
+        )
+
+    def keep_result(self, report: DeviceReport, nodes: Sequence[str], *, by: str, unix_s: int) -> None:
+        """Stores the result on every node, so that `volume add` finds it wherever it is run."""
+        wwid, risk = report.wwid, report.risk
+        result = PreflightResult(
+            wwid=wwid, verdict=report.verdict, risk=risk, unix_s=str(unix_s), by=by, untested=report.untested
+        )
+        answers = self.run([NodeAct(node=node, wwid=wwid, act="keep-result", args=asdict(result)) for node in nodes])
+        for node, answer in zip(nodes, answers, strict=True):
+            if answer.error:
+                self.say(f"{node} did not store the result: {answer.error}")
+        for old in sorted({str(answer.result["risk"]) for answer in answers if not answer.error} - {risk}):
+            self.say(f"{report.device}: an earlier preflight found this broken, and this one did not test it: {old}")
 
     def run(self, acts: Sequence[NodeAct]) -> list[ActResult]:
         """Acts of different nodes at the same time."""
@@ -108,16 +143,16 @@ class PreflightRun:
             return ActResult(error=f"{act.node}: {lost}", silent=True)
 
 
-def _paths(wwid: str, facts: Mapping[str, NodeFacts], speeds: Mapping[str, float]) -> list[dict[str, Any]]:
+def _paths(wwid: str, facts: Mapping[str, NodeFacts], speeds: Mapping[str, float]) -> list[PathReport]:
     return [
-        {
-            "node": node,
-            "path": path.name,
-            "disk": each.devices[wwid].head,
-            "via": path.via,
-            "state": path.state,
-            "mb_per_s": round(speeds[f"{node} {path.name}"] / 1e6, 1) if f"{node} {path.name}" in speeds else None,
-        }
+        PathReport(
+            node=node,
+            path=path.name,
+            disk=each.devices[wwid].head,
+            via=path.via,
+            state=path.state,
+            mb_per_s=round(speeds[f"{node} {path.name}"] / 1e6, 1) if f"{node} {path.name}" in speeds else None,
+        )
         for node, each in facts.items()
         if wwid in each.devices
         for path in each.devices[wwid].paths

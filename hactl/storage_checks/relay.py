@@ -13,12 +13,13 @@ import json
 import logging
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from hactl.cluster.messages import PreflightRequest
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.client import call
+from hactl.protocol.nodes import RunTrial
 from hactl.storage_checks.results import PreflightResult, PreflightResults
 
 _log = logging.getLogger(__name__)
@@ -26,6 +27,7 @@ _log = logging.getLogger(__name__)
 IDLE_S = 30.0
 """A session without a request for so long was abandoned: another preflight may take its place."""
 END_S = 20.0
+ANSWER_SLACK_S = 10.0
 LINE_BYTES_MAX = 1 << 20
 COMMAND = (sys.executable, "-m", "fencing.preflight._session")
 HOST_FACTS = "host-facts"
@@ -36,6 +38,14 @@ MOVE_BLOCKERS = "move-blockers"
 """An action without a session: what keeps the node's volumes busy. It is no part of the facts, because an older
 `hactl doctor` rejects facts that it does not know."""
 BLOCKERS_COMMAND = (sys.executable, "-m", "hactl.doctor._blockers")
+
+
+def trial(
+    session: str, node: str, act: str, wwid: str, args: Mapping[str, str], timeout_s: float
+) -> Mapping[str, object]:
+    """Has hactld carry one action of a command to a node. Raises RequestRefused if it failed there."""
+    request = RunTrial(node=node, session=session, act=act, wwid=wwid, args=args, timeout_s=timeout_s)
+    return call(request, timeout_s + ANSWER_SLACK_S)
 
 
 class PreflightProcess:
@@ -50,7 +60,7 @@ class PreflightProcess:
         self._input, self._output = process.stdin, process.stdout
         self._turn = asyncio.Lock()
 
-    async def run(self, request: PreflightRequest) -> dict[str, Any]:
+    async def run(self, request: PreflightRequest) -> dict[str, object]:
         """Raises RequestRefused if the action failed, HaError if the process ended."""
         line = {"ident": request.ident, "act": request.act, "wwid": request.wwid, "args": request.args}
         async with self._turn:
@@ -85,7 +95,7 @@ class PreflightRelay:
     _used_s: float = 0.0
     """When the process last began or ended an action."""
 
-    async def carry_out(self, request: PreflightRequest) -> dict[str, Any]:
+    async def carry_out(self, request: PreflightRequest) -> dict[str, object]:
         """Raises HaError or OSError."""
         if request.act == "begin":
             return await self._begin(request.session)
@@ -109,7 +119,7 @@ class PreflightRelay:
         finally:
             self._used_s = self.now_s()
 
-    async def _begin(self, session: str) -> dict[str, Any]:
+    async def _begin(self, session: str) -> dict[str, object]:
         if self._process is not None and not self._process.ended and self._process.session != session:
             if self.now_s() - self._used_s < IDLE_S:
                 raise RequestRefused(f"another preflight is under way on {self.me}")
@@ -127,7 +137,7 @@ class PreflightRelay:
             _log.info("preflight %s %s", process.session, outcome)
 
 
-async def _host_facts(command: Sequence[str]) -> dict[str, Any]:
+async def _host_facts(command: Sequence[str]) -> dict[str, object]:
     process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE)
     try:
         output, errors = await asyncio.wait_for(process.communicate(), FACTS_S)

@@ -5,14 +5,18 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Collection, Mapping
-from typing import Any
+from dataclasses import asdict, replace
+from typing import TypeVar
 
+from fencing.label import VolumeSettings
 from fs.model import Interface, interfaces
 from fs.nfs import grace
 from fs.nfs.access import chosen
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.volumes import NodeNetworks
 
+S = TypeVar("S", bound=VolumeSettings)
 NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
 _EXAMPLES = "write networks like 192.0.2.0/24, and the address like 192.0.2.50/24"
 
@@ -29,33 +33,29 @@ def check_name(name: str) -> None:
 
 
 def checked_settings(
-    before: Mapping[str, Any],
-    known_nodes: Collection[str],
-    *,
-    clients: tuple[str, ...],
-    nodes: tuple[str, ...],
-    address: str | None,
-    lease_s: int | None,
-    grace_s: int | None,
-    weight: int | None,
-    threads: int | None,
-) -> dict[str, Any]:
-    """The settings that were given, in the form that the label stores. `before` has the volume's present times."""
-    if unknown := [node for node in nodes if node not in known_nodes]:
+    given: ChangeSettings, known_nodes: Collection[str], *, lease_s: int, grace_s: int
+) -> ChangeSettings:
+    """The settings that were given, in the form that the label stores. The times are the volume's present ones."""
+    if unknown := [node for node in given.nodes or () if node not in known_nodes]:
         raise InvalidSetting(f"no node {unknown[0]!r}; there are {', '.join(sorted(known_nodes))}")
     try:
-        networks = tuple(chosen(each) for each in clients)
-        floating_ip = _parse(address) if address is not None else None
+        networks = tuple(chosen(each) for each in given.clients or ())
+        floating_ip = _parse(given.address) if given.address is not None else None
     except ValueError as error:
         raise InvalidSetting(f"{error}; {_EXAMPLES}") from error
     if floating_ip is not None:
         _refuse_special(floating_ip)
-    times = {key: value for key, value in (("lease_s", lease_s), ("grace_s", grace_s)) if value is not None}
-    if times and (wrong_times := grace.violations(**{key: before[key] for key in ("lease_s", "grace_s")} | times)):
+    times = {key: value for key, value in (("lease_s", given.lease_s), ("grace_s", given.grace_s)) if value is not None}
+    if times and (wrong_times := grace.violations(**{"lease_s": lease_s, "grace_s": grace_s} | times)):
         raise InvalidSetting("; ".join(wrong_times))
-    others = {"clients": networks, "nodes": nodes, "address": floating_ip and str(floating_ip)}
-    numbers = {key: value for key, value in (("weight", weight), ("threads", threads)) if value is not None}
-    return times | numbers | {key: value for key, value in others.items() if value}
+    address = str(floating_ip) if floating_ip else None
+    return replace(given, clients=networks or None, nodes=given.nodes or None, address=address)
+
+
+def with_settings(old: S, change: ChangeSettings) -> S:
+    given = {key: value for key, value in asdict(change).items() if value is not None and key not in ("force", "name")}
+    given["volume"] = change.name or old.volume
+    return replace(old, **given)
 
 
 def _parse(address: str) -> Interface:

@@ -147,7 +147,9 @@ def test_a_volume_with_a_host_prefix_from_an_earlier_release_gets_a_usable_addre
     add(lab, "old", "y")
     hactl(n1, "volume stop old")
     unchecked = "from hactl.cli.volume.change import _change_stopped as change; from pathlib import Path; "
-    unchecked += "change('old', Path('/etc/hactl/hactl.toml'), {'address': '10.77.1.61/32', 'wanted': 'started'})"
+    unchecked += "from hactl.protocol.changes import ChangeSettings; "
+    unchecked += "settings = ChangeSettings(volume='old', address='10.77.1.61/32', wanted='started'); "
+    unchecked += "change(settings, Path('/etc/hactl/hactl.toml'))"
     n1.sh(f'PYTHONPATH=/usr/lib/hactl python3 -c "{unchecked}"', timeout_s=60)
     wait_until(lambda: volume(n1, "old")["ready"] == [], "no node to be ready")
     hactl(n1, "volume start old --timeout 1", 3)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from hactl.cli.client import trial
 from hactl.doctor.rules import Blockers, describe_blockers
 from hactl.errors import HaError
-from hactl.storage_checks.relay import FACTS_S, MOVE_BLOCKERS
+from hactl.storage_checks.relay import FACTS_S, MOVE_BLOCKERS, trial
 from nodewatch.decode import DecodeError, structure
 
 

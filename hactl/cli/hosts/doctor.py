@@ -4,20 +4,31 @@ from __future__ import annotations
 
 import json
 import subprocess
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict
-from typing import Any
+from dataclasses import dataclass
 
 import click
 
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, trial
+from hactl.cli.client import Exit
 from hactl.cli.hosts.blockers import blockers_on
 from hactl.cli.options import json_option
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks
 from hactl.errors import HaError
-from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS
+from hactl.protocol.client import call
+from hactl.protocol.status import GetStatus, MemberStatus, VolumeStatus
+from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS, trial
 from nodewatch.decode import DecodeError, structure
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedDiskRow:
+    wwid: str
+    size_bytes: int
+    contents: str
+    nodes: Mapping[str, str]
+    """The device file on each node that sees the disk."""
 
 
 @click.command()
@@ -30,7 +41,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
     """
     hosts: dict[str, HostFacts] = {}
     silent: dict[str, str] = {}
-    volumes: list[dict[str, Any]] = []
+    volumes: Sequence[VolumeStatus] = ()
     blockers: dict[str, Blockers | str] = {}
     if local:
         done = subprocess.run(FACTS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
@@ -38,55 +49,55 @@ def doctor(local: bool, json_wanted: bool) -> None:
         done = subprocess.run(BLOCKERS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
         blockers["this host"] = structure(Blockers, json.loads(done.stdout))
     else:
-        state = ask("status")
-        volumes = state["volumes"]
-        nodes = [node for node in state["nodes"] if not node.get("votes_only")]
+        state = call(GetStatus())
+        volumes = state.volumes
+        nodes = [node for node in state.nodes if not node.votes_only]
         with ThreadPoolExecutor(len(nodes)) as pool:
             for node, answer in zip(nodes, pool.map(_facts, nodes), strict=True):
                 if isinstance(answer, str):
-                    silent[node["name"]] = answer
+                    silent[node.name] = answer
                 else:
-                    hosts[node["name"]] = answer
-            primaries = [name for name in hosts if any(volume["server"] == name for volume in volumes)]
+                    hosts[node.name] = answer
+            primaries = [name for name in hosts if any(volume.server == name for volume in volumes)]
             blockers.update(zip(primaries, pool.map(blockers_on, primaries), strict=True))
     found = findings(hosts, silent, volumes, blockers)
     disks = [
-        {
-            "wwid": wwid,
-            "size_bytes": max(disk.size_bytes for disk in seen.values()),
-            "contents": contents(seen),
-            "nodes": {name: disk.device for name, disk in seen.items()},
-        }
+        SharedDiskRow(
+            wwid=wwid,
+            size_bytes=max(disk.size_bytes for disk in seen.values()),
+            contents=contents(seen),
+            nodes={name: disk.device for name, disk in seen.items()},
+        )
         for wwid, seen in shared_disks(hosts).items()
     ]
-    report = {"schema": 1, "findings": [asdict(each) for each in found], "disks": disks}
+    report = {"schema": 1, "findings": found, "disks": disks}
     render.show(report, _text(found, disks, len(hosts)), json_wanted)
     if any(each.weight is not Weight.NOTE for each in found):
         raise SystemExit(int(Exit.DEGRADED))
 
 
-def _facts(node: dict[str, Any]) -> HostFacts | str:
+def _facts(node: MemberStatus) -> HostFacts | str:
     """Why there are none, if there are none."""
-    if node["state"] == "overdue":  # a revoked one may answer
+    if node.state == "overdue":  # a revoked one may answer
         return "it is unreachable"
     try:
-        return structure(HostFacts, trial("", node["name"], HOST_FACTS, "", {}, FACTS_S))
+        return structure(HostFacts, trial("", node.name, HOST_FACTS, "", {}, FACTS_S))
     except HaError as failed:
         return str(failed)
     except DecodeError as wrong:
         return f"its facts cannot be read ({wrong}): is its hactl of another version?"
 
 
-def _text(found: list[HostFinding], disks: list[dict[str, Any]], hosts: int) -> str:
+def _text(found: list[HostFinding], disks: list[SharedDiskRow], hosts: int) -> str:
     lines: list[str] = []
     for each in found:
         lines += [f"{each.weight.upper():<8} {', '.join(each.nodes)}: {each.says}", f"         Do: {each.to_do}"]
     rows = [
         {
-            **disk,
-            "contents": disk["contents"] or "empty",
-            "gib": f"{disk['size_bytes'] / 2**30:.1f}",
-            "seen_by": " ".join(disk["nodes"]),
+            "wwid": disk.wwid,
+            "contents": disk.contents or "empty",
+            "gib": f"{disk.size_bytes / 2**30:.1f}",
+            "seen_by": " ".join(disk.nodes),
         }
         for disk in disks
     ]

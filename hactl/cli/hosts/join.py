@@ -61,11 +61,11 @@ class Channel:
         else:
             self._session = str(self._read()) + drawn
 
-    def send(self, **content: Any) -> None:
+    def send(self, **content: str) -> None:
         self._sent += 1
         self._write({"session": self._session, "member": self._member, "number": self._sent, "content": content})
 
-    def receive(self) -> dict[str, Any]:
+    def receive(self) -> dict[str, str]:
         body = self._read()
         self._received += 1
         if self._member and self._received == 1 and body["session"].startswith(self._session):

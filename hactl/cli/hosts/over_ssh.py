@@ -11,11 +11,12 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import click
 
 from hactl.errors import HaError
+from hactl.protocol.status import ClusterStatus, GetStatus
 
 SSH_OPTIONS = ("ConnectTimeout=10", "ControlMaster=auto", "ControlPath=~/.ssh/hactl-%C", "ControlPersist=60")
 """One connection for all commands: ssh asks for a password or an unknown host's key once, if at all."""
@@ -144,12 +145,12 @@ def wait_until_complete(host: Remote) -> None:
     click.echo(f"  all nodes hear each other, after {waited_s:.1f} s")
 
 
-def wait(host: Remote, missing: Callable[[dict[str, Any]], str]) -> float:
+def wait(host: Remote, missing: Callable[[ClusterStatus], str]) -> float:
     """Until nothing is `missing` from the status that the host gives. Its hactld may be starting."""
     began = time.monotonic()
     while True:
         try:
-            lacking = missing(json.loads(host.run("hactl status --json")))
+            lacking = missing(GetStatus().parse_reply(json.loads(host.run("hactl status --json"))))
         except (HaError, ValueError) as wrong:
             lacking = str(wrong)
         waited_s = time.monotonic() - began
@@ -160,9 +161,9 @@ def wait(host: Remote, missing: Callable[[dict[str, Any]], str]) -> float:
         time.sleep(POLL_S)
 
 
-def _missing(state: dict[str, Any]) -> str:
+def _missing(state: ClusterStatus) -> str:
     """What is not there yet; "" = a leader, and every node."""
-    silent = [node["name"] for node in state["nodes"] if node["state"] != "alive"]
+    silent = [node.name for node in state.nodes if node.state != "alive"]
     if silent:
         return f"{', '.join(silent)} not heard"
-    return "" if state["leader"] else "no leader"
+    return "" if state.leader else "no leader"

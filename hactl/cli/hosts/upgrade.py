@@ -5,14 +5,15 @@ from __future__ import annotations
 import os
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail
+from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import Remote, wait
 from hactl.errors import HaError
+from hactl.protocol.client import call
+from hactl.protocol.status import ClusterStatus, GetStatus
 
 
 @click.command()
@@ -28,7 +29,7 @@ def upgrade(package: Path | None, check: bool) -> None:
     """
     if check == (package is not None):
         fail("name a package, or --check", Exit.USAGE)
-    state = ask("status")
+    state = call(GetStatus())
     if package is None:
         _show(state)
         return
@@ -49,37 +50,37 @@ def upgrade(package: Path | None, check: bool) -> None:
     click.echo("All nodes are ready.")
 
 
-def order(state: dict[str, Any]) -> list[str]:
+def order(state: ClusterStatus) -> list[str]:
     """Nodes that serve nothing come first: then a volume moves once, to a node that has the new release."""
-    serving = {volume["server"] for volume in state["volumes"]}
+    serving = {volume.server for volume in state.volumes}
     return sorted(
-        (node["name"] for node in state["nodes"]), key=lambda name: (name in serving, name == state["leader"])
+        (node.name for node in state.nodes), key=lambda name: (name in serving, name == state.leader)
     )
 
 
-def obstacle(state: dict[str, Any], name: str) -> str:
+def obstacle(state: ClusterStatus, name: str) -> str:
     """Why the cluster cannot do without this node now; "" = it can. `name` may be "": is every node ready?"""
-    others = [node for node in state["nodes"] if node["name"] != name]
+    others = [node for node in state.nodes if node.name != name]
     for node in others:
-        if not node["ready"]:
-            return f"{node['name']} is not ready: {'; '.join(node['reasons'])}"
-    for volume in state["volumes"]:
-        if volume["server"] == name and volume["next"] is None:
-            return f"no other node could take {volume['name']}"
-    voters = {node["name"] for node in state["nodes"]} - set(state.get("non_voters", ()))
-    if state["witness"] is None and 2 * len(voters - {name}) <= len(voters):
+        if not node.ready:
+            return f"{node.name} is not ready: {'; '.join(node.reasons)}"
+    for volume in state.volumes:
+        if volume.server == name and volume.next is None:
+            return f"no other node could take {volume.name}"
+    voters = {node.name for node in state.nodes} - set(state.non_voters)
+    if state.witness is None and 2 * len(voters - {name}) <= len(voters):
         return f"without {name} there is no majority: install the package there by hand, clients wait meanwhile"
-    return "" if state["leader"] else "no leader"
+    return "" if state.leader else "no leader"
 
 
-def _show(state: dict[str, Any]) -> None:
+def _show(state: ClusterStatus) -> None:
     rows = [
         {
-            "node": node["name"],
-            "release": node["version"] or "-",
-            "could_be_upgraded": obstacle(state, node["name"]) or "yes",
+            "node": node.name,
+            "release": node.version or "-",
+            "could_be_upgraded": obstacle(state, node.name) or "yes",
         }
-        for node in state["nodes"]
+        for node in state.nodes
     ]
     click.echo(render.table("node release could_be_upgraded", rows))
     if any(row["could_be_upgraded"] != "yes" for row in rows):

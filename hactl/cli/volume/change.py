@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any
+from typing import Unpack
 
 import click
 
 from fencing.label import SINCE, format_of
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail, find, wait_until
+from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.options import (
     NODE,
     VOLUME,
@@ -25,14 +25,17 @@ from hactl.cli.options import (
     threads_option,
     weight_option,
 )
-from hactl.cli.volume.create import checked_address
+from hactl.cli.volume.create import SettingOptions, checked_address
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
-from hactl.protocol.status import GetStatus
-from hactl.protocol.volumes import RECORD_STOP_S, StopState
+from hactl.protocol.codec import encode
+from hactl.protocol.placement import MoveVolume, StartVolume, StopVolume
+from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
+from hactl.protocol.volumes import RECORD_STOP_S, RescanDisks, SetVolume, StopState, WriteStop
 from hactl.volume.offline.create import require_same_services
 from hactl.volume.offline.rules import require_stopped
 from hactl.volume.settings import check_name, check_second_address, checked_settings, without_address
@@ -63,7 +66,7 @@ def volume_list(json_wanted: bool) -> None:
 def volume_show(name: str, json_wanted: bool) -> None:
     """Everything that is known about one volume."""
     one = _find(name)
-    text = "\n".join(f"{key:9} {render.plain(value)}" for key, value in one.items())
+    text = "\n".join(f"{key:9} {render.plain(value)}" for key, value in encode(one).items())
     render.show(one, text, json_wanted)
 
 
@@ -76,16 +79,16 @@ def volume_show(name: str, json_wanted: bool) -> None:
 def volume_move(name: str, node: str | None, planning: bool, force: bool, timeout_s: float) -> None:
     """Move a volume to another node (NODE, or the best one), and wait until it is served there."""
     state, before = look(name)
-    target = node or before["next"]
+    target = node or before.next
     if target is not None:
         after = backups(state, before, target)
         plan = Plan(volume=before, steps=planned_move(before, target), stall=lambda: stall_of_move(name), backups=after)
         plan.agree(planning=planning, force=force)
     began = time.monotonic()
-    goal = ask("move", volume=name, node=target or "")["target"]
-    click.echo(f"volume {name}: {before['server']} -> {goal}")
+    goal = call(MoveVolume(volume=name, node=target or "")).target
+    click.echo(f"volume {name}: {before.server} -> {goal}")
     time.sleep(MOVE_LEAST_S)
-    _wait(name, lambda one: one["server"] == goal and is_served(one), timeout_s)
+    _wait(name, lambda one: one.server == goal and one.is_served, timeout_s)
     click.echo(f"volume {name} is served by {goal} after {time.monotonic() - began:.1f} s")
 
 
@@ -112,38 +115,40 @@ def volume_set(
     force: bool,
     timeout_s: float,
     config: Path,
-    **wanted: Any,
+    lease_s: int | None,
+    **options: Unpack[SettingOptions],
 ) -> None:
     """Change a volume. What is given replaces what was set before.
 
     While it is served, most of it is in force once another node serves it: so it is moved.
     """
     state, before = look(name)
-    change = checked_settings(before, [node["name"] for node in state["nodes"]], **wanted)
-    if "address" in change and drop_address is not None:
+    given = ChangeSettings(volume=name, force=force, lease_s=lease_s, **options)
+    known_nodes = [node.name for node in state.nodes]
+    change = checked_settings(given, known_nodes, lease_s=before.lease_s, grace_s=before.grace_s)
+    if change.address and drop_address is not None:
         fail("give a volume its new address first, and drop the old one when no client uses it", Exit.USAGE)
-    if not change and drop_address is None:
+    if not _changed(change) and drop_address is None:
         fail("nothing to change was given; see `hactl volume set --help`", Exit.USAGE)
     stopped = _is_stopped(before)
-    if "address" in change:
+    if change.address:
         if not stopped:
-            check_second_address(name, before["address"], change["address"])
-        nodes = change.get("nodes", before["nodes"])
-        address = checked_address(name, change["address"], nodes, state, probe=not no_probe)
-        change["address"] = address if stopped else f"{address},{before['address']}"
+            check_second_address(name, before.address, change.address)
+        address = checked_address(name, change.address, change.nodes or before.nodes, state, probe=not no_probe)
+        change = replace(change, address=address if stopped else f"{address},{before.address}")
     if drop_address is not None:
-        change["address"] = without_address(name, before["address"], drop_address)
+        change = replace(change, address=without_address(name, before.address, drop_address))
     if stopped:
-        if change.get("grace_s", before["grace_s"]) < before["grace_s"]:
-            what = f"clients that wait for the volume may need its grace_s of {before['grace_s']}"
+        if change.grace_s is not None and change.grace_s < before.grace_s:
+            what = f"clients that wait for the volume may need its grace_s of {before.grace_s}"
             fail(f"{what}: `hactl volume start {name}` first. Nothing was changed", Exit.REFUSED)
         steps = (f"this node writes to the label of the stopped volume: {_listed(change)}",)
-        Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
-        _change_stopped(name, config, change)
+        Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
+        _change_stopped(change, config)
     else:
-        _change_served(state, before, change, planning=planning, force=force, timeout_s=timeout_s)
+        _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
     click.echo(f"volume {name} is changed")
-    new, _, old = change.get("address", "").partition(",")
+    new, _, old = (change.address or "").partition(",")
     if old:
         click.echo(
             f"clients can use {new} and {old} now. On each of them, unmount the volume, then mount the new address."
@@ -165,10 +170,10 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
     """
     check_name(new)
     state, before = look(name)
-    if new in [each["name"] for each in state["volumes"]]:
+    if new in [each.name for each in state.volumes]:
         fail(f"there is a volume {new} already; choose another name", Exit.USAGE)
-    nodes = [node for node in state["nodes"] if not node["votes_only"]]
-    if behind := [node["name"] for node in nodes if node["label_format"] < SINCE["first_name"]]:
+    nodes = [node for node in state.nodes if not node.votes_only]
+    if behind := [node.name for node in nodes if node.label_format < SINCE["first_name"]]:
         why = f"{', '.join(behind)} would go on with the old name: unreachable, or of an older release"
         fail(f"{why}. Nothing was changed; see `hactl upgrade --check`", Exit.REFUSED)
     distrust = load(config).cluster.fencing.distrust
@@ -178,94 +183,92 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
             Exit.REFUSED,
         )
     require_same_services(name, new, force=force)
+    change = ChangeSettings(volume=name, force=force, name=new)
     if _is_stopped(before):
         steps = ("this node writes the new name to the label of the stopped volume",)
-        Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
-        _change_stopped(name, config, {"volume": new})
+        Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
+        _change_stopped(change, config)
     else:
-        _change_served(state, before, {"name": new}, planning=planning, force=force, timeout_s=timeout_s)
+        _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
     click.echo(f"volume {name} is called {new} now")
 
 
-def _is_stopped(before: dict[str, Any]) -> bool:
+def _is_stopped(before: VolumeStatus) -> bool:
     """Only the leader's status shows a stop that the label does not record yet. Fails if the volume is neither stopped
     nor served."""
-    name = before["name"]
-    if is_served(before):
+    name = before.name
+    if before.is_served:
         return False
-    if before["state"] != "stopped":
+    if before.state != "stopped":
         require_stopped(name, stop_state(name))
     return True
 
 
-def _change_stopped(name: str, config: Path, change: dict[str, Any]) -> None:
-    find_stopped(name, config).change(change)
-    ask("rescan", volume=name, after="volume set")
+def _change_stopped(change: ChangeSettings, config: Path) -> None:
+    find_stopped(change.volume, config).change(change)
+    call(RescanDisks(volume=change.volume, after="volume set"))
 
 
 def _change_served(
-    state: dict[str, Any],
-    before: dict[str, Any],
-    change: dict[str, Any],
-    *,
-    planning: bool,
-    force: bool,
-    timeout_s: float,
+    state: ClusterStatus, before: VolumeStatus, change: ChangeSettings, *, planning: bool, timeout_s: float
 ) -> None:
     """Have the server write the volume's label, then move the volume if the change takes that. A server that fails in
     between leaves the same to the next one: it makes everything from the label."""
-    name, label_format = before["name"], _label_format(before, change)
+    name, label_format = before.name, _label_format(before, change)
     server = able_server(state, before, label_format)
-    able = backups(state, before, server, nodes=change.get("nodes", ()), label_format=label_format)
+    able = backups(state, before, server, nodes=change.nodes or (), label_format=label_format)
     steps: tuple[str, ...] = (f"{server} writes to the volume's label: {_listed(change)}",)
     target = ""
-    if change.keys() - {"nodes", "weight"}:
+    if _changed(change).keys() - {"nodes", "weight"}:
         if not able:
             fail(
                 f"no other node is ready to take {name}, and this change takes a move; nothing was changed",
                 Exit.REFUSED,
             )
-        target = before["next"] if before["next"] in able else able[0]
+        target = before.next if before.next in able else able[0]
         steps += planned_move(before, target)
-        able = backups(state, before, target, nodes=change.get("nodes", ()), label_format=label_format)
+        able = backups(state, before, target, nodes=change.nodes or (), label_format=label_format)
     stall = (lambda: stall_of_move(name)) if target else NO_STALL
-    Plan(volume=before, steps=steps, stall=stall, backups=able).agree(planning=planning, force=force)
-    ask("set-volume", node=server, change=json.dumps({"volume": name, "force": force, **change}))
+    Plan(volume=before, steps=steps, stall=stall, backups=able).agree(planning=planning, force=change.force)
+    set_volume(server, change)
     if not target:
         return
-    if "name" in change:
-        name = change["name"]
-        _wait_for_name(name, target, before["epoch"], timeout_s)
-    if _find(name)["epoch"] == before["epoch"]:  # else its server failed, and another one has taken it already
+    if change.name:
+        name = change.name
+        _wait_for_name(name, target, before.epoch, timeout_s)
+    if _find(name).epoch == before.epoch:  # else its server failed, and another one has taken it already
         try:
-            ask("move", volume=name, node=target, cause="its settings changed")
+            call(MoveVolume(volume=name, node=target, cause="its settings changed"))
         except HaError as refused:
             click.echo(f"  not moved yet: {refused}", err=True)
-    _wait(name, lambda one: one["epoch"] > before["epoch"] and is_served(one), timeout_s)
+    _wait(name, lambda one: one.epoch > before.epoch and one.is_served, timeout_s)
 
 
-def _label_format(before: dict[str, Any], change: dict[str, Any]) -> int:
+def _label_format(before: VolumeStatus, change: ChangeSettings) -> int:
     """Which labels a node must know to make this change, and to serve the volume afterwards."""
-    known = [SINCE["weight"]] if change.keys() & {"lease_s", "weight", "threads"} else []
-    known += [SINCE["first_name"]] if "name" in change else []
-    after = {**before, **change}
-    return max(*known, FOLLOWS, format_of(after["address"], after["clients"]))
+    known = [SINCE["weight"]] if _changed(change).keys() & {"lease_s", "weight", "threads"} else []
+    known += [SINCE["first_name"]] if change.name else []
+    return max(*known, FOLLOWS, format_of(change.address or before.address, change.clients or before.clients))
 
 
 def _wait_for_name(name: str, node: str, epoch: int, timeout_s: float) -> None:
     """Until that node could take the volume under its new name, or one did: it had this epoch before."""
-    ask("rescan")
+    call(RescanDisks())
     wait_until(
-        lambda rows: any(one["name"] == name and (node in one["ready"] or one["epoch"] > epoch) for one in rows),
-        read=lambda: list(ask("status")["volumes"]),
+        lambda rows: any(one.name == name and (node in one.ready or one.epoch > epoch) for one in rows),
+        read=lambda: call(GetStatus()).volumes,
         show=lambda rows: f"{node} prepares to serve {name}",
         what=f"volume {name}",
         timeout_s=timeout_s,
     )
 
 
-def _listed(change: dict[str, Any]) -> str:
-    return ", ".join(f"{key} = {render.plain(value)}" for key, value in change.items())
+def _changed(change: ChangeSettings) -> dict[str, object]:
+    return {key: value for key, value in asdict(change).items() if value is not None and key not in ("volume", "force")}
+
+
+def _listed(change: ChangeSettings) -> str:
+    return ", ".join(f"{key} = {render.plain(value)}" for key, value in _changed(change).items())
 
 
 @click.command("stop")
@@ -278,15 +281,14 @@ def _listed(change: dict[str, Any]) -> str:
 def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> None:
     """Stop serving a volume. It stays stopped, also after restarts, until `hactl volume start`."""
     state, before = look(name)
-    leave = planned_move(before, "")[0] if before["server"] else "a node writes the stop to the volume's label"
+    leave = planned_move(before, "")[0] if before.server else "a node writes the stop to the volume's label"
     stall = f"clients wait until `hactl volume start {name}`"
-    Plan(volume=before, steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
+    Plan(steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
     written_at = None
     with suppress(HaError):  # first, so that it stays stopped if its server fails before it has left
-        server = able_server(state, before)
-        ask("set-volume", node=server, change=json.dumps({"volume": name, "wanted": "stopped"}))
-        written_at = before["epoch"]
-    stop = _order_stop(name, state["term"], force=force, written_at=written_at, timeout_s=timeout_s)
+        set_volume(able_server(state, before), ChangeSettings(volume=name, wanted="stopped"))
+        written_at = before.epoch
+    stop = _order_stop(name, state.term, force=force, written_at=written_at, timeout_s=timeout_s)
     if stop.holders or not _is_written(stop, written_at):
         _record_stop(name, stop, force)
     click.echo(f"volume {name} is stopped; its disk stays reserved. Start it with `hactl volume start {name}`")
@@ -299,40 +301,37 @@ def _is_written(stop: StopState, written_at: int | None) -> bool:
 
 def _order_stop(name: str, term: int, *, force: bool, written_at: int | None, timeout_s: float) -> StopState:
     """Returns when no node holds the volume, or with `force`, when those that hold it are stuck."""
-    ask("stop", volume=name)
+    call(StopVolume(volume=name))
     hung_at = time.monotonic() + min(HUNG_S, timeout_s / 2)
+    volume: VolumeStatus | None = None  # It is None until the nodes have reported to a new leader.
 
-    def read() -> tuple[dict[str, Any], StopState]:
-        nonlocal term
-        state = ask("status")
-        # Nodes report again to a new leader.
-        unreported: dict[str, Any] = {"state": "not reported", "server": None, "problems": []}
-        one = next((each for each in state["volumes"] if each["name"] == name), unreported)
-        if state["term"] != term:  # The new leader does not know the order.
+    def read() -> StopState:
+        nonlocal term, volume
+        state = call(GetStatus())
+        volume = next((each for each in state.volumes if each.name == name), None)
+        if state.term != term:  # The new leader does not know the order.
             with suppress(HaError):
-                ask("stop", volume=name)
-                term = state["term"]
-        return one, stop_state(name)
+                call(StopVolume(volume=name))
+                term = state.term
+        return stop_state(name)
 
-    def done(seen: tuple[dict[str, Any], StopState]) -> bool:
-        one, stop = seen
+    def done(stop: StopState) -> bool:
         if stop.holders:
-            hung = one["state"] == "stuck" or time.monotonic() > hung_at
+            hung = (volume is not None and volume.state == "stuck") or time.monotonic() > hung_at
             return force and hung and stop.stopped and not stop.doubt
         return stop.stopped and (not stop.doubt or stop.recorded or _is_written(stop, written_at))
 
-    def hint(seen: tuple[dict[str, Any], StopState]) -> str:
-        one, stop = seen
-        reasons = "; ".join(filter(None, [stop.doubt, *one["problems"]])) or "No reason is known"
+    def hint(stop: StopState) -> str:
+        reasons = "; ".join(filter(None, [stop.doubt, *(volume.problems if volume else ())])) or "No reason is known"
         if not stop.holders or (stop.stopped and force):
             return reasons
         command = f"hactl volume stop {name} --force" if stop.stopped else f"hactl fence {stop.holders[0]}"
         return f"{reasons}. If {stop.holders[0]} cannot release the volume, `{command}` takes it from that node"
 
-    def show(seen: tuple[dict[str, Any], StopState]) -> str:
-        return f"{seen[0]['state']} on {seen[0]['server'] or 'no node'}"
+    def show(stop: StopState) -> str:
+        return whereabouts(volume) if volume else "not reported on no node"
 
-    return wait_until(done, read, show, what=f"volume {name}", timeout_s=timeout_s, hint=hint)[1]
+    return wait_until(done, read, show, what=f"volume {name}", timeout_s=timeout_s, hint=hint)
 
 
 def _record_stop(name: str, stop: StopState, force: bool) -> None:
@@ -340,7 +339,7 @@ def _record_stop(name: str, stop: StopState, force: bool) -> None:
     failures = []
     for node in sorted(stop.nodes, key=lambda node: node in stop.holders):
         try:
-            ask("record-stop", RECORD_STOP_S + READ_BACK_S, volume=name, node=node, force="yes" if force else "")
+            call(WriteStop(volume=name, node=node, force=force), RECORD_STOP_S + READ_BACK_S)
             break
         except HaError as error:
             failures.append(f"{node}: {error}")
@@ -349,7 +348,7 @@ def _record_stop(name: str, stop: StopState, force: bool) -> None:
             return
         what = f"volume {name} is stopped only until the leader changes, because no node could write its label"
         fail(f"{what} ({'; '.join(failures)}). Repeat this command when its disks are back", Exit.UNKNOWN)
-    ask("rescan")
+    call(RescanDisks())
     wait_until(  # A new leader goes by the labels as the nodes last read them.
         lambda now: now.recorded and not now.holders,
         read=lambda: stop_state(name),
@@ -374,40 +373,44 @@ def volume_record_stop(name: str, force: bool, config: Path) -> None:
 def volume_start(name: str, timeout_s: float) -> None:
     """Serve a stopped volume again, on the best node for it."""
     _find(name)
-    ask("start", volume=name)
-    click.echo(f"volume {name} is served by {_wait(name, is_served, timeout_s)['server']}")
+    call(StartVolume(volume=name))
+    click.echo(f"volume {name} is served by {_wait(name, lambda one: one.is_served, timeout_s).server}")
 
 
-def able_server(state: dict[str, Any], before: dict[str, Any], label_format: int = FOLLOWS) -> str:
+def able_server(state: ClusterStatus, before: VolumeStatus, label_format: int = FOLLOWS) -> str:
     """Which node serves the volume. Fails if none does, or one that cannot change its label."""
-    name, server = before["name"], before["server"]
-    if not is_served(before):
+    name, server = before.name, before.server
+    if server is None or not before.is_served:
         fail(f"volume {name} is not served now; nothing was changed", Exit.REFUSED)
-    if find("node", server, state["nodes"])["label_format"] < label_format:
+    if named("node", server, state.nodes).label_format < label_format:
         fail(f"{server} has an older release, which cannot do this; nothing was changed", Exit.REFUSED)
-    return str(server)
+    return server
 
 
-def is_served(one: dict[str, Any]) -> bool:
-    return one["state"] in ("serving", "reclaiming")
+def set_volume(server: str, change: ChangeRequest, timeout_s: float = 30) -> Mapping[str, object]:
+    return call(SetVolume(node=server, change=to_json(change)), timeout_s)
 
 
-def look(name: str) -> tuple[dict[str, Any], dict[str, Any]]:
+def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
     """The whole cluster, and this volume."""
-    state = ask("status")
-    return state, find("volume", name, state["volumes"])
+    state = call(GetStatus())
+    return state, named("volume", name, state.volumes)
 
 
-def _find(name: str) -> dict[str, Any]:
+def whereabouts(volume: VolumeStatus) -> str:
+    return f"{volume.state} on {volume.server or 'no node'}"
+
+
+def _find(name: str) -> VolumeStatus:
     return look(name)[1]
 
 
-def _wait(name: str, done: Callable[[dict[str, Any]], bool], timeout_s: float) -> dict[str, Any]:
+def _wait(name: str, done: Callable[[VolumeStatus], bool], timeout_s: float) -> VolumeStatus:
     return wait_until(
-        lambda one: done(one) and not one.get("in_transit"),
+        lambda one: done(one) and not one.in_transit,
         read=lambda: _find(name),
-        show=lambda one: f"{one['state']} on {one['server'] or 'no node'}",
+        show=whereabouts,
         what=f"volume {name}",
         timeout_s=timeout_s,
-        hint=lambda one: "; ".join(one["problems"]) or "No reason is known",
+        hint=lambda one: "; ".join(one.problems) or "No reason is known",
     )

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TypedDict, Unpack
 
 import click
 
 from fencing.label import MIRROR, SINCE, VolumeSettings
 from fs.mount.superblock import FILE_SYSTEMS
 from fs.stack import KINDS
-from hactl.cli.client import Exit, ask, fail
+from hactl.cli.client import Exit, fail
 from hactl.cli.options import (
     DISK,
     clients_option,
@@ -25,8 +25,11 @@ from hactl.cli.options import (
     weight_option,
 )
 from hactl.config.settings import load
-from hactl.protocol.codec import decode
-from hactl.protocol.volumes import NodeNetworks
+from hactl.protocol.changes import ChangeSettings
+from hactl.protocol.client import call
+from hactl.protocol.history import GetHistory
+from hactl.protocol.status import ClusterStatus, GetStatus
+from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
 from hactl.volume.offline.create import create_volume, require_security, require_stack
@@ -35,6 +38,17 @@ XFS_WARNING = (
     "on XFS, a crash can bring back old data at the edges of a just-punched hole or truncation. ext4, the default, "
     'does not have this risk. See "Durability of holes, truncation and copies" in docs/nfs.md'
 )
+
+
+class SettingOptions(TypedDict):
+    """The options that `volume add` and `volume set` pass on as they are."""
+
+    clients: tuple[str, ...]
+    nodes: tuple[str, ...]
+    address: str | None
+    grace_s: int | None
+    weight: int | None
+    threads: int | None
 
 
 @click.command("add")
@@ -85,7 +99,8 @@ def volume_add(
     reuse_name: bool,
     no_probe: bool,
     config: Path,
-    **wanted: Any,
+    lease_s: int,
+    **options: Unpack[SettingOptions],
 ) -> None:
     """Create the volume NAME on whole disks, and serve it. Several disks need --stack.
 
@@ -93,19 +108,16 @@ def volume_add(
     """
     cluster = load(config)
     settings.check_name(name)
-    if export == "none" and wanted["clients"]:
+    if export == "none" and options["clients"]:
         fail("--export none has no --clients", Exit.USAGE)
-    if export == "nfs" and not wanted["clients"]:
+    if export == "nfs" and not options["clients"]:
         fail("name who may mount it: --clients 192.0.2.0/24, or --export none", Exit.USAGE)
-    times = {"lease_s": wanted["lease_s"], "grace_s": wanted["lease_s"]}
+    given = ChangeSettings(volume=name, lease_s=lease_s, wanted="started", **options)
+    given = settings.checked_settings(given, cluster.numbers, lease_s=lease_s, grace_s=lease_s)
     new = VolumeSettings(
-        volume=name,
-        cluster_name=cluster.cluster.name,
-        wanted="started",
-        fstype=fstype,
-        stack=stack or "",
-        **times | settings.checked_settings(times, cluster.numbers, **wanted),
+        volume=name, cluster_name=cluster.cluster.name, fstype=fstype, lease_s=lease_s, grace_s=lease_s
     )
+    new = replace(settings.with_settings(new, given), stack=stack or "")
     if fstype == "xfs":
         click.echo(f"  warning: {XFS_WARNING}", err=True)
     if not formatting:
@@ -120,23 +132,22 @@ def volume_add(
         fail("--snapshot-space is for a volume on LVM: add --stack lvm", Exit.USAGE)
     require_security(new)
     _refuse_known(name, reuse_name)
-    new = replace(new, address=checked_address(name, new.address, new.nodes, ask("status"), probe=not no_probe))
+    new = replace(new, address=checked_address(name, new.address, new.nodes, call(GetStatus()), probe=not no_probe))
     new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
     label = create_volume(
         devices, new, cluster, witness=witness or "", snapshot_percent=snapshot_percent or 0, overwrite=force, say=say
     )
-    ask("rescan", volume=name, after="volume add")
+    call(RescanDisks(volume=name, after="volume add"))
     click.echo(f"volume {name} is ready on {', '.join(devices)}, epoch {label.epoch}; it will be served in a moment")
     if new.clients:
         click.echo(f"on a client: {settings.mount_command(new.address)}")
 
 
-def checked_address(name: str, address: str, nodes: Collection[str], state: dict[str, Any], *, probe: bool) -> str:
+def checked_address(name: str, address: str, nodes: Collection[str], state: ClusterStatus, *, probe: bool) -> str:
     """The floating IP as the label is to store it. Fails if it is in use, or if none of `nodes` could serve it."""
-    answers = ask("probe-address", address=address)
-    networks = {node: decode(NodeNetworks, each) for node, each in answers.items()}
-    volumes = {each["name"]: each["address"] for each in state["volumes"] if each["name"] != name}
-    servers = nodes or [node["name"] for node in state["nodes"] if not node["votes_only"]]
+    networks = call(ProbeAddress(address=address))
+    volumes = {each.name: each.address for each in state.volumes if each.name != name}
+    servers = nodes or [node.name for node in state.nodes if not node.votes_only]
     placed, warnings = settings.place_address(address, volumes, networks, servers)
     for warning in warnings + (settings.refuse_answered(placed, networks) if probe else []):
         click.echo(f"  warning: {warning}", err=True)
@@ -146,16 +157,16 @@ def checked_address(name: str, address: str, nodes: Collection[str], state: dict
 
 
 def refuse_older_nodes() -> None:
-    nodes = [node for node in ask("status")["nodes"] if not node["votes_only"]]
-    if behind := [node["name"] for node in nodes if node["label_format"] < SINCE["states"]]:
+    nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
+    if behind := [node.name for node in nodes if node.label_format < SINCE["states"]]:
         fail(f"{', '.join(behind)}: unreachable, or of a release without mirrors. Nothing was changed", Exit.REFUSED)
 
 
 def _refuse_known(name: str, reuse: bool) -> None:
     """Fails if there is a volume of that name, or was one whose disk may come back."""
-    if name in [each["name"] for each in ask("status")["volumes"]]:
+    if name in [each.name for each in call(GetStatus()).volumes]:
         fail(f"there is a volume {name} already; choose another name", Exit.USAGE)
-    served = [] if reuse else ask("history", volume=name)
+    served = () if reuse else call(GetHistory(volume=name))
     if served:
-        what = f"{served[-1]['to']} served a volume {name} before, and its disk may come back"
+        what = f"{served[-1].to} served a volume {name} before, and its disk may come back"
         fail(f"{what}. Choose another name, or use --reuse-name if that disk is gone permanently", Exit.USAGE)

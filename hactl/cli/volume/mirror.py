@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
-from typing import Any
 
 import click
 
-from hactl.cli.client import Exit, ask, fail
+from hactl.cli.client import Exit, fail
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, yes_option
-from hactl.cli.volume.change import NO_STALL, able_server, is_served, look
+from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.create import refuse_older_nodes
-from hactl.cli.volume.luns import change_mirror, luns_here, refuse_servable
+from hactl.cli.volume.luns import change_mirror
 from hactl.cli.volume.plan import Plan, backups, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
+from hactl.protocol.changes import TuneMirror
+from hactl.protocol.client import call
+from hactl.protocol.placement import StopVolume
+from hactl.protocol.status import VolumeStatus
+from hactl.protocol.volumes import RescanDisks
 from hactl.volume.offline.disks import refuse_misfits, refuse_short_partition, wwid_or_name
 from hactl.volume.offline.recovery import ForcedLeg
+from hactl.volume.offline.rules import refuse_servable
 
 
 @click.command("add-leg")
@@ -28,9 +32,9 @@ from hactl.volume.offline.recovery import ForcedLeg
 def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: Path) -> None:
     """Make a volume on one LUN a mirror, with the empty DISK as its second leg, while clients use it."""
     state, before = look(name)
-    if not before["mirror"] and not before["change"]:  # else the command is repeated, perhaps since a node failed
+    if not before.mirror and not before.change:  # else the command is repeated, perhaps since a node failed
         refuse_older_nodes()
-    refuse_misfits(luns_here(state, before), (disk,), "")
+    refuse_misfits(before, state.me, (disk,), "")
     one = _plan_with_move(name, f"{disk} becomes a leg and gets a full copy, {witness} the witness", planning)
     change_mirror(one, config, new=disk, witness=witness)
     click.echo(f"volume {name} is a mirror; `hactl status` shows the copy until {disk} is complete")
@@ -44,25 +48,25 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
 def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> None:
     """Make a mirror a volume on its other leg, while clients use it. DISK and the witness are empty afterwards."""
     before = look(name)[1]
-    if is_served(before) and not before["mirror"] and not before["change"]:  # the command is repeated
+    if before.is_served and not before.mirror and not before.change:  # the command is repeated
         click.echo(f"volume {name} is no mirror with a witness: there is nothing to remove")
         return
-    if wwid_or_name(disk) not in before["mirror"] and not before["change"]:
+    if wwid_or_name(disk) not in before.mirror and not before.change:
         fail(f"volume {name} is no served mirror with {disk}; see `hactl volume show {name}`", Exit.REFUSED)
-    refuse_short_partition(before["mirror"], wwid_or_name(disk))
+    refuse_short_partition(before.mirror, wwid_or_name(disk))
     one = _plan_with_move(name, f"{disk} and the witness are emptied: the data are on ONE array then", planning)
     change_mirror(one, config, old=disk)
     click.echo(f"volume {name} is on one LUN")
 
 
-def _plan_with_move(name: str, step: str, planning: bool) -> dict[str, Any]:
+def _plan_with_move(name: str, step: str, planning: bool) -> VolumeStatus:
     state, one = look(name)
     able_server(state, one)
-    if one["change"] and not planning:  # it was begun, and goes on when a node is ready
+    if one.change and not planning:  # it was begun, and goes on when a node is ready
         return one
-    if not one["next"]:
+    if not one.next:
         fail(f"no other node is ready to take {name}, and this change takes a move; nothing was changed", Exit.REFUSED)
-    steps, able = (step, *planned_move(one, one["next"])), backups(state, one, one["next"])
+    steps, able = (step, *planned_move(one, one.next)), backups(state, one, one.next)
     Plan(volume=one, steps=steps, stall=lambda: stall_of_move(name), backups=able).agree(planning=planning)
     return one
 
@@ -76,12 +80,12 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
     """Say where a mirror's legs are, or how fast they are copied. It is in force at once."""
     state, one = look(name)
     server = able_server(state, one)
-    if not one["mirror"] or not (sites or copy_mb_s):
+    if not one.mirror or not (sites or copy_mb_s):
         fail("this takes a volume with --stack mirror, and --site or --copy-mb-s", Exit.USAGE)
     steps = (f"{server} writes that to the volume's label",)
-    Plan(volume=one, steps=steps, stall=NO_STALL, backups=one["ready"]).agree(planning=planning)
-    change = {"sites": {wwid_or_name(disk): site for disk, site in sites}, "copy_mb_s": copy_mb_s or 0}
-    ask("set-volume", node=server, change=json.dumps({"volume": name, **change}))
+    Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
+    sites_by_wwid = {wwid_or_name(disk): site for disk, site in sites}
+    set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, copy_mb_s=copy_mb_s or 0))
     click.echo(f"volume {name} is changed")
 
 
@@ -97,14 +101,14 @@ def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -
     refuse_servable(one)
     forced = ForcedLeg.find(name, cluster, leg)
     steps = (f"this node makes {leg} the only LUN of volume {name}, and stops the volume", forced.loss)
-    Plan(volume=one, steps=steps, stall="no node can serve it now").agree(planning=planning)
+    Plan(steps=steps, stall="no node can serve it now").agree(planning=planning)
     last_use = f"It was last used in epoch {forced.label.epoch}: `hactl history --volume {name}` tells when."
     click.echo(f"{forced.loss}. {last_use}")
     if not yes:
         confirm("The other leg must never be mapped to these nodes again. Go on?")
     refuse_servable(look(name)[1])  # the question may have waited for long
-    ask("stop", volume=name)
+    call(StopVolume(volume=name))
     forced.carry_out(cluster)
-    ask("rescan", volume=name, after="volume force")
+    call(RescanDisks(volume=name, after="volume force"))
     click.echo(f"volume {name} is on {leg} alone. Unmount it on all clients, whose caches may be newer; then run")
     click.echo(f"`hactl volume check {name} --repair` and `hactl volume start {name}`")

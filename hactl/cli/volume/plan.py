@@ -5,13 +5,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Any
 
 import click
 
-from hactl.cli.client import Exit, ask, fail
+from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.blockers import move_warning
 from hactl.errors import HaError
+from hactl.protocol.client import call
+from hactl.protocol.history import GetHistory
+from hactl.protocol.status import ClusterStatus, MemberStatus, VolumeStatus
 
 COUNTED = 10
 """The last planned moves, which tell how long the next one may take."""
@@ -19,8 +21,8 @@ COUNTED = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    volume: dict[str, Any]
-    """As `hactl status` has it."""
+    volume: VolumeStatus | None = None
+    """It is needed if the volume is served afterwards."""
     steps: tuple[str, ...]
     stall: Callable[[], str] | str
     """What clients notice; a function if that has to be looked up."""
@@ -33,11 +35,11 @@ class Plan:
             stall = self.stall if isinstance(self.stall, str) else self.stall()
             for line in (*self.steps, stall, self._redundancy()):
                 click.echo(f"  {line}")
-            primary = self.volume["server"] if callable(self.stall) else None  # only a move looks its pause up
-            if primary and (warning := move_warning(self.volume["name"], primary)):
+            moved = self.volume if callable(self.stall) else None  # Only a move looks its pause up.
+            if moved and moved.server and (warning := move_warning(moved.name, moved.server)):
                 click.echo(f"  {warning}", err=True)
-        if self.backups is not None and not self.backups and self.volume["ready"] and not force:
-            what = f"no other node could take volume {self.volume['name']} over afterwards"
+        if self.backups is not None and not self.backups and self.volume and self.volume.ready and not force:
+            what = f"no other node could take volume {self.volume.name} over afterwards"
             fail(f"{what}; --force does it all the same. Nothing was changed", Exit.REFUSED)
         if planning:
             click.get_current_context().exit()
@@ -53,23 +55,23 @@ force_option = click.option("--force", is_flag=True, help="Skip availability che
 
 
 def backups(
-    state: dict[str, Any], volume: dict[str, Any], server: str, *, nodes: Collection[str] = (), label_format: int = 0
+    state: ClusterStatus, volume: VolumeStatus, server: str, *, nodes: Collection[str] = (), label_format: int = 0
 ) -> tuple[str, ...]:
     """Which nodes could take the volume over from `server`: of `nodes`, if there are any, and only those that can read
     a label of that format. Its present server is one of them, unless it is to get no volumes."""
 
-    def able(node: dict[str, Any]) -> bool:
-        leaves = node["name"] == volume["server"] and not node["unfit"] and "on standby" not in node["reasons"]
-        listed = node["name"] in nodes or not nodes
-        return (leaves or node["name"] in volume["ready"]) and listed and node["label_format"] >= label_format
+    def able(node: MemberStatus) -> bool:
+        leaves = node.name == volume.server and not node.unfit and "on standby" not in node.reasons
+        listed = node.name in nodes or not nodes
+        return (leaves or node.name in volume.ready) and listed and node.label_format >= label_format
 
-    return tuple(node["name"] for node in state["nodes"] if node["name"] != server and able(node))
+    return tuple(node.name for node in state.nodes if node.name != server and able(node))
 
 
-def planned_move(volume: dict[str, Any], target: str) -> tuple[str, str]:
+def planned_move(volume: VolumeStatus, target: str) -> tuple[str, str]:
     """The steps of one."""
     return (
-        f"{volume['server']} stops the services that follow the volume, answers the requests that run, and unmounts it",
+        f"{volume.server} stops the services that follow the volume, answers the requests that run, and unmounts it",
         f"{target} fences the disk, mounts it and opens its address",
     )
 
@@ -77,14 +79,11 @@ def planned_move(volume: dict[str, Any], target: str) -> tuple[str, str]:
 def stall_of_move(volume: str) -> str:
     """From the planned moves on record."""
     try:
-        moves = [each for each in ask("history", volume=volume) if _is_planned(each)]
+        takeovers = call(GetHistory(volume=volume))
     except HaError as unknown:
         return f"how long clients wait is not known: {unknown}"
-    known = [each["stall_ms"] for each in moves if each["stall_ms"] is not None][-COUNTED:]
+    moves = [takeover for takeover in takeovers if any(step.name == "leave" for step in takeover.steps)]
+    known = [each.stall_ms for each in moves if each.stall_ms is not None][-COUNTED:]
     if not known:
         return "how long clients wait is not known: no planned move of it is on record"
     return f"clients wait for up to {max(known) / 1000:.1f} s (planned moves on record: {len(known)})"
-
-
-def _is_planned(takeover: dict[str, Any]) -> bool:
-    return any(step["name"] == "leave" for step in takeover["steps"])

@@ -8,9 +8,10 @@ import click
 
 from fencing.errors import some
 from fs.stack import KINDS
-from hactl.cli.client import ask
 from hactl.cli.options import VOLUME, config_option, confirm, yes_option
 from hactl.cli.volume.stopped import find_stopped
+from hactl.protocol.client import call
+from hactl.protocol.volumes import RescanDisks
 
 
 @click.command("accept-restore")
@@ -34,7 +35,7 @@ def accept_restore(name: str, yes: bool, config: Path) -> None:
     if not yes:
         confirm(question)
     wwids = stopped.accept_restore()
-    ask("rescan", volume=name, after="volume accept-restore")
+    call(RescanDisks(volume=name, after="volume accept-restore"))
     if not wwids:
         click.echo(f"No LUN of volume {name} is older than the others. No data was changed.")
     elif copies:

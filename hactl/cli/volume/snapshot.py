@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
 
 import click
 
 from fencing.label import SINCE
 from hactl.cli import render
-from hactl.cli.client import Exit, ask, fail, find
+from hactl.cli.client import Exit, fail, named
 from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.stopped import find_stopped
+from hactl.protocol.client import call
+from hactl.protocol.codec import decode
+from hactl.protocol.status import GetStatus
+from hactl.protocol.volumes import ManageSnapshots, SnapshotReply, SnapshotRow
 
 WAIT_S = 610.0
 """hactld itself ends the attempt a little earlier."""
@@ -35,9 +38,9 @@ def snapshot() -> None:
 def snapshot_create(volume: str, keep: int) -> None:
     """Make a snapshot of VOLUME, while clients use it."""
     done = _ask(volume, "create", keep=keep)
-    for name in done["removed"]:
+    for name in done.removed:
         click.echo(f"snapshot {name} of volume {volume} is removed")
-    click.echo(f"snapshot {done['name']} of volume {volume} is made")
+    click.echo(f"snapshot {done.name} of volume {volume} is made")
 
 
 @snapshot.command("list")
@@ -51,15 +54,16 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
     """
     if _is_stopped(volume):
         found = find_stopped(volume, config).list_snapshots()
-        rows, no_usage = [asdict(each) | {"mounted": False, "active": False} for each in found], "unknown"
+        rows = decode(tuple[SnapshotRow, ...], [asdict(each) | {"mounted": False, "active": False} for each in found])
+        no_usage = "unknown"
     else:
-        rows, no_usage = _ask(volume, "list")["snapshots"], "LOST: it ran full"
+        rows, no_usage = _ask(volume, "list").snapshots, "LOST: it ran full"
     shown = [
         {
-            "name": row["name"],
-            "space": f"{row['size_bytes'] / 2**30:.2f} GiB",
-            "used": no_usage if row["used_percent"] is None else f"{row['used_percent']:.0f} %",
-            "mounted": row["mounted"],
+            "name": row.name,
+            "space": f"{row.size_bytes / 2**30:.2f} GiB",
+            "used": no_usage if row.used_percent is None else f"{row.used_percent:.0f} %",
+            "mounted": row.mounted,
         }
         for row in rows
     ]
@@ -88,7 +92,7 @@ def snapshot_mount(volume: str, name: str) -> None:
     When the volume leaves this node, what still reads there is ended.
     """
     done = _ask(volume, "mount", name, here=True)
-    click.echo(f"snapshot {done['name']} of volume {volume} is mounted on {done['path']}")
+    click.echo(f"snapshot {done.name} of volume {volume} is mounted on {done.path}")
 
 
 @snapshot.command("unmount")
@@ -100,19 +104,18 @@ def snapshot_unmount(volume: str) -> None:
 
 
 def _is_stopped(volume: str) -> bool:
-    return bool(find("volume", volume, ask("status")["volumes"])["state"] == "stopped")
+    return named("volume", volume, call(GetStatus()).volumes).state == "stopped"
 
 
-def _ask(volume: str, verb: str, name: str = "", *, keep: int = 0, here: bool = False) -> dict[str, Any]:
+def _ask(volume: str, verb: str, name: str = "", *, keep: int = 0, here: bool = False) -> SnapshotReply:
     """Of the node that serves the volume. `here`: fails if that is another one."""
-    state = ask("status")
-    server = find("volume", volume, state["volumes"])["server"]
-    if server is None or (here and server != state["me"]):
+    state = call(GetStatus())
+    server = named("volume", volume, state.volumes).server
+    if server is None or (here and server != state.me):
         where = f"served by {server}: run this there" if server else "not served now"
         if server is None and verb in ("list", "remove"):
             where += f": run `hactl volume stop {volume}`, then repeat this"
         fail(f"volume {volume} is {where}. Nothing was changed", Exit.REFUSED)
-    if find("node", server, state["nodes"])["label_format"] < SINCE["snapshots"]:  # it would not even answer
+    if named("node", server, state.nodes).label_format < SINCE["snapshots"]:  # it would not even answer
         fail(f"{server} has an older release, which has no snapshots. Nothing was changed", Exit.REFUSED)
-    done: dict[str, Any] = ask("snapshot", WAIT_S, node=server, volume=volume, verb=verb, name=name, keep=str(keep))
-    return done
+    return call(ManageSnapshots(node=server, volume=volume, verb=verb, name=name, keep=keep), WAIT_S)

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 
 from fencing.errors import some
 from fs.mount import superblock
 from fs.mount.superblock import CheckOutcome
-from hactl.cli.client import Exit, ask, fail, find, wait_until
+from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.config.settings import load
 from hactl.protocol.client import call
-from hactl.protocol.volumes import GetStopState, StopState
+from hactl.protocol.status import GetStatus, MissingVolume
+from hactl.protocol.volumes import GetStopState, RescanDisks, StopState
 from hactl.volume.offline.disks import NoDisksSeen
 from hactl.volume.offline.stopped import StoppedVolume
 
@@ -50,7 +50,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
 
     The journal is replayed first if that is necessary. Do not start the volume before this command ends.
     """
-    before = find("volume", name, ask("status")["volumes"])
+    named("volume", name, call(GetStatus()).volumes)
     stopped = find_stopped(name, config)
     stopped.require_usable()
     tools = superblock.FILE_SYSTEMS[stopped.luns.label.fstype]
@@ -61,7 +61,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
         f"it runs `{' '.join(tools.repair if repair else tools.check)}` on the file system",
         *[f"it runs `{' '.join(tools.discard_log)}` if the log cannot be replayed"] * discard_log,
     )
-    Plan(volume=before, steps=steps, stall=NOT_SERVED).agree(planning=planning)
+    Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
     if discard_log:
         click.echo(DISCARD_WARNING)
         if not yes:
@@ -69,7 +69,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
     try:
         outcome, errors = stopped.check(repair=repair, discard_log=discard_log)
     finally:
-        ask("rescan")
+        call(RescanDisks())
     again = f"`hactl volume check {name} --repair"
     if outcome is CheckOutcome.LOG_UNUSABLE and repair:
         loss = "discards it, which loses the most recent changes"
@@ -94,44 +94,44 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     Its file system stays on the second partition of each disk, unless --wipe is given. A volume that has lost some or
     all of its LUNs can be removed, too.
     """
-    state = ask("status")
-    known = state["volumes"] + state.get("missing_volumes", [])
+    state = call(GetStatus())
+    known = [*(MissingVolume(name=each.name, uuid=each.uuid) for each in state.volumes), *state.missing_volumes]
     try:
         stopped = find_stopped(name, config)
     except NoDisksSeen:
-        _forget(find("volume", name, known), wipe=wipe, yes=yes, planning=planning)
+        _forget(named("volume", name, known), wipe=wipe, yes=yes, planning=planning)
         return
     luns = stopped.luns
     if not luns.gone:  # A node that starts without some LUN of a volume does not list the volume.
-        find("volume", name, known)
+        named("volume", name, known)
     elif stopped.lost and stop_state(name).ready:
         stopped.require_usable()
     what = "its data is lost" if wipe else "its data stays on them"
     lost = [f"{some(stopped.lost)} cannot be reached, and keeps its label, reservation and data"] * bool(stopped.lost)
     legs = [] if wipe else stopped.where_data_stays()
     steps = (f"this node takes label and reservation off {luns.identify()}; {what}", "all nodes forget the volume")
-    Plan(volume={}, steps=(*steps, *lost, *legs), stall=NOT_SERVED).agree(planning=planning)
+    Plan(steps=(*steps, *lost, *legs), stall=NOT_SERVED).agree(planning=planning)
     for line in (*lost, *legs):
         say(line)
     data = "erase" if wipe else "keep"
     if not yes:
         confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?")
     stopped.remove(with_data=wipe)
-    ask("rescan", volume=name, after="volume remove", removed=luns.label.volume_uuid)
+    call(RescanDisks(volume=name, after="volume remove", removed=luns.label.volume_uuid))
     click.echo(f"volume {name} is removed; {', '.join(luns.devices.values())} may be used for something else")
 
 
-def _forget(before: dict[str, Any], *, wipe: bool, yes: bool, planning: bool) -> None:
+def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> None:
     """Removes a volume whose disks are gone, or have lost their labels. A node that still sees one keeps the volume."""
-    name, unseen = before["name"], f"this node sees no disk of volume {before['name']}"
+    name, unseen = before.name, f"this node sees no disk of volume {before.name}"
     if ready := stop_state(name).ready:
         fail(f"{unseen}; run this command on {ready[0]}. Nothing was changed", Exit.REFUSED)
     if wipe:
         fail(f"{unseen}, so it cannot erase the data. Without --wipe, the nodes forget the volume", Exit.REFUSED)
-    Plan(volume=before, steps=(unseen, "all nodes forget the volume"), stall=NOT_SERVED).agree(planning=planning)
+    Plan(steps=(unseen, "all nodes forget the volume"), stall=NOT_SERVED).agree(planning=planning)
     if not yes:
         confirm(f"No disk of volume {name} is seen on this node. Forget the volume?")
-    ask("rescan", volume=name, after="volume remove", removed=before["uuid"])
+    call(RescanDisks(volume=name, after="volume remove", removed=before.uuid))
     wait_until(
         lambda state: not state.nodes,
         read=partial(stop_state, name),

@@ -17,6 +17,7 @@ from fencing.label import Label
 from fencing.mirror.members import COMPLETE
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
+from hactl.protocol.status import VolumeStatus
 from hactl.volume.record import Records
 from hactl.volume.settings import InvalidSetting
 from hactl.volume.storage.sets import LunSet, devices_of, gather
@@ -74,20 +75,21 @@ def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:
     return mine[0], {disk.wwid for disk in seen if disk.label is None}
 
 
-def served_luns(mirror: Mapping[str, str], devices: str) -> LunSet | None:
+def served_luns(volume: VolumeStatus, me: str) -> LunSet | None:
     """The label of a served volume and its LUNs on this node; of a mirror, one complete leg. None if this node cannot
     read the label. Only one LUN is read, since others may not answer."""
     listed = _discover.disks()
-    complete = [disk.device for disk in listed if mirror.get(disk.wwid) == COMPLETE]
-    first = complete[0] if complete else devices.partition(", ")[0]
+    complete = [disk.device for disk in listed if volume.mirror.get(disk.wwid) == COMPLETE]
+    first = complete[0] if complete else volume.devices.get(me, "").partition(", ")[0]
     disk = _discover.look_at(first) if first in [disk.device for disk in listed] else None
     if disk is None or not isinstance(disk.label, Label):
         return None
     return LunSet(label=disk.label, devices=devices_of(disk.label, [disk] if complete else listed))
 
 
-def refuse_misfits(luns: LunSet | None, devices: Collection[str], leaving: str) -> None:
+def refuse_misfits(volume: VolumeStatus, me: str, devices: Collection[str], leaving: str) -> None:
     """Checks sector size and partition size before the test of a new disk reserves it. The primary checks again."""
+    luns = served_luns(volume, me) if volume.is_served else None
     for device in devices:
         if luns is not None and named_wwid(device) not in luns.label.wwids:
             refuse_misfit(device, luns.label, luns.devices, leaving)

@@ -8,6 +8,7 @@ from fencing.errors import some
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
 from hactl.errors import RequestRefused
+from hactl.protocol.status import VolumeStatus
 from hactl.protocol.volumes import StopState
 from hactl.volume.storage.sets import LunSet
 
@@ -42,6 +43,24 @@ def require_takeable(label: Label, state: StopState, *, force: bool) -> None:
     else:
         return
     raise RequestRefused(f"volume {label.volume}: {why}. Nothing was changed")
+
+
+def refuse_servable(volume: VolumeStatus) -> None:
+    """A node that has the volume, or could take it, reaches the disk that seems lost. It would continue to write there
+    alone after the rest of the mirror is fenced."""
+    if _may_be_served(volume):
+        why = "a node could serve it, so none of its disks is lost: try again when it is served"
+        raise RequestRefused(f"volume {volume.name}: {why}. Nothing was changed")
+
+
+def refuse_startable(volume: VolumeStatus) -> None:
+    if volume.state != "stopped" and _may_be_served(volume):
+        again = f"repeat this when it is served, or after `hactl volume stop {volume.name}`"
+        raise RequestRefused(f"a node may be about to serve volume {volume.name}: {again}. Nothing was changed")
+
+
+def _may_be_served(volume: VolumeStatus) -> bool:
+    return bool(volume.ready) or volume.state == "starting" or volume.is_served
 
 
 def cancellable(luns: LunSet) -> tuple[str, ...]:

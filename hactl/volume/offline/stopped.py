@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
 
 from fencing._format import remove_volume, stopped_volume
 from fencing.acquisition import restored
@@ -26,9 +25,11 @@ from fs.mount.superblock import CheckOutcome
 from fs.stack import KINDS, Stack
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.volumes import StopState
 from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
+from hactl.volume.settings import with_settings
 from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.storage.sets import LunSet
 
@@ -78,13 +79,13 @@ class StoppedVolume:
             if handle.label is None:
                 raise HaError(f"volume {self.name}: too few LUNs of its mirror have an up-to-date label")
 
-    def change(self, settings: Mapping[str, Any]) -> None:
+    def change(self, settings: ChangeSettings) -> None:
         """Writes other settings to the label."""
         self.require_usable()
 
         def changed(label: Label) -> Label:
-            renamed: dict[str, Any] = {"first_name": label.server_name} if "volume" in settings else {}
-            return replace(label, **settings, **renamed)
+            first_name = label.server_name if settings.name else label.first_name
+            return replace(with_settings(label, settings), first_name=first_name)
 
         with self._owned(change=changed):
             pass

@@ -5,17 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
-from hactl.cli.volume import luns
-from hactl.errors import CommandFailed
+from fencing.devices import _discover
+from tests.hactl.cli.examples import STATE, run
 
 
-def test_the_answer_of_an_older_server_is_no_success(monkeypatch: pytest.MonkeyPatch) -> None:
-    one: dict[str, Any] = {"name": "v1", "state": "serving", "ready": ["n2"], "change": {"what": "naa.0 joins"}}
-    monkeypatch.setattr(luns, "look", lambda name: ({}, one))
-    monkeypatch.setattr(luns, "able_server", lambda state, one: "n1")
-    monkeypatch.setattr(luns, "luns_here", lambda state, one: None)
-    monkeypatch.setattr(luns, "ask", lambda *args, **words: {})
-    failed = CliRunner().invoke(luns.volume_cancel_change, ["v1"]).exception
-    assert isinstance(failed, CommandFailed) and failed.code == 1 and "older release" in str(failed)
+def test_the_answer_of_an_older_server_is_no_success(daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    volume = {**STATE["volumes"][0], "change": {"what": "naa.0 joins", "next": None}}
+    nodes = [{**node, "label_format": 5} for node in STATE["nodes"]]
+    daemon["status"] = {"ok": True, "result": {**STATE, "nodes": nodes, "volumes": [volume]}}
+    daemon["set-volume"] = {"ok": True, "result": {}}
+    monkeypatch.setattr(_discover, "disks", list)
+    result = run("volume", "cancel-change", "v1")
+    assert result.exit_code == 1 and "older release, which cannot cancel" in result.output

@@ -21,20 +21,20 @@ from hactl.volume.offline import create as offline_create
 from hactl.volume.offline import disks
 from tests.fencing.conftest import label_for
 from tests.hactl.api.examples import status, typed_status
-from tests.hactl.cli.examples import INIT, run
+from tests.hactl.cli.examples import INIT, STATE, run
 from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.hactl.storage_checks.fake_cluster import CONFIG
 
 WORDS = ("--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--format")
 ANSWERS: dict[str, Any] = {
-    "status": {"volumes": [], "nodes": [{"name": "n1", "votes_only": False}]},
+    "status": {**STATE, "volumes": [], "nodes": STATE["nodes"][:1]},
     "history": [],
     "probe-address": {"n1": {"addresses": ["192.0.2.11/24"], "probed": True}},
 }
 
 
 @pytest.fixture
-def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+def add(daemon: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     """`volume add` up to the moment in which it would write: what the label would say, by `made`."""
     config = tmp_path / "hactl.toml"
     config.write_text(CONFIG)
@@ -44,7 +44,7 @@ def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
         made.append(new)
         raise FormatRefused("not in a test", device="x", next_action="none")
 
-    monkeypatch.setattr(create, "ask", lambda verb, **words: ANSWERS[verb])
+    daemon.update({verb: {"ok": True, "result": result} for verb, result in ANSWERS.items()})
     monkeypatch.setattr(fitness, "STABLE", tmp_path)
     monkeypatch.setattr(disks, "STABLE", tmp_path)
     monkeypatch.setattr(disks, "wwid_of", lambda device: "naa.1")
@@ -144,10 +144,10 @@ def test_the_status_shows_an_accepted_risk_for_as_long_as_the_volume_lives() -> 
     assert all("storage breaks" not in line for line in status(**SERVED)["volumes"][0]["problems"])
 
 
-def test_a_name_that_was_served_before_is_not_given_again_by_mistake(add: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_name_that_was_served_before_is_not_given_again_by_mistake(add: Any, daemon: dict[str, Any]) -> None:
     """Its disk may only be masked: once it is back, two volumes have one name."""
-    served = {**ANSWERS, "history": [{"volume": "v1", "to": "n2"}]}
-    monkeypatch.setattr(create, "ask", lambda verb, **words: served[verb])
+    takeover = {"id": "1", "kind": "takeover", "number": 1, "unix_ms": 1, "cause": "", "volume": "v1", "to": "n2"}
+    daemon["history"] = {"ok": True, "result": [takeover]}
     refused = add()
     assert (refused.exit_code, refused.made) == (2, [])
     assert "n2 served a volume v1 before" in refused.output and "--reuse-name" in refused.output

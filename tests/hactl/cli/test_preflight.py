@@ -9,22 +9,22 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from fencing.preflight.promises import StoragePromise
+from fencing.preflight.promises import StoragePromise, Verdict
 from fencing.testing.fake import own
-from hactl.cli import preflight, render
+from hactl.cli import preflight
 from hactl.cli.main import main
+from hactl.storage_checks.preflight import DeviceReport
 from hactl.volume.offline import disks
+from tests.hactl.cli.examples import STATE
 from tests.hactl.storage_checks.fake_cluster import CONFIG, NUMBERS, Cluster
 
 
 @pytest.fixture
-def command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+def command(daemon: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     config = tmp_path / "hactl.toml"
     config.write_text(CONFIG)
-    nodes = [{"name": name, "state": "alive"} for name in NUMBERS] + [
-        {"name": "w1", "state": "alive", "votes_only": True}
-    ]
-    monkeypatch.setattr(preflight, "ask", lambda verb: {"me": "n1", "nodes": nodes})
+    nodes = [{**STATE["nodes"][0], "name": name, "votes_only": name == "w1"} for name in (*NUMBERS, "w1")]
+    daemon["status"] = {"ok": True, "result": {**STATE, "nodes": nodes}}
     monkeypatch.setattr(disks, "wwid_of", lambda device: f"naa.{device[-1]}")
     monkeypatch.setattr("os.uname", lambda: type("U", (), {"nodename": "n1"})())
 
@@ -104,5 +104,7 @@ def test_what_is_no_disk_is_refused_with_nothing_asked(command: Any, monkeypatch
 
 
 def test_what_was_left_behind_is_reported() -> None:
-    device = {"device": "/dev/a", "wwid": "naa.1", "verdict": "kept", "paths": [], "promises": [], "left": ["n1: key"]}
-    assert "LEFT BEHIND n1: key" in render.preflight({"devices": [device]}, False)
+    report = DeviceReport(
+        device="/dev/a", wwid="naa.1", verdict=Verdict.KEPT, risk="", untested="", paths=[], promises=[], left=["n1: k"]
+    )
+    assert "LEFT BEHIND n1: k" in preflight.describe(report, False)

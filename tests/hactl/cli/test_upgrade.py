@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
+import json
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from hactl.cli.hosts import over_ssh
 from hactl.cli.hosts.upgrade import obstacle, order
 from hactl.cluster.members import MemberFacts
+from hactl.protocol.codec import decode, encode
+from hactl.protocol.status import ClusterStatus, WitnessStatus
 from tests.hactl.api.examples import status
 from tests.hactl.cli.examples import run
 from tests.hactl.cluster.examples import SERVED, gone, node, volume
 
-WELL: dict[str, Any] = {**status(**SERVED), "witness": None}
+
+def state(**nodes: MemberFacts) -> ClusterStatus:
+    return decode(ClusterStatus, status(**nodes))
 
 
-def state(**nodes: MemberFacts) -> dict[str, Any]:
-    return {**status(**nodes), "witness": None}
+WELL = state(**SERVED)
 
 
 def test_the_server_comes_last_so_that_its_volume_moves_once() -> None:
-    assert order({**WELL, "leader": "n1"}) == ["n2", "n3", "n1"]
-    assert order({**WELL, "leader": "n2"}) == ["n3", "n2", "n1"], "and each election costs a moment"
+    assert order(replace(WELL, leader="n1")) == ["n2", "n3", "n1"]
+    assert order(replace(WELL, leader="n2")) == ["n3", "n2", "n1"], "and each election costs a moment"
 
 
 def test_a_node_is_taken_out_only_while_all_others_are_ready() -> None:
@@ -29,11 +37,11 @@ def test_a_node_is_taken_out_only_while_all_others_are_ready() -> None:
     one_lost = state(**{**SERVED, "n3": gone()})
     assert obstacle(one_lost, "n2") == "n3 is not ready: unreachable"
     assert obstacle(one_lost, "n3") == "", "the one that is down may be upgraded"
-    assert obstacle({**WELL, "leader": None}, "n2") == "no leader"
+    assert obstacle(replace(WELL, leader=None), "n2") == "no leader"
 
 
 def test_a_server_without_a_successor_is_not_taken_out() -> None:
-    alone = {**WELL, "volumes": [{**WELL["volumes"][0], "next": None}]}
+    alone = replace(WELL, volumes=(replace(WELL.volumes[0], next=None),))
     assert obstacle(alone, "n1") == "no other node could take v1"
     assert obstacle(alone, "n2") == ""
 
@@ -41,15 +49,16 @@ def test_a_server_without_a_successor_is_not_taken_out() -> None:
 def test_without_a_witness_one_of_two_nodes_has_no_majority() -> None:
     pair = state(n1=node(volume("serving")), n2=node())
     assert "no majority" in obstacle(pair, "n2")
-    assert obstacle({**pair, "witness": {"state": "unused"}}, "n2") == ""
+    witness = WitnessStatus(state="unused", epoch=0, checked_ms_ago=None, used_by=(), luns=(), problem="", waits_for="")
+    assert obstacle(replace(pair, witness=witness), "n2") == ""
     assert obstacle(pair, "") == ""
 
 
 def test_check_shows_the_releases_and_what_is_in_the_way(daemon: dict[str, Any]) -> None:
-    daemon["status"] = {"ok": True, "result": WELL}
+    daemon["status"] = {"ok": True, "result": encode(WELL)}
     done = run("upgrade", "--check")
     assert done.exit_code == 0 and done.output.count("yes") == 3
-    daemon["status"] = {"ok": True, "result": state(**{**SERVED, "n2": gone()})}
+    daemon["status"] = {"ok": True, "result": status(**{**SERVED, "n2": gone()})}
     done = run("upgrade", "--check")
     assert done.exit_code == 5 and "n2 is not ready" in done.output
 
@@ -57,3 +66,20 @@ def test_check_shows_the_releases_and_what_is_in_the_way(daemon: dict[str, Any])
 @pytest.mark.parametrize("args", [(), ("--check", __file__)])
 def test_either_a_package_or_check(args: tuple[str, ...]) -> None:
     assert run("upgrade", *args).exit_code == 2
+
+
+@pytest.mark.parametrize("release", ["e040837", "8e4190b"])
+def test_the_status_of_an_older_release_is_understood(release: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`upgrade`, `join` and `init --ssh` wait for the status that another build prints."""
+    record = (Path(__file__).parents[2] / f"compatibility/released/{release}.txt").read_text().splitlines()
+
+    def known(fields: dict[str, Any], path: str) -> dict[str, Any]:
+        return {key: value for key, value in fields.items() if f"json hactl status: {path}.{key}" in record}
+
+    old = known(status(**SERVED), "") | {"added_later": 1}
+    for key in ("nodes", "volumes"):
+        old[key] = [known(row, f".{key}[]") for row in old[key]]
+    host: Any = SimpleNamespace(run=lambda script: json.dumps(old))
+    monkeypatch.setattr(over_ssh, "READY_S", 0)
+    over_ssh.wait_until_complete(host)
+    assert obstacle(decode(ClusterStatus, old), "n1") == ""

@@ -14,17 +14,24 @@ from hactl.cli.volume import change as change_commands
 from hactl.cli.volume import luns
 from hactl.cli.volume import stopped as stopped_commands
 from hactl.errors import NoAnswer
+from hactl.protocol.codec import decode
+from hactl.protocol.status import VolumeStatus
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
 
 
 def step(name: str, start_ms: float, end_ms: float) -> dict[str, Any]:
-    return {"name": name, "start_unix_ms": start_ms, "end_unix_ms": end_ms}
+    return {"name": name, "node": "n1", "start_unix_ms": start_ms, "end_unix_ms": end_ms}
 
 
 VOLUME = {**BY_NODES["volumes"][0], "address": "192.0.2.50/24", "lease_s": 10, "grace_s": 10, "weight": 1}
 STATE = {**BY_NODES, "nodes": [{**node, "label_format": 5} for node in BY_NODES["nodes"]], "volumes": [VOLUME]}
 MOVE: dict[str, Any] = {
+    "id": "1",
+    "kind": "takeover",
+    "number": 1,
+    "unix_ms": 1,
+    "cause": "planned move",
     "verdict": "serving",
     "stall_ms": 600,
     "steps": [step("leave", 1000, 1200), step("assigned", 5000, 5000), step("address", 5390, 5400)],
@@ -291,12 +298,12 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
     ]
     asked: list[str] = []
 
-    def look(name: str) -> tuple[dict[str, Any], dict[str, Any]]:
+    def look(name: str) -> tuple[dict[str, Any], VolumeStatus]:
         epoch, change = seen.pop(0)
-        return STATE, {**VOLUME, "epoch": epoch, "change": change}
+        return STATE, decode(VolumeStatus, {**VOLUME, "epoch": epoch, "change": change})
 
     monkeypatch.setattr(luns, "look", look)
-    monkeypatch.setattr(luns, "ask", lambda verb, **args: asked.append(f"{verb} {args['node']}"))
+    monkeypatch.setattr(luns, "call", lambda request: asked.append(f"{request.VERB} {request.node}"))
     luns._carry_on("v1")
     assert asked == ["move n2", "move n1"] and not seen
 

@@ -6,6 +6,9 @@ from typing import Any
 import pytest
 
 from hactl.doctor.rules import DiskFacts, HostFacts, Weight, findings
+from hactl.protocol.codec import decode
+from hactl.protocol.status import VolumeStatus
+from tests.hactl.cli.examples import STATE
 
 DISK = DiskFacts(device="/dev/sda", wwid="naa.6001", size_bytes=1 << 30, contents="volume v1")
 HEALTHY = HostFacts(
@@ -19,7 +22,7 @@ HEALTHY = HostFacts(
     iscsi_stall_s=6,
     disks=(DISK,),
 )
-VOLUME = {"name": "v1", "address": "192.0.2.60/24,192.0.2.50/24", "nodes": []}
+VOLUME = decode(VolumeStatus, {**STATE["volumes"][0], "address": "192.0.2.60/24,192.0.2.50/24", "nodes": []})
 
 
 def hosts(**of_n1: Any) -> dict[str, HostFacts]:
@@ -73,7 +76,7 @@ def test_a_disk_of_one_host_alone_is_its_own_business() -> None:
 
 def test_a_node_that_may_not_serve_a_volume_needs_no_way_to_its_address() -> None:
     elsewhere = hosts(networks=("198.51.100.1/24",))
-    assert findings(elsewhere, {}, [{**VOLUME, "nodes": ["n2", "n3"]}]) == []
+    assert findings(elsewhere, {}, [replace(VOLUME, nodes=("n2", "n3"))]) == []
 
 
 def test_a_node_that_gives_no_facts_is_the_first_finding() -> None:

@@ -30,17 +30,17 @@ def test_every_device_is_judged_for_itself_and_the_sessions_are_ended() -> None:
     cluster = Cluster("naa.1", "naa.2")
     own(cluster.units["naa.2"], b"n2", 0x1234)
     first, second = run(cluster).all({"naa.1": "/dev/a", "naa.2": "/dev/b"}, ["n1", "n2"])
-    assert (first["verdict"], second["verdict"]) == (Verdict.KEPT, Verdict.NOT_TESTED)
+    assert (first.verdict, second.verdict) == (Verdict.KEPT, Verdict.NOT_TESTED)
     assert cluster.acts[-2:] == [("n1", "end"), ("n2", "end")] or cluster.acts[-2:] == [("n2", "end"), ("n1", "end")]
-    assert first["paths"][0]["mb_per_s"] == 1.0
+    assert first.paths[0].mb_per_s == 1.0
 
 
 def test_a_node_that_does_not_answer_is_reported_and_the_others_are_tried() -> None:
     cluster = Cluster("naa.1")
     cluster.silent.add("n2")
     [found] = run(cluster).all({"naa.1": "/dev/a"}, ["n1", "n2"])
-    assert found["verdict"] == Verdict.NOT_TESTED
-    assert any("n2 was not asked" in line for each in found["promises"] for line in each["found"])
+    assert found.verdict == Verdict.NOT_TESTED
+    assert any("n2 was not asked" in line for each in found.promises for line in each.found)
     assert ("n2", "end") not in cluster.acts and ("n1", "end") in cluster.acts
 
 
@@ -59,7 +59,7 @@ def test_a_node_whose_facts_are_not_understood_is_not_asked_any_more(facts: Any)
     begun = run(cluster)
     begun.carry = carry
     [found] = begun.all({"naa.1": "/dev/a"}, ["n1", "n2"])
-    assert found["verdict"] == Verdict.NOT_TESTED and "facts are not understood" in begun.silent["n2"]
+    assert found.verdict == Verdict.NOT_TESTED and "facts are not understood" in begun.silent["n2"]
     assert {node for node, act in cluster.acts if act not in ("begin", "end")} == {"n1"}
 
 

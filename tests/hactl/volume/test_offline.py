@@ -19,6 +19,7 @@ from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, own, see
 from fs.mount._check import Checker
 from fs.mount.superblock import CheckOutcome
 from hactl.errors import RequestRefused
+from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.volumes import StopState
 from hactl.storage_checks import fitness
 from hactl.volume.offline import disks, recovery, rules, stopped
@@ -86,8 +87,8 @@ def test_the_stop_of_a_volume_that_no_node_holds_reaches_the_label(storage: Stor
 
 def test_a_stopped_volume_keeps_its_first_name_for_clients_through_renames(storage: Storage) -> None:
     storage.add(STARTED)
-    storage.find().change({"volume": "w1"})
-    storage.find("w1").change({"volume": "x1"})
+    storage.find().change(ChangeSettings(volume="v1", name="w1"))
+    storage.find("w1").change(ChangeSettings(volume="w1", name="x1"))
     assert (storage.label("a").volume, storage.label("a").first_name) == ("x1", "v1")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hactl.errors import HaError
+from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.volumes import NodeNetworks
 from hactl.volume import settings
 
@@ -17,8 +18,8 @@ VOLUMES = {"v2": "10.0.1.50/255.255.255.0,10.0.1.51/24"}
 
 
 def place(address: str, servers: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[str, list[str]]:
-    unset = {"lease_s": None, "grace_s": None, "weight": None, "threads": None}
-    typed = settings.checked_settings({}, NODES, clients=(), nodes=(), address=address, **unset)["address"]
+    given = ChangeSettings(volume="v1", address=address)
+    typed = settings.checked_settings(given, NODES, lease_s=10, grace_s=10).address
     return settings.place_address(typed, VOLUMES, NODES, servers)
 
 
