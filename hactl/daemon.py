@@ -1,5 +1,8 @@
-"""hactld: the process around a `Node`. When it stops, nothing that this node serves stops: node watch keeps the gates
-for a while, and the next hactld adopts what it finds."""
+"""hactld: the process, which builds a `Node` and its API and connects them.
+
+When it stops, nothing that this node serves stops: node watch keeps the gates for a while, and the next hactld adopts
+what it finds.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ import stat
 import sys
 import time
 import traceback
+import uuid
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, NoReturn
@@ -22,19 +26,46 @@ from typing import Any, NoReturn
 from fencing.devices._disk import RawDisk
 from fs.health._link_events import watch_links
 from fs.mount._io_stats import own_io
+from hactl.api.errands import Errands
 from hactl.api.handlers import Handlers
+from hactl.api.metrics import TakeoverCounts
 from hactl.api.recent_log import RecentLog
-from hactl.cluster.history.store import BOOT
+from hactl.api.routing import Router
+from hactl.api.server import Api
+from hactl.background import Background
+from hactl.cluster.freshness import Freshness
+from hactl.cluster.history.replica import HistoryReplica
+from hactl.cluster.history.store import BOOT, TAKEOVER, History
+from hactl.cluster.leader import Leader
+from hactl.cluster.members import MemberReports
 from hactl.cluster.messages import REPEAT_S
+from hactl.cluster.node_fencing import Fencer
+from hactl.cluster.requests import Messenger
+from hactl.cluster.updates import Updates
+from hactl.cluster.witness import Witness
+from hactl.config.changes import Changes
+from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError
+from hactl.file_thread import FileThread
 from hactl.node import Node
-from hactl.volume.clients import LOOK_EVERY_S, agents
+from hactl.protocol.placement import MoveVolume
+from hactl.storage_checks.exerciser import Exerciser
+from hactl.storage_checks.relay import COMMAND as PREFLIGHT
+from hactl.storage_checks.relay import PreflightRelay
+from hactl.storage_checks.results import PreflightResults
+from hactl.volume.clients import LOOK_EVERY_S, Clients, agents
+from hactl.volume.gate import GateKeeper
+from hactl.volume.health.expected import ExpectedVolumes
+from hactl.volume.health.state_check import StateCheck
 from hactl.volume.health.upkeep import PathWatch
+from hactl.volume.inventory import Inventory
+from hactl.volume.local import NodeContext
+from hactl.volume.record import Records
 from hactl.volume.storage.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
 from nodewatch._host import NOTICE, notify_systemd, start_logging
-from nodewatch.ipc._client import NodeWatchUnreachable
+from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 
 _log = logging.getLogger("hactl.daemon")  # `__name__` is "__main__" here
 
@@ -50,10 +81,142 @@ NOT_NEEDED = 69
 
 class Hactld:
     def __init__(self, config: Config, paths: Paths, clock: HostClock, recent_log: RecentLog) -> None:
-        self.node = Node(config, paths, clock)
-        self._recent_log = recent_log
+        """Raises HaError for a configuration that cannot be used on this host.
+
+        The node and the router are built from parts that call them back. Those callbacks are lambdas, which look the
+        receiver up when they are called."""
         self._paths = paths
         self._boot_noted = False
+        self._files = FileThread()
+        nodewatch, background, takeovers = NodeWatchClient(), Background(), TakeoverCounts()
+        messenger = Messenger(
+            me=config.me,
+            nodewatch=nodewatch,
+            receive=lambda sender, message: self.node.on_message(sender, message),
+            carry_out=lambda request: self.router.carry_out(request),
+            background=background,
+        )
+        self.node: Node = self._build_node(config, clock, messenger, takeovers)
+        self.router: Router = self._build_router(messenger)
+        self._witness = Witness(
+            config=config,
+            records=self.node.records,
+            tell=nodewatch.witness,
+            devices=lambda: self.node.volumes.node.devices,
+            background=background,
+            changed=self.node.changed,
+        )
+        self._exerciser = self._build_exerciser()
+        self.handlers = Handlers(
+            node=self.node,
+            router=self.router,
+            witness=self._witness,
+            exerciser=self._exerciser,
+            takeovers=takeovers,
+            recent_log=recent_log,
+        )
+        nodewatch.on_view = self.node.on_view
+        nodewatch.on_message = messenger.take
+        nodewatch.on_witness = self._witness.on_order
+
+    def _build_node(self, config: Config, clock: HostClock, messenger: Messenger, takeovers: TakeoverCounts) -> Node:
+        def changed() -> None:
+            self.node.changed()
+
+        paths, cluster, boot = self._paths, config.cluster, uuid.uuid4().hex[:12]
+        nodewatch, background, send = messenger.nodewatch, messenger.background, messenger.send
+        records = Records(paths.stable, paths.boot)
+        history = History(paths.stable / "cluster-history.jsonl", self._files, paths.stable / "history.jsonl")
+        replica = HistoryReplica(history=history, send=send, unix_ms=clock.unix_ms, count=takeovers.add)
+        gate = GateKeeper(nodewatch, wait_s=cluster.timing.lease_ms / 1000 * 2)
+        fencer = Fencer(
+            config=cluster.fencing,
+            reset_after_ms=cluster.timing.reset_after_ms if cluster.watchdog_fences else None,
+            now_ms=clock.now_ms,
+            background=background,
+            changed=changed,
+        )
+        context = NodeContext(
+            config=config,
+            records=records,
+            gate=gate,
+            clock=clock,
+            changed=changed,
+            finished=lambda takeover: replica.record(TAKEOVER, takeover.as_json()),
+            forbid=lambda volume, step: self.node.veto_reason(volume, step),
+            all_read_labels=lambda label_format: self.node.all_read_labels(label_format),
+            background=background,
+        )
+        return Node(
+            config=config,
+            clock=clock,
+            boot=boot,
+            nodewatch=nodewatch,
+            background=background,
+            records=records,
+            state_check=StateCheck(records, changed),
+            expected=ExpectedVolumes(records, self._files),
+            gate=gate,
+            volumes=Inventory(context, found=lambda name, runtime: self.node.on_volume_found(name, runtime)),
+            history=history,
+            replica=replica,
+            members=MemberReports(me=config.me, overdue_ms=cluster.silence_ms),
+            updates=Updates(me=config.me, boot=boot, send=send, nodes=lambda: self.node.view.nodes),
+            freshness=Freshness(cluster.silence_ms),
+            fencer=fencer,
+            leader=Leader(
+                revoke=nodewatch.revoke,
+                restore=lambda name: self.node.restore(name),
+                send=lambda assign: self.node.send_assign(assign),
+                fencer=fencer,
+            ),
+            changes=Changes(
+                files=ConfigFile(config, paths.config, paths.stable), watch=nodewatch, send=send, taken=self._configured
+            ),
+        )
+
+    def _build_router(self, messenger: Messenger) -> Router:
+        node, config = self.node, self.node.config
+        return Router(
+            node=node,
+            messenger=messenger,
+            clients=Clients(volumes=node.volumes.seen),
+            errands=Errands(config=self._paths.config),
+            preflights=PreflightRelay(
+                me=config.me,
+                argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
+                results=PreflightResults(self._paths.stable),
+                now_s=node.clock.monotonic_s,
+            ),
+        )
+
+    def _build_exerciser(self) -> Exerciser | None:
+        node = self.node
+        if node.config.cluster.exercise is None:
+            return None
+        return Exerciser(
+            config=node.config.cluster.exercise,
+            path=self._paths.stable / "exercise.json",
+            clock=node.clock,
+            files=self._files,
+            history=node.history,
+            background=node.background,
+            move=lambda volume, cause: self.router.place(MoveVolume(volume=volume, cause=cause)).target,
+            leading=lambda: (node.facts(), node.leader.plan) if node.leads else None,
+            standing_by=node.volumes.standing_by,
+        )
+
+    def _configured(self, config: Config) -> None:
+        """The configuration changed by a node or a key: no served volume depends on that."""
+        self.node.fencer.config = config.cluster.fencing
+        self.node.config = self.node.volumes.node.config = self._witness.config = config
+
+    async def _close(self) -> None:
+        self.node.nodewatch.close()  # first: what follows may take time, and node watch waits for the next hactld
+        await self.router.preflights.close()
+        self.node.fencer.close()
+        self.node.volumes.close()
+        self._witness.close()
 
     async def run(self) -> None:
         """Until SIGTERM. Raises HaError if node watch goes away, or cannot be reached, or the API's socket is taken."""
@@ -75,7 +238,7 @@ class Hactld:
         node.nodewatch.on_lost = lambda: end("node watch closed the connection")
         await node.connect(self._paths.boot / "nodewatch.sock")
         async with contextlib.AsyncExitStack() as stack:
-            stack.push_async_callback(node.close)
+            stack.push_async_callback(self._close)
             # An exception in `_beat`, `_react`, `_repeat` or `volumes.watch` may leave a state machine or the leader's
             # plan half changed, so it ends hactld. The others continue with their next attempt (`background.py`).
             tasks = [loop.create_task(self._beat())]  # from the first moment: what follows may take time
@@ -88,7 +251,7 @@ class Hactld:
                 await asyncio.sleep(node.config.cluster.timing.lease_ms / 1000)
             tasks += [loop.create_task(work) for work in (self._react(), self._repeat(), node.state_check.watch())]
             await asyncio.gather(node.volumes.scan(), self._load_expected())
-            server = await Handlers(node, self._recent_log).listen(self._paths.boot / "hactl.sock")
+            server = await Api(self.handlers.verbs(), self.handlers.streams()).listen(self._paths.boot / "hactl.sock")
             stack.callback(server.close)
             notices = NvmeNotices(node.volumes.running)
             notices.open()
@@ -112,7 +275,7 @@ class Hactld:
         if self._boot_noted or node.view.leader is None:
             return
         await asyncio.sleep(EXCHANGE_S)
-        if await node.files.result(lambda: node.records.note_boot(boot_id())):
+        if await self._files.result(lambda: node.records.note_boot(boot_id())):
             node.replica.record(BOOT, {"node": node.config.me, "cause": ""})
         self._boot_noted = True
 
@@ -129,11 +292,11 @@ class Hactld:
         ]
         if agents(node.config.cluster):
             work.append(repeat("checking the fence agents", node.fencer.check_agents, CHECK_AGENTS_S))
-            work.append(repeat("looking for dead clients", node.clients.find_dead, LOOK_EVERY_S))
-        if node.exerciser is not None:
-            work.append(node.exerciser.run())
-        if node.witness.luns:
-            work.append(node.witness.watch())
+            work.append(repeat("looking for dead clients", self.router.clients.find_dead, LOOK_EVERY_S))
+        if self._exerciser is not None:
+            work.append(self._exerciser.run())
+        if self._witness.luns:
+            work.append(self._witness.watch())
         return work
 
     async def _beat(self) -> None:

@@ -1,4 +1,4 @@
-"""The state of hactld: what it knows of the cluster, and what this node does. The API's handlers read it.
+"""How this node reacts to views and assignments. `daemon.py` builds its parts, and the API's handlers read them.
 
     node watch's view, messages --> MemberReports --> Leader (if this node leads) --Assign--> every hactld
     Assign ----------------------> VolumeRuntime (one per volume) --> Executor --> disk, export, gate
@@ -11,60 +11,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import uuid
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
 from fencing import label
 from hactl import __version__
-from hactl.api.errands import Errands
-from hactl.api.metrics import TakeoverCounts
 from hactl.background import Background
-from hactl.cluster import levels, messages, placement
-from hactl.cluster.explain import explain
+from hactl.cluster import levels, messages
 from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.replica import HistoryReplica
-from hactl.cluster.history.store import TAKEOVER, History
+from hactl.cluster.history.store import History
 from hactl.cluster.leader import Leader
 from hactl.cluster.members import ClusterFacts, MemberReports
-from hactl.cluster.messages import (
-    Assign,
-    ClientsRequest,
-    HistoryQuery,
-    HistoryState,
-    LeaderRequest,
-    Message,
-    NodeRequest,
-    Report,
-    Rescan,
-    SnapshotRequest,
-    TakeoverFinished,
-    VolumeChange,
-)
+from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
-from hactl.cluster.requests import Messenger
 from hactl.cluster.updates import Updates, can_wait
-from hactl.cluster.witness import Witness
-from hactl.config.changes import VERBS, Changes
-from hactl.config.files import ConfigFile
-from hactl.config.settings import Config, Paths
-from hactl.errors import HaError, RequestRefused
-from hactl.file_thread import FileThread
-from hactl.protocol.codec import encode
-from hactl.protocol.placement import Explain
-from hactl.storage_checks.exerciser import Exerciser
-from hactl.storage_checks.relay import COMMAND as PREFLIGHT
-from hactl.storage_checks.relay import PreflightRelay
-from hactl.storage_checks.results import PreflightResults
-from hactl.volume import admin
-from hactl.volume.clients import Clients
+from hactl.config.changes import Changes
+from hactl.config.settings import Config
+from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
-from hactl.volume.local import NodeContext
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, LeaseChanged, VolumeStep
@@ -75,114 +44,45 @@ from nodewatch.ipc.view import View
 
 _log = logging.getLogger(__name__)
 
-COMMAND_S = 10.0
-"""How long the leader may take to answer a command."""
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
 
 
+@dataclass(kw_only=True, eq=False)
 class Node:
-    def __init__(self, config: Config, paths: Paths, clock: HostClock) -> None:
-        """Raises HaError for a configuration that cannot be used on this host."""
-        self.config = config
-        self.clock = clock
-        self.background = Background()
-        self.records = Records(paths.stable, paths.boot)
-        self.files = FileThread()
-        self.history = History(paths.stable / "cluster-history.jsonl", self.files, paths.stable / "history.jsonl")
-        self.takeovers = TakeoverCounts()
-        self.state_check = StateCheck(self.records, self.changed)
-        self.expected = ExpectedVolumes(self.records, self.files)
-        self.nodewatch = NodeWatchClient()
-        self.messenger = Messenger(
-            me=config.me,
-            nodewatch=self.nodewatch,
-            receive=self._handle,
-            carry_out=self._serve,
-            background=self.background,
-        )
-        self.replica = HistoryReplica(
-            history=self.history, send=self.messenger.send, unix_ms=clock.unix_ms, count=self.takeovers.add
-        )
-        self.members = MemberReports(me=config.me, overdue_ms=config.cluster.silence_ms)
-        self.fencer = Fencer(
-            config=config.cluster.fencing,
-            reset_after_ms=config.cluster.timing.reset_after_ms if config.cluster.watchdog_fences else None,
-            now_ms=clock.now_ms,
-            background=self.background,
-            changed=self.changed,
-        )
-        self.leader = Leader(
-            revoke=self.nodewatch.revoke,
-            restore=self._restore,
-            send=self._send_assign,
-            fencer=self.fencer,
-        )
-        self.gate = GateKeeper(self.nodewatch, wait_s=config.cluster.timing.lease_ms / 1000 * 2)
-        context = NodeContext(
-            config=config,
-            records=self.records,
-            gate=self.gate,
-            clock=clock,
-            changed=self.changed,
-            finished=lambda takeover: self.replica.record(TAKEOVER, takeover.as_json()),
-            forbid=self.veto_reason,
-            all_read_labels=self._all_read_labels,
-            background=self.background,
-        )
-        self.volumes = Inventory(context, found=self._found)
-        self.changes = Changes(
-            files=ConfigFile(config, paths.config, paths.stable),
-            watch=self.nodewatch,
-            send=self.messenger.send,
-            taken=self._configured,
-        )
-        self.witness = Witness(
-            config=config,
-            records=self.records,
-            tell=self.nodewatch.witness,
-            devices=lambda: context.devices,
-            background=self.background,
-            changed=self.changed,
-        )
-        self.clients = Clients(volumes=self.volumes.seen)
-        self.errands = Errands(config=paths.config)
-        self.preflights = PreflightRelay(
-            me=config.me,
-            argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
-            results=PreflightResults(paths.stable),
-            now_s=clock.monotonic_s,
-        )
-        self.exerciser: Exerciser | None = None
-        if config.cluster.exercise is not None:
-            self.exerciser = Exerciser(
-                config=config.cluster.exercise,
-                path=paths.stable / "exercise.json",
-                clock=clock,
-                files=self.files,
-                history=self.history,
-                background=self.background,
-                move=lambda volume, cause: self._carry_out("move", {"volume": volume, "cause": cause})["target"],
-                leading=lambda: (self.facts(), self.leader.plan) if self.leads else None,
-                standing_by=self.volumes.standing_by,
-            )
-        self.boot = uuid.uuid4().hex[:12]
-        self.updates = Updates(me=config.me, boot=self.boot, send=self.messenger.send, nodes=lambda: self.view.nodes)
-        self.standby = False
-        self.dirty = asyncio.Event()
-        """Something changed, here or on another node: `react` is due."""
-        self._assign: Assign | None = None
-        self._reported: Report | None = None
-        self._held: asyncio.TimerHandle | None = None
-        self._history = HistoryState()
-        """As it was reported a second ago: an entry more must not cause a report."""
-        self._restoring: frozenset[str] = frozenset()
-        self._restores = 0
-        self._resumed = (0, 0)
-        """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
-        self.freshness = Freshness(config.cluster.silence_ms)
-        self._lease = False
-        self._gates: dict[str, str] = {}
+    config: Config
+    clock: HostClock
+    boot: str
+    """Identifies this run of hactld."""
+    nodewatch: NodeWatchClient
+    background: Background
+    records: Records
+    state_check: StateCheck
+    expected: ExpectedVolumes
+    gate: GateKeeper
+    volumes: Inventory
+    history: History
+    replica: HistoryReplica
+    members: MemberReports
+    updates: Updates
+    freshness: Freshness
+    fencer: Fencer
+    leader: Leader
+    changes: Changes
+    standby: bool = False
+    dirty: asyncio.Event = field(default_factory=asyncio.Event)
+    """Something changed, here or on another node: `react` is due."""
+    _assign: Assign | None = None
+    _reported: Report | None = None
+    _held: asyncio.TimerHandle | None = None
+    _history: HistoryState = field(default_factory=HistoryState)
+    """As it was reported a second ago: an entry more must not cause a report."""
+    _restoring: frozenset[str] = frozenset()
+    _restores: int = 0
+    _resumed: tuple[int, int] = (0, 0)
+    """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
+    _lease: bool = False
+    _gates: dict[str, str] = field(default_factory=dict)
 
     @property
     def view(self) -> View:
@@ -200,9 +100,6 @@ class Node:
 
     async def connect(self, socket: Path) -> None:
         """Raises NodeWatchUnreachable."""
-        self.nodewatch.on_view = self._on_view
-        self.nodewatch.on_message = self.messenger.take
-        self.nodewatch.on_witness = self.witness.on_order
         await self.nodewatch.connect(str(socket))
         if self.leads:
             # An earlier hactld of this host led the term. The clock is above all numbers that it used.
@@ -210,7 +107,7 @@ class Node:
 
     # -- what comes in ------------------------------------------------------------------------------------------
 
-    def _on_view(self, view: View) -> None:
+    def on_view(self, view: View) -> None:
         self.freshness.note(view, self.clock.now_ms())
         self.gate.note()
         if view.restore_token in (None, f"{self.boot}.{self._restores}"):
@@ -238,7 +135,7 @@ class Node:
         self.changes.seen(view)
         self.dirty.set()
 
-    def _handle(self, sender: str, received: Message) -> None:
+    def on_message(self, sender: str, received: Message) -> None:
         match message := self.updates.take(sender, received):
             case Report():
                 node = self.view.nodes.get(sender)
@@ -248,7 +145,7 @@ class Node:
             case Assign():
                 self._take_assign(sender, message)
             case Rescan():
-                self._rescan_here(message.removed)
+                self.rescan(message.removed)
             case messages.ChangeProposal() | messages.ChangeDetails() | messages.ChangeQuery():
                 self.changes.take(sender, message, self.view)
             case TakeoverFinished() | HistoryQuery():
@@ -276,12 +173,7 @@ class Node:
         if assigned.node or not other:
             runtime.assigned(assigned, assigned.node == self.config.me)
 
-    def _configured(self, config: Config) -> None:
-        """The configuration changed by a node or a key: no served volume depends on that."""
-        self.fencer.config = config.cluster.fencing
-        self.config = self.volumes.node.config = self.witness.config = config
-
-    def _found(self, name: str, runtime: VolumeRuntime) -> None:
+    def on_volume_found(self, name: str, runtime: VolumeRuntime) -> None:
         """A volume is new on this node, or has a new name."""
         runtime.feed(LeaseChanged(held=self._lease))
         if self._assign is not None and self._assign.term >= self.view.term:
@@ -343,7 +235,7 @@ class Node:
                 # A node that only votes reports nothing, and has nothing to release.
                 node = self.view.nodes.get(name)
                 if node is not None and node.revoked and node.state == "alive":
-                    self._restore(name)
+                    self.restore(name)
         self.changes.tend(self.view)
         if self.expected.unseen(self.volumes.seen):
             for gone in outdated(self.expected.uuids, self.facts()):
@@ -365,14 +257,14 @@ class Node:
             unseen=self.expected.unseen(self.volumes.seen),
         )
 
-    def _restore(self, name: str) -> None:
+    def restore(self, name: str) -> None:
         self._restoring |= {name}
         self._restores += 1
         self.nodewatch.restore(name, f"{self.boot}.{self._restores}")
 
-    def _send_assign(self, assign: Assign) -> None:
+    def send_assign(self, assign: Assign) -> None:
         self.updates.publish(assign)
-        self._handle(self.config.me, assign)
+        self.on_message(self.config.me, assign)
 
     # -- what is known ------------------------------------------------------------------------------------------
 
@@ -400,7 +292,7 @@ class Node:
         assign = self._assign
         return assign.volumes if assign is not None and self.view.leader and assign.term == self.view.term else {}
 
-    def _all_read_labels(self, format: int) -> bool | None:
+    def all_read_labels(self, format: int) -> bool | None:
         return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)
 
     async def veto_reason(self, volume: str, step: VolumeStep) -> str:
@@ -422,65 +314,13 @@ class Node:
 
     # -- commands -----------------------------------------------------------------------------------------------
 
-    async def command(self, verb: str, args: dict[str, str]) -> dict[str, Any]:
-        """Have the leader carry out a command, whichever node leads. Raises RequestRefused, or HaError without one."""
-        leader = self.view.leader
-        if not leader:
-            raise HaError("there is no leader now, so nothing can be changed; see `hactl status`")
-        request = LeaderRequest(ident=uuid.uuid4().hex, verb=verb, args=args)
-        return await self.messenger.request(leader, request, COMMAND_S)
-
-    async def _serve(self, request: NodeRequest) -> dict[str, Any]:
-        """What another node wants done here."""
-        match request:
-            case LeaderRequest():
-                return self._carry_out(request.verb, request.args)
-            case VolumeChange():
-                return dict(encode(await admin.change(self.volumes.served(request.volume), request.request())) or {})
-            case SnapshotRequest():
-                return dict(encode(await admin.snapshot(self.volumes.served(request.volume), request)) or {})
-            case ClientsRequest():
-                return dict(encode(await self.clients.carry_out(self.volumes.served(request.volume), request)))
-            case messages.AddressProbe():
-                return await self.errands.probe_address(request.address)
-            case messages.RecordStop():
-                return await self.errands.record_stop(request.volume, request.force)
-            case _:
-                return await self.preflights.carry_out(request)
-
-    def _carry_out(self, verb: str, args: dict[str, str]) -> dict[str, Any]:
-        if not self.leads:
-            raise RequestRefused(f"{self.config.me} does not lead the cluster any more; try again")
-        if verb == "explain":
-            return self.explain(args)
-        if verb in VERBS:
-            return self.changes.request(verb, args, self.view, self.facts())
-        return self.leader.request(verb, args, self.facts())
-
-    def explain(self, args: dict[str, str]) -> dict[str, Any]:
-        facts = self.facts()
-        plan = self.leader.plan or placement.begin(facts.term, facts, self.leader.kept_out)
-        return dict(encode(explain(Explain.from_args(args), plan, facts, self.view, self.config.cluster)))
-
     def stand_by(self, wanted: bool) -> None:
-        """Have the leader move this node's volumes away and assign none to it, until `wanted` is false again or hactld
-        restarts."""
+        """The leader moves the volumes of a node on standby away, and assigns none to it."""
         self.standby = wanted
         _log.info("standby %s", "wanted: volumes are moved away" if wanted else "ended")
         self.dirty.set()
 
     def rescan(self, removed: str) -> None:
-        """Scan the disks of all nodes."""
-        self._rescan_here(removed)
-        self.messenger.send("*", Rescan(removed=removed))
-
-    def _rescan_here(self, removed: str) -> None:
+        """Reads the labels again. `removed` is the UUID of a volume that no longer exists, or ""."""
         self.expected.forget(removed)
         self.volumes.rescan(removed)
-
-    async def close(self) -> None:
-        self.nodewatch.close()  # first: what follows may take time, and node watch waits for the next hactld
-        await self.preflights.close()
-        self.fencer.close()
-        self.volumes.close()
-        self.witness.close()

@@ -9,9 +9,7 @@ from dataclasses import replace
 
 from hactl.protocol.codec import encode
 from hactl.protocol.nodes import NodeDetail
-from hactl.protocol.status import (
-    ClusterStatus,
-)
+from hactl.protocol.status import ClusterStatus
 
 
 def of_status(status: ClusterStatus) -> ClusterStatus:

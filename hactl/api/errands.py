@@ -10,11 +10,10 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from fs.address._probe import host_addresses, who_has
 from hactl.errors import HaError
-from hactl.protocol.volumes import RECORD_STOP_S
+from hactl.protocol.volumes import RECORD_STOP_S, NodeNetworks
 
 HACTL = (sys.executable, "-P", "-m", "hactl.cli.main")
 
@@ -27,11 +26,11 @@ class Errands:
     hactl: Sequence[str] = HACTL
     _probing: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "address-probe"))
 
-    async def probe_address(self, address: str) -> dict[str, Any]:
-        """This node's `settings.NodeNetworks` for a floating IP that an administrator wants to use."""
+    async def probe_address(self, address: str) -> NodeNetworks:
+        """Returns what this node knows of a floating IP that an administrator wants to use."""
         return await asyncio.get_running_loop().run_in_executor(self._probing, _probe, address)
 
-    async def record_stop(self, volume: str, force: bool) -> dict[str, Any]:
+    async def record_stop(self, volume: str, force: bool) -> None:
         """Write "stopped" to the label of a volume that no node holds. A process of its own does that, because a disk
         may block it indefinitely, and it must not act after the command has given up."""
         words = ["volume", "record-stop", "--config", str(self.config), *["--force"] * force, "--", volume]
@@ -44,10 +43,9 @@ class Errands:
         if process.returncode:
             last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
             raise HaError(last_line.removeprefix("hactl: ") or f"hactl ended with status {process.returncode}")
-        return {}
 
 
-def _probe(address: str) -> dict[str, Any]:
+def _probe(address: str) -> NodeNetworks:
     try:
         wanted = ipaddress.ip_interface(address)
     except ValueError as error:
@@ -60,4 +58,4 @@ def _probe(address: str) -> dict[str, Any]:
             answered_by, probed = answered_by or who_has(wanted.ip, link), True
         except OSError:
             continue  # The interface is down. The command reports it if no node could probe.
-    return {"addresses": [str(each) for _, each in own], "probed": probed, "answered_by": answered_by}
+    return NodeNetworks(addresses=tuple(str(each) for _, each in own), probed=probed, answered_by=answered_by)

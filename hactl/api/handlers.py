@@ -1,87 +1,69 @@
-"""What the local API can do: each verb of `hactl` that needs hactld, as one short method."""
+"""The handler of each request on the local socket. `routing.py` has those that another node may have to answer."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import os
-import uuid
 from collections.abc import AsyncIterator
-from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
-from typing import Any
 
 from fencing.errors import FencingError
 from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
 from hactl.api import aliases
+from hactl.api.metrics import TakeoverCounts
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
 from hactl.api.recent_log import RecentLog
-from hactl.api.server import Api, Args, Verb
+from hactl.api.routing import FOR_LEADER, Router
+from hactl.api.server import Streams, Verb, Verbs
 from hactl.api.status import cluster_status
 from hactl.api.stopping import stop_state
 from hactl.cluster import placement
 from hactl.cluster.history.events import subscribe
 from hactl.cluster.history.store import COMMAND, TAKEOVER
-from hactl.cluster.messages import (
-    AddressProbe,
-    ClientsRequest,
-    PreflightRequest,
-    RecordStop,
-    SnapshotRequest,
-    VolumeChange,
-)
+from hactl.cluster.messages import Rescan
+from hactl.cluster.witness import Witness
 from hactl.config import changes
-from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
-from hactl.protocol.codec import encode
-from hactl.protocol.nodes import NodeDetail
-from hactl.protocol.status import (
-    ClusterStatus,
+from hactl.protocol.codec import RootRequest, convert
+from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
+from hactl.protocol.metrics import GetMetrics, NodeMetrics
+from hactl.protocol.nodes import DrainNode, ForceWitness, GetNodes, NodeDetail, ResumeNode, RunTrial, StartWithout
+from hactl.protocol.placement import Explain
+from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
+from hactl.protocol.volumes import (
+    EvictClient,
+    GetClients,
+    GetKeys,
+    GetStopState,
+    KeyRow,
+    ManageSnapshots,
+    ProbeAddress,
+    RescanDisks,
+    SetVolume,
+    StopState,
+    VolumeClient,
+    WriteStop,
 )
-from hactl.protocol.volumes import RECORD_STOP_S, KeyRow
+from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.keys import key_rows
-from hactl.storage_checks.relay import FACTS_S, HOST_FACTS
 from hactl.volume.health.expected import unreported
 from hactl.volume.local import LocalVolume
-from nodewatch.decode import structure
 
-FOR_LEADER = ("move", "start", "stop", "fence", "unfence", *changes.VERBS)
-"""Verbs that the leader carries out, whichever node is asked."""
-CHANGING = frozenset(
-    {
-        *FOR_LEADER,
-        "rescan",
-        "drain",
-        "resume",
-        "force-witness",
-        "start-without",
-        "trial",
-        "set-volume",
-        "record-stop",
-        "evict",
-        "snapshot",
-    }
-)
-"""Verbs for root only."""
-CHANGE_S = 15.0
-GROW_S = 600.0
-SNAPSHOT_S = 600.0
-"""Most of it for what clients wrote and is not on the disks yet."""
 KEYS_S = 5.0
 """How long the disks of one volume may take to show their keys."""
 WATCH_S = 1.0
-PROBE_S = 5.0
-"""A node that has not answered an address probe after this time is taken for one of an older release."""
+_NOT_IN_HISTORY = (RunTrial, ManageSnapshots, WriteStop)
 
 
-def command_text(verb: str, args: Args) -> str:
-    """As the history shows it: "move v1 n2". "" = not worth an entry. `after`: what the administrator gave, when it was
-    `hactl` itself that did it."""
-    if verb == "rescan" and "after" not in args:
+def command_text(request: RootRequest[object]) -> str:
+    """Returns the request as the history shows it, such as "move v1 n2", or "" if it is not worth an entry."""
+    args = request.to_args()
+    if isinstance(request, RescanDisks) and not request.after:
         return ""
     shown = {name: value for name, value in args.items() if name not in ("by", "after", "removed", "cause")}
     if "change" in shown:
@@ -89,57 +71,65 @@ def command_text(verb: str, args: Args) -> str:
     words = (
         value if name in ("volume", "node", "nodes") else f"{name}={value}" for name, value in shown.items() if value
     )
-    return " ".join([args.get("after", verb), *words])
+    return " ".join([args.get("after", request.VERB), *words])
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Handlers:
-    """The node as the API and the metrics show it."""
+    node: Node
+    router: Router
+    witness: Witness
+    exerciser: Exerciser | None
+    takeovers: TakeoverCounts
+    recent_log: RecentLog
 
-    def __init__(self, node: Node, recent_log: RecentLog | None = None) -> None:
-        self._node = node
-        self._recent_log = recent_log or RecentLog()
-
-    async def listen(self, path: Path) -> asyncio.AbstractServer:
-        """At `path`."""
-        verbs: dict[str, Verb] = {
-            "status": self.status,
-            "nodes": self.nodes,
-            "metrics": self.metrics,
-            "history": self.history,
-            "explain": self.explain,
-            "keys": self.keys,
-            "rescan": self.rescan,
-            "drain": partial(self.stand_by, True),
-            "resume": partial(self.stand_by, False),
-            "force-witness": self.force_witness,
-            "start-without": self.start_without,
-            "trial": self.trial,
-            "set-volume": self.set_volume,
-            "stop-state": self.stop_state,
-            "record-stop": self.record_stop,
-            "probe-address": self.probe_address,
-            "snapshot": self.snapshot,
-            "clients": self.clients,
-            "evict": self.evict,
-            **{verb: partial(self._node.command, verb) for verb in FOR_LEADER},
+    def verbs(self) -> Verbs:
+        verbs: Verbs = {
+            GetStatus: self.status,
+            GetNodes: self.nodes,
+            GetMetrics: self.metrics,
+            GetHistory: self.history,
+            GetKeys: self.keys,
+            GetStopState: self.stop_state,
+            RescanDisks: self.rescan,
+            DrainNode: self.stand_by,
+            ResumeNode: self.stand_by,
+            ForceWitness: self.force_witness,
+            StartWithout: self.start_without,
+            GetClients: self.clients,
+            EvictClient: self.clients,
+            **dict.fromkeys(FOR_LEADER.values(), self.router.ask_leader),
+            Explain: self.router.explain,
+            RunTrial: self.router.run_trial,
+            SetVolume: self.router.set_volume,
+            WriteStop: self.router.write_stop,
+            ProbeAddress: self.router.probe_address,
+            ManageSnapshots: self.router.manage_snapshots,
         }
-        verbs |= {verb: self._recorded(verb, verbs[verb]) for verb in CHANGING - {"trial", "snapshot", "record-stop"}}
-        return await Api(verbs, {"watch": self.watch, "events": self.events}, CHANGING).listen(path)
+        recorded = [kind for kind in verbs if issubclass(kind, RootRequest) and kind not in _NOT_IN_HISTORY]
+        return {**verbs, **{kind: partial(self._recorded, verbs[kind]) for kind in recorded}}
 
-    async def metrics(self, args: Args) -> dict[str, Any]:
-        """What `exporter.py` shows to scrapers, and where."""
-        node = self._node
-        return {
-            "listen": node.config.metrics_address,
-            "version": __version__,
-            "pids": {"hactld": os.getpid(), "hactl-nodewatch": node.nodewatch.pid()},
-            "status": self.state(),
-            "disks": {name: volume.condition() for name, volume in sorted(node.volumes.seen.items())},
-            "takeovers": node.takeovers.families(),
-        }
+    def streams(self) -> Streams:
+        return {WatchStatus: self.watch, GetEvents: self.events}
+
+    async def _recorded(self, handler: Verb, request: RootRequest[object]) -> object:
+        """Adds the command to the history, unless it was refused and so changed nothing."""
+        try:
+            reply = await handler(request)
+        except HaError as error:
+            if not isinstance(error, RequestRefused):
+                self._record(request, str(error))
+            raise
+        self._record(request, "")
+        return reply
+
+    def _record(self, request: RootRequest[object], outcome: str) -> None:
+        if command := command_text(request):
+            volume, by = request.to_args().get("volume", ""), f"{request.by} on {self.node.config.me}"
+            self.node.replica.record(COMMAND, {"command": command, "volume": volume, "by": by, "cause": outcome})
 
     def state(self) -> ClusterStatus:
-        node = self._node
+        node = self.node
         view, facts = node.view, node.facts()
         state = cluster_status(
             node.config,
@@ -153,13 +143,13 @@ class Handlers:
             catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
             missing=unreported(node.expected.uuids, facts),
         )
-        exercise = node.exerciser.show() if node.exerciser is not None else None
-        witness = node.witness.show(view.witness) if view.witness else None
+        exercise = self.exerciser.show() if self.exerciser is not None else None
+        witness = self.witness.show(view.witness) if view.witness else None
         return aliases.of_status(replace(state, exercise=exercise, witness=witness))
 
     def _problems(self) -> list[str]:
         """Those of this node and of the whole cluster; volumes and nodes have their own."""
-        node = self._node
+        node = self.node
         view = node.view
         unusable = sorted(node.volumes.unusable.items())
         return [
@@ -168,131 +158,71 @@ class Handlers:
             *changes.problems(view, node.config.cluster),
             *view.conflict,
             *node.background.problems(),
-            *(node.exerciser.problems() if node.exerciser is not None else []),
+            *(self.exerciser.problems() if self.exerciser is not None else []),
             *without_state(view),
             *([f"watchdog of {view.me}: {view.watchdog}"] if view.watchdog else []),
-            *node.witness.problems(view.witness),
+            *self.witness.problems(view.witness),
         ]
 
-    async def status(self, args: Args) -> ClusterStatus:
+    async def status(self, request: GetStatus) -> ClusterStatus:
         return self.state()
 
-    async def nodes(self, args: Args) -> list[NodeDetail]:
-        """Each node, and what its state is based on."""
-        view, state = self._node.view, self.state()
-        age_ms = self._node.view_age_ms()
-        nodes = [node_status(view, row, state.volumes, seen_ms_ago=age_ms) for row in state.nodes]
-        return [aliases.of_node(node) for node in nodes]
+    async def watch(self, request: WatchStatus) -> AsyncIterator[WatchedStatus]:
+        while True:
+            yield convert(WatchedStatus, self.state(), events=self.recent_log.last())
+            await self.recent_log.changed(WATCH_S)
 
-    async def history(self, args: Args) -> list[dict[str, Any]]:
-        """Takeovers, or entries of all kinds."""
-        kept = await self._node.history.read(kind="" if args.get("kind") == "all" else TAKEOVER)
-        return [each for each in kept if args.get("volume", "") in ("", each.get("volume"))]
+    async def nodes(self, request: GetNodes) -> list[NodeDetail]:
+        view, state, age_ms = self.node.view, self.state(), self.node.view_age_ms()
+        return [aliases.of_node(node_status(view, row, state.volumes, seen_ms_ago=age_ms)) for row in state.nodes]
 
-    def _recorded(self, verb: str, carry_out: Verb) -> Verb:
-        """It is in the history, unless it was refused: nothing changed then."""
+    async def metrics(self, request: GetMetrics) -> NodeMetrics:
+        return NodeMetrics(
+            listen=self.node.config.metrics_address,
+            version=__version__,
+            pids={"hactld": os.getpid(), "hactl-nodewatch": self.node.nodewatch.pid()},
+            status=self.state(),
+            disks={name: volume.condition() for name, volume in sorted(self.node.volumes.seen.items())},
+            takeovers=self.takeovers.families(),
+        )
 
-        async def recorded(args: Args) -> Any:
-            try:
-                result = await carry_out(args)
-            except HaError as failed:
-                if not isinstance(failed, RequestRefused):
-                    self._record(verb, args, str(failed))
-                raise
-            self._record(verb, args, "")
-            return result
+    async def history(self, request: GetHistory) -> list[HistoryEntry]:
+        entries = await self.node.history.read(kind="" if request.kind == "all" else TAKEOVER)
+        return [entry for entry in entries if request.volume in ("", entry.volume)]
 
-        return recorded
+    def events(self, request: GetEvents) -> AsyncIterator[ClusterEvent | None]:
+        return subscribe(self.node.history, request.after, request.follow)
 
-    def _record(self, verb: str, args: Args, outcome: str) -> None:
-        if command := command_text(verb, args):
-            by = f"{args['by']} on {self._node.config.me}"
-            entry = {"command": command, "volume": args.get("volume", ""), "by": by, "cause": outcome}
-            self._node.replica.record(COMMAND, entry)
-
-    async def explain(self, args: Args) -> dict[str, Any]:
-        """By the leader, which alone knows what was tried; without one, as far as this node knows."""
-        node = self._node
-        return await node.command("explain", args) if node.view.leader else node.explain(args)
-
-    async def keys(self, args: Args) -> list[KeyRow]:
-        """Every key registered on every volume's disks, each explained; those of the witness as last read."""
-        node, wanted = self._node, args.get("volume", "")
+    async def keys(self, request: GetKeys) -> list[KeyRow]:
+        """The keys of the quorum witness are shown as they were last read."""
+        config = self.node.config
         rows: list[KeyRow] = []
-        for name, each in sorted(node.volumes.seen.items()):
-            if wanted in ("", name):
-                for lun, state in await self._registrations(name, each):
-                    rows += key_rows(name, lun.port.device, lun.wwid, state, node.config, each.label.epoch)
-        for used in node.witness.luns if not wanted else ():
+        for name, volume in sorted(self.node.volumes.seen.items()):
+            if request.volume in ("", name):
+                for lun, state in await self._registrations(name, volume):
+                    rows += key_rows(name, lun.port.device, lun.wwid, state, config, volume.label.epoch)
+        for used in self.witness.luns if not request.volume else ():
             if used.state is not None:
                 epoch = used.standing.epoch if used.standing is not None else 0
-                rows += key_rows("(witness)", used.device, used.wwid, used.state, node.config, epoch)
+                rows += key_rows("(witness)", used.device, used.wwid, used.state, config, epoch)
         return rows
 
-    async def _registrations(self, volume: str, each: LocalVolume) -> list[tuple[Lun, ReservationState]]:
-        on_disk = each.runtime.executor.on_disk
+    async def _registrations(self, name: str, volume: LocalVolume) -> list[tuple[Lun, ReservationState]]:
+        on_disk = volume.runtime.executor.on_disk
         try:
             async with asyncio.timeout(KEYS_S):
-                return [(lun, await on_disk(lun.port.read)) for lun in await on_disk(each.storage.disk.luns)]
+                return [(lun, await on_disk(lun.port.read)) for lun in await on_disk(volume.storage.disk.luns)]
         except TimeoutError:
-            what = f"{each.storage.luns.describe()} did not answer within {KEYS_S:g} s; check its paths and its target"
-            raise HaError(f"volume {volume}: {what}") from None
-        except (FencingError, OSError) as wrong:
-            raise HaError(f"volume {volume}: {wrong}") from wrong
+            what = f"{volume.storage.luns.describe()} did not answer within {KEYS_S:g} s"
+            raise HaError(f"volume {name}: {what}; check its paths and its target") from None
+        except (FencingError, OSError) as error:
+            raise HaError(f"volume {name}: {error}") from error
 
-    async def stand_by(self, wanted: bool, args: Args) -> dict[str, str]:
-        self._node.stand_by(wanted)
-        return {}
-
-    async def force_witness(self, args: Args) -> dict[str, str]:
-        """Take the witness over, whichever node used it."""
-        view = self._node.view
-        if not view.witness:
-            raise RequestRefused("no witness is configured")
-        if view.quorum:
-            raise RequestRefused("this node has quorum already: there is nothing to force")
-        self._node.nodewatch.witness({"t": "force-witness"})
-        return {}
-
-    async def start_without(self, args: Args) -> dict[str, str]:
-        """The administrator says that the nodes for which this one waits without state are off."""
-        named = sorted(set(args.get("nodes", "").split(",")))
-        if refusal := refusal_to_start_without(self._node.view, named):
-            raise RequestRefused(refusal)
-        self._node.nodewatch.nodes_off(named)
-        return {}
-
-    async def trial(self, args: Args) -> dict[str, Any]:
-        """One action of a preflight on one node (`storage_checks/relay.py`); the action's own `args` are JSON."""
-        try:
-            request = PreflightRequest(
-                ident=uuid.uuid4().hex,
-                session=args["session"],
-                act=args["act"],
-                wwid=args["wwid"],
-                args=dict(json.loads(args["args"])),
-            )
-            node, timeout_s = args["node"], float(args["timeout_s"])
-        except (KeyError, ValueError, TypeError) as wrong:
-            raise HaError(f"trial: {wrong!r}: are hactl and hactld of the same version?") from wrong
-        if node not in self._node.config.numbers:
-            raise HaError(f"there is no node {node!r}")
-        return await self._node.messenger.request(node, request, timeout_s)
-
-    async def set_volume(self, args: Args) -> dict[str, Any]:
-        """Have the node that serves a volume change its label; the change itself is JSON."""
-        try:
-            change = structure(VolumeChange, {"ident": uuid.uuid4().hex, **json.loads(args["change"])})
-        except (KeyError, ValueError) as wrong:
-            raise HaError(f"set-volume: {wrong}: are hactl and hactld of the same version?") from wrong
-        within_s = GROW_S if change.grow or change.joins or change.cancel else CHANGE_S
-        return await self._node.messenger.request(args["node"], change, within_s)
-
-    async def stop_state(self, args: Args) -> dict[str, Any]:
-        """A `stopping.StopState`. Any node can answer, because all of them receive the leader's orders."""
-        node, volume = self._node, args.get("volume", "")
+    async def stop_state(self, request: GetStopState) -> StopState:
+        """Any node can answer, because all of them receive the leader's orders."""
+        node, volume = self.node, request.volume
         facts, plan = node.facts(), node.leader.plan
-        state = stop_state(
+        return stop_state(
             volume,
             facts,
             has_leader=bool(node.view.leader),
@@ -300,75 +230,27 @@ class Handlers:
             wanted=placement.wanted(plan, volume, facts) if plan is not None and facts.reports_of(volume) else None,
             fenced=node.fenced,
         )
-        return asdict(state)
 
-    async def record_stop(self, args: Args) -> dict[str, Any]:
-        """Have a node write the stop of a volume that no node holds to its label."""
-        if args.get("node") not in self._node.config.numbers:
-            raise HaError(f"there is no node {args.get('node')!r}")
-        request = RecordStop(ident=uuid.uuid4().hex, volume=args.get("volume", ""), force=bool(args.get("force")))
-        return await self._node.messenger.request(args["node"], request, RECORD_STOP_S + PROBE_S)
+    async def clients(self, request: GetClients | EvictClient) -> tuple[VolumeClient, ...]:
+        volume = next((volume for volume in self.state().volumes if volume.name == request.volume), None)
+        return await self.router.ask_for_clients(request, volume)
 
-    async def probe_address(self, args: Args) -> dict[str, dict[str, Any]]:
-        """The `settings.NodeNetworks` of every node for a floating IP."""
-        nodes = self._node.config.cluster.nodes
-        found = await asyncio.gather(*(self._networks(each.name, args.get("address", "")) for each in nodes))
-        return {
-            each.name: {**networks, "heartbeat_addresses": each.addresses}
-            for each, networks in zip(nodes, found, strict=True)
-        }
+    async def rescan(self, request: RescanDisks) -> None:
+        self.node.rescan(request.removed)
+        self.router.messenger.send("*", Rescan(removed=request.removed))
 
-    async def _networks(self, name: str, address: str) -> dict[str, Any]:
-        node, seen = self._node, self._node.view.nodes.get(name)
-        if seen is not None and seen.state == "alive" and name not in node.config.votes_only:
-            with suppress(HaError):
-                try:
-                    probe = AddressProbe(ident=uuid.uuid4().hex, address=address)
-                    return await node.messenger.request(name, probe, PROBE_S)
-                except NoAnswer:  # An older release cannot probe, but it lists its addresses for `hactl doctor`.
-                    request = PreflightRequest(ident=uuid.uuid4().hex, session="", act=HOST_FACTS, wwid="", args={})
-                    return {"addresses": (await node.messenger.request(name, request, FACTS_S))["networks"]}
-        return {"answered": False}
+    async def stand_by(self, request: DrainNode | ResumeNode) -> None:
+        self.node.stand_by(isinstance(request, DrainNode))
 
-    async def snapshot(self, args: Args) -> dict[str, Any]:
-        """Have the node that serves a volume do something with its snapshots."""
-        try:
-            words = {key: args[key] for key in ("volume", "verb", "name")}
-            wanted = SnapshotRequest(ident=uuid.uuid4().hex, keep=int(args["keep"]), **words)
-        except (KeyError, ValueError) as wrong:
-            raise HaError(f"snapshot: {wrong!r}: are hactl and hactld of the same version?") from wrong
-        return await self._node.messenger.request(args["node"], wanted, SNAPSHOT_S)
+    async def force_witness(self, request: ForceWitness) -> None:
+        if not self.node.view.witness:
+            raise RequestRefused("no witness is configured")
+        if self.node.view.quorum:
+            raise RequestRefused("this node has quorum already: there is nothing to force")
+        self.node.nodewatch.witness({"t": "force-witness"})
 
-    async def clients(self, args: Args) -> list[dict[str, Any]]:
-        """The NFS clients of a volume, by the node that serves it."""
-        return await self._clients(args["volume"])
-
-    async def evict(self, args: Args) -> list[dict[str, Any]]:
-        """One of them is dead, says an administrator. Returns the others."""
-        return await self._clients(args["volume"], evict=args["client"], silent_s=float(args["silent_s"]))
-
-    async def _clients(self, volume: str, **what: Any) -> list[dict[str, Any]]:
-        found = [each for each in self.state().volumes if each.name == volume]
-        if not found or found[0].nfs is None:
-            server = found[0].server if found else None
-            why = f"{server} is about to serve it, or has an older release" if server else "no node serves it now"
-            raise RequestRefused(f"volume {volume}: its clients are not known: {why}")
-        request = ClientsRequest(ident=uuid.uuid4().hex, volume=volume, **what)
-        answer = await self._node.messenger.request(found[0].server or "", request, CHANGE_S)
-        return [{"volume": volume, **row} for row in answer["clients"]]
-
-    async def rescan(self, args: Args) -> dict[str, str]:
-        self._node.rescan(args.get("removed", ""))
-        return {}
-
-    async def watch(self, args: Args) -> AsyncIterator[dict[str, Any]]:
-        """The status, again with every new line of the journal and at least once a second."""
-        while True:
-            state = encode(self.state())
-            state["events"] = [asdict(line) for line in self._recent_log.last()]
-            yield state
-            await self._recent_log.changed(WATCH_S)
-
-    async def events(self, args: Args) -> AsyncIterator[dict[str, Any] | None]:
-        async for event in subscribe(self._node.history, args.get("after", ""), args.get("follow") == "yes"):
-            yield None if event is None else asdict(event)
+    async def start_without(self, request: StartWithout) -> None:
+        named = sorted(set(request.nodes))
+        if refusal := refusal_to_start_without(self.node.view, named):
+            raise RequestRefused(refusal)
+        self.node.nodewatch.nodes_off(named)

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import product
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from prometheus_client import Counter, Histogram, Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from hactl.cluster.messages import HANDED_OVER
-from hactl.protocol.metrics import DiskCondition, NodeMetrics, PlainMetric
-from hactl.protocol.status import (
-    ClusterStatus,
-    MemberStatus,
-    NfsStatus,
-    VolumeStatus,
-)
+from hactl.protocol.history import HistoryEntry
+from hactl.protocol.metrics import NodeMetrics, PlainMetric, VolumeCondition
+from hactl.protocol.status import ClusterStatus, MemberStatus, NfsStatus, VolumeStatus
 
 T = TypeVar("T")
 BUCKETS_S = (0.1, 0.25, 0.5, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 120.0)
@@ -129,7 +125,7 @@ def _clients(counts: Mapping[str, NfsStatus]) -> Iterator[Metric]:
     yield each("hactl_volume_grace_left_seconds", text, lambda nfs: nfs.grace_left_s)
 
 
-def _disks(disks: Mapping[str, DiskCondition], me: str) -> Iterator[Metric]:
+def _disks(disks: Mapping[str, VolumeCondition], me: str) -> Iterator[Metric]:
     """Of the volumes that this node sees: `volume/storage/redundancy.py`."""
 
     def counted(name: str, text: str, counts: dict[str, tuple[int, int]]) -> Metric:
@@ -171,15 +167,10 @@ class TakeoverCounts:
             registry=None,
         )
 
-    def add(self, entry: Mapping[str, Any]) -> None:
-        """Counts an entry of the history, unless it is no takeover in a form that this release knows."""
-        try:
-            took_s = [(step["name"], (step["end_unix_ms"] - step["start_unix_ms"]) / 1000) for step in entry["steps"]]
-            self._ended.labels(entry["volume"], cause_of(entry), entry["verdict"]).inc()
-        except (KeyError, TypeError, AttributeError):
-            return
-        for name, seconds in took_s:
-            self._steps.labels(entry["volume"], name).observe(max(seconds, 0.0))
+    def add(self, takeover: HistoryEntry) -> None:
+        self._ended.labels(takeover.volume, cause_of(takeover), takeover.verdict).inc()
+        for step in takeover.steps:
+            self._steps.labels(takeover.volume, step.name).observe(max(step.end_unix_ms - step.start_unix_ms, 0) / 1000)
 
     def families(self) -> tuple[PlainMetric, PlainMetric]:
         (ended,), (steps,) = self._ended.collect(), self._steps.collect()
@@ -195,14 +186,14 @@ def _plain(metric: Metric, name: str) -> PlainMetric:
     return name, metric.type, metric.documentation, samples
 
 
-def cause_of(takeover: Mapping[str, Any]) -> str:
+def cause_of(takeover: HistoryEntry) -> str:
     """Why another node was to take the volume. "start": it had no server, or was stopped; "move": an administrator or
     an exercise wanted it elsewhere."""
-    if not takeover["from"] or takeover["cause"] == "started by an administrator":
+    if not takeover.from_ or takeover.cause == "started by an administrator":
         return "start"
-    if takeover["cause"].startswith(f"{takeover['from']} {HANDED_OVER}"):
+    if takeover.cause.startswith(f"{takeover.from_} {HANDED_OVER}"):
         return "failure"
-    return "move" if any(step["name"] == "leave" for step in takeover["steps"]) else "failure"
+    return "move" if any(step.name == "leave" for step in takeover.steps) else "failure"
 
 
 def _takeovers(plain: PlainMetric, volumes: Iterable[str]) -> Metric:

@@ -10,10 +10,7 @@ from collections.abc import Sequence
 
 from hactl.protocol.codec import convert
 from hactl.protocol.nodes import LinkDetail, NodeDetail, RevocationDetail, WitnessUse
-from hactl.protocol.status import (
-    MemberStatus,
-    VolumeStatus,
-)
+from hactl.protocol.status import MemberStatus, VolumeStatus
 from nodewatch.ipc.view import NodeView, View
 
 

@@ -7,16 +7,10 @@ import contextlib
 import itertools
 import logging
 from collections import deque
-from dataclasses import dataclass
+
+from hactl.protocol.status import LogLine
 
 KEPT = 12
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogLine:
-    number: int
-    unix_ms: int
-    text: str
 
 
 class RecentLog(logging.Handler):

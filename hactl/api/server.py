@@ -3,6 +3,7 @@
 A request is `{"verb": NAME, "args": {…}}`. An answer is `{"ok": true, "result": …}` or `{"ok": false, "error":
 TEXT, "kind": NAME}`; a verb that streams (`watch`, `events`) sends answers until the client closes the connection.
 Everybody with access to the socket may read, and only root may change anything: the kernel says who asks.
+`hactl/protocol/` defines the verbs.
 """
 
 from __future__ import annotations
@@ -13,20 +14,21 @@ import os
 import select
 import socket
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from hactl.errors import HaError
-from hactl.protocol.codec import encode
+from hactl.protocol.codec import SAME_VERSION, DaemonRequest, RootRequest, encode
 from nodewatch.decode import structure
 from nodewatch.ipc._server import peer_uid
 
-Args = dict[str, str]
-Verb = Callable[[Args], Awaitable[Any]]
-Stream = Callable[[Args], AsyncIterator[Any]]
+Verb = Callable[[Any], Awaitable[object]]
+Verbs = Mapping[type[DaemonRequest[object]], Verb]
+"""The handler of each type of request. It takes a request of that type and returns its reply."""
+Streams = Mapping[type[DaemonRequest[object]], Callable[[Any], AsyncIterator[object]]]
 """A stream that has nothing to send yields None now and then. It ends there if its client has left."""
 REQUEST_BYTES_MAX = 65536
 REQUEST_S = 10.0
@@ -38,7 +40,7 @@ CONNECTIONS_MAX = 64
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApiRequest:
     verb: str
-    args: Args = field(default_factory=dict)
+    args: dict[str, str] = field(default_factory=dict)
 
     @classmethod
     def parse(cls, line: bytes) -> ApiRequest:
@@ -69,12 +71,12 @@ class Places:
 
 
 class Api:
-    """Serves the verbs it is given. `changing` names those for root only. They also get `by`: who asks."""
+    """Serves the requests for which it has a handler. A `RootRequest` is only for root, and gets the user in `by`."""
 
-    def __init__(self, verbs: dict[str, Verb], streams: dict[str, Stream], changing: frozenset[str]) -> None:
+    def __init__(self, verbs: Verbs, streams: Streams) -> None:
         self._verbs = verbs
         self._streams = streams
-        self._changing = changing
+        self._kinds = {kind.VERB: kind for kind in (*verbs, *streams)}
         self._silent = Places(CONNECTIONS_MAX)
         """Connections without a request yet."""
         self._busy = 0
@@ -103,34 +105,37 @@ class Api:
         finally:
             writer.close()
 
-    async def _answers(self, line: bytes, client: Any) -> AsyncIterator[Any]:
+    async def _answers(self, line: bytes, client: socket.socket) -> AsyncIterator[object]:
         if self._busy > CONNECTIONS_MAX:
             raise HaError(f"hactld answers {CONNECTIONS_MAX} other clients (`hactl watch`?): end some of them")
-        request = ApiRequest.parse(line)
-        if request.verb in self._changing:
+        envelope = ApiRequest.parse(line)
+        kind = self._kinds.get(envelope.verb)
+        if kind is None:
+            raise HaError(f"this hactld has no verb {envelope.verb!r}: {SAME_VERSION}")
+        if issubclass(kind, RootRequest):
             if (uid := peer_uid(client)) != 0:
-                raise HaError(f"{request.verb} changes the cluster and needs root (you are uid {uid})")
-            request.args["by"] = given_by(client)
-        if request.verb in self._streams:
-            async for item in self._streams[request.verb](request.args):
-                if item is not None:
-                    yield item
-                elif _hung_up(client):
-                    return
-        elif request.verb in self._verbs:
-            yield await self._verbs[request.verb](request.args)
-        else:
-            raise HaError(f"this hactld has no verb {request.verb!r}: are hactl and hactld of the same version?")
+                raise HaError(f"{kind.VERB} changes the cluster and needs root (you are uid {uid})")
+            envelope.args["by"] = given_by(client)
+        request = kind.from_args(envelope.args)
+        if kind in self._verbs:
+            reply = await self._verbs[kind](request)
+            yield {} if reply is None else reply
+            return
+        async for item in self._streams[kind](request):
+            if item is not None:
+                yield item
+            elif _hung_up(client):
+                return
 
 
-def _hung_up(client: Any) -> bool:
+def _hung_up(client: socket.socket) -> bool:
     """A client that has closed only its sending side is still reading."""
     poll = select.poll()
     poll.register(client, select.POLLHUP)
     return bool(poll.poll(0))
 
 
-def given_by(client: Any) -> str:
+def given_by(client: socket.socket) -> str:
     """Who gives a command as root, for the history: the user before sudo, if there was one."""
     (pid,) = struct.unpack("i", client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 4))
     try:
@@ -141,6 +146,6 @@ def given_by(client: Any) -> str:
     return known.get("SUDO_USER") or ("a systemd unit" if "INVOCATION_ID" in known else "root")
 
 
-async def _send(writer: asyncio.StreamWriter, answer: dict[str, Any]) -> None:
+async def _send(writer: asyncio.StreamWriter, answer: Mapping[str, object]) -> None:
     writer.write(json.dumps(answer).encode() + b"\n")
     await writer.drain()

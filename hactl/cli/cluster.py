@@ -19,10 +19,7 @@ from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory, HistoryEntry
 from hactl.protocol.placement import FenceNode, UnfenceNode
-from hactl.protocol.status import (
-    GetStatus,
-    VolumeStatus,
-)
+from hactl.protocol.status import GetStatus, VolumeStatus
 from nodewatch.config.cluster import COROSYNC, ClusterConfig
 from nodewatch.config.options import LEVELS, POWER
 from nodewatch.config.timing import TimingRow

@@ -13,9 +13,7 @@ from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, json_option
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
-from hactl.protocol.status import (
-    GetStatus,
-)
+from hactl.protocol.status import GetStatus
 from hactl.protocol.volumes import EvictClient, GetClients, VolumeClient
 
 ROUNDED_S = 3.0

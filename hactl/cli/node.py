@@ -25,12 +25,7 @@ from hactl.protocol.nodes import (
     RotateKey,
     StartWithout,
 )
-from hactl.protocol.status import (
-    ClusterStatus,
-    ConfigProgress,
-    GetStatus,
-    VolumeStatus,
-)
+from hactl.protocol.status import ClusterStatus, ConfigProgress, GetStatus, VolumeStatus
 
 OTHERS_S = 2.0
 """A drain is refused when no other node becomes ready within this time."""

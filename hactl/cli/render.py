@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from hactl.protocol.history import ClusterEvent, HistoryEntry
     from hactl.protocol.nodes import NodeDetail
     from hactl.protocol.placement import Explanation, Succession
-    from hactl.protocol.status import ClusterStatus, MemberStatus, VolumeStatus, WatchedLine, WitnessStatus
+    from hactl.protocol.status import ClusterStatus, LogLine, MemberStatus, VolumeStatus, WitnessStatus
 
 
 
@@ -141,6 +141,6 @@ def without(found: Explanation, lost: Iterable[str]) -> str:
     return "\n  ".join(lines if found.after_loss else [*lines, "no volume would move"])
 
 
-def event(entry: ClusterEvent | WatchedLine) -> str:
+def event(entry: ClusterEvent | LogLine) -> str:
     when = datetime.fromtimestamp(entry.unix_ms / 1000)
     return f"{when:%H:%M:%S}.{entry.unix_ms % 1000:03d}  {entry.text}"

@@ -19,10 +19,7 @@ from hactl.protocol.client import call, stream
 from hactl.protocol.codec import encode
 from hactl.protocol.history import GetEvents, GetHistory, HistoryEntry, TimedStep
 from hactl.protocol.placement import Explain
-from hactl.protocol.status import (
-    GetStatus,
-    WatchStatus,
-)
+from hactl.protocol.status import GetStatus, WatchStatus
 
 SECONDS = {"m": 60, "h": 3600, "d": 86_400}
 

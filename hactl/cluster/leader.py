@@ -6,7 +6,7 @@ On a node that does not lead it only remembers which nodes an administrator keep
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from hactl.cluster import placement
@@ -16,6 +16,7 @@ from hactl.cluster.messages import Assign
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement import PlacementPlan
 from hactl.errors import RequestRefused
+from hactl.protocol.placement import FenceNode, MoveVolume, PlacementReply, PlacementRequest, StartVolume, UnfenceNode
 
 _log = logging.getLogger(__name__)
 
@@ -64,47 +65,44 @@ class Leader:
             self._sent = assign
             self.send(assign)
 
-    def request(self, verb: str, args: dict[str, str], facts: ClusterFacts) -> dict[str, str]:
+    def request(self, request: PlacementRequest, facts: ClusterFacts) -> PlacementReply:
         """Carry out an administrator's command. Raises RequestRefused, and has changed nothing then."""
         if self.plan is None:
             raise RequestRefused("this node has just become the leader and has no overview yet; try again")
-        if verb == "fence" and args.get("node") == facts.me:
+        if isinstance(request, FenceNode) and request.node == facts.me:
             what = f"{facts.me} leads the cluster and cannot fence itself"
             raise RequestRefused(f"{what}: run `systemctl stop hactl-nodewatch` there, or cut its power")
         self.decide(facts)  # they may be newer than the last decision
-        plan = apply(self.plan, verb, args, facts)
-        if verb == "fence":
-            self.fencer.fence(args["node"], args.get("level", ""))
-        elif verb == "unfence":
-            self.fencer.unfence(args["node"], power_on=args.get("level") == Level.POWER)
+        plan, volume = apply(self.plan, request, facts), ""
+        match request:
+            case FenceNode():
+                self.fencer.fence(request.node, request.level)
+            case UnfenceNode():
+                self.fencer.unfence(request.node, power_on=request.level == Level.POWER)
+            case _:
+                volume = request.volume
         self.plan = plan
-        _log.info("leader: command %s %s", verb, args)
+        _log.info("leader: command %s %s", request.VERB, request.to_args())
         self.decide(facts, repeat=True)
-        return {"target": self.plan.prefer.get(args.get("volume", ""), "")}
+        return PlacementReply(target=self.plan.prefer.get(volume, ""))
 
 
-def apply(plan: PlacementPlan, verb: str, args: Mapping[str, str], facts: ClusterFacts) -> PlacementPlan:
+def apply(plan: PlacementPlan, request: PlacementRequest, facts: ClusterFacts) -> PlacementPlan:
     """The plan after an administrator's command. Raises RequestRefused."""
-    volume, node = args.get("volume", ""), args.get("node", "")
-    if verb in ("move", "start", "stop") and volume not in facts.volumes():
+    if isinstance(request, FenceNode | UnfenceNode):
+        node = request.node
+        if node not in facts.nodes:
+            raise RequestRefused(f"no node {node!r} in the configuration; there are {', '.join(sorted(facts.nodes))}")
+        kept_out = plan.kept_out | {node} if isinstance(request, FenceNode) else plan.kept_out - {node}
+        return replace(plan, kept_out=kept_out)
+    volume = request.volume
+    if volume not in facts.volumes():
         raise RequestRefused(f"no node knows a volume {volume!r}; see `hactl volume list`")
-    if verb in ("fence", "unfence") and node not in facts.nodes:
-        raise RequestRefused(f"no node {node!r} in the configuration; there are {', '.join(sorted(facts.nodes))}")
-    match verb:
-        case "move":
-            by = f" by {args['by']}" if "by" in args else ""
-            return _move(plan, volume, node, args.get("cause", "planned move") + by, facts)
-        case "start" | "stop":
-            wanted = "started" if verb == "start" else "stopped"
-            return replace(
-                plan, wanted={**plan.wanted, facts.latest(volume).uuid: wanted}, tried={**plan.tried, volume: {}}
-            )
-        case "fence":
-            return replace(plan, kept_out=plan.kept_out | {node})
-        case "unfence":
-            return replace(plan, kept_out=plan.kept_out - {node})
-        case _:
-            raise RequestRefused(f"the leader has no command {verb!r}: do all nodes run the same version?")
+    if isinstance(request, MoveVolume):
+        by = f" by {request.by}" if request.by else ""
+        return _move(plan, volume, request.node, request.cause + by, facts)
+    wanted = "started" if isinstance(request, StartVolume) else "stopped"
+    return replace(plan, wanted={**plan.wanted, facts.latest(volume).uuid: wanted}, tried={**plan.tried, volume: {}})
 
 
 def _move(plan: PlacementPlan, volume: str, target: str, cause: str, facts: ClusterFacts) -> PlacementPlan:

@@ -13,6 +13,7 @@ from hactl.cluster import fragments, messages
 from hactl.cluster.fragments import Reassembly
 from hactl.cluster.messages import Message, MessageError, NodeReply, NodeRequest
 from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.protocol.codec import encode
 from nodewatch.ipc._client import NodeWatchClient
 
 _log = logging.getLogger(__name__)
@@ -30,7 +31,7 @@ class Messenger:
     nodewatch: NodeWatchClient
     receive: Callable[[str, Message], None]
     """Gets what is neither request nor reply."""
-    carry_out: Callable[[NodeRequest], Awaitable[dict[str, Any]]]
+    carry_out: Callable[[NodeRequest], Awaitable[object]]
     """Called once for each request. Returns its result, or raises HaError or OSError."""
     background: Background
     _sent: int = 0
@@ -53,7 +54,7 @@ class Messenger:
         for part in parts:
             self.nodewatch.send(to, part)
 
-    def take(self, sender: str, body: Any) -> None:
+    def take(self, sender: str, body: object) -> None:
         """What node watch received."""
         try:
             whole = self._reassembly.take(sender, body)
@@ -73,7 +74,7 @@ class Messenger:
             self.receive(sender, message)
 
     async def request(self, node: str, request: NodeRequest, timeout_s: float) -> dict[str, Any]:
-        """Have a node carry it out. Raises RequestRefused with its reason, or NoAnswer."""
+        """Returns the JSON of the node's result. Raises RequestRefused with the node's reason, or NoAnswer."""
         waiting: asyncio.Future[NodeReply] = asyncio.get_running_loop().create_future()
         self._waiting[request.ident] = waiting
         try:
@@ -104,7 +105,7 @@ class Messenger:
                 del self._replies[ident]
             self._replies[request.ident] = None
             try:
-                reply = NodeReply(ident=request.ident, error="", result=await self.carry_out(request))
+                reply = NodeReply(ident=request.ident, error="", result=encode(await self.carry_out(request)) or {})
             except (HaError, OSError) as wrong:
                 reply = NodeReply(ident=request.ident, error=str(wrong) or repr(wrong), result={})
             self._replies[request.ident] = reply

@@ -24,10 +24,7 @@ from fencing.port import Lun
 from hactl.background import Background
 from hactl.config.settings import Config
 from hactl.protocol.codec import decode
-from hactl.protocol.status import (
-    WitnessLunStatus,
-    WitnessStatus,
-)
+from hactl.protocol.status import WitnessLunStatus, WitnessStatus
 from hactl.volume.record import Records
 from nodewatch._host import clock_ms
 

@@ -28,12 +28,8 @@ from hactl.cluster.messages import ChangeDetails, ChangeProposal, ChangeQuery, M
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config
 from hactl.errors import ConfigFileError, RequestRefused
-from hactl.protocol.nodes import (
-    AddNode,
-)
-from hactl.protocol.status import (
-    ConfigProgress,
-)
+from hactl.protocol.nodes import AddNode, ConfigChangeBegun, ConfigRequest, RemoveNode, RotateKey
+from hactl.protocol.status import ConfigProgress
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES, BadKeys, key_id, parse
 from nodewatch.config.quorum import majority
@@ -43,7 +39,6 @@ from nodewatch.ipc.view import ConfigView, View
 
 _log = logging.getLogger(__name__)
 
-VERBS = frozenset({"node-add", "node-remove", "key-rotate"})
 _CANNOT = (ChangeRefused, ConfigFileError, BadKeys, OSError)
 """Why a change cannot be made on this node."""
 
@@ -183,7 +178,7 @@ class Changes:
             # Two keys are in force: first encrypt with the newer one, then drop the older one.
             switch, drop = next_keys(cluster.keys)
             newer = key_id(self.files.keys()[-1])
-            self._propose(Change(**self._successor(), keys=drop if cluster.keys[0] == newer else switch))
+            self._propose(self._next_change(keys=drop if cluster.keys[0] == newer else switch))
 
     def _drive(self, view: View, accepted: Mapping[str, Any]) -> None:
         change = change_from(accepted["change"])
@@ -225,45 +220,44 @@ class Changes:
     def _propose(self, change: Change) -> None:
         self.watch.propose(change.to_plain(), self.files.next(change).digest().hex())
 
-    def _successor(self) -> dict[str, Any]:
+    def _next_change(self, *, remove: int = 0, keys: tuple[str, ...] = ()) -> Change:
         cluster = self.files.cluster
-        return {"version": cluster.version + 1, "previous": cluster.digest().hex()}
+        return Change(version=cluster.version + 1, previous=cluster.digest().hex(), remove=remove, keys=keys)
 
     # -- requests of an administrator ------------------------------------------------------------------------------
 
-    def request(self, verb: str, args: dict[str, str], view: View, facts: ClusterFacts) -> dict[str, str]:
+    def request(self, request: ConfigRequest, view: View, facts: ClusterFacts) -> ConfigChangeBegun:
         """Begin a change; this node leads. Raises RequestRefused."""
         if view.config.blocked or view.config.must_take is not None:
             why = view.config.blocked or "a change that an earlier leader began comes first"
             raise RequestRefused(f"the configuration cannot be changed now: {why}")
         if late := behind(view):
             raise RequestRefused(f"{', '.join(late)} does not have the last change yet; see `hactl node list`")
-        force = args.get("force") == "yes"
         try:
-            match verb:
-                case "node-add":
-                    change = self._addition(args, view, facts, force)
-                case "node-remove":
-                    change = self._removal(args.get("node", ""), view, facts, force)
-                case _:
+            match request:
+                case AddNode():
+                    change = self._addition(request, view, facts)
+                case RemoveNode():
+                    change = self._removal(request.node, view, facts, bool(request.force))
+                case RotateKey():
                     change = self._new_key(view)
             self._propose(change)
         except _CANNOT as wrong:
             raise RequestRefused(str(wrong)) from wrong
         what = describe(change, self.files.cluster)
         _log.info("leader: configuration version=%s proposed: %s", change.version, what)
-        return {"version": str(change.version), "what": what}
+        return ConfigChangeBegun(version=str(change.version), what=what)
 
-    def _addition(self, args: dict[str, str], view: View, facts: ClusterFacts, force: bool) -> Change:
+    def _addition(self, request: AddNode, view: View, facts: ClusterFacts) -> Change:
         cluster = self.files.cluster
-        change = addition(cluster, AddNode.from_args(args))
+        change = addition(cluster, request)
         after = change.applied(cluster)
         if after.non_voters and not cluster.non_voters:
             older = [name for name, node in facts.nodes.items() if node.report is None or not node.report.deltas]
             if older:
                 what = f"the new node would not vote, and {', '.join(older)} may have a release that knows no such node"
                 raise RequestRefused(f"{what}; see `hactl upgrade --check`")
-        if force:
+        if request.force:
             return change
         if change.add is not None and change.add.number in {known.remove for known in self.files.changes.values()}:
             what = f"number {change.add.number} was another node's"
@@ -291,14 +285,14 @@ class Changes:
             raise RequestRefused(f"{name} is unreachable, and may still serve for a moment; try again")
         cluster = self.files.cluster
         if name in cluster.non_voters:
-            return Change(**self._successor(), remove=self.files.config.numbers[name])
+            return self._next_change(remove=self.files.config.numbers[name])
         left = len(_alive(view) - cluster.non_voters - {name})
         count, votes = len(view.nodes) - len(cluster.non_voters) - 1, cluster.votes - 1
         if left < majority(votes):
             raise RequestRefused(f"of the other {count} nodes only {left} are reachable: the cluster would stop")
         if votes <= 2 and not force:
             raise RequestRefused(f"{count} nodes survive no failure; add a node first, or use --force")
-        return Change(**self._successor(), remove=self.files.config.numbers[name])
+        return self._next_change(remove=self.files.config.numbers[name])
 
     def _new_key(self, view: View) -> Change:
         if silent := view.nodes.keys() - _alive(view):
@@ -313,7 +307,7 @@ class Changes:
             raise RequestRefused("the key is being changed already")
         present, key = self.files.counting_keys()[0], secrets.token_bytes(KEY_BYTES)
         self.files.add_key(key)
-        return Change(**self._successor(), keys=(key_id(present), key_id(key)))
+        return self._next_change(keys=(key_id(present), key_id(key)))
 
 
 def addition(cluster: ClusterConfig, request: AddNode) -> Change:

@@ -9,11 +9,11 @@ A field whose JSON name is a keyword of Python ends with an underscore, as `from
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, fields, is_dataclass
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, ClassVar, Generic, Self, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, ClassVar, Generic, Self, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from hactl.errors import HaError
 
@@ -75,6 +75,8 @@ class RootRequest(DaemonRequest[R_co]):
 
 def encode(value: object) -> Any:
     """Returns the JSON form of a reply or of any part of it."""
+    if value is None or isinstance(value, str | int | float):
+        return value
     if hasattr(value, "_received"):
         return value._received
     if is_dataclass(value):
@@ -86,8 +88,7 @@ def encode(value: object) -> Any:
 
 def decode(kind: type[T], plain: object) -> T:
     """Ignores unknown fields. Raises TypeError or AttributeError if `plain` does not have the structure of `kind`."""
-    value: T = _decode(kind, plain)
-    return value
+    return cast(T, _decoder(cast(Hashable, kind))(plain))
 
 
 def convert(kind: type[T], source: object, **values: object) -> T:
@@ -96,19 +97,24 @@ def convert(kind: type[T], source: object, **values: object) -> T:
     return kind(**{name: getattr(source, name) for name in names}, **values)
 
 
-def _decode(kind: Any, plain: Any) -> Any:
-    if kind is NoneType or (plain is None and isinstance(kind, UnionType)):
-        return None
-    kind = _required(kind)
+@cache
+def _decoder(kind: Any) -> Callable[[Any], Any]:
+    """A type is inspected only once, because a history has thousands of steps."""
+    if isinstance(kind, UnionType):
+        present = _decoder(_required(kind))
+        return lambda plain: None if plain is None else present(plain)
     if isinstance(kind, type) and is_dataclass(kind):
-        keys = {name.removesuffix("_"): name for name in _hints(kind)}
-        known = ((keys[key], item) for key, item in plain.items() if key in keys)
-        return _remember(kind(**{name: _decode(_hints(kind)[name], item) for name, item in known}), plain)
-    if get_origin(kind) is tuple and get_args(kind)[-1] is ...:
-        return tuple(_decode(get_args(kind)[0], item) for item in plain)
+        known = {name.removesuffix("_"): (name, _decoder(hint)) for name, hint in _hints(kind).items()}.items()
+        return lambda plain: _remember(
+            kind(**{name: read(plain[key]) for key, (name, read) in known if key in plain}), plain
+        )
     if get_origin(kind) is Mapping:
-        return {key: _decode(get_args(kind)[1], item) for key, item in plain.items()}
-    return tuple(plain) if get_origin(kind) is tuple else plain
+        read_value = _decoder(get_args(kind)[1])
+        return lambda plain: {key: read_value(item) for key, item in plain.items()}
+    if get_origin(kind) is tuple:
+        read_item = _decoder(get_args(kind)[0] if get_args(kind)[-1] is ... else object)
+        return lambda plain: tuple(map(read_item, plain))
+    return (lambda plain: None) if kind is NoneType else (lambda plain: plain)
 
 
 def _required(kind: Any) -> Any:

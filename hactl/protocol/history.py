@@ -20,7 +20,7 @@ class TimedStep(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryEntry(Payload):
-    """The JSON of an entry has only the fields of its kind. A newer release may add kinds."""
+    """The JSON has only the fields of its kind. A newer release may add kinds, but a field keeps its type."""
 
     id: str
     kind: str

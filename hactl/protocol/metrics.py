@@ -14,7 +14,7 @@ PlainMetric = tuple[str, str, str, list[tuple[dict[str, str], float, str]]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DiskCondition(Payload):
+class VolumeCondition(Payload):
     paths: tuple[int, int]
     """How many paths work, and how many are lost."""
     usage: Usage | None
@@ -28,7 +28,7 @@ class NodeMetrics(Payload):
     version: str
     pids: Mapping[str, int]
     status: ClusterStatus
-    disks: Mapping[str, DiskCondition]
+    disks: Mapping[str, VolumeCondition]
     takeovers: tuple[PlainMetric, PlainMetric]
     """The counter of takeovers, and the histogram of their steps."""
 

@@ -180,7 +180,7 @@ class ClusterStatus(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WatchedLine(Payload):
+class LogLine(Payload):
     number: int
     unix_ms: int
     text: str
@@ -188,7 +188,7 @@ class WatchedLine(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchedStatus(ClusterStatus):
-    events: tuple[WatchedLine, ...]
+    events: tuple[LogLine, ...]
     """The last lines of hactld's log."""
 
 

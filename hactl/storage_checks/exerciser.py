@@ -19,10 +19,7 @@ from hactl.cluster.placement import PlacementPlan
 from hactl.errors import HaError, RequestRefused
 from hactl.file_thread import FileThread
 from hactl.protocol.codec import convert
-from hactl.protocol.status import (
-    ExerciseOutcome,
-    ExerciseStatus,
-)
+from hactl.protocol.status import ExerciseOutcome, ExerciseStatus
 from hactl.storage_checks import _reads, exercise
 from hactl.storage_checks.exercise import GOOD, ExerciseRecord, ExerciseResult, Swap
 from hactl.volume.timeline import HostClock
@@ -140,7 +137,7 @@ class Exerciser:
             self.waits = ""
         elif not self._unread(now):
             cause = f"{CAUSE} {now}"
-            swapped = [each["volume"] for each in takeovers if each["cause"] == cause]
+            swapped = [each.volume for each in takeovers if each.cause == cause]
             volume, why = exercise.next_swap(self.record, now, facts, plan, swapped)
             if why and why != self.waits:
                 _log.info("exercise: no swap begins: %s", why)

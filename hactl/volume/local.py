@@ -13,6 +13,7 @@ from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
+from hactl.protocol.metrics import VolumeCondition
 from hactl.volume import state_machine
 from hactl.volume.executor import repair_advice
 from hactl.volume.gate import GateKeeper
@@ -52,17 +53,6 @@ class NodeContext:
 
     def not_served(self, name: str) -> RequestRefused:
         return RequestRefused(f"{self.config.me} does not serve volume {name}; see `hactl status`")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeCondition:
-    """What the metrics show of a volume on this node."""
-
-    paths: tuple[int, int]
-    """How many paths work, and how many are lost."""
-    usage: Usage | None
-    """It is None unless this node serves the volume."""
-    repairs: dict[str, int]
 
 
 @dataclass(slots=True, kw_only=True)

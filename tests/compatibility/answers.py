@@ -10,7 +10,6 @@ from unittest.mock import patch
 from click.testing import CliRunner
 
 from hactl.api import exporter
-from hactl.api.handlers import Handlers
 from hactl.api.metrics import families
 from hactl.cli.main import main
 from hactl.monitor.probe import ProbedVolume, ProbeMetrics, Source
@@ -57,18 +56,16 @@ class SimulatedSocket:
     def run(self, ms):
         self.cluster.world.run_until(self.cluster.world.now + ms)
 
-    def verbs(self, daemon):
-        """Returns the requests with one reply, and those with a stream of replies."""
-        with patch("hactl.api.handlers.Api") as api:
-            api.return_value.listen = lambda path: asyncio.sleep(0)
-            self._wait(daemon, Handlers(daemon.node, daemon.recent_log).listen(None))
-        return api.call_args.args[:2]
+    def handlers(self):
+        """Returns the type and the handler of each request, by its verb."""
+        handlers = self.cluster.leader().daemon.handlers
+        return {kind.VERB: (kind, handler) for kind, handler in {**handlers.verbs(), **handlers.streams()}.items()}
 
     def ask(self, verb, **args):
-        daemon = self.cluster.leader().daemon
-        single, streams = self.verbs(daemon)
-        work = single[verb]({"by": "root", **args}) if verb in single else anext(streams[verb](args))
-        return json.loads(json.dumps(encode(self._wait(daemon, work))))
+        kind, handler = self.handlers()[verb]
+        work = handler(kind.from_args({"by": "root", **args}))
+        reply = self._wait(self.cluster.leader().daemon, work if asyncio.iscoroutine(work) else anext(work))
+        return json.loads(json.dumps(encode({} if reply is None else reply)))
 
     def _wait(self, daemon, work):
         tasks = []
@@ -138,7 +135,7 @@ def scenario(socket):
     yield from socket.everything()
     for line in ("start volume=v1", "rescan", "drain", "resume"):
         yield from socket.request(line)
-    yield from (f"request {verb}" for verbs in socket.verbs(cluster.leader().daemon) for verb in verbs)
+    yield from (f"request {verb}" for verb in socket.handlers())
     with tempfile.NamedTemporaryFile("w") as config:
         print(TEXT, file=config, flush=True)
         yield from socket.command("timing", "--config", config.name)

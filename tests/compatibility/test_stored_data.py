@@ -14,6 +14,7 @@ from fs.mount import record
 from fs.nfs import recorded
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
+from hactl.protocol.codec import encode
 from hactl.storage_checks.exercise import ExerciseRecord
 from hactl.storage_checks.results import PreflightResults
 from hactl.volume.record import Records
@@ -74,7 +75,7 @@ def test_a_history_keeps_every_entry(file, tmp_path):
     history = History(tmp_path / "cluster-history.jsonl", PromptFiles(), tmp_path / "history.jsonl")
     read = asyncio.run(history.read(kind=""))
     written = [json.loads(line) for line in file.read_text().splitlines()]
-    assert written and all(any(entry.items() <= each.items() for each in read) for entry in written)
+    assert written and all(any(entry.items() <= each.items() for each in encode(read)) for entry in written)
 
 
 def test_the_other_state_files_of_the_first_release_open():

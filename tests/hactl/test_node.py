@@ -1,7 +1,6 @@
 """What a node does with an assignment, and what keeps it from writing a volume."""
 
 import asyncio
-import time
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -9,12 +8,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from hactl.cluster.messages import Assign, Assignment, OrderNumber
-from hactl.config.settings import Config, Paths
-from hactl.node import Node
 from hactl.volume.state_machine import VolumeStep
-from hactl.volume.timeline import HostClock
 from nodewatch.config.parser import parse_config
-from tests.hactl.api.examples import VIEW
+from tests.hactl.api.examples import VIEW, unstarted_hactld
 from tests.hactl.config.examples import TEXT
 
 
@@ -25,10 +21,7 @@ def taker(tmp_path):
     def make(risk="", distrust=()):
         cluster = parse_config(TEXT)
         cluster = replace(cluster, fencing=replace(cluster.fencing, distrust=distrust))
-        paths = Paths(config=tmp_path / "hactl.toml", stable=tmp_path, boot=tmp_path)
-        clock = HostClock(monotonic_s=time.monotonic, unix_ms=time.time, pause_s=time.sleep)
-        node = Node(Config(cluster=cluster, me="n1", number=1), paths, clock)
-        node.nodewatch.view = VIEW
+        node = unstarted_hactld(tmp_path, cluster).node
         node.gate = Mock(leased=AsyncMock(return_value=False))
         label = SimpleNamespace(risk=risk, volume_uuid="u")
         node.volumes.seen["v1"] = SimpleNamespace(label=label, runtime=Mock(machine=SimpleNamespace(mine=True)))
@@ -63,6 +56,6 @@ def test_a_volume_is_not_left_for_the_end_of_an_earlier_one_with_its_name(taker,
     """But another node that is to serve the name always gets the address."""
     node = taker()
     order = Assignment(order=OrderNumber(term=VIEW.term, number=1), node=to, uuid=uuid)
-    node._handle("n2", Assign(term=VIEW.term, volumes={"v1": order}))
+    node.on_message("n2", Assign(term=VIEW.term, volumes={"v1": order}))
     assigned = node.volumes.seen["v1"].runtime.assigned
     assert [call.args for call in assigned.call_args_list] == [(order, False)] * follows

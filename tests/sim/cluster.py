@@ -187,7 +187,7 @@ class Cluster:
         """`hactl VERB` on the leader."""
         leader = self.leader()
         assert leader is not None and leader.daemon.node is not None
-        process, work = leader.daemon, leader.daemon.node.command(verb, args)
+        process, work = leader.daemon, leader.daemon.command(verb, args)
         process.when_running(lambda: process.spawn(work))
 
     def unsettled(self, since: float, excused: Container[str] = ()) -> str | None:
@@ -272,7 +272,7 @@ class SimHistory(History):
 
 
 class NoApi:
-    """Administrators call `Node.command` instead."""
+    """Administrators call `DaemonProcess.command` instead."""
 
     def __init__(self, process: DaemonProcess) -> None:
         self._process = process
@@ -327,14 +327,14 @@ def seams(world: World) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for target, stand_in in {
             "nodewatch.wire.frames.ChaCha20Poly1305": FastSeal,
-            "hactl.node.NodeWatchClient": lambda: SimClient(process()),
+            "hactl.daemon.NodeWatchClient": lambda: SimClient(process()),
             "hactl.node.clock_ms": lambda: process().host.clock_ms(),
             "hactl.daemon.NvmeNotices": NoNotices,
             "hactl.daemon.watch_links": lambda changed: asyncio.Event().wait(),
             "hactl.daemon.boot_id": lambda: str(process().host.boots),
-            "hactl.node.Records": SimRecords,
-            "hactl.node.History": SimHistory,
-            "hactl.daemon.Handlers": lambda node, recent_log: NoApi(process().host.daemon),
+            "hactl.daemon.Records": SimRecords,
+            "hactl.daemon.History": SimHistory,
+            "hactl.daemon.Api": lambda verbs, streams: NoApi(process().host.daemon),
             "hactl.volume.record.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),

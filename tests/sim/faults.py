@@ -476,12 +476,11 @@ class Faults:
         dice.shuffle(running)
         if not running:
             return False
-        process, node = running[0], running[0].node
-        assert node is not None
+        process = running[0]
 
         async def ask() -> None:
             try:
-                await node.command(verb, args)
+                await process.command(verb, args)
                 answer = "done"
             except HaError as refused:
                 answer = str(refused)

@@ -11,7 +11,6 @@ import re
 from typing import TYPE_CHECKING
 
 from fencing.testing.fake import FakeLabels
-from hactl.api.handlers import Handlers
 from hactl.cli.render import wrong
 
 if TYPE_CHECKING:
@@ -27,7 +26,7 @@ def complaints(host: Host) -> list[str] | None:
     daemon, lines = host.daemon, []
     if host.frozen or daemon.paused or not daemon.ready or not daemon.listening:
         return None
-    daemon.run(lambda: lines.extend(wrong(Handlers(daemon.node).state())))
+    daemon.run(lambda: lines.extend(wrong(daemon.handlers.state())))
     return lines
 
 

@@ -12,7 +12,9 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from hactl.api.handlers import Handlers
 from hactl.api.recent_log import RecentLog
+from hactl.api.routing import FOR_LEADER
 from hactl.config.settings import Paths
 from hactl.daemon import Hactld
 from hactl.errors import HaError
@@ -481,6 +483,7 @@ class DaemonProcess(Process):
         super().__init__(host)
         self.loop: VirtualLoop | None = None
         self.node: Node | None = None
+        self.handlers: Handlers | None = None
         self.recent_log = RecentLog()
         self.link: Link | None = None
         self.listening = False
@@ -521,7 +524,7 @@ class DaemonProcess(Process):
             HostClock(monotonic_s=lambda: host.clock() / 1000, unix_ms=host.wall_ms, pause_s=self._pause_s),
             self.recent_log,
         )
-        self.node = hactld.node
+        self.node, self.handlers = hactld.node, hactld.handlers
         self._tasks = [loop.create_task(self._main(hactld))]
 
     def _pause_s(self, seconds: float) -> None:
@@ -543,7 +546,7 @@ class DaemonProcess(Process):
             self.end()
             assert self.loop is not None
             self.loop.die()
-            self.world.graveyard.append((self.node, self._tasks))
+            self.world.graveyard.append((self.handlers, self._tasks))
             if self.link is not None:
                 self.link.hang_up(self)
                 self.link = None
@@ -555,6 +558,11 @@ class DaemonProcess(Process):
     def ready(self) -> bool:
         """Can administrators reach it?"""
         return self.alive and self.node is not None and self.node.nodewatch.view is not None
+
+    def command(self, verb: str, args: dict[str, str]) -> Coroutine[Any, Any, object]:
+        """`hactl VERB` on this host, for a verb that the leader carries out."""
+        assert self.handlers is not None
+        return self.handlers.router.ask_leader(FOR_LEADER[verb].from_args(args))
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> None:
         assert self.loop is not None

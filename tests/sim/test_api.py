@@ -7,22 +7,24 @@ import json
 
 import pytest
 
-from hactl.api.handlers import Handlers
 from hactl.protocol.codec import encode
+from hactl.protocol.nodes import GetNodes
+from hactl.protocol.status import GetStatus
 
 from .cluster import Cluster, seams
 from .world import World
 
 
-@pytest.mark.parametrize("verb", ["status", "nodes"])
-def test_every_node_answers(verb: str) -> None:
+@pytest.mark.parametrize("kind", [GetStatus, GetNodes])
+def test_every_node_answers(kind: type[GetStatus | GetNodes]) -> None:
     world = World(1)
     with seams(world):
         cluster = Cluster(world, nodes=3)
         cluster.start()
         world.run_until(8000.0)
         for host in cluster.hosts.values():
-            assert host.daemon.node is not None
-            answer = asyncio.run(getattr(Handlers(host.daemon.node), verb)({}))
-            assert json.dumps(encode(answer))
+            assert host.daemon.handlers is not None
+            answer = asyncio.run(host.daemon.handlers.verbs()[kind](kind()))
+            received = kind().parse_reply(json.loads(json.dumps(encode(answer))))
+            assert received == (tuple(answer) if kind is GetNodes else answer)
         cluster.bury()

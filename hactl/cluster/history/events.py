@@ -7,13 +7,12 @@ because an entry that was made during a network partition arrives after entries 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator
 from enum import StrEnum
-from typing import Any
 
 from hactl.cluster.history.store import BOOT, COMMAND, LEADER, NODE, TAKEOVER, History
 from hactl.errors import RequestRefused
-from hactl.protocol.history import ClusterEvent
+from hactl.protocol.history import ClusterEvent, HistoryEntry
 
 NOW = "now"
 """The cursor after the newest event."""
@@ -41,41 +40,41 @@ _NODE_STATES = {
 }
 
 
-def events_of(entry: Mapping[str, Any]) -> list[ClusterEvent]:
+def events_of(entry: HistoryEntry) -> list[ClusterEvent]:
     """An entry of a kind that only a newer release knows has no events."""
     return [
         ClusterEvent(
-            cursor=f"{entry['id']}.{index}",
+            cursor=f"{entry.id}.{index}",
             type=kind,
             node=node or None,
-            volume=entry.get("volume") or None,
-            text=f"{text}: {entry['cause']}" if entry["cause"] else text,
-            number=entry["number"],
-            unix_ms=entry["unix_ms"],
+            volume=entry.volume or None,
+            text=f"{text}: {entry.cause}" if entry.cause else text,
+            number=entry.number,
+            unix_ms=entry.unix_ms,
         )
         for index, (kind, node, text) in enumerate(_meanings(entry))
     ]
 
 
-def _meanings(entry: Mapping[str, Any]) -> Iterator[tuple[EventType, str, str]]:
-    kind, node = entry["kind"], entry.get("node", "")
-    if kind == NODE and entry.get("state") in _NODE_STATES:
-        event, words = _NODE_STATES[entry["state"]]
+def _meanings(entry: HistoryEntry) -> Iterator[tuple[EventType, str, str]]:
+    kind, node = entry.kind, entry.node
+    if kind == NODE and entry.state in _NODE_STATES:
+        event, words = _NODE_STATES[entry.state]
         yield event, node, f"node {node} {words}"
     elif kind == BOOT:
         yield EventType.NODE_REBOOTED, node, f"node {node} has rebooted"
     elif kind == LEADER:
         yield EventType.LEADER_ELECTED, node, f"node {node} is the leader"
     elif kind == COMMAND:
-        event = EventType.VOLUME_CHANGED if entry.get("volume") else EventType.COMMAND
-        yield event, "", f"command `{entry.get('command')}` by {entry.get('by')}"
+        event = EventType.VOLUME_CHANGED if entry.volume else EventType.COMMAND
+        yield event, "", f"command `{entry.command}` by {entry.by}"
     elif kind == TAKEOVER:
-        volume, source, target = entry["volume"], entry["from"], entry["to"]
-        if entry["verdict"] != "serving":
+        volume, source, target = entry.volume, entry.from_, entry.to
+        if entry.verdict != "serving":
             yield EventType.VOLUME_FAILED, target, f"node {target} could not serve volume {volume}"
             return
-        if entry.get("fenced") and source not in ("", target):
-            yield EventType.NODE_FENCED, source, f"node {source} is fenced from volume {volume} by {entry['fenced']}"
+        if entry.fenced and source not in ("", target):
+            yield EventType.NODE_FENCED, source, f"node {source} is fenced from volume {volume} by {entry.fenced}"
         yield EventType.VOLUME_SERVED, target, f"node {target} serves volume {volume}"
 
 
@@ -85,8 +84,8 @@ async def subscribe(history: History, after: str, follow: bool) -> AsyncIterator
     While nothing happens it yields None every `IDLE_S`, so that the caller can notice a subscriber that has left."""
     await history.load()
     position = _start(history, after)
-    if after not in ("", NOW):
-        rest = events_of(history.entry(position) or {})
+    if after not in ("", NOW) and (begun := history.entry(position)):
+        rest = events_of(begun)
         for event in rest[[each.cursor for each in rest].index(after) + 1 :]:
             yield event
     while True:

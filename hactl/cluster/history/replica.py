@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
-from hactl.cluster.history.store import History
+from hactl.cluster.history.store import History, takeover_in
 from hactl.cluster.messages import HistoryQuery, HistoryState, Message, TakeoverFinished
+from hactl.protocol.history import HistoryEntry
 from nodewatch._host import FIELDS, NOTICE
 from nodewatch.ipc.view import View
 
@@ -22,16 +22,17 @@ class HistoryReplica:
     history: History
     send: Callable[[str, Message], None]
     unix_ms: Callable[[], float]
-    count: Callable[[Mapping[str, Any]], None]
-    """Receives each entry that was made just now, on any node."""
+    count: Callable[[HistoryEntry], None]
+    """Receives each takeover that ended just now, on any node."""
     _digests: dict[str, str] = field(default_factory=dict)
     _queries: int = 0
 
-    def record(self, kind: str, body: Mapping[str, Any]) -> None:
+    def record(self, kind: str, body: Mapping[str, object]) -> None:
         """Adds an entry to the history of every node, and to the log of this one."""
         entry = self.history.make(kind, body, self.unix_ms())
         _log_entry(entry)
-        self.count(entry)
+        if takeover := takeover_in(entry):
+            self.count(takeover)
         if not self.history.add(entry):
             _log.warning("the history refused this node's own entry; please report it: %.500r", entry)
         self.send("*", TakeoverFinished(takeover=entry))
@@ -45,8 +46,8 @@ class HistoryReplica:
             for entry in self.history.lacking(message.known):
                 self.send(sender, TakeoverFinished(takeover=entry, asked=True))
             return
-        if not message.asked:
-            self.count(message.takeover)
+        if not message.asked and (takeover := takeover_in(message.takeover)):
+            self.count(takeover)
         self.history.add(message.takeover)
 
     async def catch_up(self, view: View) -> None:
@@ -63,7 +64,7 @@ class HistoryReplica:
             self.send(others[self._queries % len(others)], HistoryQuery(known=self.history.known()))
 
 
-def _log_entry(entry: Mapping[str, Any]) -> None:
+def _log_entry(entry: Mapping[str, object]) -> None:
     """Steps and dates are only in `hactl history`."""
     left_out = ("kind", "number", "unix_ms", "steps")
     words = (f"{name}={value}" for name, value in entry.items() if name not in left_out and value not in ("", None))

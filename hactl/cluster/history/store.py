@@ -22,7 +22,6 @@ from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from functools import partial
 from hashlib import sha256
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +29,8 @@ from fs._atomic_file import write_atomic
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import HistoryState
 from hactl.file_thread import FileThread
-from hactl.protocol.history import TimedStep
+from hactl.protocol.codec import decode
+from hactl.protocol.history import HistoryEntry, TimedStep
 from nodewatch.decode import FromAnyRelease, structure
 from nodewatch.ipc.view import View
 
@@ -110,9 +110,29 @@ def _ident(text: str) -> str:
     return sha256(text.encode()).hexdigest()[:10]
 
 
-def _whole(ident: str, entry: dict[str, Any]) -> dict[str, Any]:
-    """With what an entry of release e040837 does not have."""
-    return {"id": ident, "kind": TAKEOVER, "number": 0, "unix_ms": _begin_ms(entry), "stall_ms": None, **entry}
+def _checked(entry: dict[str, Any]) -> _Entry | None:
+    """Returns None if the JSON is not an entry."""
+    try:
+        if entry.get("kind", TAKEOVER) == TAKEOVER:
+            checked: _Entry = structure(_TakeoverEntry, {**entry, "source": entry["from"], "target": entry["to"]})
+        else:
+            checked = structure(_Entry, entry)
+        _text(entry, allow_nan=False)
+        datetime.fromtimestamp(checked.unix_ms / 1000)
+    except (KeyError, ValueError, OverflowError, OSError):
+        return None
+    return checked
+
+
+def _whole(ident: str, entry: dict[str, Any]) -> HistoryEntry:
+    """Adds what an entry of release e040837 does not have."""
+    defaults = {"id": ident, "kind": TAKEOVER, "number": 0, "unix_ms": _begin_ms(entry), "stall_ms": None}
+    return decode(HistoryEntry, defaults | entry)
+
+
+def takeover_in(entry: dict[str, Any]) -> HistoryEntry | None:
+    """Returns None unless the JSON is a takeover in a form that this release knows."""
+    return _whole(_ident(_text(entry)), entry) if isinstance(_checked(entry), _TakeoverEntry) else None
 
 
 Place = tuple[int, int, str]
@@ -138,7 +158,7 @@ class History:
     _latest: dict[str, tuple[Place, dict[str, Any]]] = field(default_factory=dict)
     """The newest entry about each node, and about the leader."""
 
-    def make(self, kind: str, body: Mapping[str, Any], unix_ms: float) -> dict[str, Any]:
+    def make(self, kind: str, body: Mapping[str, object], unix_ms: float) -> dict[str, Any]:
         """A new entry, to be added here and sent to all."""
         return {"kind": kind, "number": self._newest + 1, "unix_ms": int(unix_ms), **body}
 
@@ -157,15 +177,19 @@ class History:
             await asyncio.wait_for(grown.wait(), within_s)
         return grown.is_set()
 
-    def entry(self, ident: str) -> dict[str, Any] | None:
+    def entry(self, ident: str) -> HistoryEntry | None:
         return _whole(ident, json.loads(self._texts[ident])) if ident in self._texts else None
 
-    async def read(self, most: int = ENTRIES_MAX, kind: str = TAKEOVER) -> list[dict[str, Any]]:
+    async def read(self, most: int = ENTRIES_MAX, kind: str = TAKEOVER) -> list[HistoryEntry]:
         """The last entries of that kind ("" = of all), the newest last. Raises HaError if the disk with those of before
         the start does not answer."""
         await self.load()
-        entries = (_whole(ident, json.loads(self._texts[ident])) for *_, ident in reversed(self._places))
-        return list(islice((entry for entry in entries if kind in ("", entry["kind"])), most))[::-1]
+        found: list[HistoryEntry] = []
+        for *_, ident in self._places[::-1]:
+            if len(found) < most and (entry := self.entry(ident)) and kind in ("", entry.kind):
+                found.append(entry)
+                await asyncio.sleep(0)  # A long history must not delay a failover.
+        return found[::-1]
 
     async def load(self) -> None:
         """Once, what was kept before the start."""
@@ -202,17 +226,9 @@ class History:
 
     def _insert(self, entry: object) -> str:
         """The entry as text if it is new, else ""."""
-        if not isinstance(entry, dict):
+        if not isinstance(entry, dict) or (checked := _checked(entry)) is None:
             return ""
-        try:
-            if entry.get("kind", TAKEOVER) == TAKEOVER:
-                checked: _Entry = structure(_TakeoverEntry, {**entry, "source": entry["from"], "target": entry["to"]})
-            else:
-                checked = structure(_Entry, entry)
-            text = _text(entry, allow_nan=False)
-            datetime.fromtimestamp(checked.unix_ms / 1000)
-        except (KeyError, ValueError, OverflowError, OSError):
-            return ""
+        text = _text(entry)
         ident = _ident(text)
         place = checked.number, checked.unix_ms or _begin_ms(entry), ident
         full = len(self._places) >= ENTRIES_MAX
@@ -257,7 +273,7 @@ class History:
 
     def changes(
         self, view: View, facts: ClusterFacts, kept_out: Collection[str]
-    ) -> Iterator[tuple[str, dict[str, Any]]]:
+    ) -> Iterator[tuple[str, Mapping[str, object]]]:
         """What the leader has to add: each node whose state is not the one that the history has. So nothing is missed
         while there is no leader, or while its hactld restarts."""
         if not self._loaded:

@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 from hactl.api.metrics import TakeoverCounts
 from hactl.api.node_status import node_status
+from hactl.api.recent_log import RecentLog
 from hactl.api.status import cluster_status
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.placement import PlacementPlan
+from hactl.config.settings import Config, Paths
+from hactl.daemon import Hactld
 from hactl.protocol.codec import decode, encode
+from hactl.protocol.history import HistoryEntry, TimedStep
 from hactl.protocol.metrics import NodeMetrics
-from hactl.protocol.status import (
-    ClusterStatus,
-    ConfigProgress,
-    MemberStatus,
-)
+from hactl.protocol.status import ClusterStatus, ConfigProgress, MemberStatus
+from hactl.volume.timeline import HostClock
+from nodewatch.config.cluster import ClusterConfig
+from nodewatch.config.parser import parse_config
 from nodewatch.ipc.view import LinkView, NodeView, ProbeView, View
 from tests.hactl.cluster.examples import SERVED, facts
+from tests.hactl.config.examples import TEXT
 
 ME = NodeView(
     state="alive",
@@ -120,3 +126,21 @@ def node_metrics(state: ClusterStatus, disks: Any = None, counts: TakeoverCounts
     takeovers = (counts or TakeoverCounts()).families()
     reply = NodeMetrics(listen=None, version="1", pids={}, status=state, disks=disks or {}, takeovers=takeovers)
     return decode(NodeMetrics, json.loads(json.dumps(encode(reply))))
+
+
+def takeover(cause: str = "n1 is overdue and revoked", **steps_ms: float) -> HistoryEntry:
+    steps = (
+        TimedStep(name=name, node="n2", start_unix_ms=1000, end_unix_ms=1000 + ms) for name, ms in steps_ms.items()
+    )
+    return HistoryEntry(
+        id="1", kind="takeover", unix_ms=0, cause=cause, volume="v1", from_="n1", verdict="serving", steps=tuple(steps)
+    )
+
+
+def unstarted_hactld(folder: Path, cluster: ClusterConfig | None = None) -> Hactld:
+    """The hactld of n1 with `VIEW`, connected to nothing."""
+    paths = Paths(config=folder / "hactl.toml", stable=folder, boot=folder)
+    clock = HostClock(monotonic_s=time.monotonic, unix_ms=time.time, pause_s=time.sleep)
+    hactld = Hactld(Config(cluster=cluster or parse_config(TEXT), me="n1", number=1), paths, clock, RecentLog())
+    hactld.node.nodewatch.view = VIEW
+    return hactld

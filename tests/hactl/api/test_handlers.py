@@ -7,19 +7,51 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from fencing.errors import NotDelivered
 from hactl.api import handlers
-from hactl.api.handlers import CHANGING, Handlers
-from hactl.cluster.messages import PreflightRequest
+from hactl.cluster.history.replica import HistoryReplica
+from hactl.cluster.messages import ClientCounts, LeaderRequest, PreflightRequest, RecordStop, SnapshotRequest
+from hactl.cluster.requests import Messenger
+from hactl.daemon import Hactld
 from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.protocol.codec import DaemonRequest, RootRequest, encode
+from hactl.protocol.nodes import AddNode, RunTrial
+from hactl.protocol.placement import MoveVolume, StopVolume
+from hactl.protocol.volumes import (
+    EvictClient,
+    GetClients,
+    GetKeys,
+    ManageSnapshots,
+    ProbeAddress,
+    RescanDisks,
+    SetVolume,
+    WriteStop,
+)
+from tests.hactl.api.examples import VIEW, typed_status, unstarted_hactld
+from tests.hactl.cluster.examples import SERVED, node, volume
 
 
-def keys_of_volume(read: Callable[[], object]) -> Any:
+@pytest.fixture
+def hactld(tmp_path: Path) -> Hactld:
+    return unstarted_hactld(tmp_path)
+
+
+def answer(hactld: Hactld, request: DaemonRequest[Any], other_node: Any = None) -> Any:
+    """As hactld answers after the request's way through the socket. `other_node` replaces `Messenger.request`."""
+    kind = type(request)
+    with patch.object(Messenger, "request", staticmethod(other_node)):
+        return asyncio.run(hactld.handlers.verbs()[kind](kind.from_args(request.to_args())))
+
+
+def keys_of_volume(hactld: Hactld, read: Callable[[], object]) -> Any:
     """As hactld answers, with `read` in place of the command to the disk."""
     thread = ThreadPoolExecutor(1)
 
@@ -33,100 +65,124 @@ def keys_of_volume(read: Callable[[], object]) -> Any:
             luns=SimpleNamespace(describe=lambda: "/dev/sdq"),
         ),
     )
-    daemon: Any = SimpleNamespace(config=SimpleNamespace(numbers={"n1": 1}), volumes=SimpleNamespace(seen={"v1": each}))
-    return asyncio.run(Handlers(daemon).keys({"volume": "v1"}))
+    hactld.node.volumes.seen["v1"] = each
+    return answer(hactld, GetKeys(volume="v1"))
 
 
-def test_hactld_waits_only_so_long_for_the_keys_of_a_volume(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hactld_waits_only_so_long_for_the_keys_of_a_volume(hactld: Hactld, monkeypatch: pytest.MonkeyPatch) -> None:
     over = threading.Event()
     monkeypatch.setattr(handlers, "KEYS_S", 0.05)
     with pytest.raises(HaError, match=r"volume v1: /dev/sdq did not answer within 0\.05 s"):
-        keys_of_volume(over.wait)
+        keys_of_volume(hactld, over.wait)
     over.set()
 
 
-def test_a_disk_that_refuses_to_show_its_keys_is_named() -> None:
+def test_a_disk_that_refuses_to_show_its_keys_is_named(hactld: Hactld) -> None:
     def refuse() -> None:
         raise NotDelivered("path down", device="/dev/sdq", operation="read keys", next_action="check it")
 
     with pytest.raises(HaError, match=r"volume v1: .*path down"):
-        keys_of_volume(refuse)
+        keys_of_volume(hactld, refuse)
 
 
-def trial(**args: str) -> Any:
-    asked: list[tuple[str, PreflightRequest, float]] = []
-
-    async def request(node: str, action: PreflightRequest, timeout_s: float) -> dict[str, Any]:
-        asked.append((node, action, timeout_s))
-        return {}
-
-    daemon: Any = SimpleNamespace(
-        config=SimpleNamespace(numbers={"n1": 1, "n2": 2}), messenger=SimpleNamespace(request=request)
-    )
-    assert asyncio.run(Handlers(daemon).trial(args)) == {}
-    return asked[0]
+def passed_on(hactld: Hactld, request: DaemonRequest[Any], result: Any = None) -> tuple[Any, ...]:
+    """Returns the reply, and the node, the message and the time limit with which hactld passed the request on."""
+    other_node = AsyncMock(return_value=result or {})
+    return answer(hactld, request, other_node), *other_node.call_args.args
 
 
 PATH = '{"path": "/dev/sda"}'
 ARGS = {"node": "n2", "session": "s", "act": "state", "wwid": "naa.1", "args": PATH, "timeout_s": "7"}
 
 
-def test_an_action_of_a_preflight_is_passed_on_and_only_root_may_ask_for_it() -> None:
-    node, action, timeout_s = trial(**ARGS)
-    assert (node, action.act, action.wwid, timeout_s) == ("n2", "state", "naa.1", 7.0)
-    assert action.args == {"path": "/dev/sda"} and action.ident != trial(**ARGS)[1].ident
-    assert "trial" in CHANGING
+def test_an_action_of_a_preflight_is_passed_on(hactld: Hactld) -> None:
+    reply, node, action, timeout_s = passed_on(hactld, RunTrial.from_args(ARGS))
+    assert (reply, node, action.act, action.wwid, timeout_s) == ({}, "n2", "state", "naa.1", 7.0)
+    assert action.args == {"path": "/dev/sda"} and action.ident != passed_on(hactld, RunTrial.from_args(ARGS))[2].ident
 
 
 @pytest.mark.parametrize("wrong", [{"node": "n9"}, {"args": "{"}, {"timeout_s": "soon"}, {"args": "[1]"}])
-def test_an_action_that_is_not_understood_is_refused(wrong: dict[str, str]) -> None:
+def test_an_action_that_is_not_understood_is_refused(hactld: Hactld, wrong: dict[str, str]) -> None:
     with pytest.raises(HaError):
-        trial(**{**ARGS, **wrong})
+        passed_on(hactld, RunTrial.from_args({**ARGS, **wrong}))
 
 
-def test_commands_are_in_the_history_but_for_those_that_were_refused() -> None:
-    noted: list[tuple[str, str, str]] = []
+def test_a_request_about_snapshots_goes_to_the_primary_and_its_result_comes_back_unchanged(hactld: Hactld) -> None:
+    request = ManageSnapshots(node="n2", volume="v1", verb="remove", name="s1", keep=0)
+    reply, node, message, _ = passed_on(hactld, request, {"left": 2})
+    assert (encode(reply), node) == ({"left": 2}, "n2")
+    assert message == SnapshotRequest(ident=message.ident, volume="v1", verb="remove", name="s1")
 
-    def record(kind: str, entry: dict[str, str]) -> None:
-        noted.append((entry["command"], entry["by"], entry["cause"]))
 
-    def carry_out(verb: str, args: dict[str, str], failure: HaError | None = None) -> None:
-        async def do(args: dict[str, str]) -> None:
-            if failure is not None:
-                raise failure
+@pytest.mark.parametrize("force", [False, True])
+def test_a_stop_is_recorded_by_the_named_node(hactld: Hactld, force: bool) -> None:
+    _, node, message, _ = passed_on(hactld, WriteStop(volume="v1", node="n2", force=force))
+    assert (node, message) == ("n2", RecordStop(ident=message.ident, volume="v1", force=force))
 
-        node: Any = SimpleNamespace(config=SimpleNamespace(me="n1"), replica=SimpleNamespace(record=record))
+
+def test_an_eviction_goes_to_the_primary_of_a_volume_with_counted_clients(hactld: Hactld) -> None:
+    request = EvictClient(volume="v1", client="c1", silent_s=2.5)
+    row = {"id": "c2", "name": "c2", "state": "idle"} | dict.fromkeys(("address", "nfs", "opens", "locks", "silent_s"))
+    (served,) = typed_status(**SERVED | {"n1": node(volume("serving", nfs=ClientCounts()))}).volumes
+    with patch.object(Messenger, "request", AsyncMock(return_value={"clients": [row]})) as other_node:
+        assert encode(asyncio.run(hactld.router.ask_for_clients(request, served))) == [{"volume": "v1", **row}]
+    primary, message, _ = other_node.call_args.args
+    assert (primary, message.evict, message.silent_s) == ("n1", "c1", 2.5)
+    with pytest.raises(RequestRefused, match="n1 is about to serve it"):
+        asyncio.run(hactld.router.ask_for_clients(request, replace(served, nfs=None)))
+    with pytest.raises(RequestRefused, match="no node serves it now"):
+        answer(hactld, GetClients(volume="v1"))
+
+
+def test_the_leader_refuses_a_verb_of_a_newer_release_and_a_follower_refuses_all(hactld: Hactld) -> None:
+    with pytest.raises(RequestRefused, match="the leader has no command 'explode'"):
+        asyncio.run(hactld.router.carry_out(LeaderRequest(ident="1", verb="explode", args={})))
+    hactld.node.nodewatch.view = replace(VIEW, leader="n2")
+    with pytest.raises(RequestRefused, match="n1 does not lead"):
+        asyncio.run(hactld.router.carry_out(LeaderRequest(ident="2", verb="explain", args={})))
+
+
+def test_exactly_the_verbs_that_change_something_need_root(hactld: Hactld) -> None:
+    kinds = (*hactld.handlers.verbs(), *hactld.handlers.streams())
+    assert {kind.VERB for kind in kinds if not issubclass(kind, RootRequest)} == {
+        *("status", "nodes", "metrics", "history", "explain", "keys", "stop-state", "probe-address", "clients"),
+        *("watch", "events"),
+    }
+
+
+def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Hactld) -> None:
+    def carry_out(request: RootRequest[Any], failure: HaError | None = None) -> None:
+        other_node = AsyncMock(return_value={"version": "2", "what": ""}, side_effect=failure)
         with suppress(HaError):
-            asyncio.run(Handlers(node)._recorded(verb, do)({**args, "by": "alice"}))
+            answer(hactld, replace(request, by="alice"), other_node)
 
-    carry_out("move", {"volume": "v1", "node": "n2"})
-    carry_out("move", {"volume": "v1", "node": "n2"}, RequestRefused("n2 is not ready"))
-    carry_out("stop", {"volume": "v1"}, NoAnswer("whether it acted is unknown"))
-    carry_out("set-volume", {"node": "n1", "change": '{"volume": "v1", "grace_s": 20, "clients": null}'})
-    carry_out("rescan", {"volume": "v1", "after": "volume remove", "removed": "5b0c"})
-    carry_out("rescan", {})
-    assert noted == [
+    with patch.object(HistoryReplica, "record") as record, patch.object(Messenger, "send"):
+        carry_out(MoveVolume(volume="v1", node="n2"))
+        carry_out(MoveVolume(volume="v1", node="n2"), RequestRefused("n2 is not ready"))
+        carry_out(StopVolume(volume="v1"), NoAnswer("whether it acted is unknown"))
+        carry_out(SetVolume(node="n1", change='{"volume": "v1", "grace_s": 20, "clients": null}'))
+        carry_out(RescanDisks(volume="v1", after="volume remove", removed="5b0c"))
+        carry_out(RescanDisks())
+        carry_out(AddNode(node="n4", number=4, addresses=("192.0.2.14",), votes_only=False, force=True))
+    entries = [call.args[1] for call in record.call_args_list]
+    assert [(entry["command"], entry["by"], entry["cause"]) for entry in entries] == [
         ("move v1 n2", "alice on n1", ""),
         ("stop v1", "alice on n1", "whether it acted is unknown"),
         ("set-volume n1 v1 grace_s=20", "alice on n1", ""),
         ("volume remove v1", "alice on n1", ""),
+        ("node-add n4 number=4 addresses=192.0.2.14 votes_only=no force=yes", "alice on n1", ""),
     ]
 
 
-def test_a_node_of_the_older_release_still_reports_its_networks() -> None:
+def test_a_node_of_the_older_release_still_reports_its_networks(hactld: Hactld) -> None:
     """It drops the probe. A node that is unreachable is not waited for."""
 
-    async def request(node: str, message: object, timeout_s: float) -> dict[str, Any]:
-        assert node == "old"
+    async def other_node(node: str, message: object, timeout_s: float) -> dict[str, Any]:
+        assert node == "n1"
         if not isinstance(message, PreflightRequest):
             raise NoAnswer("dropped")
         return {"networks": ["192.0.2.11/24"]}
 
-    nodes = [SimpleNamespace(name=name, addresses=("198.51.100.1",)) for name in ("old", "off")]
-    daemon: Any = SimpleNamespace(
-        config=SimpleNamespace(cluster=SimpleNamespace(nodes=nodes), votes_only=()),
-        view=SimpleNamespace(nodes={"old": SimpleNamespace(state="alive"), "off": SimpleNamespace(state="overdue")}),
-        messenger=SimpleNamespace(request=request),
-    )
-    found = asyncio.run(Handlers(daemon).probe_address({"address": "192.0.2.50/24"}))
-    assert found["old"]["addresses"] == ["192.0.2.11/24"] and found["off"]["answered"] is False
+    found = answer(hactld, ProbeAddress(address="192.0.2.50/24"), other_node)
+    assert found["n1"].addresses == ("192.0.2.11/24",) and found["n2"].answered is False
+    assert found["n2"].heartbeat_addresses == hactld.node.config.cluster.nodes[1].addresses

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -16,19 +17,12 @@ from hactl.api.metrics import TakeoverCounts, cause_of, families
 from hactl.cluster.messages import ClientCounts
 from hactl.monitor._server import Unavailable
 from hactl.protocol.metrics import NodeMetrics
-from hactl.protocol.status import (
-    ClusterStatus,
-)
-from tests.hactl.api.examples import node_metrics, typed_status
+from hactl.protocol.status import ClusterStatus
+from tests.hactl.api.examples import node_metrics, takeover, typed_status
 from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.test_alert_rules import PATH
 
 USAGE = {"size_bytes": 1000, "free_bytes": 400, "files_free": 7, "errors": 0, "mirror": [1, 1]}
-
-
-def takeover(cause: str = "n1 is overdue and revoked", verdict: str = "serving", **steps_ms: float) -> dict[str, Any]:
-    steps = [{"name": name, "start_unix_ms": 1000, "end_unix_ms": 1000 + ms} for name, ms in steps_ms.items()]
-    return {"volume": "v1", "from": "n1", "to": "n2", "cause": cause, "verdict": verdict, "steps": steps}
 
 
 def answer(counts: TakeoverCounts | None = None, status: ClusterStatus | None = None) -> NodeMetrics:
@@ -83,18 +77,12 @@ def test_takeovers_are_counted_from_zero_and_their_steps_only_add_up() -> None:
     assert any(line.startswith("hactl_takeover_step_seconds_sum") and line.endswith(" 200.8") for line in lines)
 
 
-def test_a_takeover_in_a_form_that_is_not_known_is_not_counted() -> None:
-    counts = TakeoverCounts()
-    counts.add({**takeover(), "steps": [{"name": "fence", "took": 1}]})
-    assert text(counts) == text()
-
-
 def test_the_cause_of_a_takeover() -> None:
     assert cause_of(takeover()) == "failure"
     assert cause_of(takeover("n1 makes no progress (mounting)")) == "failure"
     assert cause_of(takeover("planned move", leave=3)) == "move"
     assert cause_of(takeover("started by an administrator")) == "start"
-    assert cause_of({**takeover("nobody serves it"), "from": ""}) == "start"
+    assert cause_of(replace(takeover("nobody serves it"), from_="")) == "start"
 
 
 def test_promtool_finds_nothing_wrong(tmp_path: Path) -> None:

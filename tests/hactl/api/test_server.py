@@ -7,6 +7,7 @@ import json
 import struct
 import subprocess
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,24 +15,39 @@ from typing import Any
 import pytest
 
 from hactl.api import server as api
-from hactl.api.server import Api, ApiRequest, Args
+from hactl.api.server import Api, ApiRequest
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.codec import DaemonRequest, RootRequest
 
 
-async def hello(args: Args) -> dict[str, str]:
-    return {"hello": args.get("name", "")}
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hello(DaemonRequest[Any]):
+    VERB = "hello"
+    name: str = ""
 
 
-async def refuse(args: Args) -> None:
+class Refuse(RootRequest[None]):
+    VERB = "refuse"
+
+
+class Count(DaemonRequest[int]):
+    VERB = "count"
+
+
+async def hello(request: Hello) -> dict[str, str]:
+    return {"hello": request.name}
+
+
+async def refuse(request: Refuse) -> None:
     raise RequestRefused("no, because")
 
 
-async def count(args: Args) -> AsyncIterator[int]:
+async def count(request: Count) -> AsyncIterator[int]:
     for number in range(3):
         yield number
 
 
-VERBS: dict[str, Any] = {"hello": hello, "refuse": refuse}
+VERBS: Any = {Hello: hello, Refuse: refuse}
 
 
 async def ask(path: Path, line: bytes) -> list[dict[str, Any]]:
@@ -45,7 +61,7 @@ async def ask(path: Path, line: bytes) -> list[dict[str, Any]]:
 
 def serve_and_ask(path: Path, line: bytes) -> list[dict[str, Any]]:
     async def go() -> list[dict[str, Any]]:
-        server = await Api(VERBS, {"count": count}, frozenset({"refuse"})).listen(path)
+        server = await Api(VERBS, {Count: count}).listen(path)
         try:
             return await asyncio.wait_for(ask(path, line), 10)
         finally:
@@ -103,7 +119,7 @@ def test_connections_that_ask_nothing_make_room_for_those_that_do(
     monkeypatch.setattr(api, "REQUEST_S", 1000.0)
 
     async def go() -> None:
-        server = await Api(VERBS, {}, frozenset()).listen(tmp_path / "s")
+        server = await Api(VERBS, {}).listen(tmp_path / "s")
         idle = [await asyncio.open_unix_connection(str(tmp_path / "s")) for _ in range(api.CONNECTIONS_MAX + 5)]
         async with asyncio.timeout(20):
             assert await ask(tmp_path / "s", request("hello")) == [{"ok": True, "result": {"hello": ""}}]
@@ -119,7 +135,7 @@ def test_who_asks_nothing_is_hung_up_on(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setattr(api, "REQUEST_S", 0.05)
 
     async def go() -> None:
-        server = await Api(VERBS, {}, frozenset()).listen(tmp_path / "s")
+        server = await Api(VERBS, {}).listen(tmp_path / "s")
         reader, writer = await asyncio.open_unix_connection(str(tmp_path / "s"))
         async with asyncio.timeout(20):
             assert await reader.read() == b""
@@ -133,14 +149,14 @@ def test_with_every_connection_busy_the_next_one_is_told_so(tmp_path: Path, monk
     monkeypatch.setattr(api, "CONNECTIONS_MAX", 1)
     endless = asyncio.Event()
 
-    async def follow(args: Args) -> AsyncIterator[int]:
+    async def follow(request: Count) -> AsyncIterator[int]:
         yield 1
         await endless.wait()
 
     async def go() -> None:
-        server = await Api(VERBS, {"follow": follow}, frozenset()).listen(tmp_path / "s")
+        server = await Api(VERBS, {Count: follow}).listen(tmp_path / "s")
         reader, writer = await asyncio.open_unix_connection(str(tmp_path / "s"))
-        writer.write(request("follow"))
+        writer.write(request("count"))
         async with asyncio.timeout(20):
             await reader.readline()
             [refused] = await ask(tmp_path / "s", request("hello"))

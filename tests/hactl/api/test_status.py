@@ -12,10 +12,8 @@ from hactl.cluster.members import SAME_NAME
 from hactl.cluster.messages import ClientCounts, OrderNumber
 from hactl.cluster.placement import PlacementPlan
 from hactl.protocol.codec import encode
-from hactl.protocol.status import (
-    ClusterStatus,
-)
-from tests.hactl.api.examples import node_metrics, typed_status
+from hactl.protocol.status import ClusterStatus
+from tests.hactl.api.examples import node_metrics, takeover, typed_status
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, volume
 
 FIRST_ORDER = OrderNumber(term=3, number=1)
@@ -106,7 +104,7 @@ def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
     seen = facts(**SERVED | {"n1": node(volume("waiting", hand_over=True, why="no carrier", order=FIRST_ORDER))})
     released = placement.decide(PlacementPlan(), seen).table["v1"]
     assert (released.node, released.cause) == ("", "n1 cannot serve it: no carrier")
-    assert metrics.cause_of({"from": "n1", "cause": released.cause, "steps": [{"name": "leave"}]}) == "failure"
+    assert metrics.cause_of(takeover(released.cause, leave=1)) == "failure"
 
 
 def test_a_lost_path_is_a_problem_of_a_volume_that_is_served() -> None:

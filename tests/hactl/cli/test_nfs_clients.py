@@ -11,9 +11,7 @@ from hactl.cli import render
 from hactl.cli.main import main
 from hactl.cluster.messages import ClientCounts
 from hactl.protocol.codec import encode
-from hactl.protocol.status import (
-    ClusterStatus,
-)
+from hactl.protocol.status import ClusterStatus
 from tests.hactl.api.examples import typed_status
 from tests.hactl.cli.examples import run
 from tests.hactl.cluster.examples import SERVED, node, volume

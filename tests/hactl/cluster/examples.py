@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from hactl.api.routing import FOR_LEADER
 from hactl.cluster import leader
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import OrderNumber, Report, VolumeReport
@@ -46,7 +47,7 @@ SERVED = {"n1": node(volume("serving")), "n2": node(), "n3": node()}
 
 def command(plan: PlacementPlan, seen: ClusterFacts, verb: str, **args: str) -> PlacementPlan:
     """The plan after an administrator's command."""
-    return leader.apply(plan, verb, args, seen)
+    return leader.apply(plan, FOR_LEADER[verb].from_args(args), seen)
 
 
 def view(*hears_us: bool | None, **more: object) -> NodeView:

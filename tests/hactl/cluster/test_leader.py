@@ -6,11 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from hactl.api.routing import FOR_LEADER
 from hactl.background import Background
 from hactl.cluster.leader import Leader
 from hactl.cluster.messages import Assign
 from hactl.cluster.node_fencing import Fencer
 from hactl.errors import RequestRefused
+from hactl.protocol.codec import encode
 from nodewatch.config.options import Fencing
 from tests.hactl.cluster.examples import SERVED, facts, gone, node
 
@@ -31,7 +33,7 @@ class Rig:
         )
 
     def request(self, verb: str, **args: str) -> dict[str, str]:
-        return self.leader.request(verb, args, facts(**SERVED))
+        return encode(self.leader.request(FOR_LEADER[verb].from_args(args), facts(**SERVED)))
 
 
 def test_assignments_are_sent_when_they_change_and_when_they_are_to_be_repeated() -> None:
@@ -75,7 +77,7 @@ def test_a_command_takes_effect_at_once_and_a_wrong_one_changes_nothing() -> Non
     assert rig.request("move", volume="v1", node="n3") == {"target": "n3"}
     assert rig.sent[-1].volumes["v1"].node == ""
     before = rig.leader.plan
-    wrong = [("move", {"volume": "v9"}), ("explode", {}), ("fence", {"node": "n9"}), ("fence", {"node": "n2"})]
+    wrong = [("move", {"volume": "v9"}), ("fence", {"node": "n9"}), ("fence", {"node": "n2"})]
     for verb, args in wrong:
         with pytest.raises(RequestRefused):
             rig.request(verb, **args)

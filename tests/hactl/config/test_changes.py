@@ -10,13 +10,12 @@ from typing import Any
 
 import pytest
 
+from hactl.api.routing import FOR_LEADER
 from hactl.cluster import messages
 from hactl.config import changes
 from hactl.config.changes import Changes, addition, progress
 from hactl.errors import RequestRefused
-from hactl.protocol.nodes import (
-    AddNode,
-)
+from hactl.protocol.nodes import AddNode
 from nodewatch import events as ev
 from nodewatch.config import keyring
 from nodewatch.consensus.membership import change_from
@@ -59,7 +58,7 @@ class ShippedNode(ChangingNode):
         if view.role == "leader" and self.sim.requests and not view.config.blocked:
             verb, args = self.sim.requests[0]
             try:
-                self.hactld.request(verb, args, view, self.sim.facts)
+                self.hactld.request(FOR_LEADER[verb].from_args(args), view, self.sim.facts)
                 self.sim.requests.pop(0)
             except RequestRefused as refused:
                 self.sim.refusals.append(str(refused))
@@ -271,7 +270,7 @@ def refused_without_quorum(sim: ShippedSimulation) -> str:
     view = sim.hosts[1].watch.view(sim.hosts[1].clock())  # type: ignore[union-attr]
     with pytest.raises(RequestRefused) as refusal:
         blocked = replace(view, config=replace(view.config, blocked="this node does not lead the cluster"))
-        sim.hosts[1].hactld.request(*ADD_N4, blocked, facts())  # type: ignore[attr-defined]
+        sim.hosts[1].hactld.request(AddNode.from_args(ADD_N4[1]), blocked, facts())  # type: ignore[attr-defined]
     return str(refusal.value)
 
 

@@ -6,7 +6,6 @@ import asyncio
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -16,6 +15,7 @@ from hactl.cluster import placement
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement import PlacementPlan
 from hactl.errors import RequestRefused
+from hactl.protocol.history import HistoryEntry
 from hactl.storage_checks import _reads
 from hactl.storage_checks._reads import PathRead
 from hactl.storage_checks.exerciser import Exerciser
@@ -35,7 +35,7 @@ class Rig:
     def __post_init__(self) -> None:
         self.reads: list[tuple[str, int, int]] = []
         self.moves: list[tuple[str, str]] = []
-        self.takeovers: list[dict[str, Any]] = []
+        self.takeovers: list[HistoryEntry] = []
         self.leading: tuple[ClusterFacts, PlacementPlan] | None = None
         self.made = self.make()
 
@@ -64,7 +64,7 @@ class Rig:
         self.moves.append((name, cause))
         return "n2"
 
-    async def read_history(self, most: int) -> list[dict[str, Any]]:
+    async def read_history(self, most: int) -> list[HistoryEntry]:
         return self.takeovers
 
     def run(self) -> None:
@@ -123,7 +123,7 @@ def test_the_leader_swaps_after_its_reads_and_records_the_result(tmp_path: Path)
 def test_another_leader_sees_in_the_history_that_the_swap_was_made(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     rig.run()
-    rig.takeovers.append({"volume": "v1", "cause": "exercise 2026-11-22"})
+    rig.takeovers.append(HistoryEntry(id="1", kind="takeover", unix_ms=0, volume="v1", cause="exercise 2026-11-22"))
     rig.lead(*served())
     assert rig.moves == []
 

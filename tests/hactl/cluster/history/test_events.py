@@ -3,7 +3,6 @@
 import asyncio
 import json
 import socket
-from dataclasses import asdict
 
 import pytest
 
@@ -11,6 +10,7 @@ from hactl.api.server import Api
 from hactl.cluster.history import events, store
 from hactl.cluster.history.store import History, Takeover
 from hactl.errors import RequestRefused
+from hactl.protocol.history import GetEvents
 from tests.hactl.conftest import PromptFiles
 
 FAILOVER = Takeover(
@@ -107,15 +107,15 @@ def test_a_follower_gets_new_events_and_frees_its_place_when_it_leaves(history, 
     async def follow():
         idle, ended = asyncio.Event(), asyncio.Event()
 
-        async def stream(args):
+        async def stream(request):
             try:
                 async for event in events.subscribe(history, "now", follow=True):
                     idle.set()
-                    yield event and asdict(event)
+                    yield event
             finally:
                 ended.set()
 
-        async with await Api({}, {"events": stream}, frozenset()).listen(tmp_path / "s"), asyncio.timeout(60):
+        async with await Api({}, {GetEvents: stream}).listen(tmp_path / "s"), asyncio.timeout(60):
             reader, writer = await asyncio.open_unix_connection(tmp_path / "s")
             writer.write(b'{"verb": "events"}\n')
             writer.get_extra_info("socket").shutdown(socket.SHUT_WR)

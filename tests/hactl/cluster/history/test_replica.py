@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from hactl.cluster.history.replica import HistoryReplica
-from hactl.cluster.history.store import ENTRY_BYTES_MAX, History
-from hactl.cluster.messages import HistoryQuery, HistoryState
+from hactl.cluster.history.store import ENTRY_BYTES_MAX, History, Takeover
+from hactl.cluster.messages import HistoryQuery, HistoryState, TakeoverFinished
 from tests.hactl.api.examples import ME, VIEW
 from tests.hactl.conftest import PromptFiles
 
@@ -43,3 +43,12 @@ def test_a_node_asks_those_that_have_another_history_and_gets_what_it_lacks(tmp_
     assert len(asked) == 1 and asked[0] in ("n2", "n3")
     assert nodes["n1"].history.state() == nodes["n2"].history.state()
     assert counted == []
+
+
+def test_only_a_takeover_in_a_known_form_is_counted(tmp_path):
+    counted = []
+    known = Takeover(volume="v1", source="n1", target="n2", epoch=2, key=2, cause="", verdict="serving", unix_ms=1)
+    others = [{**known.as_json(), "steps": [{"name": "fence", "took": 1}]}, {"kind": "boot", "cause": ""}]
+    for entry in (*others, known.as_json()):
+        replica(tmp_path / "n1", count=counted.append).take("n2", TakeoverFinished(takeover=entry))
+    assert [(entry.volume, entry.from_) for entry in counted] == [("v1", "n1")]

@@ -13,6 +13,7 @@ from hactl.cluster.history import store as history
 from hactl.cluster.history.store import History, Takeover
 from hactl.cluster.levels import Power, Proof
 from hactl.cluster.messages import Assignment, OrderNumber
+from hactl.protocol.codec import encode
 from hactl.protocol.history import TimedStep
 from hactl.volume.timeline import HostClock, Timeline
 from tests.hactl.api.examples import ME, VIEW
@@ -30,7 +31,7 @@ def at(folder: Path) -> History:
 
 
 def read(of: History, **words: Any) -> list[dict[str, Any]]:
-    return asyncio.run(of.read(**words))
+    return encode(asyncio.run(of.read(**words)))
 
 
 def test_it_survives_restarts_and_power_losses(tmp_path: Path) -> None:

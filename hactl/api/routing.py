@@ -1,0 +1,198 @@
+"""Which node answers a request, and what this node does with the requests of the others.
+
+A command may run on any node. Its hactld passes placement and configuration to the leader, work on a served volume to
+the primary, and probes to the nodes that they concern. Results travel between nodes as JSON.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import uuid
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import TypeVar, get_args
+
+from hactl.api.errands import Errands
+from hactl.cluster import placement
+from hactl.cluster.explain import explain
+from hactl.cluster.messages import (
+    AddressProbe,
+    ClientsRequest,
+    LeaderRequest,
+    NodeRequest,
+    PreflightRequest,
+    RecordStop,
+    SnapshotRequest,
+)
+from hactl.cluster.requests import Messenger
+from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.node import Node
+from hactl.protocol.changes import VolumeChange
+from hactl.protocol.codec import SAME_VERSION, DaemonRequest, convert, decode
+from hactl.protocol.nodes import ConfigRequest, RunTrial
+from hactl.protocol.placement import Explain, Explanation, PlacementReply, PlacementRequest
+from hactl.protocol.status import VolumeStatus
+from hactl.protocol.volumes import (
+    RECORD_STOP_S,
+    EvictClient,
+    GetClients,
+    ManageSnapshots,
+    NodeNetworks,
+    ProbeAddress,
+    SetVolume,
+    SnapshotReply,
+    VolumeClient,
+    WriteStop,
+)
+from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, PreflightRelay
+from hactl.volume import admin
+from hactl.volume.clients import Clients
+from nodewatch.decode import structure
+
+R = TypeVar("R")
+FOR_LEADER = {kind.VERB: kind for kind in get_args(PlacementRequest | ConfigRequest | Explain)}
+"""The requests that the leader carries out, by their verbs."""
+COMMAND_S = 10.0
+"""How long the leader may take to answer."""
+CHANGE_S = 15.0
+GROW_S = 600.0
+SNAPSHOT_S = 600.0
+"""Most of it for what clients wrote and is not on the disks yet."""
+PROBE_S = 5.0
+"""A node that has not answered an address probe after this time is taken for one of an older release."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Router:
+    """All methods run on the event loop. They raise RequestRefused if nothing was changed, or another HaError."""
+
+    node: Node
+    messenger: Messenger
+    clients: Clients
+    errands: Errands
+    preflights: PreflightRelay
+
+    # -- requests of commands on this node ---------------------------------------------------------------------------
+
+    async def ask_leader(self, request: DaemonRequest[R]) -> R:
+        leader = self.node.view.leader
+        if not leader:
+            raise HaError("there is no leader now, so nothing can be changed; see `hactl status`")
+        message = LeaderRequest(ident=_new_ident(), verb=request.VERB, args=request.to_args())
+        return request.parse_reply(await self.messenger.request(leader, message, COMMAND_S))
+
+    async def explain(self, request: Explain) -> Explanation:
+        """Only the leader knows what was tried. Without a leader, this node answers from what it knows."""
+        return await self.ask_leader(request) if self.node.view.leader else self._explain_here(request)
+
+    async def run_trial(self, request: RunTrial) -> Mapping[str, object]:
+        message = convert(PreflightRequest, request, ident=_new_ident())
+        return await self.messenger.request(self._configured(request.node), message, request.timeout_s)
+
+    async def set_volume(self, request: SetVolume) -> Mapping[str, object]:
+        try:
+            change = structure(VolumeChange, {"ident": _new_ident(), **json.loads(request.change)})
+        except ValueError as error:
+            raise HaError(f"set-volume: {error}: {SAME_VERSION}") from error
+        within_s = GROW_S if change.grow or change.joins or change.cancel else CHANGE_S
+        return await self.messenger.request(request.node, change, within_s)
+
+    async def write_stop(self, request: WriteStop) -> None:
+        message = convert(RecordStop, request, ident=_new_ident())
+        await self.messenger.request(self._configured(request.node), message, RECORD_STOP_S + PROBE_S)
+
+    async def manage_snapshots(self, request: ManageSnapshots) -> SnapshotReply:
+        message = convert(SnapshotRequest, request, ident=_new_ident())
+        return request.parse_reply(await self.messenger.request(request.node, message, SNAPSHOT_S))
+
+    async def ask_for_clients(
+        self, request: GetClients | EvictClient, volume: VolumeStatus | None
+    ) -> tuple[VolumeClient, ...]:
+        """`volume` is the status of the requested volume, or None if no node reports it."""
+        server = volume.server if volume else None
+        if volume is None or server is None or volume.nfs is None:
+            why = f"{server} is about to serve it, or has an older release" if server else "no node serves it now"
+            raise RequestRefused(f"volume {request.volume}: its clients are not known: {why}")
+        message = ClientsRequest(ident=_new_ident(), volume=request.volume)
+        if isinstance(request, EvictClient):
+            message = replace(message, evict=request.client, silent_s=request.silent_s)
+        result = await self.messenger.request(server, message, CHANGE_S)
+        return request.parse_reply([{"volume": request.volume, **row} for row in result["clients"]])
+
+    async def probe_address(self, request: ProbeAddress) -> Mapping[str, NodeNetworks]:
+        nodes = self.node.config.cluster.nodes
+        found = await asyncio.gather(*(self._networks(node.name, request.address) for node in nodes))
+        return {
+            node.name: replace(networks, heartbeat_addresses=node.addresses)
+            for node, networks in zip(nodes, found, strict=True)
+        }
+
+    async def _networks(self, name: str, address: str) -> NodeNetworks:
+        seen = self.node.view.nodes.get(name)
+        if seen is not None and seen.state == "alive" and name not in self.node.config.votes_only:
+            with suppress(HaError):
+                try:
+                    probe = AddressProbe(ident=_new_ident(), address=address)
+                    return decode(NodeNetworks, await self.messenger.request(name, probe, PROBE_S))
+                except NoAnswer:  # An older release cannot probe, but it lists its addresses for `hactl doctor`.
+                    request = PreflightRequest(ident=_new_ident(), session="", act=HOST_FACTS, wwid="", args={})
+                    facts = await self.messenger.request(name, request, FACTS_S)
+                    return NodeNetworks(addresses=tuple(facts["networks"]))
+        return NodeNetworks(answered=False)
+
+    def _configured(self, name: str) -> str:
+        if name not in self.node.config.numbers:
+            raise HaError(f"there is no node {name!r}")
+        return name
+
+    # -- requests that this node carries out -------------------------------------------------------------------------
+
+    async def carry_out(self, message: NodeRequest) -> object:
+        """Returns the result for the node that sent the request, which may be this one."""
+        match message:
+            case LeaderRequest():
+                return self._lead(message)
+            case VolumeChange():
+                return await admin.change(self.node.volumes.served(message.volume), message.request())
+            case SnapshotRequest():
+                return await admin.snapshot(self.node.volumes.served(message.volume), message)
+            case ClientsRequest():
+                return await self.clients.carry_out(self.node.volumes.served(message.volume), message)
+            case AddressProbe():
+                return await self.errands.probe_address(message.address)
+            case RecordStop():
+                await self.errands.record_stop(message.volume, message.force)
+                return None
+            case PreflightRequest():
+                return await self.preflights.carry_out(message)
+
+    def place(self, request: PlacementRequest) -> PlacementReply:
+        """Carries out a request of the leader's own hactld."""
+        self._require_leadership()
+        return self.node.leader.request(request, self.node.facts())
+
+    def _lead(self, message: LeaderRequest) -> object:
+        self._require_leadership()
+        if message.verb not in FOR_LEADER:
+            raise RequestRefused(f"the leader has no command {message.verb!r}: do all nodes run the same version?")
+        request = FOR_LEADER[message.verb].from_args(message.args)
+        if isinstance(request, Explain):
+            return self._explain_here(request)
+        if isinstance(request, ConfigRequest):
+            return self.node.changes.request(request, self.node.view, self.node.facts())
+        return self.place(request)
+
+    def _require_leadership(self) -> None:
+        if not self.node.leads:
+            raise RequestRefused(f"{self.node.config.me} does not lead the cluster any more; try again")
+
+    def _explain_here(self, request: Explain) -> Explanation:
+        node, facts = self.node, self.node.facts()
+        plan = node.leader.plan or placement.begin(facts.term, facts, node.leader.kept_out)
+        return explain(request, plan, facts, node.view, node.config.cluster)
+
+
+def _new_ident() -> str:
+    return uuid.uuid4().hex
