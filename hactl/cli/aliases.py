@@ -102,7 +102,7 @@ class _History(click.Group):
     """`history VOLUME` lists the takeovers of that volume."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        from hactl.cli.show import table
+        from hactl.cli.show.history import table
         from hactl.protocol.history import GetHistory
 
         @click.command(cmd_name, hidden=True)

@@ -8,7 +8,12 @@ import pytest
 
 @pytest.mark.parametrize(
     ("module", "expected"),
-    [("hactl.daemon", True), ("nodewatch.__main__", False), ("fs.nfs._recorder", False), ("hactl.cli.show", False)],
+    [
+        ("hactl.daemon", True),
+        ("nodewatch.__main__", False),
+        ("fs.nfs._recorder", False),
+        ("hactl.cli.show.status", False),
+    ],
 )
 def test_pyroute2_is_loaded_whole_or_not_at_all(module: str, expected: bool) -> None:
     code = f"import sys, {module}; print('pyroute2' in sys.modules, hasattr(sys.modules.get('pyroute2'), 'IPRoute'))"

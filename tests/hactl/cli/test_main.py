@@ -24,7 +24,7 @@ def test_the_status_is_shown_without_what_other_commands_import() -> None:
     """In a guest of the lab, and on a busy node, the rest costs a second of processor time at each call."""
     code = "import sys; from hactl.cli.main import main; main.get_command(None, 'status'); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert "hactl.cli.show" in loaded
+    assert "hactl.cli.show.status" in loaded
     assert not {"fencing", "fs", "nodewatch", "cryptography"} & set(loaded)
 
 

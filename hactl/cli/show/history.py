@@ -1,4 +1,4 @@
-"""Commands that show what hactld on this node reports. They import little: scripts often ask for the status."""
+"""`hactl history` and `hactl events`."""
 
 from __future__ import annotations
 
@@ -14,37 +14,12 @@ import click
 
 from hactl.cli import render
 from hactl.cli.client import Exit, fail
-from hactl.cli.options import NODE, VOLUME, json_option
+from hactl.cli.options import VOLUME, json_option
 from hactl.protocol.client import call, stream
 from hactl.protocol.codec import encode
 from hactl.protocol.history import GetEvents, GetHistory, HistoryEntry, TimedStep
-from hactl.protocol.placement import Explain
-from hactl.protocol.status import GetStatus, WatchStatus
 
 SECONDS = {"m": 60, "h": 3600, "d": 86_400}
-
-
-@click.command()
-@json_option
-@click.option("--check", "checking", is_flag=True, help="Exit with 5 when anything is wrong.")
-def status(json_wanted: bool, checking: bool) -> None:
-    """Where each volume is, who would take it next, and what is wrong."""
-    state = call(GetStatus())
-    render.show(state, render.status(state), json_wanted)
-    if checking and render.wrong(state):
-        raise SystemExit(int(Exit.DEGRADED))
-
-
-@click.command()
-@json_option
-def watch(json_wanted: bool) -> None:
-    """The status, live. Ctrl-C ends it."""
-    with suppress(KeyboardInterrupt):
-        for state in stream(WatchStatus()):
-            if not json_wanted:
-                click.clear()
-            events = "\n".join(render.event(entry) for entry in state.events)
-            render.show(state, f"{render.status(state)}\n\n{events}", json_wanted)
 
 
 @click.command()
@@ -63,37 +38,6 @@ def events(follow: bool, after: str, json_wanted: bool) -> None:
             after = event.cursor
         if follow:
             fail("hactld has stopped" + (f"; resume with --after {after}" if after else ""), Exit.UNREACHABLE)
-
-
-@click.command()
-@click.argument("name", metavar="[VOLUME|NODE]", required=False)
-@click.option("--if-down", "lost", type=NODE, multiple=True, help="What if this node lost its power? Repeatable.")
-@json_option
-def explain(name: str | None, lost: tuple[str, ...], json_wanted: bool) -> None:
-    """Why a volume is where it is, who is next, and what would happen if nodes failed.
-
-    The leader answers with the same code that decides when they do. Nothing is changed.
-    """
-    state = call(GetStatus())
-    nodes = {node.name: node for node in state.nodes}
-    volumes = [volume.name for volume in state.volumes]
-    if name is not None and name not in {*nodes, *volumes}:
-        fail(f"there is no volume or node {name!r}; there are: {', '.join([*volumes, *nodes])}", Exit.USAGE)
-    if name is not None and name in nodes and not lost:
-        lost = (name,)
-    found = call(Explain(lost=lost))
-    text, shown = [], []
-    for volume in found.volumes:
-        if name == volume.volume or (name is None and not lost):
-            takeovers = call(GetHistory(volume=volume.volume))
-            last = takeovers[-1] if takeovers else None
-            text.append(render.placed(volume, last))
-            shown.append(encode(volume) | {"last_takeover": last})
-    if name in nodes:
-        text.append("\n  ".join([f"node {name}: {nodes[name].evidence}", *nodes[name].reasons]))
-    if lost:
-        text.append(render.without(found, lost))
-    render.show(encode(found) | {"volumes": shown}, "\n\n".join(text), json_wanted)
 
 
 class Since(click.ParamType):  # type: ignore[type-arg]

@@ -1,0 +1,1 @@
+"""Commands that show what hactld on this node reports."""

@@ -1,0 +1,45 @@
+"""`hactl explain`."""
+
+from __future__ import annotations
+
+import click
+
+from hactl.cli import render
+from hactl.cli.client import Exit, fail
+from hactl.cli.options import NODE, json_option
+from hactl.protocol.client import call
+from hactl.protocol.codec import encode
+from hactl.protocol.history import GetHistory
+from hactl.protocol.placement import Explain
+from hactl.protocol.status import GetStatus
+
+
+@click.command()
+@click.argument("name", metavar="[VOLUME|NODE]", required=False)
+@click.option("--if-down", "lost", type=NODE, multiple=True, help="What if this node lost its power? Repeatable.")
+@json_option
+def explain(name: str | None, lost: tuple[str, ...], json_wanted: bool) -> None:
+    """Why a volume is where it is, who is next, and what would happen if nodes failed.
+
+    The leader answers with the same code that decides when they do. Nothing is changed.
+    """
+    state = call(GetStatus())
+    nodes = {node.name: node for node in state.nodes}
+    volumes = [volume.name for volume in state.volumes]
+    if name is not None and name not in {*nodes, *volumes}:
+        fail(f"there is no volume or node {name!r}; there are: {', '.join([*volumes, *nodes])}", Exit.USAGE)
+    if name is not None and name in nodes and not lost:
+        lost = (name,)
+    found = call(Explain(lost=lost))
+    text, shown = [], []
+    for volume in found.volumes:
+        if name == volume.volume or (name is None and not lost):
+            takeovers = call(GetHistory(volume=volume.volume))
+            last = takeovers[-1] if takeovers else None
+            text.append(render.placed(volume, last))
+            shown.append(encode(volume) | {"last_takeover": last})
+    if name in nodes:
+        text.append("\n  ".join([f"node {name}: {nodes[name].evidence}", *nodes[name].reasons]))
+    if lost:
+        text.append(render.without(found, lost))
+    render.show(encode(found) | {"volumes": shown}, "\n\n".join(text), json_wanted)

@@ -1,0 +1,36 @@
+"""`hactl status` and `hactl watch`. They import little, because scripts often ask for the status."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import click
+
+from hactl.cli import render
+from hactl.cli.client import Exit
+from hactl.cli.options import json_option
+from hactl.protocol.client import call, stream
+from hactl.protocol.status import GetStatus, WatchStatus
+
+
+@click.command()
+@json_option
+@click.option("--check", "checking", is_flag=True, help="Exit with 5 when anything is wrong.")
+def status(json_wanted: bool, checking: bool) -> None:
+    """Where each volume is, who would take it next, and what is wrong."""
+    state = call(GetStatus())
+    render.show(state, render.status(state), json_wanted)
+    if checking and render.wrong(state):
+        raise SystemExit(int(Exit.DEGRADED))
+
+
+@click.command()
+@json_option
+def watch(json_wanted: bool) -> None:
+    """The status, live. Ctrl-C ends it."""
+    with suppress(KeyboardInterrupt):
+        for state in stream(WatchStatus()):
+            if not json_wanted:
+                click.clear()
+            events = "\n".join(render.event(entry) for entry in state.events)
+            render.show(state, f"{render.status(state)}\n\n{events}", json_wanted)
