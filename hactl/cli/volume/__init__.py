@@ -2,7 +2,7 @@
 
 import click
 
-from hactl.cli.volume import change, create, luns, mirror, restore, snapshot, stopped
+from hactl.cli.volume import change, create, luns, mirror, snapshot, stopped
 
 volume = click.Group(
     "volume",
@@ -19,7 +19,7 @@ volume = click.Group(
         change.volume_start,
         stopped.volume_check,
         stopped.volume_remove,
-        restore.accept_restore,
+        stopped.accept_restore,
         luns.volume_grow,
         luns.volume_replace_lun,
         luns.volume_cancel_change,

@@ -1,4 +1,4 @@
-"""`hactl volume check` and `remove`, which need a stopped volume. `hactl/volume/offline/` does the work."""
+"""`hactl volume check`, `remove` and `accept-restore`, which need a stopped volume."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 import click
 
 from fencing.errors import some
-from fs.mount import superblock
-from fs.mount.superblock import CheckOutcome
+from fs.mount.superblock import FILE_SYSTEMS, CheckOutcome
+from fs.stack import KINDS
 from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.plan import Plan, plan_option
@@ -53,7 +53,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
     named("volume", name, call(GetStatus()).volumes)
     stopped = find_stopped(name, config)
     stopped.require_usable()
-    tools = superblock.FILE_SYSTEMS[stopped.luns.label.fstype]
+    tools = FILE_SYSTEMS[stopped.luns.label.fstype]
     if discard_log and not (repair and tools.discard_log):
         fail("--discard-log needs --repair, and is only for XFS", Exit.USAGE)
     steps = (
@@ -141,3 +141,34 @@ def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> 
         hint=lambda state: "These nodes still see a disk of it: run this command there",
     )
     click.echo(f"volume {name} is removed; it reappears if one of its disks comes back with its label")
+
+
+@click.command("accept-restore")
+@click.argument("name", type=VOLUME)
+@yes_option
+@config_option
+def accept_restore(name: str, yes: bool, config: Path) -> None:
+    """Use a stopped LVM or md volume although some of its LUNs were restored to an earlier state.
+
+    On LVM the file system is then a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. On md the restored LUN
+    is overwritten with a full copy of the current data.
+    """
+    stopped = find_stopped(name, config)
+    stopped.require_usable()
+    copies = KINDS[stopped.luns.label.stack].copies
+    question = (
+        "Overwrite the restored LUN with the current data of the other LUNs?"
+        if copies
+        else "The file system is a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. Use it anyway?"
+    )
+    if not yes:
+        confirm(question)
+    wwids = stopped.accept_restore()
+    call(RescanDisks(volume=name, after="volume accept-restore"))
+    if not wwids:
+        click.echo(f"No LUN of volume {name} is older than the others. No data was changed.")
+    elif copies:
+        click.echo(f"{some(wwids)} gets a full copy after `hactl volume start {name}`.")
+    else:
+        click.echo(f"{some(wwids)} is accepted. Unmount volume {name} on all clients, whose caches may be newer.")
+        click.echo(f"Then run `hactl volume check {name} --repair` and `hactl volume start {name}`.")
