@@ -84,11 +84,8 @@ def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> It
     def each(name: str, text: str, value: Callable[[VolumeStatus], float | None]) -> Metric:
         return _by_volume(name, text, {volume.name: volume for volume in volumes}, value)
 
-    def served(volume: VolumeStatus) -> bool:
-        return volume.state in ("serving", "reclaiming")
-
-    yield each("hactl_volume_serving", "This node serves the volume", lambda v: served(v) and v.server == me)
-    down = [([volume.name], not served(volume) and volume.wanted == "started") for volume in volumes]
+    yield each("hactl_volume_serving", "This node serves the volume", lambda v: v.is_served and v.server == me)
+    down = [([volume.name], not volume.is_served and volume.wanted == "started") for volume in volumes]
     down += [([name], True) for name in missing]
     yield gauges("hactl_volume_down", "No node serves it, and one should", ["volume"], down)
     faults = [([volume.name, volume.fault], 1) for volume in volumes if volume.fault]

@@ -17,14 +17,20 @@ import pytest
 
 from fencing.errors import NotDelivered
 from hactl.api import handlers
+from hactl.api.exporter import NodeCollector
+from hactl.api.server import Api
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.messages import ClientCounts, LeaderRequest, PreflightRequest, RecordStop, SnapshotRequest
 from hactl.cluster.requests import Messenger
 from hactl.daemon import Hactld
 from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.protocol.client import call, exchange, stream
 from hactl.protocol.codec import DaemonRequest, RootRequest, encode
-from hactl.protocol.nodes import AddNode, RunTrial
+from hactl.protocol.history import GetEvents, GetHistory
+from hactl.protocol.metrics import GetMetrics
+from hactl.protocol.nodes import AddNode, ForceWitness, GetNodes, RunTrial
 from hactl.protocol.placement import MoveVolume, StopVolume
+from hactl.protocol.status import GetStatus, WatchStatus
 from hactl.protocol.volumes import (
     EvictClient,
     GetClients,
@@ -164,7 +170,7 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Hac
         carry_out(RescanDisks(volume="v1", after="volume remove", removed="5b0c"))
         carry_out(RescanDisks())
         carry_out(AddNode(node="n4", number=4, addresses=("192.0.2.14",), votes_only=False, force=True))
-    entries = [call.args[1] for call in record.call_args_list]
+    entries = [made.args[1] for made in record.call_args_list]
     assert [(entry["command"], entry["by"], entry["cause"]) for entry in entries] == [
         ("move v1 n2", "alice on n1", ""),
         ("stop v1", "alice on n1", "whether it acted is unknown"),
@@ -186,3 +192,26 @@ def test_a_node_of_the_older_release_still_reports_its_networks(hactld: Hactld) 
     found = answer(hactld, ProbeAddress(address="192.0.2.50/24"), other_node)
     assert found["n1"].addresses == ("192.0.2.11/24",) and found["n2"].answered is False
     assert found["n2"].heartbeat_addresses == hactld.node.config.cluster.nodes[1].addresses
+
+
+def test_commands_and_the_exporter_are_answered_through_the_socket(hactld: Hactld, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("hactl.protocol.client.SOCKET", str(tmp_path / "s"))
+    monkeypatch.setattr("hactl.api.server.peer_uid", lambda client: 0)
+    monkeypatch.setattr(type(hactld.node.nodewatch), "pid", lambda client: 1)
+
+    def commands() -> None:
+        assert call(GetStatus()).me == next(stream(WatchStatus(), 30)).me == "n1"
+        assert [node.revoke.revoked for node in call(GetNodes())] == [False, True]
+        assert "hactl_quorum" in [metric.name for metric in NodeCollector(call(GetMetrics()).listen).collect()]
+        assert list(exchange("drain", {}, 30)) == [{}] and hactld.node.standby
+        assert [entry.command for entry in call(GetHistory(kind="all"))] == ["drain"]
+        assert [event.type for event in stream(GetEvents(), 30)] == ["command"]
+        with pytest.raises(RequestRefused, match="no witness"):
+            call(ForceWitness())
+
+    async def serve() -> None:
+        async with await Api(hactld.handlers.verbs(), hactld.handlers.streams()).listen(tmp_path / "s"):
+            await asyncio.to_thread(commands)
+
+    with patch.object(type(hactld.node.nodewatch), "send"):
+        asyncio.run(serve())
