@@ -120,7 +120,7 @@ class NoEffect(PortError):
 class LabelProblem(Enum):
     """What is wrong with a label; the value is what to do about it."""
 
-    DAMAGED = "if the disk is a volume of this cluster, see docs/fencing.md, Damaged labels; else leave it alone"
+    DAMAGED = "if the disk is a volume of this cluster, see docs/internals/disk-format.md; else leave it alone"
     UNREADABLE = "check the device: the kernel log has the reason"
     NEWER_FORMAT = "use the newer hactl on this node, too"
     BLANK = "add a volume with `hactl volume add`"

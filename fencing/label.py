@@ -1,7 +1,7 @@
 """The label: what a volume records about itself on its own disk.
 
 There are two copies, written one after the other, so that an interrupted write damages one and never both. A new epoch
-goes into both: losing either copy later cannot take the epoch back. docs/fencing.md has the format byte by byte.
+goes into both: losing either copy later cannot take the epoch back. docs/internals/disk-format.md has the format.
 
 A volume on several LUNs has a label on each. All of them name the whole set (`wwids`, in WWID order), and each says
 which member it is. So a LUN that is a copy of another one, that got another identity or that lost some of its bytes is

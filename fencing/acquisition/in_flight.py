@@ -18,7 +18,7 @@ it had begun; its reservation lets nothing new in. LOGICAL UNIT RESET is made fo
 for the data of half-received writes: from a frozen host they never come, and the target hangs for good.
 
 A device without any registration was open to everybody just before (a power loss without persistence, CLEAR). Nothing
-can be known then; docs/fencing.md says what that means.
+can be known then; docs/internals/fencing.md says what that means.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """An NVMe namespace in memory, as nvmet of Linux 7.3 is one: the fake unit with the rules of NVMe where they differ.
 
 A nexus is a host here: a registration belongs to the host identifier, so `connect` with a name that another node uses
-is a duplicate identifier. docs/fencing.md explains each difference; `python3 -m fencing.testing._contract compare`
-found them.
+is a duplicate identifier. docs/internals/targets.md explains each difference;
+`python3 -m fencing.testing._contract compare` found them.
 """
 
 from __future__ import annotations

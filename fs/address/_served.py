@@ -1,8 +1,8 @@
 """The served address: opened, announced, and removed.
 
 The kernel itself ends the lease: if all of user space hangs, nobody is served all the same. Where it takes programs, a
-filter drops every packet after a deadline; elsewhere the address is added for a second at a time. docs/nfs.md says how
-soon.
+filter drops every packet after a deadline; elsewhere the address is added for a second at a time. See
+docs/internals/nodewatch.md, "Gates".
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A record that hactl keeps beside a volume's label: two copies, written in turn (pure).
 
-An interrupted write leaves the copy before it whole. docs/fencing.md has the places and the format.
+An interrupted write leaves the copy before it whole. docs/internals/disk-format.md has the places and the format.
 """
 
 from __future__ import annotations

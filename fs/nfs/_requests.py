@@ -51,7 +51,7 @@ class Requests:
                     self._queues(diag)
             except OSError as error:
                 _log.warning(
-                    "volume=%s clients will get false errors in planned moves (docs/nfs.md): this kernel cannot hold "
+                    "volume=%s clients will get false errors in planned moves: this kernel cannot hold "
                     "their requests back: %s; it needs %s",
                     *(self.spec.name, error, ", ".join(_MODULES)),
                 )

@@ -406,5 +406,5 @@ class Executor:
             async with asyncio.timeout(FINISH_S):
                 await self.on_service(lambda service: service.finish_requests(FINISH_S))
         except Exception as failed:
-            wrong = f"NOT ALL ANSWERED, applications may get false errors (docs/nfs.md): {failed or 'it took too long'}"
+            wrong = f"NOT ALL ANSWERED, applications may get false errors: {failed or 'it took too long'}"
         self.timeline.add("requests", start_s, wrong)

@@ -1,4 +1,4 @@
-"""The drill `multi-lun-race` (docs/drills.md): nodes take one set of LUNs at the same instant; it must never be split.
+"""The drill `multi-lun-race`: nodes take one set of LUNs at the same instant; it must never be split.
 
 `checker/races.py` judges the target's tables after each race, and all their changes that were seen meanwhile.
 """

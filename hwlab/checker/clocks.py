@@ -1,4 +1,4 @@
-"""Clocks of hosts, mapped to the drill's own: docs/drills.md, "Clocks".
+"""Clocks of hosts, mapped to the drill's own: docs/testing/drills.md, "Clocks".
 
 Two per host: the monotonic one of the scripts that the drill runs there, and the wall clock of the records that the
 nodes keep. Offsets hold for one boot, named by the kernel's boot id.

@@ -145,8 +145,9 @@ def departures(reservations: Sequence[Reservation]) -> Iterator[Fenced]:
 def judge_late_writes(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
     """Writes of an old owner that landed after its key had left the disk.
 
-    docs/drills.md ("Late writes") says how that is known without any clock, and what cannot be known: `blind_ms` is the
-    longest interval of that. A node with several blocks (scripts/late_writer.py) is judged block by block.
+    docs/testing/drills.md ("Late writes") says how that is known without any clock, and what cannot be known:
+    `blind_ms` is the longest interval of that. A node with several blocks (scripts/late_writer.py) is judged block by
+    block.
     """
     refused: Counter[int] = Counter()
     for fenced in departures(history.reservations):

@@ -53,7 +53,7 @@ class Compared:
 
 @dataclass(slots=True, kw_only=True)
 class Judgement:
-    """The verdict of one run and the numbers behind it, under the names that they have in report.json (docs/drills.md).
+    """The verdict of one run and the numbers behind it, under the names that they have in report.json.
 
     Each rule fills in its own. None: not known.
     """

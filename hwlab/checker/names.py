@@ -1,8 +1,8 @@
 """The load on names: every operation succeeds, and the directory shows its effect and nothing else. Pure.
 
 One wrong answer cannot be helped, and is excused: "done already", from a server that replaced a lost one (see
-docs/drills.md, "Names"). A server that hands its volume over in order has the time to answer first, and so has one of
-which hactld alone hangs: there nothing is excused.
+docs/testing/drills.md, "Names"). A server that hands its volume over in order has the time to answer first, and so has
+one of which hactld alone hangs: there nothing is excused.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Did a fenced host learn it from its kernel, and when? docs/drills.md, "Learning that one was fenced". Pure."""
+"""Did a fenced host learn it from its kernel, and when? docs/testing/drills.md, "Fencing notices". Pure."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""The client's stalls, each with what it answers to: docs/drills.md, "Stalls". Pure."""
+"""The client's stalls, each with what it answers to: docs/testing/drills.md, "Stalls". Pure."""
 
 import re
 from bisect import bisect_right
@@ -50,7 +50,7 @@ def judge_stalls(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
 
 
 def judge_outages(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
-    """A stall of more than 5 s must show in `hactl status --check`: docs/drills.md, "Outages are reported"."""
+    """A stall of more than 5 s must show in `hactl status --check`: docs/testing/drills.md, "Outages are reported"."""
     log = history.status_log
     if log is None:
         yield unknown("`hactl status --check` was not observed")

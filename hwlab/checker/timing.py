@@ -1,4 +1,4 @@
-"""What was seen against what `hactl timing` promises: docs/drills.md, "Promises about time". Pure.
+"""What was seen against what `hactl timing` promises: docs/testing/drills.md, "Timing". Pure.
 
 The table counts from the fault, of a primary that falls silent at one moment. So only drills that begin with such a
 fault are compared, and only their first recovery.

@@ -7,7 +7,7 @@
 #   hwlab.keepalive=SECONDS    after so long without traffic the host takes the target for lost. The target drops a silent
 #                              host and all that it had in flight after as long, or twice as long; a preempt-and-abort of
 #                              another host may wait for that. nvmet up to Linux 7.3 can crash if it drops a host during
-#                              such a wait: it must be longer than the slowest write takes (docs/fencing.md)
+#                              such a wait: it must be longer than the slowest write takes (docs/internals/targets.md)
 #
 # fast_io_fail_tmo: seconds after the loss until I/O fails instead of waiting, as the replacement timeout of iscsid.conf.
 set -u

@@ -1,7 +1,7 @@
 """Driver `ssh`: hosts that exist already, reached over the network and switched by their management controllers.
 
-docs/rack.md is for whoever writes the topology of such a lab. Nothing here writes to a disk: `hwlab.cluster.setup`
-starts from the disks that the topology names.
+docs/testing/rack.md is for whoever writes the topology of such a lab. Nothing here writes to a disk:
+`hwlab.cluster.setup` starts from the disks that the topology names.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""report.json: what a drill found, as data. The format is documented, with its version, in docs/drills.md."""
+"""report.json: what a drill found, as data. docs/testing/drill-formats.md describes the format."""
 
 import math
 import statistics

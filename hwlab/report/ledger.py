@@ -1,7 +1,7 @@
 """The track record: what was simulated, fuzzed and played on the lab, one JSON line for each run that somebody keeps.
 
-Every tool leaves its result as JSON (docs/track-record.md says where); `hwlab ledger FILE` adds it to the lines, and
-writes the sums anew.
+Every tool leaves its result as JSON. `hwlab ledger FILE` adds it to records/track-record.jsonl, and updates the sums in
+docs/testing/track-record.md.
 """
 
 import json
@@ -16,8 +16,8 @@ from hwlab.cluster.faults import REPAIRS
 from hwlab.errors import LabError
 from hwlab.paths import PROJECT_DIR
 
-LINES = PROJECT_DIR / "docs" / "track-record.jsonl"
-PAGE = PROJECT_DIR / "docs" / "track-record.md"
+LINES = PROJECT_DIR / "records" / "track-record.jsonl"
+PAGE = PROJECT_DIR / "docs" / "testing" / "track-record.md"
 BEGIN, END = "<!-- sums: written by `hwlab ledger` -->\n", "<!-- end of sums -->\n"
 SIMULATION, FUZZING, DRILL, SOAK = "simulation", "fuzzing", "drill", "soak"
 MS_PER_HOUR = 3_600_000

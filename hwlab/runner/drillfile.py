@@ -1,6 +1,6 @@
 """A drill as data: what is done to the cluster, what must then be seen, how it must end.
 
-Files are TOML in `hwlab/drills/`; docs/drills.md describes the format. Reading is strict: an unknown key is
+Files are TOML in `hwlab/drills/`; docs/testing/drill-formats.md describes them. An unknown key is
 an error that names the file and the key, since a misspelt expectation would otherwise never be checked.
 """
 

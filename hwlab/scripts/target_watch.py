@@ -4,8 +4,8 @@ Runs on the target and changes nothing. Every few milliseconds it samples the ta
 or asks the disk (nvmet's, or one that this host only sees: seen_disk.py). It reports each change between two times:
 `since_ns`, when the last sample that did not show it began, and `at_ns`, when the sample that shows it was complete.
 After each change it goes on reading the stamps from the backing device, and then the label, until the label names a new
-epoch (docs/drills.md, "Late writes"). Then it reports all writes since the change in the kernel's order, where that is
-known (write_order.py).
+epoch (docs/testing/drills.md, "Late writes"). Then it reports all writes since the change in the kernel's order, where
+that is known (write_order.py).
 
 A line on stdin, or its end, ends it.
 """
@@ -28,7 +28,7 @@ from hwlab.scripts.write_order import write_order
 
 CORE = "/sys/kernel/config/target/core"
 LABEL_HEADER_BYTES = 64
-"""Before the JSON (docs/fencing.md). It ends with a checksum, so any byte may be in it, also a brace."""
+"""Before the JSON (docs/internals/disk-format.md). It ends with a checksum, so any byte may be in it, also a brace."""
 STAMP_EVERY_NS = 250_000_000
 FOLLOW_NS = 15_000_000_000
 ALIVE_EVERY_NS = 1_000_000_000

@@ -19,7 +19,7 @@ Rules
   S5  In a large cluster pings and answers wait for a common slot, and share one heartbeat. A voter that is late is
       asked by everybody, and would be later still if it made one for each.
 
-How often packet loss alone makes a healthy node overdue: docs/nodewatch.md computes it, and
+How often packet loss alone makes a healthy node overdue: docs/internals/nodewatch.md computes it, and
 tests/nodewatch/core/test_prober.py computes it again and measures it in the simulation.
 """
 

@@ -104,8 +104,8 @@ class NodeWatchClient:
 
     def gate(self, volume: str, fd: int, **messages: bytes) -> None:
         """Hand over a gate: whole netlink messages that node watch writes to `fd` (a netlink socket inside the
-        volume's network namespace). docs/nodewatch.md says what each does. The descriptor is duplicated; the caller may
-        close its own."""
+        volume's network namespace). docs/internals/nodewatch.md says what each does. The descriptor is duplicated; the
+        caller may close its own."""
         encoded = {name: base64.b64encode(message).decode() for name, message in messages.items()}
         self._put({"t": "gate", "volume": volume, **encoded}, os.dup(fd))
 

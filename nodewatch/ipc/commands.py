@@ -1,4 +1,4 @@
-"""What hactld and node watch say to each other, as JSON objects on their socket: docs/nodewatch.md lists them all.
+"""The JSON messages between hactld and node watch. docs/internals/nodewatch.md lists them all.
 
 Most messages of hactld are events of the core, field by field. Those about the witness:
 

@@ -1,4 +1,4 @@
-"""Labs and drills for tests: how to write one is in docs/lab.md."""
+"""Labs and drills for tests: how to write one is in docs/testing/lab.md."""
 
 from __future__ import annotations
 

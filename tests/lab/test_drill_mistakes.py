@@ -61,7 +61,7 @@ pr --register-ignore --param-sark=$key || pr --register-ignore --param-sark=$key
 step fence
 mkdir -p /srv/v1 && mount -t ext4 /dev/sda2 /srv/v1
 step mount
-# no delegations: through one another client gets the lock (docs/nfs.md)
+# no delegations: through one another client gets the lock (docs/internals/nfs.md)
 echo 0 > /proc/sys/fs/leases-enable
 mkdir -p /srv/v1/export /srv/v1/.ha /run/rpc_pipefs /run/hactl/nfs/v1/nfsd
 mount -t rpc_pipefs rpc_pipefs /run/rpc_pipefs

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from nodewatch.config.timing import Timing
 
-PAGE = Path(__file__).parents[2] / "docs" / "nodewatch.md"
+PAGE = Path(__file__).parents[2] / "docs" / "internals" / "nodewatch.md"
 
 
 def test_the_timing_table_in_the_documentation_is_the_one_that_runs() -> None:
@@ -13,4 +13,4 @@ def test_the_timing_table_in_the_documentation_is_the_one_that_runs() -> None:
 
 
 def test_the_guard_in_the_documentation_is_the_one_that_runs() -> None:
-    assert f"| {Timing().guard_ms} | its last lease must have ended" in PAGE.read_text()
+    assert f"| {Timing().guard_ms} | Its last lease must have ended" in PAGE.read_text()

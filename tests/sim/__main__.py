@@ -1,4 +1,4 @@
-"""`python -m tests.sim`: simulates many seeds, or replays one. See docs/simulation.md."""
+"""`python -m tests.sim`: simulates many seeds, or replays one. See docs/testing/simulation.md."""
 
 from __future__ import annotations
 

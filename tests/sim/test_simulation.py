@@ -1,6 +1,6 @@
 """The shipped code under simulated misfortune. `make sim` runs a thousand seeds, `make soak` runs for hours.
 
-SIM_SEEDS=N runs N seeds here. A failing seed prints itself; see docs/simulation.md.
+SIM_SEEDS=N runs N seeds here. A failing seed prints itself; see docs/testing/simulation.md.
 """
 
 from __future__ import annotations

@@ -205,7 +205,7 @@ def test_a_host_prefix_becomes_that_of_the_nodes_and_an_address_in_use_is_refuse
 
 def test_xfs_gets_a_warning_on_stderr_and_nothing_else_changes(add: Any) -> None:
     ext4, xfs = add(), add("--fs", "xfs")
-    assert "old data" in xfs.stderr and "Durability of holes, truncation and copies" in xfs.stderr
+    assert "old data" in xfs.stderr and "docs/manual/applications.md" in xfs.stderr
     assert "warning" not in ext4.stderr
     assert (xfs.exit_code, xfs.stdout) == (ext4.exit_code, ext4.stdout)
     assert [new.fstype for new in xfs.made] == ["ext4", "xfs"]

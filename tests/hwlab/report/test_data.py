@@ -19,7 +19,7 @@ from hwlab.report.data import DrillSeries, RunResult
 from hwlab.runner.drillfile import Drill
 from tests.hwlab.histories import found
 
-DOCS = Path(__file__).parents[3] / "docs" / "drills.md"
+DOCS = Path(__file__).parents[3] / "docs" / "testing" / "drill-formats.md"
 
 
 def session(*runs: RunResult) -> DrillSeries:
@@ -80,7 +80,7 @@ def test_every_field_of_the_report_is_documented(history: Any, kind: str) -> Non
     table = report.as_dict(session(run))
     documented = DOCS.read_text()
     for name in (*table, *table["runs"][0]):
-        assert f"`{name}`" in documented, f"docs/drills.md does not explain {name}"
+        assert f"`{name}`" in documented, f"{DOCS.name} does not explain {name}"
 
 
 class Page(HTMLParser):

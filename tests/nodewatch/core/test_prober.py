@@ -249,14 +249,14 @@ def test_hearsay_changes_neither_who_is_overdue_nor_a_lease() -> None:
 
 def false_overdue(timing: Timing, loss: float) -> float:
     """How probably a healthy node becomes overdue after any one heartbeat of it was heard, packets being lost
-    independently, as docs/nodewatch.md derives it."""
+    independently, as docs/internals/nodewatch.md derives it."""
     beats = (timing.overdue_ms - 1) // timing.heartbeat_ms
     asks = (timing.overdue_ms - timing.overdue_ms // 2 - 1) // (timing.overdue_ms // 16) + 1
     return loss**beats * loss**asks * (1 + asks * (1 - loss))
 
 
 def test_the_document_states_the_computed_chance_of_a_false_verdict() -> None:
-    text = Path(__file__).parents[3].joinpath("docs/nodewatch.md").read_text(encoding="utf-8")
+    text = Path(__file__).parents[3].joinpath("docs/internals/nodewatch.md").read_text(encoding="utf-8")
     assert f"{false_overdue(TIMING, 0.2):.1e}" in text
 
 
