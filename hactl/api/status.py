@@ -212,7 +212,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     problems = [text for text in (rivals, blocked) if text]
     risk = facts.latest(volume).risk
     if risk:
-        problems.append(f"its storage breaks promises ({risk}); this risk was accepted, see docs/preflight.md")
+        problems.append(f"its storage breaks promises ({risk}); this risk was accepted, see docs/manual/checks.md")
     others = [name for name in fit if name != server]
     if wanted == "started" and not server and not blocked:
         problems.append("no node serves it")

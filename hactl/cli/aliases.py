@@ -1,6 +1,6 @@
 """Command lines of release e040837 that later releases write differently. They work, and no help text shows them.
 
-`hactl/api/aliases.py` has the JSON fields of that release. docs/upgrade.md lists what could not be kept.
+`hactl/api/aliases.py` has the JSON fields of that release. docs/manual/compatibility.md lists what could not be kept.
 """
 
 from __future__ import annotations

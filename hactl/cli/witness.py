@@ -34,7 +34,7 @@ def witness_show(json_wanted: bool) -> None:
     """Whether each LUN is reachable, who claimed it last, and who uses it."""
     shown = call(GetStatus()).witness
     if not shown:
-        fail("no witness is configured: see docs/administration.md, Two nodes", Exit.USAGE)
+        fail("no witness is configured: see docs/manual/two-nodes.md", Exit.USAGE)
     render.show(shown, render.witness(shown), json_wanted)
 
 

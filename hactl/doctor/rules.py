@@ -104,8 +104,8 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "gate": "allow bpf(2): is the kernel locked down (`cat /sys/kernel/security/lockdown`), or older than 5.7? "
         "Nothing is less safe without",
         "nfs-server": "unless you need it for something else: `systemctl disable --now nfs-server`",
-        "iscsi-timeouts": "shorten noop_out_interval, noop_out_timeout and replacement_timeout: docs/administration.md",
-        "nvme-policy": "choose round-robin or queue-depth: docs/administration.md",
+        "iscsi-timeouts": "shorten noop_out_interval, noop_out_timeout and replacement_timeout: docs/manual/storage.md",
+        "nvme-policy": "choose round-robin or queue-depth: docs/manual/storage.md",
         "versions": "finish the upgrade, one node after the other",
         "disk-not-seen": "check zoning, masking (ACLs) and sessions, then rescan: no volume on it can move here",
         "disk-size": "it was resized: rescan it on each node (`echo 1 > /sys/block/DISK/device/rescan`)",

@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 OPTIONS = "vers=4.2,hard"
-"""As docs/first-day.md mounts it: a client waits, and gets no error."""
+"""As docs/manual/first-day.md mounts it: a client waits, and gets no error."""
 MOUNT_S = 60.0
 OPERATIONS = ("create", "write", "fsync", "lock", "rename")
 BLOCK = b"hactl-probe\n" * 341

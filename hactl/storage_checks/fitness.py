@@ -74,6 +74,6 @@ def _preflight_risks(device: str, say: Say, *, accept: bool) -> list[str]:
     if result is None or result.verdict != Verdict.BROKEN:
         return []
     if not accept:
-        broken = f"the preflight of {device} found broken: {result.risk} (docs/preflight.md)"
+        broken = f"the preflight of {device} found broken: {result.risk} (docs/manual/checks.md)"
         raise RequestRefused(f"{broken}. Nothing was written; {_ACCEPT}")
     return result.risk.split(", ")

@@ -1,7 +1,7 @@
 """`hactl preflight` over all nodes: begins a session on each, tests each device by its plan, and makes the report.
 
 The plan (`fencing/preflight/plan.py`) decides; `carry` brings one act to one node. The report's JSON form is documented
-in docs/preflight.md.
+in docs/manual/checks.md.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from hwlab.machines.protocols import Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import MGMT, HostRole
 from tests.lab.labs import WritingClient, fresh_lab
-from tests.lab.test_first_day import first_day, prepare
+from tests.lab.test_first_day import PAGE, first_day, prepare
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -66,7 +66,7 @@ def test_five_commands_lead_from_bare_hosts_to_a_volume_that_survives_its_server
             in_parallel(lambda node: node.sh(use_mirror), nodes)
             # The others have no lists of packages yet: `hactl init` sees to that.
             nodes[0].sh("apt-get update", timeout_s=60)
-            golden("../../docs/first-day.md", first_day(lab))
+            golden(str(PAGE), first_day(lab))
         writer = WritingClient(client)
         server = lab.hosts[status(nodes)["volumes"][0]["server"]]
         server.power.off()

@@ -7,6 +7,7 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 
@@ -30,12 +31,7 @@ COMMANDS = (
     f"hactl volume add v1 {LUN} --address 10.77.1.50/24 --clients 10.77.1.0/24 --format",
 )
 
-INTRODUCTION = """# The first day
-
-What the five commands of the README print on three hosts of the lab that had ssh, and no hactl.
-`tests/lab/test_first_day.py` runs them and compares; `tests/lab/test_bare_hosts.py` does so on freshly installed hosts.
-
-"""
+PAGE = Path(__file__).parents[2] / "docs" / "manual" / "first-day.md"
 CHANGING = {
     r"hactl \d[\w.~+]+": "hactl VERSION",
     r"after [\d.]+ s": "after SECONDS s",
@@ -79,23 +75,30 @@ def prepare(lab: Lab) -> None:
 def test_five_commands_lead_from_the_package_to_a_served_volume(
     transcript: str, golden: Callable[[str, str], None]
 ) -> None:
-    golden("../../docs/first-day.md", transcript)
+    golden(str(PAGE), transcript)
 
 
 def first_day(lab: Lab) -> str:
     """The five commands, and the first write of a client. Returns the page that has their output."""
     first, client = lab.hosts["n1"], lab.hosts["c1"]
-    shown, began = "", time.monotonic()
+    page, began = PAGE.read_text(), time.monotonic()
     for command in COMMANDS:
         done = first.command.run(["sh", "-c", f"cd /root && DEBIAN_FRONTEND=noninteractive {command}"], timeout_s=580)
-        shown += f"# {command}\n{'...' if command.startswith('apt') else done.text}\n\n"
+        page = with_output(page, command, "..." if command.startswith("apt") else done.text)
         print(f"{time.monotonic() - began:4.0f} s: {command}")
     first.sh("until hactl status --check >/dev/null; do sleep 0.2; done", timeout_s=120)
     client.sh("mkdir -p /mnt/v1 && mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/v1 && echo data >/mnt/v1/file")
     print(f"from the package to the first write of a client: {time.monotonic() - began:.0f} s")
+    return page
+
+
+def with_output(page: str, command: str, output: str) -> str:
+    """Replaces the output in the page's console block for this command."""
     for changing, written in CHANGING.items():
-        shown = re.sub(changing, written, shown)
-    return INTRODUCTION + f"```\n{shown.strip()}\n```\n"
+        output = re.sub(changing, written, output)
+    before, prompt, rest = page.partition(f"```console\n$ {command}\n")
+    assert prompt, f"{PAGE.name} does not show `{command}`"
+    return f"{before}{prompt}{output.rstrip()}\n{rest[rest.index('```') :]}"
 
 
 SYSFS_CLOCK = "/sys/devices/system/clocksource/clocksource0/current_clocksource"

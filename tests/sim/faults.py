@@ -29,7 +29,7 @@ CALM_MS = 3500.0
 """Before the first storm, so that a node serves."""
 
 GIVE_UP_MS = (None, 5000.0, 8000.0)
-"""When an initiator fails commands that hang. Never before hactl doubts the disk (3 s): docs/administration.md."""
+"""When an initiator fails commands that hang. Never before hactl doubts the disk (3 s): docs/manual/storage.md."""
 
 SERVICE_FACTOR = 2
 """Faults of the service last longer than others, so that many exceed the time in which they must be reported."""

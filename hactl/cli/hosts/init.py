@@ -24,7 +24,7 @@ from nodewatch.engines import corosync
 
 EVEN = (
     "Warning: {} nodes have no majority when half of them fail, and then serve nothing. Add a witness LUN (--witness) "
-    "or a node that only votes: docs/administration.md"
+    "or a node that only votes: docs/manual/two-nodes.md"
 )
 NEXT = "Next: `hactl doctor` lists the disks that all nodes see, `hactl volume add` makes one a volume."
 _token = click.IntRange(corosync.TOKEN_MIN_MS, 60_000)
@@ -68,7 +68,7 @@ def init(
     if ssh != bool(hosts) or (ssh and nodes) or (package and not ssh):
         fail("name the hosts with --ssh, or each node with --node", Exit.USAGE)
     if engine == COROSYNC and not nodes:
-        fail("corosync is set up with --node: docs/corosync.md", Exit.USAGE)
+        fail("corosync is set up with --node: docs/manual/corosync.md", Exit.USAGE)
     remotes = [over_ssh.Remote(host) for host in hosts or [os.uname().nodename]]
     config, key = directory / "hactl.toml", directory / "cluster.key"
     text = f"""\
@@ -85,7 +85,7 @@ version = 1
 engine = "{COROSYNC}"
 
 [timing]
-# Longer than corosync needs to form a new membership: `hactl timing`, docs/corosync.md.
+# Longer than corosync needs to form a new membership: `hactl timing`, docs/manual/corosync.md.
 lease_ms = {corosync.recommended_timing(token).lease_ms}
 """
     by_itself = not nodes
