@@ -202,7 +202,7 @@ def stopped_volume(
                 return common_label(found, identity) if whole else label, True
             label, counted = members.newest({wwid: each.label for wwid, each in found.items() if each})
             if whole and (why := members.missing(label, counted)):
-                raise _refused(devices[0], f"volume {label.volume}: {why}", "see docs/mirrors.md")
+                raise _refused(devices[0], f"volume {label.volume}: {why}", "see docs/manual/mirrors.md")
             return label, members.is_majority(label, counted)
 
         before, _ = read()

@@ -14,7 +14,7 @@ import time
 _log = logging.getLogger(__name__)
 
 NOTICE = 25
-"""The level for what an administrator may want to find later. docs/administration.md describes all levels."""
+"""The level for what an administrator may want to find later. docs/manual/monitoring.md lists all levels."""
 FIELDS = ("volume", "node", "epoch", "event")
 JOURNAL = "/run/systemd/journal/socket"
 _PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, NOTICE: 5}

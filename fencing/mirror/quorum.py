@@ -52,7 +52,7 @@ T = TypeVar("T")
 class NoMajority(FencingError):
     """Too few members of a mirror can be used, or not the right ones."""
 
-    DEFAULT_ACTION = "bring its storage back; if that is gone for good, see docs/mirrors.md"
+    DEFAULT_ACTION = "bring its storage back; if that is gone for good, see docs/manual/mirrors.md"
 
 
 class Lane(Enum):

@@ -36,7 +36,7 @@ def require(volume: str, clients: Iterable[str]) -> bool:
         found = False
     if not found:
         what = f"its clients need Kerberos, and {KEYTAB} has no key of a principal nfs/NAME"
-        raise NotPossible(volume, what, "add it: docs/administration.md")
+        raise NotPossible(volume, what, "add it: docs/manual/kerberos-and-tls.md")
     return True
 
 

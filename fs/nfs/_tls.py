@@ -37,7 +37,7 @@ def require(volume: str, clients: Iterable[str]) -> bool:
             Path(settings["authenticate.server"][each]).read_bytes()
     except (OSError, KeyError, configparser.Error) as wrong:
         what = f"its clients need TLS, and {CONFIG} gives this node no certificate for servers: {wrong}"
-        raise NotPossible(volume, what, "see docs/administration.md") from wrong
+        raise NotPossible(volume, what, "see docs/manual/kerberos-and-tls.md") from wrong
     return True
 
 

@@ -1,6 +1,6 @@
 """What `hactl node show` shows: one node, and what its state is based on. Pure.
 
-The form is documented in docs/administration.md. What other nodes report (`reachable_from`, `probe.told_by`) stands
+The form is documented in docs/reference/json.md. What other nodes report (`reachable_from`, `probe.told_by`) stands
 apart from what this node saw itself: only the latter counts for leases, votes and revocations.
 """
 

@@ -43,7 +43,7 @@ class WitnessUse(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeDetail(Payload):
-    """One node, and what its state is based on. docs/administration.md documents the fields."""
+    """One node, and what its state is based on. docs/reference/json.md documents the fields."""
 
     schema: int = 1
     name: str

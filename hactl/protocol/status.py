@@ -1,4 +1,4 @@
-"""The state of the cluster as one node sees it. docs/administration.md documents the fields."""
+"""The state of the cluster as one node sees it. docs/reference/json.md documents the fields."""
 
 from __future__ import annotations
 

@@ -19,7 +19,8 @@ LOST_BY = (
     *("clients-down", "clients-unplug"),
 )
 """Faults after which a server cannot end in order what its clients asked of it. `hang-daemon` stops node watch, too:
-then nobody is left who could hold requests back before the kernel lets the address expire (docs/limits.md)."""
+then nobody is left who could hold requests back before the kernel lets the address expire
+(docs/manual/applications.md)."""
 IN_ORDER = ("stop-node", "stop-daemon", "reboot", "hang-controller")
 REGRACE_MS = 2500
 """Shut for so long, a quarter of the lab's NFS lease, an export is started anew (`regrace_ms`,

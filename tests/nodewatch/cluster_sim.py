@@ -657,7 +657,7 @@ def run_lost_state_seed(seed: int, core: type[NodeWatch] = NodeWatch, *, storms:
         for node in dice.sample(list(sim.nodes.values()), dice.choice((1, 1, 2))):
             lasts = dice.choice((100, 300, 1500, 5000))
             sim.at(begin + dice.uniform(0, 500), partial(_install_anew, sim, node, lasts))
-    if (nodes, witness) == (2, 0):  # two nodes cannot bar each other, so not everything heals: docs/limits.md
+    if (nodes, witness) == (2, 0):  # two nodes cannot bar each other, so not everything heals: docs/manual/limits.md
         sim.run_until(misfortune(sim, storms=storms) + 5000)
         return sim
     return run_misfortune(sim, storms=storms)

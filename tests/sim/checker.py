@@ -9,8 +9,8 @@
 
 `outages.py` checks that the status reports every outage.
 
-A disk without persistence that loses its power is open to everybody until it is acquired again (docs/limits.md): then
-the checks of that disk and its data end, and all others continue.
+A disk without persistence that loses its power is open to everybody until it is acquired again
+(docs/manual/limits-storage.md): then the checks of that disk and its data end, and all others continue.
 """
 
 from __future__ import annotations

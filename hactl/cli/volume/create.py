@@ -64,7 +64,7 @@ class SettingOptions(TypedDict):
     type=click.Choice(["nfs", "none"]),
     default="nfs",
     show_default=True,
-    help="none: only for services that run where the volume is (docs/administration.md).",
+    help="none: only for services that run where the volume is (docs/manual/services.md).",
 )
 @click.option(
     "--fs",

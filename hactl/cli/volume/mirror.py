@@ -1,4 +1,4 @@
-"""The verbs of `hactl volume` for mirrors with a witness (docs/mirrors.md)."""
+"""The verbs of `hactl volume` for mirrors with a witness (docs/manual/mirrors.md)."""
 
 from __future__ import annotations
 

@@ -256,7 +256,7 @@ def run_changes(sim: ChangingSimulation, storms: int) -> ChangingSimulation:
     sim.run_until(whole)
     sim.wishes = []
     if len(sim.newest.nodes) < 3:
-        return sim  # two nodes cannot bar each other, so not everything heals: docs/limits.md
+        return sim  # two nodes cannot bar each other, so not everything heals: docs/manual/limits.md
     while (missing := sim.settled()) is not None:
         if sim.now > whole + 40_000:
             sim.fail(f"no recovery within 40 s: {missing}")
