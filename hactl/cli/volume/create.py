@@ -36,7 +36,7 @@ from hactl.volume.offline.create import create_volume, require_security, require
 
 XFS_WARNING = (
     "on XFS, a crash can bring back old data at the edges of a just-punched hole or truncation. ext4, the default, "
-    'does not have this risk. See docs/manual/applications.md'
+    "does not have this risk. See docs/manual/applications.md"
 )
 
 
