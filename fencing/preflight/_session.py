@@ -16,7 +16,6 @@ import os
 import select
 import sys
 from dataclasses import asdict
-from typing import Any
 
 from fencing.errors import FencingError
 from fencing.model import PROBE_EPOCH, Key
@@ -36,7 +35,7 @@ class PreflightSession:
         self._key = key
         self._devices: dict[str, tuple[DeviceTester, ScratchDisk]] = {}
 
-    def answer(self, line: bytes) -> dict[str, Any]:
+    def answer(self, line: bytes) -> dict[str, object]:
         ident = ""
         try:
             body = json.loads(line)
@@ -48,7 +47,7 @@ class PreflightSession:
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             return {"ident": ident, "error": f"not understood: {error!r}"}
 
-    def _do(self, act: str, wwid: str, args: dict[str, str]) -> dict[str, Any]:
+    def _do(self, act: str, wwid: str, args: dict[str, str]) -> object:
         if act == "facts":
             return asdict(node_facts(args.get("wwids", "").split()))
         if wwid not in self._devices:

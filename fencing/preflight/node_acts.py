@@ -12,7 +12,7 @@ Rules for every act, whichever node requests it:
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import Protocol, TypedDict
 
 from fencing.acquisition.nexus import register_over
 from fencing.errors import FencingError, Refused
@@ -26,7 +26,36 @@ FLOOD_END_S_MAX = 120
 NEVER_REFUSED = "never refused"
 """How a writer ended that had to be stopped."""
 
-Reply = dict[str, Any]
+
+class ActState(TypedDict):
+    """A `ReservationState` with its keys as they are printed. `registrants` has one for each I_T nexus, sorted."""
+
+    generation: int
+    registrants: list[str]
+    holders: list[str]
+    type: int
+    text: str
+
+
+class ActReply(TypedDict, total=False):
+    """The JSON reply to an act. `DeviceTester.do` shows which keys each act returns."""
+
+    state: ActState
+    error: str
+    why: str
+    persists: bool
+    fit: bool
+    ok: bool
+    detail: str
+    checks: list[tuple[str, bool, str]]
+    stamps: list[tuple[int, int, int]]
+    bytes: int
+    seconds: float
+    count: int
+    ended: dict[str, int]
+    left: list[str]
+    risk: str
+    """In the reply to `keep-result`, which hactld carries out itself."""
 
 
 class ActRefused(Exception):
@@ -81,7 +110,7 @@ class DeviceTester:
         self._key = key
         self._claimed = False
 
-    def do(self, act: str, args: Mapping[str, str]) -> Reply:
+    def do(self, act: str, args: Mapping[str, str]) -> ActReply:
         """Raises ActRefused, FencingError, OSError."""
         if act == "leave":
             return {"left": self.leave()}
@@ -102,7 +131,7 @@ class DeviceTester:
             case "state":
                 return {"state": state_as_json(disk.port(path).read())}
             case "stamps":
-                return {"stamps": [list(each) for each in count_stamps(disk.read_scratch(path))]}
+                return {"stamps": list(count_stamps(disk.read_scratch(path)))}
             case "read":
                 count, seconds, error = disk.read_long(path, _number(args, "mib", READ_MIB_MAX))
                 return {"bytes": count, "seconds": seconds, "error": error}
@@ -129,7 +158,7 @@ class DeviceTester:
             return f"{path}: {error}"
         return ""
 
-    def _change(self, act: str, path: str, args: Mapping[str, str]) -> Reply:
+    def _change(self, act: str, path: str, args: Mapping[str, str]) -> ActReply:
         """The acts that rules 2 and 3 are about."""
         if not self._claimed:
             raise ActRefused("this node has not found the device unused: nothing is changed on it")
@@ -159,7 +188,7 @@ class DeviceTester:
                 port.preempt(own, victim, OUR_TYPE, True)
                 return {"error": disk.write(path, 0, data)}
             case "check":
-                return {"checks": [[each.name, each.ok, each.detail] for each in check_device(port, self._key)]}
+                return {"checks": [(each.name, each.ok, each.detail) for each in check_device(port, self._key)]}
             case "write":
                 return {"error": disk.write(path, _number(args, "block", BLOCKS - 1), self._stamp(args))}
             case "blank":
@@ -202,8 +231,7 @@ def _number(args: Mapping[str, str], name: str, most: int) -> int:
     return int(text)
 
 
-def state_as_json(state: ReservationState) -> Reply:
-    """Keys as they are printed, one for each nexus, sorted."""
+def state_as_json(state: ReservationState) -> ActState:
     return {
         "generation": state.generation,
         "registrants": sorted(show_key(each.key) for each in state.registrants),

@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Protocol
 
 from fencing.errors import CONFLICT
 from fencing.model import OUR_TYPE, PROBE_EPOCH, Key, show_key
 from fencing.preflight.facts import NodeFacts
+from fencing.preflight.node_acts import ActReply
 from fencing.preflight.promises import Evidence, StoragePromise
 from fencing.preflight.scratch_area import BLOCKS, ROUND_MAX
 
@@ -31,7 +32,7 @@ class NodeAct:
 class ActResult:
     """`error` is the device's, or why the node refused the act. `silent`: the node itself did not answer."""
 
-    result: Mapping[str, Any] = field(default_factory=dict)
+    result: ActReply = field(default_factory=lambda: ActReply())
     error: str = ""
     silent: bool = False
 

@@ -134,7 +134,7 @@ class Namespace:
         names = {parent: name for name, parent in present.items()}
         return tuple(self._link(names[parent], parent, each) for parent, each in wanted.items())
 
-    def _present(self) -> dict[str, Any]:
+    def _present(self) -> dict[str, ifinfmsg]:
         found = {str(link.get_attr("IFLA_IFNAME")): link for link in self.netlink.dump(ifinfmsg(), rtnl.RTM_GETLINK)}
         return {name: link for name, link in found.items() if name.startswith(LINK)}
 

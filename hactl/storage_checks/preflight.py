@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
+from typing import cast
 
 from fencing.preflight.facts import NodeFacts
+from fencing.preflight.node_acts import ActReply
 from fencing.preflight.plan import PreflightOptions, run_preflight
 from fencing.preflight.promises import Finding, Verdict, named, worst
 from fencing.preflight.shared_device import ActResult, NodeAct, SharedDevice
@@ -136,7 +138,8 @@ class PreflightRun:
 
     def _carry(self, act: NodeAct) -> ActResult:
         try:
-            return ActResult(result=self.carry(act.node, act.act, act.wwid, act.args, ACTS_S.get(act.act, ACT_S)))
+            reply = self.carry(act.node, act.act, act.wwid, act.args, ACTS_S.get(act.act, ACT_S))
+            return ActResult(result=cast(ActReply, reply))
         except RequestRefused as refused:
             return ActResult(error=str(refused))
         except HaError as lost:

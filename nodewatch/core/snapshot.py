@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, cast
+from typing import cast
 
 from nodewatch.core import detector, joining, revocation, serving, vote
 from nodewatch.core.peer import Peer
 from nodewatch.core.state import State
-from nodewatch.ipc.view import ConfigView, DaemonState, LinkState, LinkView, NodeView, ProbeView, RoleName, View
+from nodewatch.ipc.view import (
+    ConfigView,
+    DaemonState,
+    LinkState,
+    LinkView,
+    NodeView,
+    ProbeView,
+    RoleName,
+    View,
+    WitnessView,
+)
 from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, Role
 
 ROLE_NAMES: dict[int, RoleName] = {
@@ -75,8 +85,7 @@ def _config(state: State) -> ConfigView:
     )
 
 
-def _witness(state: State) -> dict[str, Any]:
-    """{} = no witness is configured."""
+def _witness(state: State) -> WitnessView:
     arbitration = state.consensus.arbitration
     if not arbitration.configured:
         return {}

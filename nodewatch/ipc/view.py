@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
 
 from nodewatch.decode import FromAnyRelease
 from nodewatch.lease.gates import GateState
@@ -115,6 +115,25 @@ class NodeView(FromAnyRelease):
     """Its newest heartbeat promised a short lease: `core/pace.py`."""
 
 
+class WitnessLunView(TypedDict):
+    wwid: str
+    epoch: int
+    claimed_by: str
+
+
+class WitnessView(TypedDict, total=False):
+    """It has all keys, or none if no quorum witness is configured. Every release sends that as an empty object."""
+
+    state: str
+    """One of idle, racing, using and lost."""
+    epoch: int
+    checked_ms_ago: int | None
+    used_by: list[str]
+    luns: list[WitnessLunView]
+    problem: str
+    waits_for: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View(FromAnyRelease):
     me: str
@@ -140,9 +159,7 @@ class View(FromAnyRelease):
     nodes: Mapping[str, NodeView] = field(default_factory=dict)
     gates: Mapping[str, GateState] = field(default_factory=dict)
     drops: Mapping[str, int] = field(default_factory=dict)
-    witness: Mapping[str, Any] = field(default_factory=dict)
-    """{} = none is configured. state (idle | racing | using | lost), epoch and checked_ms_ago while this node uses it,
-    used_by (names), luns ({wwid, epoch, claimed_by}), problem, waits_for; the last two "" = nothing."""
+    witness: WitnessView = field(default_factory=lambda: WitnessView())
     watchdog: str | None = None
     """Of this host. None = off; "" = armed and patted; else why it is not patted, and when it resets the host."""
     waits_for: tuple[str, ...] | None = None
