@@ -8,24 +8,8 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict, dataclass, field, fields
-from typing import TypedDict, cast
 
 from nodewatch.decode import FromAnyRelease
-
-
-class LabelSettings(TypedDict, total=False):
-    """The fields of a label that `ChangeSettings` replaces."""
-
-    clients: tuple[str, ...]
-    nodes: tuple[str, ...]
-    lease_s: int
-    grace_s: int
-    weight: int
-    threads: int
-    address: str
-    wanted: str
-    volume: str
-    first_name: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,10 +29,11 @@ class ChangeSettings:
     wanted: str | None = None
     name: str | None = None
 
-    def settings(self) -> LabelSettings:
+    def settings(self) -> dict[str, object]:
         """Returns the settings that change, under their names in the label."""
-        named = {name: getattr(self, name, None) for name in LabelSettings.__annotations__} | {"volume": self.name}
-        return cast(LabelSettings, {name: value for name, value in named.items() if value is not None})
+        names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
+        named = {name: getattr(self, name) for name in names} | {"volume": self.name}
+        return {name: value for name, value in named.items() if value is not None}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,6 +23,7 @@ from hactl.protocol import changes
 from hactl.protocol.codec import convert
 from hactl.protocol.volumes import SnapshotRow
 from hactl.volume.local import LocalVolume
+from hactl.volume.settings import with_settings
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.interface import OLDER_RELEASE
@@ -76,14 +77,12 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings)
     await _refuse_short_grace(volume, request)
     addresses = interfaces(request.address) if request.address is not None else ()
     await executor.on_service(lambda service: service.allow(request.clients or (), addresses))
-    settings = request.settings()
-    if request.name is not None:
-        settings["first_name"] = volume.label.server_name
+    server_name = volume.label.server_name
 
-    def write() -> Label:
-        return volume.storage.disk.update(lambda label: replace(label, **settings), copies=1)
+    def changed(label: Label) -> Label:
+        return replace(with_settings(label, request), first_name=server_name if request.name else label.first_name)
 
-    volume.relabel(await executor.on_disk(write))
+    volume.relabel(await executor.on_disk(lambda: volume.storage.disk.update(changed, copies=1)))
 
 
 async def _refuse_cut_off(volume: LocalVolume, request: changes.ChangeSettings) -> None:

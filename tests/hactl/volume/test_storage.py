@@ -1,0 +1,137 @@
+"""Single LUNs and mirrors behind one interface, also while a volume changes from one kind to the other."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from fencing.acquisition.handle import Handle
+from fencing.label import Label
+from fencing.mirror import members
+from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
+from fencing.model import Identity
+from fs.mount._mirror import MirrorDevice
+from hactl.cluster.messages import ORDER_NONE
+from hactl.errors import RequestRefused
+from hactl.protocol import changes
+from hactl.volume import admin
+from hactl.volume.local import LocalVolume
+from hactl.volume.storage import interface
+from hactl.volume.storage.sets import LunSet
+from hactl.volume.wiring import make_volume
+from tests.fencing.conftest import CLUSTER, label_for
+
+SIZE = 1 << 30
+SINGLE = replace(label_for("a"), sizes=(SIZE,))
+STATES = {"a": COMPLETE, "b": COMPLETE, "w": WITNESS}
+MIRROR = members.with_members(SINGLE, {wwid: MirrorMember(SIZE, state) for wwid, state in STATES.items()}, data_bytes=9)
+ADD_LEG = changes.AddLeg(volume="v1", joins=("b",), witness="w")
+REPLACE_LEG = changes.ChangeLuns(volume="v1", joins=("c",), leaves="b")
+CANCEL = changes.CancelChange(volume="v1")
+
+
+@pytest.fixture(autouse=True)
+def fitting_disks(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("refuse_misfit", "size_if_empty", "data_bytes", "known_data_bytes", "_release"):
+        monkeypatch.setattr(interface, name, lambda *args: SIZE)
+
+
+def found(label: Label) -> LunSet:
+    return LunSet(label=label, devices={wwid: f"/dev/{wwid}" for wwid in label.wwids})
+
+
+def owned(label: Label, *requests: changes.ChangeRequest, all_read: bool = True) -> tuple[LocalVolume, object]:
+    """Returns a volume whose label is written to memory, and the result of the last request."""
+    identity = Identity(cluster_uuid=CLUSTER, node=1, node_name="n1")
+    node: Any = Mock(devices={wwid: f"/dev/{wwid}" for wwid in "abcw"}, all_read_labels=lambda _: all_read)
+    node.config = SimpleNamespace(identity=identity, me="n1", domains={}, cluster=Mock())
+    handle = Handle(key=identity.key(1), luns=(), label=label)
+
+    def update(change: Callable[[Label], Label], copies: int = 2) -> Label:
+        assert handle.label is not None
+        handle.label = change(handle.label)
+        return handle.label
+
+    async def carry_out() -> tuple[LocalVolume, object]:
+        volume = make_volume(node, found(label), ORDER_NONE, renamed=print)
+        volume.storage.disk.handle, volume.storage.disk.update = handle, update  # type: ignore[method-assign]
+        results = [None, *[await admin.change(volume, request) for request in requests]]
+        return volume, results[-1]
+
+    return asyncio.run(carry_out())
+
+
+def test_a_single_lun_becomes_a_mirror_when_it_moves() -> None:
+    volume, _ = owned(SINGLE, ADD_LEG)
+    assert [member.state for member in members.of(volume.label).values()] == [COMPLETE, BLANK, WITNESS]
+    assert volume.storage.describe() == "b, w joins: goes on when the volume moves"
+    assert volume.storage.taken == {"a"} and not volume.storage.can_grow(volume.label)
+    assert volume.storage.is_replaced_by(found(volume.label), volume.label)
+
+
+def test_a_leg_is_added_only_if_all_nodes_know_mirrors() -> None:
+    with pytest.raises(RequestRefused, match="not every node"):
+        owned(SINGLE, ADD_LEG, all_read=False)
+
+
+def test_a_leg_that_was_never_reserved_is_dropped_by_a_cancellation() -> None:
+    volume, result = owned(SINGLE, ADD_LEG, CANCEL)
+    assert result == changes.Cancelled(cancelled=["b", "w"])
+    assert (volume.label.stack, volume.label.wwids, volume.storage.describe()) == ("", ("a",), "")
+
+
+def test_a_mirror_replaces_a_leg_without_a_move_and_releases_it_after_a_cancellation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    volume, _ = owned(MIRROR, REPLACE_LEG, all_read=False)
+    assert (volume.storage.describe(), volume.label.joining) == ("c joins, b leaves", ("c",))
+    released: list[str] = []
+    monkeypatch.setattr(interface, "_release", lambda handle, device, identity: released.append(device))
+    volume, _ = owned(MIRROR, REPLACE_LEG, CANCEL)
+    assert (volume.label.wwids, volume.label.leaving, released) == (MIRROR.wwids, (), ["/dev/c"])
+
+
+def test_a_removed_leg_takes_the_witness_along_and_the_command_can_be_repeated() -> None:
+    remove = changes.RemoveLeg(volume="v1", leaves="b")
+    assert owned(MIRROR, remove, remove)[0].label.leaving == ("b", "w")
+    assert owned(SINGLE, remove)[0].label == SINGLE
+
+
+def test_a_last_leg_is_served_as_a_mirror_until_it_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MirrorDevice, "assembled", lambda self: True)
+    volume, result = owned(SINGLE, CANCEL)
+    assert result == changes.Cancelled(cancelled=[])
+    assert volume.storage.describe() == "its last leg becomes a plain volume when it moves"
+    assert volume.storage.waits() and not volume.storage.can_grow(SINGLE)
+    assert volume.storage.is_replaced_by(found(SINGLE), SINGLE)
+
+
+def test_a_mirror_follows_its_devices_and_a_single_lun_is_replaced_when_its_device_changes() -> None:
+    for label, replaced in ((MIRROR, False), (SINGLE, True)):
+        storage = owned(label)[0].storage
+        moved = replace(found(label), devices={**found(label).devices, "a": "/dev/other"})
+        assert storage.is_replaced_by(moved, label) is replaced
+        storage.refresh(moved)
+        assert (storage.luns is moved) is not replaced
+
+
+def test_only_a_mirror_can_be_tuned_and_it_cannot_grow() -> None:
+    tune = changes.TuneMirror(volume="v1", sites={"b": "east"}, copy_mb_s=7)
+    label = owned(MIRROR, tune)[0].storage.disk.handle.label  # type: ignore[union-attr]
+    assert label is not None and (label.sites, label.copy_mb_s) == (("", "east", ""), 7)
+    with pytest.raises(RequestRefused, match="no leg of a mirror"):
+        owned(SINGLE, tune)
+    with pytest.raises(RequestRefused, match="a mirror cannot grow"):
+        owned(MIRROR, changes.Grow(volume="v1"))
+
+
+def test_a_mirror_is_mounted_through_its_own_device() -> None:
+    spec = owned(MIRROR)[0].storage.service_spec(MIRROR, 1)
+    assert spec.device.startswith("/dev/") and spec.device not in found(MIRROR).devices.values()
+    assert (len(spec.room.partitions), spec.room.offset) == (1, 0)
