@@ -252,7 +252,7 @@ class Rescan(FromAnyRelease):
 class TakeoverFinished(FromAnyRelease):
     """An entry for every node's history. The release before this one knows takeovers alone, and ignores all others."""
 
-    takeover: dict[str, Any]
+    takeover: dict[str, object]
     asked: bool = False
     """It answers a `HistoryQuery`, and may be old."""
 
@@ -271,7 +271,7 @@ class ChangeProposal(FromAnyRelease):
     `digest`: of the configuration that results. `secret`: the new key in hex, or ""."""
 
     term: int
-    change: dict[str, Any]
+    change: dict[str, object]
     digest: str
     secret: str
 
@@ -280,7 +280,7 @@ class ChangeProposal(FromAnyRelease):
 class ChangeDetails(FromAnyRelease):
     """A change that was chosen and is to be made, or the reply to a `ChangeQuery`."""
 
-    change: dict[str, Any]
+    change: dict[str, object]
     digest: str
     secret: str
     chosen: bool
@@ -381,7 +381,7 @@ class NodeReply(FromAnyRelease):
 
     ident: str
     error: str
-    result: dict[str, Any]
+    result: dict[str, object]
 
 
 Message = (

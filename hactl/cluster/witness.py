@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from fencing.acquisition.witness import NOBODY, Standing, holds, may_take, survey, take, tally
 from fencing.devices._disk import open_lun
@@ -25,8 +25,8 @@ from hactl.background import Background
 from hactl.config.settings import Config
 from hactl.protocol.codec import decode
 from hactl.protocol.status import WitnessLunStatus, WitnessStatus
-from hactl.volume.record import Records
 from nodewatch._host import clock_ms
+from nodewatch.ipc.view import WitnessView
 
 _log = logging.getLogger(__name__)
 
@@ -40,6 +40,14 @@ AHEAD = 16
 RECORD = "witness.luns"
 """The name of the durable floor of epochs; no volume can have it."""
 NOT_READ = "not read yet"
+
+
+class EpochRecords(Protocol):
+    """The highest epochs that this node began to use, on stable storage (`volume/record.py`)."""
+
+    def floor(self, name: str, /) -> int: ...
+
+    def intend(self, name: str, epoch: int, /) -> None: ...
 
 
 @dataclass(slots=True)
@@ -96,8 +104,8 @@ class Witness:
     """`tell` sends a message to node watch; `devices` gives the device of each WWID that this node sees."""
 
     config: Config
-    records: Records
-    tell: Callable[[dict[str, Any]], None]
+    records: EpochRecords
+    tell: Callable[[dict[str, object]], None]
     devices: Callable[[], dict[str, str]]
     background: Background
     changed: Callable[[], None]
@@ -244,8 +252,7 @@ class Witness:
     def _unreadable(self) -> list[str]:
         return [f"witness LUN {each.wwid}: {each.why}" for each in self.luns if each.why not in ("", NOT_READ)]
 
-    def problems(self, view: Mapping[str, Any]) -> list[str]:
-        """`view`: `View.witness`."""
+    def problems(self, view: WitnessView) -> list[str]:
         problems = self._unreadable()
         if view.get("waits_for"):
             problems.append(f"this node has not claimed the witness: {view['waits_for']}")
@@ -254,7 +261,7 @@ class Witness:
             problems.append(f"{what}; if the others are off permanently, run `hactl witness force`")
         return problems
 
-    def show(self, view: Mapping[str, Any]) -> WitnessStatus:
+    def show(self, view: WitnessView) -> WitnessStatus:
         """`View.witness`, with what this node sees of each LUN."""
         names = {number: name for name, number in self.config.numbers.items()} | {NOBODY: ""}
         luns = tuple(

@@ -19,9 +19,8 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
 
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import ChangeDetails, ChangeProposal, ChangeQuery, Message
@@ -33,7 +32,7 @@ from hactl.protocol.status import ConfigProgress
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES, BadKeys, key_id, parse
 from nodewatch.config.quorum import majority
-from nodewatch.consensus.membership import Change, ChangeRefused, change_from, next_keys
+from nodewatch.consensus.membership import AcceptedView, Change, ChangeRefused, change_from, next_keys
 from nodewatch.ipc._client import NodeWatchClient
 from nodewatch.ipc.view import ConfigView, View
 
@@ -180,7 +179,7 @@ class Changes:
             newer = key_id(self.files.keys()[-1])
             self._propose(self._next_change(keys=drop if cluster.keys[0] == newer else switch))
 
-    def _drive(self, view: View, accepted: Mapping[str, Any]) -> None:
+    def _drive(self, view: View, accepted: AcceptedView) -> None:
         change = change_from(accepted["change"])
         if change.version <= self.files.cluster.version:
             return  # made already; the next view will show it

@@ -53,7 +53,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
-from typing import Any
+from typing import Any, TypedDict
 
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
@@ -149,6 +149,14 @@ def _without(nodes: tuple[NodeConfig, ...], number: int) -> tuple[NodeConfig, ..
     return left
 
 
+class AcceptedView(TypedDict):
+    """`Accepted` as JSON. The change is not decoded, so that a view can be read even if the change cannot."""
+
+    term: int
+    digest: str
+    change: dict[str, object]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Accepted(FromAnyRelease):
     """M3; part of what is on stable storage."""
@@ -158,7 +166,7 @@ class Accepted(FromAnyRelease):
     digest: str
     """Of the configuration that the change leads to, in hex."""
 
-    def to_plain(self) -> dict[str, Any]:
+    def to_plain(self) -> AcceptedView:
         return {"term": self.term, "digest": self.digest, "change": self.change.to_plain()}
 
 

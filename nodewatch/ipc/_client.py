@@ -18,7 +18,7 @@ import os
 import socket
 import sys
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from nodewatch.decode import structure
@@ -84,11 +84,11 @@ class NodeWatchClient:
             raise ConnectionError("no connection")
         return int.from_bytes(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 4), sys.byteorder)
 
-    def witness(self, message: dict[str, Any]) -> None:
+    def witness(self, message: Mapping[str, object]) -> None:
         """An answer about the witness, see `commands.py`."""
         self._put(message)
 
-    def send(self, to: str, body: dict[str, Any]) -> None:
+    def send(self, to: str, body: dict[str, object]) -> None:
         """To the hactld of node `to`, or of every other node for "*". Retried for 5 s while the peer is
         heard, in order, never twice; dropped when the peer is silent, restarts, or has no hactld. So: time
         out and ask again."""
@@ -126,16 +126,16 @@ class NodeWatchClient:
         """The operator says that these nodes, for which this one waits without state, are off."""
         self._put({"t": "off", "nodes": list(nodes)})
 
-    def propose(self, change: dict[str, Any], digest: str) -> None:
+    def propose(self, change: dict[str, object], digest: str) -> None:
         """Leader only: have the cluster agree on this change of the configuration. The view's `config` shows how far
         it is."""
         self._put({"t": "propose", "change": change, "digest": digest})
 
-    def accept(self, term: int, change: dict[str, Any], digest: str) -> None:
+    def accept(self, term: int, change: dict[str, object], digest: str) -> None:
         """The leader of `term` offered this change, and it can be made here."""
         self._put({"t": "accept", "term": term, "change": change, "digest": digest})
 
-    def reconfigure(self, change: dict[str, Any]) -> None:
+    def reconfigure(self, change: dict[str, object]) -> None:
         """The change was chosen, and the configuration that it makes is on this node's disk."""
         self._put({"t": "reconfigure", "change": change})
 
@@ -160,7 +160,7 @@ class NodeWatchClient:
                 self._loop.remove_writer(link.fileno())
             link.close()
 
-    def _put(self, message: dict[str, Any], fd: int | None = None) -> None:
+    def _put(self, message: Mapping[str, object], fd: int | None = None) -> None:
         if self._socket is None or len(self._queue) >= _MAX_QUEUE:
             if fd is not None:
                 os.close(fd)

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypedDict
 
+from nodewatch.consensus.membership import AcceptedView
 from nodewatch.decode import FromAnyRelease
 from nodewatch.lease.gates import GateState
 
@@ -72,8 +73,8 @@ class ConfigView(FromAnyRelease):
     version: int = 1
     digest: str = ""
     """In hex."""
-    accepted: Mapping[str, Any] | None = None
-    """{"term", "digest", "change"}: what this node accepted and has not made yet."""
+    accepted: AcceptedView | None = None
+    """What this node accepted and has not made yet."""
     accepted_by: tuple[str, ...] = ()
     safe_in_ms: int | None = None
     """Once the change is chosen: how long until nodes may make it; 0 = now. Else None."""

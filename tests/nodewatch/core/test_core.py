@@ -41,6 +41,15 @@ def test_a_quiet_cluster_sends_one_packet_per_peer_and_heartbeat() -> None:
     assert sent == pytest.approx(100, rel=0.15)
 
 
+def test_a_view_with_a_witness_and_a_change_of_a_later_release_survives_json() -> None:
+    plain = json.loads(encode_view(view(leader(settled()))))
+    luns = [{"wwid": "naa.1", "epoch": 4, "claimed_by": ""}]
+    plain["witness"] = {"state": "idle", "checked_ms_ago": None, "used_by": ["n1"], "luns": luns, "later": 1}
+    plain["config"]["accepted"] = {"term": 2, "digest": "ab", "change": {"add": {"later": [-1, None]}}}
+    picture = structure(View, plain)
+    assert (picture.witness, picture.config.accepted) == (plain["witness"], plain["config"]["accepted"])
+
+
 def test_a_view_survives_json() -> None:
     picture = view(leader(settled()))
     assert structure(View, json.loads(encode_view(picture))) == picture
