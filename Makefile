@@ -26,7 +26,7 @@ help:
 	@echo "make sim [SEEDS=N]     simulate N seeds of misfortune (default 1000)"
 	@echo "make soak [HOURS=N]    simulate new seeds for hours"
 	@echo "make lab-soak [HOURS=N] [SEED=S] [TOPOLOGY=NAME]   random faults on real kernels until one breaks a promise (default: 1 hour)"
-	@echo "make bench    client stalls, CPU and memory, beside the last release; appends to docs/bench.jsonl"
+	@echo "make bench    client stalls, CPU and memory, beside the last release; updates docs/measurements.md"
 	@echo "make bench-fence   how long fencing 1, 8 and 100 LUNs takes"
 	@echo "make down     take the lab down; leaves nothing behind"
 

@@ -72,12 +72,12 @@ def as_text(figures: Figures) -> str:
     """A row for each thing measured, a column for each quantity: median (min to max)."""
     quantities = list(dict.fromkeys(quantity for row in figures.values() for quantity in row))
     lines = [["", *quantities]]
-    lines += [[name, *(_spread(row.get(quantity, ())) for quantity in quantities)] for name, row in figures.items()]
+    lines += [[name, *(spread(row.get(quantity, ())) for quantity in quantities)] for name, row in figures.items()]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return "\n".join("  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)) for line in lines)
 
 
-def _spread(values: Sequence[float]) -> str:
+def spread(values: Sequence[float]) -> str:
     if not values:
         return "-"
     median = statistics.median(values)

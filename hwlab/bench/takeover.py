@@ -2,45 +2,60 @@
 
 import contextlib
 import json
+import os
+import re
 import sys
+from collections.abc import Sequence
 from datetime import date
 from pathlib import Path
 
-from hwlab.bench.figures import Figures, medians, meter, whole_hosts
+from hwlab.bench import page
+from hwlab.bench.figures import Figures, meter, whole_hosts
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
 from hwlab.image.package import ensure_previous
 from hwlab.machines.protocols import Lab, Stage
 from hwlab.machines.topology import HostRole
-from hwlab.paths import PROJECT_DIR, LogFunction
+from hwlab.paths import LogFunction
 from hwlab.report.ledger import commit
 from hwlab.runner.drillfile import load_drill
 from hwlab.runner.series import DrillExit, run_drill
 
 DRILLS = ("kill-primary", "planned-move", "hang-daemon")
+SERVICE_DRILLS = ("client-network-down", "nfsd-stopped")
+"""The last release does not recover from these faults, so it does not play them."""
 UNITS = ("hactld", "hactl-nodewatch", "hactl-metrics")
 IDLE_S = 20
 PROMISED = "goals: stalls of 1000, 250 and 1500 ms; an idle node 110 MB and 3 %"
-RECORD = PROJECT_DIR / "docs" / "bench.jsonl"
 
 
 def compare(lab: Lab, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
-    """This build, then the last release on the same hosts. The medians are appended to the record."""
+    """Measures this build, then the last release on the same hosts, and updates the record and the page."""
     stage, made = LabStage(lab), commit()
-    figures = {f"{name}: this build": row for name, row in run(lab, stage, out_dir, log, runs=runs).items()}
+    now = run(lab, stage, out_dir, log, runs=runs) | pauses(SERVICE_DRILLS, stage, out_dir, runs=min(runs, 3))
     before = run(lab, LabStage(lab, ensure_previous), out_dir / "previous", log, runs=runs)
-    figures |= {f"{name}: last release": row for name, row in before.items()}
-    with RECORD.open("a") as record:
-        print(json.dumps({"date": str(date.today()), "commit": made, "medians": medians(figures)}), file=record)
+    figures = {f"{name}: {page.THIS_BUILD}": row for name, row in now.items()}
+    figures |= {f"{name}: {page.LAST_RELEASE}": row for name, row in before.items()}
+    page.publish(page.BenchRecord(date=str(date.today()), commit=made, machine=_machine(), values=figures))
     return dict(sorted(figures.items()))
 
 
-def run(lab: Lab, stage: Stage, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
-    """Stalls are those of valid runs; each run's timeline goes to stderr, its report below `out_dir`."""
+def _machine() -> str:
+    model = re.search(r"^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return f"{len(os.sched_getaffinity(0))} cores ({model[1] if model else 'unknown model'})"
+
+
+def run(lab: Lab, stage: Stage, out_dir: Path, log: LogFunction, *, runs: int) -> dict[str, dict[str, list[float]]]:
     stage.heal(log)
     figures = idle(stage, log)
     figures["idle node"] |= whole_hosts(lab.with_role(HostRole.NODE), IDLE_S)
-    for name in DRILLS:
+    return figures | pauses(DRILLS, stage, out_dir, runs=runs)
+
+
+def pauses(drills: Sequence[str], stage: Stage, out_dir: Path, *, runs: int) -> dict[str, dict[str, list[float]]]:
+    """Only valid runs count. Each run's timeline goes to stderr, and its report below `out_dir`."""
+    figures = {}
+    for name in drills:
         with contextlib.redirect_stdout(sys.stderr):
             done = run_drill(load_drill(name), runs=runs, stage=stage, out_dir=out_dir / name)
         if done is DrillExit.PRECONDITION:
