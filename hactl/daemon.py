@@ -33,6 +33,7 @@ from hactl.api.recent_log import RecentLog
 from hactl.api.routing import Router
 from hactl.api.server import Api
 from hactl.background import Background
+from hactl.cluster.config_changes import Changes
 from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import BOOT, TAKEOVER, History
@@ -43,7 +44,6 @@ from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.requests import Messenger
 from hactl.cluster.updates import Updates
 from hactl.cluster.witness import Witness
-from hactl.config.changes import Changes
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError

@@ -19,6 +19,7 @@ from fencing import label
 from hactl import __version__
 from hactl.background import Background
 from hactl.cluster import levels, messages
+from hactl.cluster.config_changes import Changes
 from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import History
@@ -27,7 +28,6 @@ from hactl.cluster.members import ClusterFacts, MemberReports
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.updates import Updates, can_wait
-from hactl.config.changes import Changes
 from hactl.config.settings import Config
 from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper

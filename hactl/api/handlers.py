@@ -21,12 +21,11 @@ from hactl.api.routing import FOR_LEADER, Router
 from hactl.api.server import Streams, Verb, Verbs
 from hactl.api.status import cluster_status
 from hactl.api.stopping import stop_state
-from hactl.cluster import placement
+from hactl.cluster import config_changes, placement
 from hactl.cluster.history.events import subscribe
 from hactl.cluster.history.store import COMMAND, TAKEOVER
 from hactl.cluster.messages import Rescan
 from hactl.cluster.witness import Witness
-from hactl.config import changes
 from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
 from hactl.protocol.codec import RootRequest, convert
@@ -137,7 +136,7 @@ class Handlers:
             facts,
             plan=node.leader.plan,
             fenced=node.fenced,
-            progress=changes.progress(view, node.config.cluster),
+            progress=config_changes.progress(view, node.config.cluster),
             problems=self._problems(),
             view_is_current=node.freshness.view_is_current(facts.now_ms),
             catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
@@ -155,7 +154,7 @@ class Handlers:
         return [
             *[why if why.startswith(f"{device}:") else f"{device}: {why}" for device, why in unusable],
             *[text for text in (node.changes.removed, node.changes.trouble, node.state_check.low) if text],
-            *changes.problems(view, node.config.cluster),
+            *config_changes.problems(view, node.config.cluster),
             *view.conflict,
             *node.background.problems(),
             *(self.exerciser.problems() if self.exerciser is not None else []),

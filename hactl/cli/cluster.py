@@ -11,7 +11,7 @@ import click
 from hactl.cli import render
 from hactl.cli.client import named, wait_until
 from hactl.cli.options import NODE, config_option, json_option
-from hactl.cluster.forecast import forecast
+from hactl.cluster.history.forecast import forecast
 from hactl.cluster.levels import CONFIRMED, Level
 from hactl.cluster.placement import progress_table
 from hactl.config.settings import read_cluster

@@ -11,7 +11,7 @@ import click
 from hactl.cli import render
 from hactl.cli.client import POLL_S, Exit, fail, named, wait_until
 from hactl.cli.options import NODE, config_option, json_option
-from hactl.config.changes import addition
+from hactl.cluster.config_changes import addition
 from hactl.config.files import changed, for_node
 from hactl.config.settings import read_cluster
 from hactl.protocol.client import call

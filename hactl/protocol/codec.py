@@ -108,6 +108,8 @@ def _decoder(kind: Any) -> Callable[[Any], Any]:
         return lambda plain: _remember(
             kind(**{name: read(plain[key]) for key, (name, read) in known if key in plain}), plain
         )
+    if kind == Mapping[str, str]:  # Release e040837 sends a text as `nodes[].fenced`, which `upgrade` must get past.
+        return lambda plain: plain
     if get_origin(kind) is Mapping:
         read_value = _decoder(get_args(kind)[1])
         return lambda plain: {key: read_value(item) for key, item in plain.items()}

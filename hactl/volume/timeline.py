@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from fencing.acquisition.timing import StepTime
-from hactl.cluster.forecast import reclaimed
+from hactl.cluster.history.forecast import reclaimed
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, ClientCounts
 from hactl.protocol.history import TimedStep

@@ -79,6 +79,8 @@ def test_the_status_of_an_older_release_is_understood(release: str, monkeypatch:
     old = known(status(**SERVED), "") | {"added_later": 1}
     for key in ("nodes", "volumes"):
         old[key] = [known(row, f".{key}[]") for row in old[key]]
+    if release == "e040837":
+        old["nodes"][-1]["fenced"] = "barred by a majority"
     host: Any = SimpleNamespace(run=lambda script: json.dumps(old))
     monkeypatch.setattr(over_ssh, "READY_S", 0)
     over_ssh.wait_until_complete(host)

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from hactl.api.routing import FOR_LEADER
+from hactl.cluster import config_changes as changes
 from hactl.cluster import messages
-from hactl.config import changes
-from hactl.config.changes import Changes, addition, progress
+from hactl.cluster.config_changes import Changes, addition, progress
 from hactl.errors import RequestRefused
 from hactl.protocol.nodes import AddNode
 from nodewatch import events as ev

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from fs.mount.superblock import SuperBlock
-from hactl.cluster.forecast import forecast, reclaimed
+from hactl.cluster.history.forecast import forecast, reclaimed
 from hactl.cluster.messages import ClientCounts
 from hactl.protocol.history import HistoryEntry, TimedStep
 
