@@ -8,7 +8,7 @@ fsync on the client sends nothing. The file system may have zeroed the partial b
 - XFS leaves them dirty after a hole and after a truncation, and no mount option changes that. hactld flushes the file
   system soon after these operations, which shortens the window but cannot close it.
 
-docs/internals/nfs.md has the test results, and docs/measurements.md the costs.
+docs/internals/nfs.md has the test results, and docs/internals/trade-offs.md the costs.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 They are LVM's classic ones. Each has space of its own, into which device-mapper copies what the volume is about to
 overwrite. One that runs full is lost, and the volume goes on. A thin pool that runs full would stop the volume's
-writes (docs/measurements.md has the figures of both).
+writes (docs/internals/trade-offs.md has the figures of both).
 
 A snapshot is called after the second in which it was made, in UTC. What has such a name and is no snapshot was left by
 a node that failed while it made or removed one.

@@ -27,7 +27,7 @@ _HEADER = struct.Struct(">2sBB")
 
 REFORM_MS = 100
 """Beyond token and consensus: join messages, the commit of the new ring, the synchronisation of its services.
-corosync.conf(5) says about 50, docs/measurements.md what was seen."""
+corosync.conf(5) says about 50, docs/internals/trade-offs.md what was seen."""
 
 TOKEN_MS = 400
 """What `hactl init --engine corosync` writes: see docs/manual/corosync.md."""
