@@ -149,12 +149,16 @@ def _mount_of(name: str) -> mounts.NfsMount:
 @click.command()
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True)
-@click.option("--timeout", "timeout_s", type=click.FloatRange(min=0), help="Seconds to wait for another holder.")
+@click.option("--timeout", "timeout_s", type=click.FloatRange(min=0), help="Seconds to wait for the lock.")
 def lock(name: str, command: tuple[str, ...], timeout_s: float | None) -> None:
-    """Run COMMAND while holding the lock NAME, a file on a mounted volume.
+    """Run a command under a lock on a volume.
 
-    COMMAND gets HACTL_LOCK_TOKEN, a number that is higher than that of every earlier holder. It is stopped before the
-    lock can be lost. Exit code: that of COMMAND; 75 if the lock did not become free in time, 76 if it was lost.
+    NAME is the lock file, on an NFS mount of the volume. COMMAND gets HACTL_LOCK_TOKEN, a number that is higher than
+    that of every earlier holder. COMMAND is stopped before the lock can be lost.
+
+    The exit code is that of COMMAND, 75 if the lock did not become free in time, or 76 if the lock was lost.
+
+    Example: hactl lock /mnt/v1/report.lock -- make report
     """
     try:
         mount = _mount_of(name)

@@ -29,12 +29,16 @@ DEAD_S = 5.0
 @click.group(commands=[lock], context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, message="hactl-clerk %(version)s")
 def main() -> None:
-    """Helps this NFS client through takeovers of hactl's volumes."""
+    """Help this NFS client recover from failovers."""
 
 
 @main.command()
 def run() -> None:
-    """Follow all mounted volumes: recover at once after a takeover, and run the hooks. hactl-clerk.service does."""
+    """Monitor all mounted volumes.
+
+    The command starts the client's recovery immediately after a failover and runs the hooks. hactl-clerk.service runs
+    it.
+    """
     asyncio.run(_follow_all())
 
 
@@ -89,9 +93,12 @@ async def _await_serving(mount: NfsMount, timeout_s: float | None) -> MountPhase
 
 @main.command()
 @click.argument("mount_point")
-@click.option("--timeout", "timeout_s", type=click.FloatRange(min=1), help="Seconds; exit code 1 after them.")
+@click.option("--timeout", "timeout_s", type=click.FloatRange(min=1), help="Exit with code 1 after this many seconds.")
 def wait(mount_point: str, timeout_s: float | None) -> None:
-    """Wait until the volume at MOUNT_POINT is served, and files can be opened."""
+    """Wait until files on a volume can be opened.
+
+    Example: hactl-clerk wait /mnt/v1 --timeout 60
+    """
     phase = asyncio.run(_await_serving(_mount_at(mount_point), timeout_s))
     if phase is not MountPhase.SERVING:
         raise click.ClickException(f"{mount_point} is still {phase}; see `hactl status` on a node")
@@ -99,9 +106,12 @@ def wait(mount_point: str, timeout_s: float | None) -> None:
 
 @main.command()
 @click.argument("mount_point")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def abort(mount_point: str, yes: bool) -> None:
-    """Give up a volume whose server is down: what waits for it gets I/O errors, and it is unmounted."""
+    """Unmount a volume whose server is down.
+
+    Processes that are waiting for the volume get I/O errors.
+    """
     mount = _mount_at(mount_point)
     if os.geteuid():
         raise click.UsageError("only root may do this")

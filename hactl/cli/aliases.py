@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from hactl.cli import render
+from hactl.cli.client import CommandGroup
 from hactl.cli.options import DISK, json_option
 from hactl.protocol.client import call
 
@@ -32,6 +33,7 @@ def with_aliases(command: click.Command) -> click.Command:
             params=command.params,
             callback=command.callback,
             help=command.help,
+            short_help=command.short_help,
             invoke_without_command=True,
         )
     return command
@@ -98,16 +100,18 @@ def _callback(command: click.Command) -> Callable[..., Any]:
     return command.callback
 
 
-class _History(click.Group):
+class _History(CommandGroup):
     """`history VOLUME` lists the takeovers of that volume."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         from hactl.cli.show.history import table
         from hactl.protocol.history import GetHistory
 
-        @click.command(cmd_name, hidden=True)
+        @click.command(cmd_name, hidden=True, context_settings={"allow_extra_args": True})
         @json_option
         def takeovers(json_wanted: bool) -> None:
+            if click.get_current_context().args:  # This form has no further argument, so `show ID` was mistyped.
+                self.refuse_unknown(ctx, cmd_name)
             found = call(GetHistory(volume=cmd_name))
             text = table(found) if found else f"no takeover of a volume {cmd_name!r} is on record"
             render.show(found, text, json_wanted or ctx.params["json_wanted"])

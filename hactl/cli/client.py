@@ -1,4 +1,4 @@
-"""What commands share when they talk to hactld: failing with an exit code, finding a name, and waiting."""
+"""What commands share: their group class, failing with an exit code, finding a name, and waiting for hactld."""
 
 from __future__ import annotations
 
@@ -21,6 +21,25 @@ class HasName(Protocol):
 
 
 N = TypeVar("N", bound=HasName)
+
+
+class CommandGroup(click.Group):
+    """Suggests the nearest command after a typing mistake, which click 8.1 does not do."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if not (ctx.resilient_parsing or args[0].startswith("-") or self.get_command(ctx, args[0])):
+            self.refuse_unknown(ctx, args[0])
+        return super().resolve_command(ctx, args)
+
+    def refuse_unknown(self, ctx: click.Context, name: str) -> NoReturn:
+        from difflib import get_close_matches
+
+        visible = [each for each in self.list_commands(ctx) if not getattr(self.commands.get(each), "hidden", False)]
+        nearest = get_close_matches(name.lower(), visible, n=1)
+        hint = f" Did you mean `{ctx.command_path} {nearest[0]}`?" if nearest else ""
+        ctx.fail(f"No such command {name!r}.{hint}")
 
 
 def fail(text: str, code: Exit) -> NoReturn:

@@ -10,7 +10,7 @@ import click
 
 from hactl.cli import render
 from hactl.cli.client import named, wait_until
-from hactl.cli.options import NODE, config_option, json_option
+from hactl.cli.options import NODE, config_option, json_option, yes_option
 from hactl.cluster.history.forecast import forecast
 from hactl.cluster.levels import CONFIRMED, Level
 from hactl.cluster.placement import progress_table
@@ -32,9 +32,10 @@ from nodewatch.engines._interface import EngineUnreachable
 @config_option
 @json_option
 def timing(config: Path, json_wanted: bool) -> None:
-    """Best and worst case of each phase of a takeover, calculated from the configuration.
+    """Show the best and worst case of each failover phase.
 
-    If hactld answers, also when the last client of each volume would be back, from the takeovers on record.
+    The times are calculated from the configuration. If hactld is running, the table also estimates from past failovers
+    when the last client of each volume would have recovered.
     """
     rows = timing_rows(read_cluster(config))
     with suppress(HaError):
@@ -80,15 +81,19 @@ def client_rows(volumes: Sequence[VolumeStatus], takeovers: Sequence[HistoryEntr
 
 @click.command()
 @click.argument("node", type=NODE)
-@click.option("--level", type=click.Choice(LEVELS), help="Fence by this level, and wait until it is confirmed.")
+@click.option("--level", type=click.Choice(LEVELS), help="Also use this fencing level and wait for confirmation.")
 @click.option("--timeout", "timeout_s", default=180.0, show_default=True, help="Seconds to wait, with --level.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
-    """Take everything from NODE and keep it out until `hactl unfence NODE`.
+    """Exclude a node from serving volumes.
 
-    A majority stops renewing its lease, so it loses its addresses; then other nodes take over its disks.
-    `--level power` also switches its power off, by its fence agent. `--level watchdog` waits until its watchdog must
-    have reset it.
+    A majority of the nodes stops renewing the node lease of NODE, so it loses its floating IPs. Other nodes then take
+    over its volumes. NODE stays excluded until you run `hactl unfence NODE`.
+
+    With `--level power`, its fence agent also powers it off. With `--level watchdog`, the command waits until its
+    watchdog must have reset it.
+
+    Example: hactl fence n2 --level power
     """
     state = call(GetStatus())
     named("node", node, state.nodes)
@@ -115,8 +120,11 @@ def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
 
 @click.command()
 @click.argument("node", type=NODE)
-@click.option("--power-on", is_flag=True, help="Also have its fence agent switch its power on.")
+@click.option("--power-on", is_flag=True, help="Also power the node on through its fence agent.")
 def unfence(node: str, power_on: bool) -> None:
-    """Let NODE serve again after `hactl fence`."""
+    """Allow a fenced node to serve volumes again.
+
+    Example: hactl unfence n2 --power-on
+    """
     call(UnfenceNode(node=node, level=Level.POWER if power_on else ""))
     click.echo(f"{node} may serve again once it has released its volumes")

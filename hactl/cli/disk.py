@@ -18,10 +18,14 @@ from hactl.storage_checks.fitness import check_disk
 @config_option
 @json_option
 def check(device: str, config: Path, json_wanted: bool) -> None:
-    """Is DEVICE fit for a volume? Tries every reservation operation with a scratch key and reads each back.
+    """Test the reservation commands of one disk from this node.
 
-    A device that is in use or not empty is never reserved: only what changes nothing is tried.
-    Exit code 5 if a check failed.
+    Each operation is run with a temporary reservation key and then read back. A disk that is in use or not empty is
+    never reserved and gets only the read-only tests. The exit code is 5 if a test fails.
+
+    When to use which check: /usr/share/doc/hactl/manual/checks.md
+
+    Example: hactl check /dev/sdb
     """
     results = check_disk(device, load(config))
     lines = [f"{'ok  ' if result.ok else 'FAIL'}  {result.name}: {result.detail}" for result in results]

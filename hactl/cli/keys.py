@@ -22,9 +22,12 @@ _WWID = re.compile(r"(naa|eui|t10|uuid|nvme)\..+")
 @config_option
 @json_option
 def keys(what: str | None, config: Path, json_wanted: bool) -> None:
-    """Every reservation key on the volumes' disks, and what each one means.
+    """List and explain the reservation keys on disks.
 
-    With a DEVICE (a path that begins with /) or a WWID: the keys on that disk, whoever uses it. This needs no hactld.
+    Without an argument, the command lists the keys of all volumes. With a DEVICE (a path that begins with /) or a WWID,
+    it reads that disk directly and does not need hactld.
+
+    Example: hactl keys v1
     """
     if what and (what.startswith("/") or _WWID.fullmatch(what)):
         each = keys_of_device(DISK.convert(what, None, None), load(config))

@@ -7,37 +7,47 @@ from importlib import import_module
 import click
 
 from hactl import __version__
-from hactl.cli.aliases import with_aliases
-from hactl.cli.client import Exit
+from hactl.cli.client import CommandGroup, Exit
 from hactl.errors import HaError
 
-COMMANDS = {
-    "check": "disk",
-    "client": "nfs_clients",
-    "corosync-conf": "hosts.init",
-    "doctor": "hosts.doctor",
-    "events": "show.history",
-    "explain": "show.explain",
-    "fence": "cluster",
-    "history": "show.history",
-    "init": "hosts.init",
-    "invite": "hosts.join",
-    "join": "hosts.join",
-    "key": "node",
-    "keys": "keys",
-    "lock": ".clerk.lock",
-    "node": "node",
-    "preflight": "preflight",
-    "status": "show.status",
-    "timing": "cluster",
-    "unfence": "cluster",
-    "upgrade": "hosts.upgrade",
-    "volume": "volume",
-    "watch": "show.status",
-    "witness": "witness",
+TASKS = {
+    "Set up a cluster": {
+        "init": ("hosts.init", "Create a cluster."),
+        "invite": ("hosts.join", "Invite a new host into the cluster."),
+        "join": ("hosts.join", "Join this host to a cluster."),
+        "corosync-conf": ("hosts.init", "Write corosync.conf and the corosync key from hactl.toml."),
+    },
+    "Check hosts and storage": {
+        "doctor": ("hosts.doctor", "Check the setup of all nodes and list their shared disks."),
+        "preflight": ("preflight", "Test from all nodes that disks support fencing."),
+        "check": ("disk", "Test the reservation commands of one disk from this node."),
+    },
+    "See what is happening": {
+        "status": ("show.status", "Show the volumes, the nodes and any problems."),
+        "watch": ("show.status", "Show the status continuously, until Ctrl-C."),
+        "explain": ("show.explain", "Explain where a volume is and where it would fail over."),
+        "history": ("show.history", "List past failovers, node failures, elections and commands."),
+        "events": ("show.history", "Print node and volume events for applications."),
+        "keys": ("keys", "List and explain the reservation keys on disks."),
+        "timing": ("cluster", "Show the best and worst case of each failover phase."),
+    },
+    "Manage volumes and clients": {
+        "volume": ("volume", "Create, move, change and remove volumes."),
+        "client": ("nfs_clients", "List and evict the NFS clients of volumes."),
+        "lock": (".clerk.lock", "Run a command under a lock on a volume."),
+    },
+    "Manage nodes": {
+        "node": ("node", "List, add, remove and drain nodes."),
+        "fence": ("cluster", "Exclude a node from serving volumes."),
+        "unfence": ("cluster", "Allow a fenced node to serve volumes again."),
+        "witness": ("witness", "Manage the quorum witness."),
+        "key": ("node", "Manage the cluster key."),
+        "upgrade": ("hosts.upgrade", "Upgrade the nodes one at a time."),
+    },
 }
-"""Each command and its module. Only that module is imported: all together take five times as long as `hactl status`
-itself."""
+"""The module and the summary of each command, by task. A command imports only its own module and `hactl --help` imports
+none, because importing all of them takes five times as long as `hactl status`."""
+COMMANDS = {name: module for commands in TASKS.values() for name, (module, _) in commands.items()}
 
 
 def expected() -> tuple[type[Exception], ...]:
@@ -51,10 +61,18 @@ def expected() -> tuple[type[Exception], ...]:
 def load_command(name: str) -> click.Command:
     """Returns the command without its aliases, as the man pages describe it."""
     command: click.Command = getattr(import_module(f".{COMMANDS[name]}", "hactl.cli"), name.replace("-", "_"))
+    _summarize(command)
     return command
 
 
-class Lazy(click.Group):
+def _summarize(command: click.Command) -> None:
+    """Makes the first line of each help text its summary. click would otherwise truncate it in lists and man pages."""
+    command.short_help = (command.help or "").partition("\n")[0]
+    for subcommand in getattr(command, "commands", {}).values():
+        _summarize(subcommand)
+
+
+class Lazy(CommandGroup):
     def invoke(self, ctx: click.Context) -> object:
         """An error ends the command with one line on stderr."""
         try:
@@ -69,16 +87,37 @@ class Lazy(click.Group):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        from hactl.cli.aliases import with_aliases
+
         return with_aliases(load_command(cmd_name)) if cmd_name in COMMANDS else None
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, COMMANDS))
+        for task, commands in TASKS.items():
+            with formatter.section(task):
+                formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in commands.items()])
 
 
 @click.group(cls=Lazy, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, message="hactl %(version)s")
 def main() -> None:
-    """High availability for storage that several hosts share.
+    """Highly available NFS on shared storage.
 
-    Exit codes: 0 done, 1 refused or failed, 2 wrong usage or configuration (nothing was changed), 3 outcome unknown,
-    4 hactld does not answer, 5 a problem was found (`status --check`, `check`, `preflight`).
+    To start, create a cluster with `hactl init`, check it with `hactl doctor`, and create a volume with `hactl volume
+    add`. On a running cluster, begin with `hactl status`. `hactl COMMAND --help` describes each command.
+
+    Tutorial: /usr/share/doc/hactl/manual/first-day.md
+
+    \b
+    Exit codes:
+      0  Success.
+      1  The command was refused or failed.
+      2  The command line or the configuration is invalid. Nothing was changed.
+      3  The outcome is unknown, or `preflight` could not test everything.
+      4  hactld does not answer.
+      5  A problem was found by `status --check`, `doctor`, `preflight`,
+         `check`, `volume check` or `upgrade --check`.
+      `lock` has its own exit codes.
     """
 
 

@@ -9,8 +9,8 @@ import click
 
 from fs.nfs.clients import printable
 from hactl.cli import render
-from hactl.cli.client import Exit, fail, named, wait_until
-from hactl.cli.options import VOLUME, json_option
+from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
+from hactl.cli.options import VOLUME, json_option, yes_option
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
 from hactl.protocol.status import GetStatus
@@ -20,20 +20,20 @@ ROUNDED_S = 3.0
 """Whole seconds are added and compared, some of them by another host."""
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def client() -> None:
-    """The NFS clients of volumes, and what they have open."""
+    """List and evict the NFS clients of volumes."""
 
 
 @client.command("list")
 @click.argument("volume", required=False, type=VOLUME)
 @json_option
 def client_list(volume: str | None, json_wanted: bool) -> None:
-    """Who uses VOLUME, or any volume that is served.
+    """List the NFS clients of one volume or of all volumes.
 
-    States: active, idle (sent nothing for 2 s), reclaiming (back after a takeover, not done yet), awaited (not back
-    yet: nobody may open files until then), expired (silent for longer than its lease; its locks are kept until somebody
-    else wants them).
+    A client is active, idle (no request for 2 s), reclaiming (recovering its state after a failover), awaited (not yet
+    back after a failover, which keeps all clients from opening files) or expired (its NFS lease has run out, and it
+    keeps its locks until another client requests them).
     """
     names = [volume] if volume else [each.name for each in call(GetStatus()).volumes if each.nfs]
     rows = [row for name in names for row in _clients(name)]
@@ -45,12 +45,15 @@ def client_list(volume: str | None, json_wanted: bool) -> None:
 @client.command("evict")
 @click.argument("volume", type=VOLUME)
 @click.argument("name", metavar="CLIENT")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait until VOLUME is served.")
 def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
-    """CLIENT (name or address) has died: free what it has locked at once. Only if it is certainly off.
+    """Release the locks of a dead client immediately.
 
-    After a takeover nobody waits for it any longer.
+    CLIENT is a name or an address from `hactl client list`. Use this command only if the client is powered off. After a
+    failover, the volume then stops waiting for that client.
+
+    Example: hactl client evict v1 192.0.2.101
     """
     wait_until(
         lambda found: found.nfs is not None,

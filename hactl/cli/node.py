@@ -9,8 +9,8 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.client import POLL_S, Exit, fail, named, wait_until
-from hactl.cli.options import NODE, config_option, json_option
+from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, wait_until
+from hactl.cli.options import NODE, config_option, json_option, yes_option
 from hactl.cluster.config_changes import addition
 from hactl.config.files import changed, for_node
 from hactl.config.settings import read_cluster
@@ -39,15 +39,15 @@ class ConfigChanged:
     unheard: tuple[str, ...]
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def node() -> None:
-    """The nodes of the cluster."""
+    """List, add, remove and drain nodes."""
 
 
 @node.command("list")
 @json_option
 def node_list(json_wanted: bool) -> None:
-    """Every configured node: its state, and whether it could take over."""
+    """List the nodes and whether they can take over volumes."""
     state = call(GetStatus())
     each = state.nodes
     lines = [f"\n  {one.name}: {line}" for one in each for line in (*one.reasons, one.evidence)]
@@ -60,17 +60,20 @@ def node_list(json_wanted: bool) -> None:
 @click.argument("name", type=NODE)
 @json_option
 def node_show(name: str, json_wanted: bool) -> None:
-    """Everything about one node, as this node sees it."""
+    """Show the state and heartbeat links of one node."""
     one = named("node", name, call(GetNodes()))
     render.show(one, render.node(one), json_wanted)
 
 
 @node.command("drain")
-@click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for the end.")
+@click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for success.")
 def node_drain(timeout_s: float) -> None:
-    """Move every volume of THIS node to others, and give it none until `hactl node resume` or a restart of hactld.
+    """Move all volumes off this node for maintenance.
 
-    This also runs by itself when hactl-nodewatch is stopped, as at a shutdown.
+    The node gets no volumes until you run `hactl node resume` or hactld restarts. A node is also drained automatically
+    when hactl-nodewatch stops, for example at shutdown.
+
+    Example: hactl node drain
     """
     began = time.monotonic()
     stuck_since: float | None = None
@@ -90,19 +93,22 @@ def node_drain(timeout_s: float) -> None:
 
 @node.command("resume")
 def node_resume() -> None:
-    """Let THIS node take volumes again after `hactl node drain`."""
+    """Allow this node to take volumes again after a drain."""
     call(ResumeNode())
     click.echo("this node may take volumes again")
 
 
 @node.command("start-without")
 @click.argument("names", metavar="NODE...", type=NODE, nargs=-1, required=True)
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 def node_start_without(names: tuple[str, ...], yes: bool) -> None:
-    """Let THIS node start without its old state although NODE... is unreachable. Only if they are certainly off.
+    """Start this node without waiting for nodes that are off.
 
-    A node has no state when the cluster is new or its disk was replaced. It then waits for every other node, because
-    it may have given them a vote or a promise. `hactl status` shows which nodes it waits for.
+    A node has no saved state if the cluster is new or its system disk was replaced. It then waits for every other node,
+    because it may have voted before. `hactl status` shows which nodes it waits for. Use this command only if you are
+    sure that those nodes are powered off.
+
+    Example: hactl node start-without n3
     """
     listed = ", ".join(names)
     click.echo(
@@ -124,9 +130,9 @@ _timeout = click.option(
     "--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait until every node has the change."
 )
 _force = click.option("--force", is_flag=True, help="Skip availability checks; safety checks still apply.")
-_number = click.option("--number", required=True, type=click.IntRange(1, 4095), help="Of this node only: never reused.")
+_number = click.option("--number", required=True, type=click.IntRange(1, 4095), help="Node number; never reuse one.")
 _address = click.option(
-    "--address", "addresses", multiple=True, required=True, help="One per heartbeat link, in the order of the links."
+    "--address", "addresses", multiple=True, required=True, help="Heartbeat address; give one per link, in link order."
 )
 
 
@@ -134,9 +140,9 @@ _address = click.option(
 @click.argument("name")
 @_number
 @_address
-@click.option("--votes-only", is_flag=True, help="It runs only hactl-nodewatch, and never has a volume.")
-@click.option("--domain", default="", help="What fails as a whole with it, as a rack: `domain` in hactl.toml.")
-@click.option("--prepare", is_flag=True, help="Change nothing: print the hactl.toml for the new node.")
+@click.option("--votes-only", is_flag=True, help="The node runs only hactl-nodewatch and never serves a volume.")
+@click.option("--domain", default="", help="Failure domain, such as a rack name.")
+@click.option("--prepare", is_flag=True, help="Only print the hactl.toml for the new node.")
 @_force
 @_timeout
 @config_option
@@ -153,10 +159,13 @@ def node_add(
     config: Path,
     json_wanted: bool,
 ) -> None:
-    """Add a node while the cluster serves.
+    """Add a node to the running cluster.
 
-    Best in this order: print its hactl.toml with --prepare, copy that and cluster.key to the new host (by scp,
-    mode 0600), start its daemons, then run this command without --prepare: the new node counts at once.
+    First print the hactl.toml of the new node with --prepare. Copy that file and cluster.key (mode 0600) to the new
+    host and start its daemons. Then repeat the command without --prepare. `hactl invite` and `hactl join` do all of
+    this for you.
+
+    Example: hactl node add n4 --number 4 --address 192.0.2.14 --prepare
     """
     request = AddNode(node=name, number=number, addresses=addresses, votes_only=votes_only, domain=domain, force=force)
     text = prepared(config, request)
@@ -178,9 +187,11 @@ def node_add(
 @_timeout
 @json_option
 def node_remove(name: str, force: bool, timeout_s: float, json_wanted: bool) -> None:
-    """Remove a node while the cluster serves. It must serve nothing; it may be off.
+    """Remove a node from the running cluster.
 
-    Its number is not free afterwards: other nodes need other numbers.
+    The node must not serve a volume, and it may be powered off. Its node number cannot be used again.
+
+    Example: hactl node remove n4
     """
     result = change_members(RemoveNode(node=name, force=force), timeout_s)
     click.echo(f"If {name} still runs, run `systemctl disable --now hactl-nodewatch hactld` there", err=True)
@@ -198,10 +209,12 @@ def node_remove(name: str, force: bool, timeout_s: float, json_wanted: bool) -> 
 def node_replace(
     old: str, new: str, number: int, addresses: tuple[str, ...], timeout_s: float, config: Path, json_wanted: bool
 ) -> None:
-    """Replace node OLD by NEW, which has a number of its own: one is added and the other removed.
+    """Replace a node with a new one.
 
-    OLD is removed first if it is off, and last if it is alive: so the cluster survives most failures meanwhile.
-    One of seven voters is always removed first, so that NEW gets its vote.
+    NEW needs an unused node number. To keep the cluster as redundant as possible, OLD is removed first if it is down
+    and last if it is running. If OLD is one of seven voters, it is always removed first so that NEW gets its vote.
+
+    Example: hactl node replace n3 n4 --number 4 --address 192.0.2.14
     """
     cluster = read_cluster(config)
     alive = named("node", old, call(GetStatus()).nodes).state == "alive"
@@ -215,19 +228,19 @@ def node_replace(
     _show(replace(result, what=f"replace {old} by {new} (number {number})", seconds=seconds), json_wanted)
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def key() -> None:
-    """The cluster's secret key."""
+    """Manage the cluster key."""
 
 
 @key.command("rotate")
 @_timeout
 @json_option
 def key_rotate(timeout_s: float, json_wanted: bool) -> None:
-    """Make a new cluster key and distribute it to every node, in three steps, while the cluster serves.
+    """Replace the cluster key on all nodes without downtime.
 
-    It is sent encrypted with the present key. If somebody who can listen on the network knows that one, stop the
-    cluster and copy a new key file to each node instead.
+    The new key is sent encrypted with the current one. If an attacker who can read the network traffic knows the
+    current key, stop the cluster and copy a new key file to each node instead.
     """
     _show(change_members(RotateKey(), timeout_s), json_wanted)
 

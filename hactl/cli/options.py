@@ -13,13 +13,13 @@ from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus
 
 json_option = click.option("--json", "json_wanted", is_flag=True, help="Print JSON instead of a table.")
-yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 config_option = click.option(
     "--config",
     type=click.Path(path_type=Path),
     default=Path("/etc/hactl/hactl.toml"),
     show_default=True,
-    help="The cluster's configuration.",
+    help="Path of the configuration file.",
 )
 
 
@@ -27,29 +27,27 @@ clients_option = click.option(
     "--clients",
     metavar="NETWORK[,ro][,no_root_squash][,sec=krb5p]",
     multiple=True,
-    help="Who may mount it (CIDR); repeatable. Root of a client is nobody on the volume, unless it says otherwise. "
-    "With sec=krb5, krb5i or krb5p users need Kerberos tickets; with xprtsec=tls connections must be encrypted.",
+    help="Network (CIDR) that may mount the volume; repeatable. Root is mapped to nobody unless no_root_squash is "
+    "given. sec=krb5, krb5i or krb5p requires Kerberos, and xprtsec=tls requires TLS.",
 )
-nodes_option = click.option("--node", "nodes", multiple=True, help="Who may serve it, best first; if not given, all.")
+nodes_option = click.option(
+    "--node", "nodes", multiple=True, help="Node that may serve the volume; repeatable, best first. Default: all."
+)
 probe_option = click.option(
-    "--no-probe", is_flag=True, help="Accept the address although another host answers for it, as with proxy ARP."
+    "--no-probe", is_flag=True, help="Accept the floating IP even if a host answers for it, as with proxy ARP."
 )
 weight_option = click.option(
     "--weight",
     type=click.IntRange(0, 1000),
-    help="Its share of a node's load, 1 if not given: the volumes of a node that fails go where the weight is lowest.",
+    help="Relative load of the volume (initially 1). A failover prefers the node with the lowest total weight.",
 )
-threads_option = click.option(
-    "--threads",
-    type=click.IntRange(1, 1024),
-    help="Of its NFS server: so many requests can wait for the disk at a time. 8 if not given.",
-)
+threads_option = click.option("--threads", type=click.IntRange(1, 1024), help="Number of nfsd threads (initially 8).")
 snapshot_space_option = click.option(
     "--snapshot-space",
     "snapshot_percent",
     type=click.IntRange(0, 90),
     metavar="PERCENT",
-    help="So much of its disks is for snapshots, not for files. Only with LVM.",
+    help="Percentage of the disks to reserve for snapshots. Requires LVM.",
 )
 
 

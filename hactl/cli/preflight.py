@@ -32,18 +32,18 @@ _SUMMARY = {
 
 @click.command()
 @click.argument("devices", metavar="DISKS...", nargs=-1, required=True, type=DISK)
-@click.option("--rounds", type=click.IntRange(1, 100), default=3, show_default=True, help="Test takeovers per node.")
-@click.option("--read-mib", type=click.IntRange(1, 65536), default=64, show_default=True, help="Read test per path.")
-@click.option("--restart-target", is_flag=True, help="Wait until you restarted the target, and test what it kept.")
+@click.option("--rounds", type=click.IntRange(1, 100), default=3, show_default=True, help="Test failovers per node.")
+@click.option("--read-mib", type=click.IntRange(1, 65536), default=64, show_default=True, help="MiB to read per path.")
+@click.option("--restart-target", is_flag=True, help="Wait for you to restart the target, then test what persists.")
 @click.option(
     "--restart-timeout",
     type=click.IntRange(10, 86400),
     default=600,
     show_default=True,
-    help="Seconds to wait for that.",
+    help="Seconds to wait for the restart of the target.",
 )
-@click.option("--read-only", is_flag=True, help="Change nothing: most promises then stay untested.")
-@click.option("--verbose", "-v", is_flag=True, help="Show what was found also for promises that are kept.")
+@click.option("--read-only", is_flag=True, help="Change nothing. Most requirements then remain untested.")
+@click.option("--verbose", "-v", is_flag=True, help="Also show details of the requirements that are met.")
 @config_option
 @json_option
 def preflight(
@@ -57,10 +57,16 @@ def preflight(
     config: Path,
     json_wanted: bool,
 ) -> None:
-    """Test from all nodes and through all paths whether DEVICES keep what a volume relies on.
+    """Test from all nodes that disks support fencing.
 
-    Only unused devices are tested fully. Of them, 1 MiB is written (from byte 3 MiB on), where no data is ever stored.
-    Devices in use are only read. Exit code 0: every promise is kept; 5: one is broken; 3: some could not be tested.
+    The tests use every path of every node. Only unused disks are tested fully: 1 MiB is written at offset 3 MiB, where
+    a volume stores no data. Disks in use are only read.
+
+    The exit code is 0 if the storage meets all requirements, 5 if it fails one, and 3 if some could not be tested.
+
+    When to use which check: /usr/share/doc/hactl/manual/checks.md
+
+    Example: hactl preflight /dev/sdb
     """
     named = _wwids(devices)
     cluster = load(config)

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.client import Exit, fail
+from hactl.cli.client import CommandGroup, Exit, fail
 from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
 from hactl.config.settings import load
 from hactl.protocol.client import SOCKET, call
@@ -23,15 +23,18 @@ nothing is written twice. But if an unreachable node still runs and serves, its 
 seconds. Make sure that every unreachable node is off."""
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def witness() -> None:
-    """The witness: LUNs that together have one vote."""
+    """Manage the quorum witness.
+
+    The quorum witness is a set of LUNs that has one vote. It breaks the tie when half of the nodes fail.
+    """
 
 
 @witness.command("show")
 @json_option
 def witness_show(json_wanted: bool) -> None:
-    """Whether each LUN is reachable, who claimed it last, and who uses it."""
+    """Show the state of each LUN of the quorum witness."""
     shown = call(GetStatus()).witness
     if not shown:
         fail("no witness is configured: see docs/manual/two-nodes.md", Exit.USAGE)
@@ -40,10 +43,16 @@ def witness_show(json_wanted: bool) -> None:
 
 @witness.command("add")
 @click.argument("device", type=DISK)
-@click.option("--force", is_flag=True, help="Also on a disk that is not empty: ALL DATA ON IT IS LOST.")
+@click.option("--force", is_flag=True, help="Overwrite a disk that is not empty. ALL DATA ON IT IS LOST.")
 @config_option
 def witness_add(device: str, force: bool, config: Path) -> None:
-    """Make the disk DEVICE a LUN of the witness. It can hold nothing else; 8 MiB are enough."""
+    """Format a disk as a LUN of the quorum witness.
+
+    The disk needs 8 MiB and cannot hold other data. Its WWID must also be listed under [witness] in hactl.toml on every
+    node. Restart hactl-nodewatch after you change that list.
+
+    Example: hactl witness add /dev/sdc
+    """
     cluster = load(config)
     refuse_unfit(device, cluster, "a witness", accept=force, overwrite=force)
     label = create_witness(device, cluster, overwrite=force, say=say)
@@ -58,7 +67,10 @@ def witness_add(device: str, force: bool, config: Path) -> None:
 @witness.command("force")
 @yes_option
 def witness_force(yes: bool) -> None:
-    """Let this node serve alone although it lost the witness. Only if all unreachable nodes are certainly off."""
+    """Let this node serve alone after it lost the quorum witness.
+
+    Use this command only if you are sure that all unreachable nodes are powered off.
+    """
     click.echo(WARNING)
     if not yes:
         confirm("Are all unreachable nodes off?")

@@ -1,4 +1,4 @@
-"""`hactl-probe`: do clients get what hactl says that they get? On any host that may mount the volumes.
+"""Measure volumes as an NFS client and export the results to Prometheus. Runs on any host that may mount them.
 
 What touches a mount is a process per volume (`_client.py`). This one only reads what they print, so it answers scrapes
 whatever hangs.
@@ -95,9 +95,9 @@ class ProbedVolume:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="hactl-probe", description=__doc__.partition("\n")[0])
-    parser.add_argument("volumes", nargs="+", type=Source.parse, metavar="NAME=ADDRESS:/", help="v1=192.0.2.50:/")
-    parser.add_argument("--listen", default="0.0.0.0", help="the address for scrapes (default: all)")
-    parser.add_argument("--port", type=int, default=PORT, help=f"the port for scrapes (default: {PORT})")
+    parser.add_argument("volumes", nargs="+", type=Source.parse, metavar="NAME=ADDRESS:/", help="volume to probe")
+    parser.add_argument("--listen", default="0.0.0.0", help="address to listen on (default: all)")
+    parser.add_argument("--port", type=int, default=PORT, help=f"port to listen on (default: {PORT})")
     parser.add_argument("--every", type=float, default=EVERY_S, help=f"seconds between rounds (default: {EVERY_S:g})")
     wanted = parser.parse_args()
     metrics = ProbeMetrics()

@@ -32,12 +32,17 @@ class SharedDiskRow:
 
 
 @click.command()
-@click.option("--local", is_flag=True, help="Only this host; hactl need not run, nor be configured.")
+@click.option("--local", is_flag=True, help="Check only this host. This works without a cluster.")
 @json_option
 def doctor(local: bool, json_wanted: bool) -> None:
-    """Check all nodes: kernel, programs, network, time-outs, names, disks. Changes nothing.
+    """Check the setup of all nodes and list their shared disks.
 
-    Exit code 5 if there is an error or a warning.
+    The command checks kernels, programs, networks, timeouts, names and disks, and changes nothing. The exit code is 5
+    if it reports an error or a warning.
+
+    When to use which check: /usr/share/doc/hactl/manual/checks.md
+
+    Example: hactl doctor --local
     """
     hosts: dict[str, HostFacts] = {}
     silent: dict[str, str] = {}

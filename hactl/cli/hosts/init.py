@@ -7,6 +7,7 @@ import os
 import secrets
 import uuid
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import click
@@ -28,23 +29,26 @@ EVEN = (
 )
 NEXT = "Next: `hactl doctor` lists the disks that all nodes see, `hactl volume add` makes one a volume."
 _token = click.IntRange(corosync.TOKEN_MIN_MS, 60_000)
+_directory = partial(
+    click.option, "--dir", "directory", type=click.Path(path_type=Path), show_default=True, help="Output directory."
+)
 
 
 @click.command()
 @click.argument("cluster", metavar="NAME")
 @click.argument("hosts", nargs=-1)
-@click.option("--ssh", is_flag=True, help="Set up HOSTS by ssh, as root, and start the cluster.")
+@click.option("--ssh", is_flag=True, help="Set up HOSTS over ssh as root and start the cluster.")
 @click.option(
-    "--package", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="A .deb to install first."
+    "--package", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="Install this .deb first."
 )
-@click.option("--node", "nodes", multiple=True, metavar="NAME=NUMBER,ADDRESS[,ADDRESS...]", help="Instead of HOSTS.")
-@click.option("--witness", "witness", multiple=True, metavar="WWID", help="A LUN with a vote; 1, 3 or 5 of them.")
-@click.option("--metrics-port", type=click.IntRange(1, 65535), help="Serve /metrics on each node's address.")
-@click.option("--engine", type=click.Choice(ENGINES), default=BUILTIN, show_default=True, help="Carries heartbeats.")
+@click.option("--node", "nodes", multiple=True, metavar="NAME=NUMBER,ADDRESS[,ADDRESS...]", help="A node; repeatable.")
+@click.option("--witness", "witness", multiple=True, metavar="WWID", help="Quorum witness LUN; give 1, 3 or 5.")
+@click.option("--metrics-port", type=click.IntRange(1, 65535), help="Serve /metrics on this port of each node.")
+@click.option("--engine", type=click.Choice(ENGINES), default=BUILTIN, show_default=True, help="Heartbeat engine.")
 @click.option(
-    "--token", type=_token, default=corosync.TOKEN_MS, show_default=True, help="Corosync's, in ms; sets the lease."
+    "--token", type=_token, default=corosync.TOKEN_MS, show_default=True, help="Corosync token timeout in ms."
 )
-@click.option("--dir", "directory", type=click.Path(path_type=Path), default=Path("/etc/hactl"), show_default=True)
+@_directory(default=Path("/etc/hactl"))
 def init(
     cluster: str,
     hosts: tuple[str, ...],
@@ -57,13 +61,18 @@ def init(
     token: int,
     directory: Path,
 ) -> None:
-    """Make the cluster NAME.
+    """Create a cluster.
 
-    With --ssh, everything is done on HOSTS. Without, this host is the first node, and `hactl invite` brings others in.
-    With --node, only hactl.toml and cluster.key are written here; copy both to every node.
+    With --ssh, the command sets up and starts all HOSTS. With --node, it only writes hactl.toml and cluster.key, which
+    you then copy to every node. With neither, this host becomes the first node, and you add others with `hactl invite`.
 
-    NUMBER (1 to 4095) is part of the keys on the disks. Never give the number of one node to another.
-    Several addresses of a node are heartbeat links, each on its own network, in the same order on every node.
+    NUMBER (1 to 4095) becomes part of the node's reservation keys, so never reuse it for another node. Each ADDRESS is
+    a heartbeat link on a separate network. List the links in the same order for every node.
+
+    \b
+    Examples:
+      hactl init demo --ssh n1 n2 n3
+      hactl init demo --node n1=1,192.0.2.11 --node n2=2,192.0.2.12 --witness WWID
     """
     if ssh != bool(hosts) or (ssh and nodes) or (package and not ssh):
         fail("name the hosts with --ssh, or each node with --node", Exit.USAGE)
@@ -145,11 +154,14 @@ def refuse_foreign_conf(directory: Path, force: bool) -> None:
 
 @click.command("corosync-conf")
 @config_option
-@click.option("--dir", "directory", type=click.Path(path_type=Path), default=Path("/etc/corosync"), show_default=True)
-@click.option("--token", type=_token, help="In ms; by default the longest that the lease allows.")
+@_directory(default=Path("/etc/corosync"))
+@click.option("--token", type=_token, help="Token timeout in ms. Default: the longest that the node lease allows.")
 @click.option("--force", is_flag=True, help="Replace a corosync.conf that hactl did not write.")
 def corosync_conf(config: Path, directory: Path, token: int | None, force: bool) -> None:
-    """Write corosync.conf and corosync's key for the nodes in hactl.toml. Run it on every node."""
+    """Write corosync.conf and the corosync key from hactl.toml.
+
+    Run this command on every node.
+    """
     try:
         cluster = parse_config(config.read_text())
         key = keyring.choose(keyring.parse(Path(cluster.key_file).read_text()), cluster.keys)[0]

@@ -158,7 +158,12 @@ def join_member(member: tuple[str, int], token: str, name: str, begin: Callable[
 @click.command()
 @config_option
 def invite(config: Path) -> None:
-    """Let one new host join the cluster: prints the command for it, and waits until it was given there."""
+    """Invite a new host into the cluster.
+
+    The command prints a `hactl join` command with a single-use token, and waits until you have run it on the new host.
+
+    Example: hactl invite
+    """
     cluster = load(config)
     own = next(node for node in cluster.cluster.nodes if node.name == cluster.me)
     files = ConfigFile(cluster, config, STABLE)
@@ -190,10 +195,15 @@ def invite(config: Path) -> None:
 
 @click.command()
 @click.argument("address")
-@click.option("--token", required=True, help="As `hactl invite` printed it on the member ADDRESS.")
-@click.option("--port", default=DEFAULT_PORT, show_default=True, help="Where it is not the usual one.")
+@click.option("--token", required=True, help="The token that `hactl invite` printed.")
+@click.option("--port", default=DEFAULT_PORT, show_default=True, help="TCP port on which `hactl invite` listens.")
 def join(address: str, token: str, port: int) -> None:
-    """Make this host a node of the cluster of which ADDRESS is a member."""
+    """Join this host to a cluster.
+
+    First run `hactl invite` on a node of the cluster. It prints the ADDRESS and the token.
+
+    Example: hactl join 192.0.2.11 --token TOKEN
+    """
     if CONFIG.exists():
         fail(f"{CONFIG} exists: this host is in a cluster already. Nothing was changed", Exit.USAGE)
     here = Remote(os.uname().nodename)

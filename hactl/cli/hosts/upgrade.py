@@ -18,14 +18,17 @@ from hactl.protocol.status import ClusterStatus, GetStatus
 
 @click.command()
 @click.argument("package", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option(
-    "--check", is_flag=True, help="Only show each node's release, and whether the others could do without it."
-)
+@click.option("--check", is_flag=True, help="Only show each node's release and whether it can be upgraded now.")
 def upgrade(package: Path | None, check: bool) -> None:
-    """Install PACKAGE, a .deb, on one node after the other, by ssh as root. Clients go on.
+    """Upgrade the nodes one at a time.
 
-    The volumes of a node move to others first. It waits until all nodes are ready before it goes on with the next one,
-    and stops when they are not. To go on later, repeat the command.
+    The command installs PACKAGE, a .deb file, over ssh as root. The volumes of each node move to other nodes first, so
+    clients keep working. Before each node, the command waits until the others are ready, and stops if they do not
+    become ready. Repeat it to resume.
+
+    With --check, the exit code is 5 if a node cannot be upgraded now.
+
+    Example: hactl upgrade ./hactl_0.2.0_all.deb
     """
     if check == (package is not None):
         fail("name a package, or --check", Exit.USAGE)

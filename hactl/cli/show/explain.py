@@ -16,12 +16,18 @@ from hactl.protocol.status import GetStatus
 
 @click.command()
 @click.argument("name", metavar="[VOLUME|NODE]", required=False)
-@click.option("--if-down", "lost", type=NODE, multiple=True, help="What if this node lost its power? Repeatable.")
+@click.option("--if-down", "lost", type=NODE, multiple=True, help="Assume that this node loses power; repeatable.")
 @json_option
 def explain(name: str | None, lost: tuple[str, ...], json_wanted: bool) -> None:
-    """Why a volume is where it is, who is next, and what would happen if nodes failed.
+    """Explain where a volume is and where it would fail over.
 
-    The leader answers with the same code that decides when they do. Nothing is changed.
+    With a NODE or --if-down, the command shows what would happen if nodes failed. The leader answers with the code that
+    decides real failovers. Nothing is changed.
+
+    \b
+    Examples:
+      hactl explain v1
+      hactl explain --if-down n1 --if-down n2
     """
     state = call(GetStatus())
     nodes = {node.name: node for node in state.nodes}

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.client import Exit, fail
+from hactl.cli.client import CommandGroup, Exit, fail
 from hactl.cli.options import VOLUME, json_option
 from hactl.protocol.client import call, stream
 from hactl.protocol.codec import encode
@@ -27,10 +27,12 @@ SECONDS = {"m": 60, "h": 3600, "d": 86_400}
 @click.option("--after", metavar="CURSOR", default="", help="Start after this event. `now` skips all past events.")
 @click.option("--json", "json_wanted", is_flag=True, help="Print one JSON object per line.")
 def events(follow: bool, after: str, json_wanted: bool) -> None:
-    """Print events of nodes and volumes, for applications.
+    """Print node and volume events for applications.
 
     Each event has a cursor. Pass the last one to --after to resume without a gap. With --follow, the exit code is 4 if
     hactld stops.
+
+    Example: hactl events --follow --after now --json
     """
     with suppress(KeyboardInterrupt):
         for event in stream(GetEvents(after=after, follow=follow)):
@@ -55,20 +57,23 @@ class Since(click.ParamType):  # type: ignore[type-arg]
 
 
 html_option = click.option(
-    "--html", type=click.Path(dir_okay=False, path_type=Path), help="Write a page with pictures."
+    "--html", type=click.Path(dir_okay=False, path_type=Path), help="Also write an HTML page with timelines."
 )
 
 
-@click.group(invoke_without_command=True)
-@click.option("--volume", type=VOLUME, default="", help="Of this volume only.")
-@click.option("--since", type=Since(), help="As 30m, 2h, 7d, 2026-12-23 or '2026-12-23 03:00'.")
+@click.group(cls=CommandGroup, invoke_without_command=True)
+@click.option("--volume", type=VOLUME, default="", help="Show only this volume.")
+@click.option("--since", type=Since(), help="Start time, such as 30m, 2h, 7d, 2026-12-23 or '2026-12-23 03:00'.")
 @html_option
 @json_option
 @click.pass_context
 def history(ctx: click.Context, volume: str, since: float | None, html: Path | None, json_wanted: bool) -> None:
-    """What happened: takeovers, nodes that were lost and came back, leaders, commands.
+    """List past failovers, node failures, elections and commands.
 
-    It is the same on every node. STALL: how long nobody served the volume. `hactl history show ID` has all steps.
+    The history is the same on every node. The column STALL shows how long no node served the volume. `hactl history
+    show ID` lists the steps of a failover.
+
+    Example: hactl history --volume v1 --since 2h
     """
     if ctx.invoked_subcommand is None:
         entries = call(GetHistory(kind="all", volume=volume))
@@ -80,7 +85,12 @@ def history(ctx: click.Context, volume: str, since: float | None, html: Path | N
 @html_option
 @json_option
 def one_entry(ident: str, html: Path | None, json_wanted: bool) -> None:
-    """One entry, a takeover with all its steps. The first characters of its ID are enough."""
+    """Show one entry, with all steps of a failover.
+
+    The first characters of the ID are enough.
+
+    Example: hactl history show 3fa2
+    """
     found = [entry for entry in call(GetHistory(kind="all")) if entry.id.startswith(ident)]
     if len(found) != 1:
         fail(f"{len(found) or 'no'} entries have an ID that begins with {ident}; see `hactl history`", Exit.USAGE)

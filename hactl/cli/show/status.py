@@ -15,9 +15,14 @@ from hactl.protocol.status import GetStatus, WatchStatus
 
 @click.command()
 @json_option
-@click.option("--check", "checking", is_flag=True, help="Exit with 5 when anything is wrong.")
+@click.option("--check", "checking", is_flag=True, help="Exit with code 5 if there is a problem.")
 def status(json_wanted: bool, checking: bool) -> None:
-    """Where each volume is, who would take it next, and what is wrong."""
+    """Show the volumes, the nodes and any problems.
+
+    SERVER is the primary of a volume, and NEXT is the node to which it would fail over.
+
+    Example: hactl status --check
+    """
     state = call(GetStatus())
     render.show(state, render.status(state), json_wanted)
     if checking and render.wrong(state):
@@ -27,7 +32,7 @@ def status(json_wanted: bool, checking: bool) -> None:
 @click.command()
 @json_option
 def watch(json_wanted: bool) -> None:
-    """The status, live. Ctrl-C ends it."""
+    """Show the status continuously, until Ctrl-C."""
     with suppress(KeyboardInterrupt):
         for state in stream(WatchStatus()):
             if not json_wanted:

@@ -1,12 +1,11 @@
 """`hactl volume` and its commands."""
 
-import click
-
+from hactl.cli.client import CommandGroup
 from hactl.cli.volume import change, create, luns, mirror, snapshot, stopped
 
-volume = click.Group(
+volume = CommandGroup(
     "volume",
-    help="The volumes of the cluster.",
+    help="Create, move, change and remove volumes.",
     commands=[
         create.volume_add,
         change.volume_list,

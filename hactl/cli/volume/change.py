@@ -49,13 +49,13 @@ HUNG_S = 10.0
 NO_STALL = "no client waits"
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
-_timeout = click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for the end.")
+_timeout = click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for success.")
 
 
 @click.command("list")
 @json_option
 def volume_list(json_wanted: bool) -> None:
-    """Every volume: where it is, its epoch and key, and who would take it next."""
+    """List the volumes with their primaries and next nodes."""
     each = call(GetStatus()).volumes
     render.show(each, render.volumes(each), json_wanted)
 
@@ -64,7 +64,7 @@ def volume_list(json_wanted: bool) -> None:
 @click.argument("name", type=VOLUME)
 @json_option
 def volume_show(name: str, json_wanted: bool) -> None:
-    """Everything that is known about one volume."""
+    """Show all settings and the state of one volume."""
     one = _find(name)
     text = "\n".join(f"{key:9} {render.plain(value)}" for key, value in encode(one).items())
     render.show(one, text, json_wanted)
@@ -77,7 +77,12 @@ def volume_show(name: str, json_wanted: bool) -> None:
 @force_option
 @_timeout
 def volume_move(name: str, node: str | None, planning: bool, force: bool, timeout_s: float) -> None:
-    """Move a volume to another node (NODE, or the best one), and wait until it is served there."""
+    """Move a volume to another node.
+
+    Without NODE, the best backup node is chosen. The command waits until the volume is served there.
+
+    Example: hactl volume move v1 n2
+    """
     state, before = look(name)
     target = node or before.next
     if target is not None:
@@ -98,11 +103,11 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
 @nodes_option
 @weight_option
 @threads_option
-@click.option("--grace-s", type=int, help="How long a takeover waits for clients.")
-@click.option("--address", help="Another address for clients, with its prefix. It has both until --drop-address.")
+@click.option("--grace-s", type=int, help="Seconds that a failover waits for clients to reclaim their state.")
+@click.option("--address", help="New floating IP with prefix length. The old one stays until --drop-address.")
 @probe_option
-@click.option("--drop-address", metavar="ADDRESS", help="Give up one of its two addresses.")
-@click.option("--lease-s", type=int, help="NFSv4 lease, seconds.")
+@click.option("--drop-address", metavar="ADDRESS", help="Remove one of the volume's two floating IPs.")
+@click.option("--lease-s", type=int, help="NFS lease time in seconds.")
 @plan_option
 @force_option
 @_timeout
@@ -118,9 +123,12 @@ def volume_set(
     lease_s: int | None,
     **options: Unpack[SettingOptions],
 ) -> None:
-    """Change a volume. What is given replaces what was set before.
+    """Change the settings of a volume.
 
-    While it is served, most of it is in force once another node serves it: so it is moved.
+    Each option replaces the previous value. If the volume is being served, every change except --node and --weight
+    takes effect through a planned move, which this command performs.
+
+    Example: hactl volume set v1 --clients 192.0.2.0/24 --threads 32
     """
     state, before = look(name)
     given = ChangeSettings(volume=name, force=force, lease_s=lease_s, **options)
@@ -164,9 +172,12 @@ def volume_set(
 @_timeout
 @config_option
 def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: float, config: Path) -> None:
-    """Call the volume NAME NEW from now on. Clients keep their mounts and locks.
+    """Rename a volume.
 
-    On nodes it is at /srv/NEW then, and services follow hactl-volume@NEW.target.
+    Clients keep their mounts and locks. On the nodes, the mount point becomes /srv/NEW, and services must follow
+    hactl-volume@NEW.target.
+
+    Example: hactl volume rename v1 home
     """
     check_name(new)
     state, before = look(name)
@@ -274,12 +285,17 @@ def _listed(change: ChangeSettings) -> str:
 @click.command("stop")
 @click.argument("name", type=VOLUME)
 @click.option(
-    "--force", is_flag=True, help="Take the disks from a node that cannot unmount it. Its unsynced writes are lost."
+    "--force", is_flag=True, help="Fence a node that cannot unmount the volume. Its unsynced writes are lost."
 )
 @plan_option
 @_timeout
 def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> None:
-    """Stop serving a volume. It stays stopped, also after restarts, until `hactl volume start`."""
+    """Stop serving a volume.
+
+    The volume stays stopped, even across reboots, until you run `hactl volume start`. Its clients wait meanwhile.
+
+    Example: hactl volume stop v1
+    """
     state, before = look(name)
     leave = planned_move(before, "")[0] if before.server else "a node writes the stop to the volume's label"
     stall = f"clients wait until `hactl volume start {name}`"
@@ -371,7 +387,10 @@ def volume_record_stop(name: str, force: bool, config: Path) -> None:
 @click.argument("name", type=VOLUME)
 @_timeout
 def volume_start(name: str, timeout_s: float) -> None:
-    """Serve a stopped volume again, on the best node for it."""
+    """Start a stopped volume on the best node.
+
+    Example: hactl volume start v1
+    """
     _find(name)
     call(StartVolume(volume=name))
     click.echo(f"volume {name} is served by {_wait(name, lambda one: one.is_served, timeout_s).server}")

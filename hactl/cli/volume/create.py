@@ -54,9 +54,9 @@ class SettingOptions(TypedDict):
 @click.command("add")
 @click.argument("name")
 @click.argument("devices", metavar="DISKS...", nargs=-1, required=True, type=DISK)
-@click.option("--stack", type=click.Choice([kind for kind in KINDS if kind]), help="Joins several disks to one volume.")
-@click.option("--witness", type=DISK, help="With --stack mirror: a small disk on a third array.")
-@click.option("--address", required=True, help="The address that clients mount, with its prefix: 192.0.2.50/24.")
+@click.option("--stack", type=click.Choice([kind for kind in KINDS if kind]), help="How to combine several disks.")
+@click.option("--witness", type=DISK, help="Mirror witness for --stack mirror: a small disk on a third array.")
+@click.option("--address", required=True, help="Floating IP that clients mount, with prefix length: 192.0.2.50/24.")
 @probe_option
 @clients_option
 @click.option(
@@ -64,7 +64,7 @@ class SettingOptions(TypedDict):
     type=click.Choice(["nfs", "none"]),
     default="nfs",
     show_default=True,
-    help="none: only for services that run where the volume is (docs/manual/services.md).",
+    help="Use none if only services on the primary access the volume.",
 )
 @click.option(
     "--fs",
@@ -72,18 +72,18 @@ class SettingOptions(TypedDict):
     type=click.Choice(list(FILE_SYSTEMS)),
     default="ext4",
     show_default=True,
-    help="The file system. xfs prints a warning: a crash can bring back old data at the edges of a hole or truncation.",
+    help="File system. On xfs, a crash can bring back old data at the edges of a punched hole or truncation.",
 )
 @snapshot_space_option
 @nodes_option
 @weight_option
 @threads_option
-@click.option("--lease-s", default=10, show_default=True, help="NFSv4 lease, seconds.")
-@click.option("--grace-s", type=int, help="How long a takeover waits for clients; the lease if not given.")
-@click.option("--format", "formatting", is_flag=True, help="Write partition table, label and file system.")
-@click.option("--force", is_flag=True, help="Also on disks that are not empty: ALL DATA ON THEM IS LOST.")
-@click.option("--accept-risk", is_flag=True, help="Also on storage that failed `preflight` or `check`.")
-@click.option("--reuse-name", is_flag=True, help="The disk of an earlier volume NAME is gone permanently.")
+@click.option("--lease-s", default=10, show_default=True, help="NFS lease time in seconds.")
+@click.option("--grace-s", type=int, help="Seconds that a failover waits for clients. Default: the NFS lease time.")
+@click.option("--format", "formatting", is_flag=True, help="Confirm that the disks are to be formatted.")
+@click.option("--force", is_flag=True, help="Overwrite disks that are not empty. ALL DATA ON THEM IS LOST.")
+@click.option("--accept-risk", is_flag=True, help="Accept storage that failed `hactl preflight` or `hactl check`.")
+@click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume whose disks are permanently gone.")
 @config_option
 def volume_add(
     name: str,
@@ -102,9 +102,14 @@ def volume_add(
     lease_s: int,
     **options: Unpack[SettingOptions],
 ) -> None:
-    """Create the volume NAME on whole disks, and serve it. Several disks need --stack.
+    """Create a volume and start serving it.
 
-    A disk is named by its WWID, as `hactl doctor` lists it, or by its device file.
+    A volume uses whole disks. Name each disk by its device file or by its WWID, which `hactl doctor` lists. Several
+    disks require --stack.
+
+    \b
+    Example:
+      hactl volume add v1 /dev/sdb --address 192.0.2.50/24 --clients 192.0.2.0/24 --format
     """
     cluster = load(config)
     settings.check_name(name)

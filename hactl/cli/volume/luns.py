@@ -49,10 +49,12 @@ MOVE_S = 60.0
 def volume_grow(
     name: str, disks: tuple[str, ...], snapshot_percent: int | None, planning: bool, force: bool, config: Path
 ) -> None:
-    """Let a volume take what its LUNs got since, or more LUNs, while clients use it.
+    """Grow a volume onto enlarged or additional LUNs.
 
-    Enlarge the LUNs on the storage first; or name empty DISKS for a volume that was made with --stack lvm. If the
-    command is interrupted, repeat it.
+    Enlarge the LUNs on the storage first, or name empty DISKS to add to a volume that was created with --stack lvm.
+    Clients keep working. If the command is interrupted, repeat it.
+
+    Example: hactl volume grow v1
     """
     if disks and snapshot_percent is not None:
         fail("give --snapshot-space first, or afterwards, without disks", Exit.USAGE)
@@ -82,13 +84,15 @@ def volume_grow(
 @plan_option
 @config_option
 def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool, config: Path) -> None:
-    """Move what is on the disk OLD of a volume to the empty disk NEW, while clients use it.
+    """Replace a LUN of a volume while clients use it.
 
-    For volumes that were made with --stack. Afterwards OLD is empty. The copy goes on when the command is interrupted;
-    repeat the command for the rest.
+    The data is copied from OLD to the empty disk NEW, and OLD is then emptied. The volume must have been created with
+    --stack. If the command is interrupted, the copy continues; repeat the command to finish the replacement.
 
-    If OLD is gone for good, name it by its WWID. A volume with --stack md is not served then; NEW takes the place of
-    OLD, and it is served again while data are copied there.
+    If OLD is permanently gone, name it by its WWID. A volume with --stack md is down in that case. NEW takes the place
+    of OLD, and the volume is served again while the data is copied.
+
+    Example: hactl volume replace-lun v1 /dev/sdb /dev/sdd
     """
     state, one = look(name)
     if one.mirror:
@@ -216,10 +220,10 @@ def _replace_lost(one: VolumeStatus, lost: str, new: str, *, yes: bool, planning
 @plan_option
 @config_option
 def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> None:
-    """Cancel a `grow DISK`, `replace-lun` or `add-leg` that is under way or stuck.
+    """Cancel an unfinished grow, replace-lun or add-leg.
 
-    The volume keeps the LUNs that it had before, and the new ones are emptied. This also works for an LVM or md volume
-    that is stopped, or down because the new LUN failed. If the command is interrupted, repeat it.
+    The volume keeps its previous LUNs, and the new ones are emptied. This also works for an LVM or md volume that is
+    stopped, or that is down because the new LUN failed. If the command is interrupted, repeat it.
     """
     state, one = look(name)
     if not one.is_served:

@@ -26,11 +26,16 @@ from hactl.volume.offline.rules import refuse_servable
 @click.command("add-leg")
 @click.argument("name", type=VOLUME)
 @click.argument("disk", type=DISK)
-@click.option("--witness", type=DISK, required=True, help="A small, empty disk on a third array.")
+@click.option("--witness", type=DISK, required=True, help="Mirror witness: a small, empty disk on a third array.")
 @plan_option
 @config_option
 def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: Path) -> None:
-    """Make a volume on one LUN a mirror, with the empty DISK as its second leg, while clients use it."""
+    """Convert a volume on one LUN into a mirror.
+
+    The empty DISK becomes the second leg. Clients keep working.
+
+    Example: hactl volume add-leg v1 /dev/sdc --witness /dev/sdd
+    """
     state, before = look(name)
     if not before.mirror and not before.change:  # else the command is repeated, perhaps since a node failed
         refuse_older_nodes()
@@ -46,7 +51,10 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
 @plan_option
 @config_option
 def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> None:
-    """Make a mirror a volume on its other leg, while clients use it. DISK and the witness are empty afterwards."""
+    """Convert a mirror into a volume on one LUN.
+
+    The leg DISK and the mirror witness are emptied. Clients keep working.
+    """
     before = look(name)[1]
     if before.is_served and not before.mirror and not before.change:  # the command is repeated
         click.echo(f"volume {name} is no mirror with a witness: there is nothing to remove")
@@ -73,11 +81,16 @@ def _plan_with_move(name: str, step: str, planning: bool) -> VolumeStatus:
 
 @click.command("set-mirror")
 @click.argument("name", type=VOLUME)
-@click.option("--site", "sites", nargs=2, multiple=True, metavar="DISK DOMAIN", help="Its nodes read from this leg.")
-@click.option("--copy-mb-s", type=click.IntRange(1, 100_000), help="How fast a leg may catch up; 100 at first.")
+@click.option("--site", "sites", nargs=2, multiple=True, metavar="DISK DOMAIN", help="Nodes in DOMAIN read from DISK.")
+@click.option("--copy-mb-s", type=click.IntRange(1, 100_000), help="Copy rate limit in MB/s (initially 100).")
 @plan_option
 def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: int | None, planning: bool) -> None:
-    """Say where a mirror's legs are, or how fast they are copied. It is in force at once."""
+    """Set the sites of a mirror's legs or its copy rate.
+
+    The change takes effect immediately.
+
+    Example: hactl volume set-mirror v1 --copy-mb-s 200
+    """
     state, one = look(name)
     server = able_server(state, one)
     if not one.mirror or not (sites or copy_mb_s):
@@ -91,12 +104,15 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
 
 @click.command("force")
 @click.argument("name", type=VOLUME)
-@click.option("--leg", type=DISK, required=True, help="The one that is left.")
+@click.option("--leg", type=DISK, required=True, help="The remaining leg.")
 @yes_option
 @plan_option
 @config_option
 def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -> None:
-    """Make one leg the whole volume, when the other one is gone for good. ACKNOWLEDGED WRITES MAY BE LOST."""
+    """Recover a mirror from its only remaining leg.
+
+    Use this command only if the other leg is permanently gone. ACKNOWLEDGED WRITES MAY BE LOST.
+    """
     cluster, one = load(config), look(name)[1]
     refuse_servable(one)
     forced = ForcedLeg.find(name, cluster, leg)

@@ -50,7 +50,7 @@ class Plan:
         return f"afterwards {' or '.join(self.backups) or 'NO other node'} can take it over"
 
 
-plan_option = click.option("--plan", "planning", is_flag=True, help="Change nothing: say what would be done.")
+plan_option = click.option("--plan", "planning", is_flag=True, help="Only show what the command would do.")
 force_option = click.option("--force", is_flag=True, help="Skip availability checks; safety checks still apply.")
 
 

@@ -9,7 +9,7 @@ import click
 
 from fencing.label import SINCE
 from hactl.cli import render
-from hactl.cli.client import Exit, fail, named
+from hactl.cli.client import CommandGroup, Exit, fail, named
 from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.stopped import find_stopped
 from hactl.protocol.client import call
@@ -21,9 +21,9 @@ WAIT_S = 610.0
 """hactld itself ends the attempt a little earlier."""
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def snapshot() -> None:
-    """Read-only copies of a volume as it was at one moment, for backups. It must be on LVM."""
+    """Manage read-only snapshots of an LVM volume."""
 
 
 @snapshot.command("create")
@@ -33,10 +33,13 @@ def snapshot() -> None:
     type=click.IntRange(1, 16),
     default=3,
     show_default=True,
-    help="Older ones are removed, so that this many are left. Each gets an equal share of the space for snapshots.",
+    help="Number of snapshots to keep; older ones are removed. Each gets an equal share of the snapshot space.",
 )
 def snapshot_create(volume: str, keep: int) -> None:
-    """Make a snapshot of VOLUME, while clients use it."""
+    """Create a snapshot while clients use the volume.
+
+    Example: hactl volume snapshot create v1 --keep 2
+    """
     done = _ask(volume, "create", keep=keep)
     for name in done.removed:
         click.echo(f"snapshot {name} of volume {volume} is removed")
@@ -48,9 +51,9 @@ def snapshot_create(volume: str, keep: int) -> None:
 @json_option
 @config_option
 def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
-    """The snapshots of VOLUME, the oldest first. One whose space is used up is lost.
+    """List the snapshots of a volume, oldest first.
 
-    The usage is not known while the volume is stopped.
+    A snapshot is lost when its space is full. The usage is unknown while the volume is stopped.
     """
     if _is_stopped(volume):
         found = find_stopped(volume, config).list_snapshots()
@@ -75,7 +78,10 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
 @click.argument("name")
 @config_option
 def snapshot_remove(volume: str, name: str, config: Path) -> None:
-    """Remove the snapshot NAME of VOLUME. If the snapshot keeps the volume from starting, stop the volume first."""
+    """Remove a snapshot.
+
+    If the snapshot prevents the volume from starting, stop the volume first.
+    """
     if _is_stopped(volume):
         find_stopped(volume, config).remove_snapshot(name)
     else:
@@ -87,9 +93,10 @@ def snapshot_remove(volume: str, name: str, config: Path) -> None:
 @click.argument("volume", type=VOLUME)
 @click.argument("name", default="")
 def snapshot_mount(volume: str, name: str) -> None:
-    """Mount a snapshot (the newest, or NAME) of VOLUME on this node, which must serve it: at /srv/VOLUME.snapshot.
+    """Mount a snapshot at /srv/VOLUME.snapshot.
 
-    When the volume leaves this node, what still reads there is ended.
+    Run this command on the primary. Without NAME, it mounts the newest snapshot. Processes that read the snapshot are
+    terminated when the volume leaves this node.
     """
     done = _ask(volume, "mount", name, here=True)
     click.echo(f"snapshot {done.name} of volume {volume} is mounted on {done.path}")
@@ -98,7 +105,7 @@ def snapshot_mount(volume: str, name: str) -> None:
 @snapshot.command("unmount")
 @click.argument("volume", type=VOLUME)
 def snapshot_unmount(volume: str) -> None:
-    """Unmount what `mount` mounted."""
+    """Unmount the snapshot of a volume on this node."""
     _ask(volume, "unmount", here=True)
     click.echo(f"no snapshot of volume {volume} is mounted")
 

@@ -38,7 +38,7 @@ def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolu
 
 @click.command("check")
 @click.argument("name", type=VOLUME)
-@click.option("--repair", is_flag=True, help="Correct what is wrong with it. Files that are damaged may be lost.")
+@click.option("--repair", is_flag=True, help="Repair the file system. Damaged files may be lost.")
 @click.option(
     "--discard-log", is_flag=True, help="With --repair: discard an XFS log that cannot be replayed. LOSES DATA."
 )
@@ -46,9 +46,14 @@ def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolu
 @plan_option
 @config_option
 def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning: bool, config: Path) -> None:
-    """Check the file system of a stopped volume from this node. Exit code 5 if it is damaged.
+    """Check or repair the file system of a stopped volume.
 
-    The journal is replayed first if that is necessary. Do not start the volume before this command ends.
+    The check runs on this node and replays the journal first if necessary. Do not start the volume before the command
+    ends. The exit code is 5 if the file system is damaged.
+
+    When to use which check: /usr/share/doc/hactl/manual/checks.md
+
+    Example: hactl volume check v1 --repair
     """
     named("volume", name, call(GetStatus()).volumes)
     stopped = find_stopped(name, config)
@@ -84,15 +89,17 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
 
 @click.command("remove")
 @click.argument("name", type=VOLUME)
-@click.option("--wipe", is_flag=True, help="Also what is on it: ALL ITS DATA IS LOST.")
+@click.option("--wipe", is_flag=True, help="Also erase the file system. ALL ITS DATA IS LOST.")
 @yes_option
 @plan_option
 @config_option
 def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path) -> None:
-    """Make the disks of a stopped volume ordinary disks again: without label, without reservation.
+    """Remove a stopped volume and release its disks.
 
-    Its file system stays on the second partition of each disk, unless --wipe is given. A volume that has lost some or
-    all of its LUNs can be removed, too.
+    The label and the reservation are removed from each disk. The file system stays on the second partition unless you
+    give --wipe. You can also remove a volume that has lost some or all of its LUNs.
+
+    Example: hactl volume remove v1 --wipe
     """
     state = call(GetStatus())
     known = [*(MissingVolume(name=each.name, uuid=each.uuid) for each in state.volumes), *state.missing_volumes]
@@ -148,10 +155,11 @@ def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> 
 @yes_option
 @config_option
 def accept_restore(name: str, yes: bool, config: Path) -> None:
-    """Use a stopped LVM or md volume although some of its LUNs were restored to an earlier state.
+    """Accept LUNs that were restored to an earlier state.
 
-    On LVM the file system is then a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. On md the restored LUN
-    is overwritten with a full copy of the current data.
+    This command is for a stopped LVM or md volume of which only some LUNs were restored. On LVM, the file system is
+    then a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. On md, the restored LUN is overwritten with a
+    full copy of the current data.
     """
     stopped = find_stopped(name, config)
     stopped.require_usable()
