@@ -64,7 +64,10 @@ def replacements(history: RunHistory) -> Iterator[tuple[float, float]]:
         for before, after in pairwise(held):
             if before.holder is None or before.holder == after.holder:
                 continue
-            cause = cause_of(history, history.nodes.get(key_node(before.holder), ""), since_ms, after.at_ms)
+            server = history.nodes.get(key_node(before.holder), "")
+            # No later command lets a server that was killed end cleanly.
+            kills = (m for m in history.marks if m.what == f"kill {server}" and since_ms < m.at_ms <= after.at_ms)
+            cause = cause_of(history, server, since_ms, after.at_ms) or next(kills, None)
             since_ms = after.at_ms
             if cause is not None:
                 killed = cause.what.startswith("kill ") and not takes_the_disk(history, cause)

@@ -72,6 +72,13 @@ def test_an_operation_that_a_killed_server_had_carried_out_may_be_told_as_done_a
     assert (judgement.name_errors, judgement.name_errors_excused) == (0, 1)
 
 
+def test_a_command_after_the_kill_does_not_make_the_failover_a_planned_move(history):
+    killed = after_kill(history)
+    status = Mark(at_ms=FAULT_MS + 50, what="hactl status", kind="command", node="n2")
+    judgement = judge(replace(killed, marks=(*killed.marks, status)))
+    assert (judgement.name_errors, judgement.name_errors_excused) == (0, 1)
+
+
 @pytest.mark.parametrize(
     "changes",
     [
