@@ -15,6 +15,7 @@ from hactl.cluster.placement import PlacementPlan
 from hactl.config.settings import Config
 from hactl.protocol.codec import convert
 from hactl.protocol.status import (
+    NO_BACKUP,
     ClusterStatus,
     ConfigProgress,
     CopyStatus,
@@ -222,7 +223,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     if server and facts.nodes[server].daemon != "ok":
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
     if wanted == "started" and not others:
-        problems.append("no other node could take it now")
+        problems.append(NO_BACKUP)
     elif wanted == "started" and server and (domain := facts.shared_domain(server, others[0])):
         problems.append(f"{server} and {others[0]}, which takes over from it, are in one domain: {domain}")
     for name, report in sorted(facts.reports_of(volume).items()):

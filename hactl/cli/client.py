@@ -54,6 +54,16 @@ def named(kind: str, name: str, rows: Sequence[N]) -> N:
     return found[0]
 
 
+def progress(step: str) -> None:
+    """Prints a step with the time since the command's first step.
+
+    Steps share stdout with the result unless that is JSON, because ssh does not keep the order between two streams.
+    """
+    context, now = click.get_current_context(), time.monotonic()
+    after_s = now - context.meta.setdefault("hactl.first_step", now)
+    click.echo(f"  {after_s:4.1f} s  {step}", err=context.params.get("json_wanted", False))
+
+
 def wait_until(
     done: Callable[[T], bool],
     read: Callable[[], T],
@@ -63,16 +73,16 @@ def wait_until(
     timeout_s: float,
     hint: Callable[[T], str] = lambda state: "See `hactl status`",
 ) -> T:
-    """Read again and again until `done`, and print each change on the way (stdout is for results)."""
+    """Polls until `done`, and prints each state before the final one. The caller prints the result."""
     began, shown = time.monotonic(), ""
     while True:
         state = read()
-        text, after_s = show(state), time.monotonic() - began
-        if text != shown:
-            click.echo(f"  {after_s:4.1f} s  {text}", err=True)
-            shown = text
         if done(state):
             return state
-        if after_s > timeout_s:
+        text = show(state)
+        if text != shown:
+            progress(text)
+            shown = text
+        if time.monotonic() - began > timeout_s:
             fail(f"{what}: not done after {timeout_s:g} s: {text}. {hint(state)}", Exit.UNKNOWN)
         time.sleep(POLL_S)

@@ -116,6 +116,7 @@ def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
         what=f"fencing {node} by {level}",
         timeout_s=timeout_s,
     )
+    click.echo(f"{node} is fenced: {level}={CONFIRMED}")
 
 
 @click.command()

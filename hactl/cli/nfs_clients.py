@@ -58,7 +58,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     wait_until(
         lambda found: found.nfs is not None,
         read=lambda: named("volume", volume, call(GetStatus()).volumes),
-        show=lambda found: f"{found.state} on {found.server or 'no node'}",
+        show=lambda found: f"waiting for the list of clients (the volume is {found.state})",
         what=f"volume {volume}",
         timeout_s=timeout_s,
         hint=lambda _: "If it is served, its server has an older release; see `hactl upgrade --check`",

@@ -53,7 +53,7 @@ def node_list(json_wanted: bool) -> None:
     lines = [f"\n  {one.name}: {line}" for one in each for line in (*one.reasons, one.evidence)]
     if state.non_voters:
         lines.append(f"\n  voters: {', '.join(one.name for one in each if one.name not in state.non_voters)}")
-    render.show(each, render.nodes(each, details=True) + "".join(lines), json_wanted)
+    render.show(each, render.nodes(state, details=True) + "".join(lines), json_wanted)
 
 
 @node.command("show")

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 import click
 
 from hactl.protocol.codec import encode
+from hactl.protocol.status import NO_BACKUP
 
 if TYPE_CHECKING:
     from hactl.protocol.history import ClusterEvent, HistoryEntry
     from hactl.protocol.nodes import NodeDetail
     from hactl.protocol.placement import Explanation, Succession
     from hactl.protocol.status import ClusterStatus, LogLine, MemberStatus, VolumeStatus, WitnessStatus
-
 
 
 def show(value: object, text: str, json_wanted: bool) -> None:
@@ -53,7 +53,7 @@ def status(state: ClusterStatus) -> str:
         f"(watchdog {'off' if state.watchdog is None else 'on'})",
         "\n".join([volumes(state.volumes), *reclaiming(state.volumes)]),
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
-        nodes(state.nodes),
+        nodes(state),
         *([witness(state.witness)] if state.witness else []),
         "\n  ".join(["Wrong:", *lines]) if lines else "Nothing is wrong.",
     ]
@@ -61,10 +61,34 @@ def status(state: ClusterStatus) -> str:
 
 
 def wrong(state: ClusterStatus) -> list[str]:
-    """Everything that is not as it should be."""
+    """Lists each problem once. The JSON repeats a problem of a volume for every node, and among each node's reasons."""
+    listed = {(row.name, problem) for row in state.volumes for problem in row.problems}
     lines = list(state.problems)
-    lines += [f"node {node.name}: {reason}" for node in state.nodes for reason in node.reasons]
-    return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in row.problems]
+    for node in state.nodes:
+        for reason in node.reasons:
+            volume, _, cause = reason.partition(": ")
+            if (volume, f"{node.name}: {cause}") not in listed:
+                lines.append(f"node {node.name}: {reason}")
+    names = {node.name for node in state.nodes}
+    return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in _merged(row, names)]
+
+
+def _merged(volume: VolumeStatus, nodes: Collection[str]) -> list[str]:
+    """Names all nodes with the same cause on one line. An outage and its only cause share a line, too."""
+    general: list[str] = []
+    nodes_by_cause: dict[str, list[str]] = {}
+    for problem in dict.fromkeys(volume.problems):
+        node, _, cause = problem.partition(": ")
+        if node in nodes:
+            nodes_by_cause.setdefault(cause, []).append(node)
+        else:
+            general.append(problem)
+    causes = [f"{', '.join(names)}: {cause}" for cause, names in nodes_by_cause.items()]
+    if volume.state == "down":
+        general = [problem for problem in general if problem != NO_BACKUP] or general
+        if len(general) == len(causes) == 1:
+            return [f"{general[0]}; {causes[0]}"]
+    return general + causes
 
 
 def volumes(rows: Sequence[VolumeStatus]) -> str:
@@ -90,10 +114,20 @@ def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
     return lines
 
 
-def nodes(rows: Sequence[MemberStatus], details: bool = False) -> str:
+def nodes(state: ClusterStatus, details: bool = False) -> str:
+    rows = state.nodes
     columns = "node number state daemon ready" + (" fenced" if any(row.fenced for row in rows) else "")
-    shown = [encode(row) | {"node": row.name, "links": " ".join(row.links)} for row in rows]
+    shown = [encode(row) | {"node": row.name, "links": " ".join(row.links), "ready": _ready(row, state)} for row in rows]
     return table(columns + (" links config_version" if details else ""), shown)
+
+
+def _ready(node: MemberStatus, state: ClusterStatus) -> bool | str:
+    """Names the exceptions if the node is ready for some volumes. `ready` in the JSON means ready for all of them."""
+    excepted = [reason.partition(": ")[0] for reason in node.reasons]
+    usable = any(node.name in (row.server, *row.ready) for row in state.volumes if row.name not in excepted)
+    if node.ready or not usable or not set(excepted) <= {row.name for row in state.volumes}:
+        return node.ready
+    return f"except for {', '.join(excepted) if len(excepted) <= 3 else f'{len(excepted)} volumes'}"
 
 
 def node(one: NodeDetail) -> str:

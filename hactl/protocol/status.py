@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 
 from hactl.protocol.codec import DaemonRequest, Payload
 
+NO_BACKUP = "no other node could take it now"
+"""A problem of a volume. `hactl status` omits it for a volume that is down."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberStatus(Payload):

@@ -13,7 +13,7 @@ import click
 
 from fencing.label import SINCE, format_of
 from hactl.cli import render
-from hactl.cli.client import Exit, fail, named, wait_until
+from hactl.cli.client import Exit, fail, named, progress, wait_until
 from hactl.cli.options import (
     NODE,
     VOLUME,
@@ -47,6 +47,12 @@ READ_BACK_S = 10.0
 HUNG_S = 10.0
 """How long `stop --force` lets a node try to release a volume."""
 NO_STALL = "no client waits"
+STEPS = {
+    "leaving": "{} is releasing the volume",
+    "starting": "{} is taking over the volume",
+    "reclaiming": "clients are recovering on {}",
+    "serving": "{} serves the volume",
+}
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
 _timeout = click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for success.")
@@ -91,7 +97,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
         plan.agree(planning=planning, force=force)
     began = time.monotonic()
     goal = call(MoveVolume(volume=name, node=target or "")).target
-    click.echo(f"volume {name}: {before.server} -> {goal}")
+    progress(f"moving volume {name} {f'from {before.server} ' if before.server else ''}to {goal}")
     time.sleep(MOVE_LEAST_S)
     _wait(name, lambda one: one.server == goal and one.is_served, timeout_s)
     click.echo(f"volume {name} is served by {goal} after {time.monotonic() - began:.1f} s")
@@ -345,7 +351,7 @@ def _order_stop(name: str, term: int, *, force: bool, written_at: int | None, ti
         return f"{reasons}. If {stop.holders[0]} cannot release the volume, `{command}` takes it from that node"
 
     def show(stop: StopState) -> str:
-        return whereabouts(volume) if volume else "not reported on no node"
+        return whereabouts(volume) if volume and volume.server else "waiting for all nodes to confirm the stop"
 
     return wait_until(done, read, show, what=f"volume {name}", timeout_s=timeout_s, hint=hint)
 
@@ -417,7 +423,10 @@ def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
 
 
 def whereabouts(volume: VolumeStatus) -> str:
-    return f"{volume.state} on {volume.server or 'no node'}"
+    """Describes the state of the volume as a step of a command's progress."""
+    if volume.server is None:
+        return "waiting for a node to take the volume" if volume.wanted == "started" else "the volume is stopped"
+    return STEPS.get(volume.state, f"the volume is {volume.state} on {{}}").format(volume.server)
 
 
 def _find(name: str) -> VolumeStatus:

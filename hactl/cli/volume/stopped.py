@@ -142,7 +142,7 @@ def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> 
     wait_until(
         lambda state: not state.nodes,
         read=partial(stop_state, name),
-        show=lambda state: f"known on {', '.join(state.nodes) or 'no node'}",
+        show=lambda state: f"still known on {', '.join(state.nodes)}",
         what=f"volume {name}",
         timeout_s=FORGET_S,
         hint=lambda state: "These nodes still see a disk of it: run this command there",

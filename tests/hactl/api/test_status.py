@@ -48,7 +48,7 @@ def test_a_node_that_could_not_take_over_is_not_ready_and_says_why() -> None:
     ready = {each.name: each.ready for each in state.nodes}
     assert ready == {"n1": True, "n2": False, "n3": False}
     text = render.status(state)
-    assert "node n2: v1: no PR OUT" in text
+    assert "volume v1: n2: no PR OUT" in text and text.count("no PR OUT") == 1
     assert "node n3: unreachable" in text
     assert "volume v1: no other node could take it now" in text
 
@@ -127,7 +127,7 @@ def test_a_volume_that_nobody_could_take_says_what_each_attempt_met() -> None:
     key = "acquire: /dev/sda: in use by somebody outside this cluster: 0x00000000abcd0001"
     failed = node(volume(why=key, failed=OrderNumber(term=3, number=7)))
     text = render.status(typed_status(n1=gone(), n2=failed, n3=node()))
-    assert f"volume v1: n2: {key}" in text
+    assert f"volume v1: no node serves it; n2: {key}" in text
     served = typed_status(n1=SERVED["n1"], n2=failed, n3=node())
     assert served.volumes[0].problems == (), "an old attempt is no problem once another node serves"
 

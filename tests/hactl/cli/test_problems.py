@@ -1,0 +1,66 @@
+"""`hactl status` reports each problem once."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from hactl.cli import render
+from hactl.protocol.codec import encode
+from tests.hactl.api.examples import typed_status
+from tests.hactl.cli.examples import run
+from tests.hactl.cluster.examples import SERVED, node, volume
+
+NO_NETWORK = "no interface of this node has an address in 203.0.113.0/24"
+UNREADY = volume(ready=False, why=NO_NETWORK)
+
+
+def with_volumes(members, **reports):
+    """The status after each node got these further volumes."""
+    return typed_status(
+        **{
+            name: replace(member, report=replace(member.report, volumes={**member.report.volumes, **reports}))
+            for name, member in members.items()
+        }
+    )
+
+
+def ready_column(state):
+    heading, *rows = render.nodes(state).splitlines()
+    return [row[heading.index("READY") :] for row in rows]
+
+
+def test_a_wrong_floating_ip_is_one_line_that_names_the_volume():
+    state = with_volumes(SERVED, v2=UNREADY)
+    assert render.wrong(state) == [f"volume v2: no node serves it; n1, n2, n3: {NO_NETWORK}"]
+    assert ready_column(state) == ["except for v2"] * 3
+
+
+def test_the_json_and_the_exit_code_keep_their_meaning(daemon):
+    state = with_volumes(SERVED, v2=UNREADY)
+    assert [(each.ready, each.reasons) for each in state.nodes] == [(False, (f"v2: {NO_NETWORK}",))] * 3
+    assert len(state.volumes[1].problems) == 5
+    daemon["status"] = {"ok": True, "result": encode(state)}
+    assert run("status", "--check").exit_code == 5
+
+
+def test_different_causes_stay_apart():
+    state = typed_status(n1=node(UNREADY), n2=node(volume(ready=False, why="no path")), n3=node(UNREADY))
+    assert render.wrong(state) == [
+        "volume v1: no node serves it",
+        f"volume v1: n1, n3: {NO_NETWORK}",
+        "volume v1: n2: no path",
+    ]
+
+
+def test_a_reason_that_no_volume_lists_stays_with_its_node():
+    assert render.wrong(typed_status(**SERVED | {"n3": node(volume(ready=False))})) == ["node n3: v1: not ready"]
+
+
+def test_a_node_that_can_take_no_volume_is_not_ready():
+    assert ready_column(typed_status(**SERVED | {"n3": node(UNREADY)})) == ["yes", "yes", "no"]
+    assert ready_column(with_volumes(SERVED | {"n1": node(volume("serving"), daemon="gone")}, v2=UNREADY))[0] == "no"
+
+
+def test_many_exceptions_are_counted():
+    state = with_volumes(SERVED, **dict.fromkeys(("v2", "v3", "v4", "v5"), UNREADY))
+    assert ready_column(state) == ["except for 4 volumes"] * 3
