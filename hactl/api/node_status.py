@@ -49,7 +49,7 @@ def verdicts(view: View, name: str, *, votes_only: bool = False) -> list[str]:
     node = view.nodes[name]
     return [
         f"{node.state}: {node.why}",
-        "it only votes: it runs only node watch, and never gets a volume" if votes_only else _daemon(node),
+        "it only votes: it runs only hactl-nodewatch and never serves a volume" if votes_only else _daemon(node),
         *([_pace(node)] if node.state == "alive" else []),
         *_probe(node),
         _revoke(view, node),
@@ -71,23 +71,23 @@ def _witness(view: View, name: str) -> list[str]:
     if part is None:
         return []
     if part.uses:
-        return ["it uses the witness: it reached only half of the nodes, and the witness's vote makes a majority"]
+        return ["it uses the quorum witness: it reached only half of the nodes and needs that vote for a majority"]
     if name == view.me and view.witness["state"] == "lost":
-        return ["it lost the witness, and serves nothing until it reaches a majority of nodes"]
-    return ["it does not use the witness"] if part.claimed_last else []
+        return ["it lost the quorum witness, and serves nothing until it reaches a majority of nodes"]
+    return ["it does not use the quorum witness"] if part.claimed_last else []
 
 
 def _watchdog(trouble: str | None) -> str:
     if trouble is None:
         return "watchdog off: none is configured in [watchdog] of hactl.toml"
-    return f"watchdog not patted: {trouble}" if trouble else "watchdog armed and patted"
+    return f"watchdog not fed: {trouble}" if trouble else "watchdog armed and fed"
 
 
 def _daemon(node: NodeView) -> str:
     meaning = {
-        "ok": "it works",
-        "hung": "connected to its node watch, but it hangs: the node serves nothing",
-        "gone": "its process ended; the node serves on for daemon_restart_ms, so that it can restart",
+        "ok": "it is running",
+        "hung": "it is connected to hactl-nodewatch but does not respond, so the node serves nothing",
+        "gone": "its process ended; the node keeps serving for daemon_restart_ms to allow a restart",
         "absent": "its process did not start, or did not restart in time: the node serves nothing",
     }[node.daemon]
     return f"hactld {node.daemon}: {meaning}" + ("" if node.state == "alive" else " (as last reported)")
@@ -95,10 +95,10 @@ def _daemon(node: NodeView) -> str:
 
 def _pace(node: NodeView) -> str:
     if node.quick:
-        return "quick: its lease is short, so its volumes move as soon as it is overdue"
+        return "quick: its node lease is short, so its volumes move as soon as it is overdue"
     return (
-        "patient: its lease is long (it just started, was nearly cut off in the last seconds, its kernel refuses the "
-        "filter of `hactl doctor`, or the cluster uses a witness or corosync)"
+        "patient: its node lease is long (it has just started, it recently missed heartbeats, its kernel refuses the "
+        "BPF filter, or the cluster uses a quorum witness or corosync)"
     )
 
 
@@ -116,12 +116,12 @@ def _probe(node: NodeView) -> list[str]:
 def _revoke(view: View, node: NodeView) -> str:
     if not node.revoked:
         by = "the cluster" if view.role == "leader" else "this node"
-        return f"not revoked: {by} acknowledges its heartbeats, so it may hold a lease"
+        return f"not revoked: {by} acknowledges its heartbeats, so it may hold a node lease"
     if view.role != "leader":
-        return "revoked: this node does not acknowledge its heartbeats; the leader knows whether a majority does not"
+        return "revoked: this node does not acknowledge its heartbeats; only the leader knows whether a majority agrees"
     by = ", ".join(node.promised_by) or "no node yet"
     if not node.confirmed:
-        return f"revoked, but not yet by a majority (promised by {by}): it may still hold a lease"
+        return f"revoked, but not yet by a majority (promised by {by}): it may still hold a node lease"
     when = f"its last lease ends within {node.safe_in_ms} ms" if node.safe_in_ms else "its last lease has ended"
     return f"revoked by a majority (promised by {by}): {when}"
 
@@ -132,7 +132,7 @@ def without_state(view: View) -> list[str]:
         return []
     what = f"{view.me} has no record of its votes and promises (a new cluster, a new disk, or a restored one)"
     if not view.waits_for:
-        return [f"{what}: it waits some seconds for a leader"]
+        return [f"{what}: it waits a few seconds for a leader"]
     names = ", ".join(view.waits_for)
     return [
         f"{what} and serves nothing until it reaches {names}: start hactl-nodewatch there. Only if {names} is "
@@ -148,5 +148,5 @@ def refusal_to_start_without(view: View, named: Sequence[str]) -> str:
         if name in view.nodes and view.nodes[name].reachable_from:
             return f"{name} is not off: {', '.join(view.nodes[name].reachable_from)} can reach it"
     if set(named) != set(view.waits_for):
-        return f"{view.me} waits for {', '.join(view.waits_for)}: name exactly these, if all of them are off"
+        return f"{view.me} waits for {', '.join(view.waits_for)}: name exactly these, if all of them are powered off"
     return ""

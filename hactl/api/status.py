@@ -49,13 +49,13 @@ def cluster_status(
     missing = missing or {}
     problems = [*map(_missing, missing), *problems]
     if not view.quorum:
-        problems = ["no quorum: this node reaches no majority of the nodes, so it may serve nothing", *problems]
+        problems = ["no quorum: this node cannot reach a majority of the nodes, so it cannot serve volumes", *problems]
     elif view.leader is None:
         problems = ["no leader is elected yet: until then no node can take over a volume", *problems]
     if plan is None:
         plan = placement.begin(view.term, facts, frozenset())
     if not view_is_current:
-        problems = [f"node watch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
+        problems = [f"hactl-nodewatch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
     volumes = []
     for name in facts.volumes():
         volume = _volume(name, facts, plan)
@@ -213,7 +213,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     problems = [text for text in (rivals, blocked) if text]
     risk = facts.latest(volume).risk
     if risk:
-        problems.append(f"its storage breaks promises ({risk}); this risk was accepted, see docs/manual/checks.md")
+        problems.append(f"its storage fails requirements ({risk}); this risk was accepted, see docs/manual/checks.md")
     others = [name for name in fit if name != server]
     if wanted == "started" and not server and not blocked:
         problems.append("no node serves it")
@@ -225,7 +225,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     if wanted == "started" and not others:
         problems.append(NO_BACKUP)
     elif wanted == "started" and server and (domain := facts.shared_domain(server, others[0])):
-        problems.append(f"{server} and {others[0]}, which takes over from it, are in one domain: {domain}")
+        problems.append(f"{server} and its backup node {others[0]} are in the same failure domain: {domain}")
     for name, report in sorted(facts.reports_of(volume).items()):
         if not facts.nodes[name].alive or (rivals and not report.holding):
             continue

@@ -49,7 +49,7 @@ def read_token(file: int) -> int:
     if found := _CONTENT.fullmatch(content):
         return int(found[1])
     if content:
-        raise ValueError("it is no lock file of hactl's; choose another name")
+        raise ValueError("it is not a hactl lock file; choose another name")
     return 0
 
 
@@ -89,7 +89,7 @@ class HeldLock:
             if read_token(self.file) == self.token:
                 self.until_s = asked_s + self.lease_s() * (1 - DRIFT)
             else:
-                self.lost = "somebody else has taken it"
+                self.lost = "another process has taken it"
         except (OSError, ValueError) as error:
             self.lost = f"its file cannot be read: {error}"
 
@@ -167,7 +167,7 @@ def lock(name: str, command: tuple[str, ...], timeout_s: float | None) -> None:
     except (OSError, ValueError) as error:
         raise click.ClickException(f"cannot lock {name}: {error}") from error
     if token is None:
-        click.echo(f"{name} is locked by somebody else", err=True)
+        click.echo(f"{name} is locked by another process", err=True)
         raise SystemExit(NOT_FREE)
     held = HeldLock(file, token, lambda: mounts.lease_s(mount))
     status = supervise(held, command)

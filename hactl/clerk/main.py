@@ -73,7 +73,7 @@ def run_hooks(mount: NfsMount, phase: MountPhase) -> None:
 def _mount_at(path: str) -> NfsMount:
     found = {mount.path: mount for mount in mounts.mounted()}
     if os.path.abspath(path) not in found:
-        raise click.UsageError(f"{path} is no NFSv4 mount point; this host has {', '.join(found) or 'none'}")
+        raise click.UsageError(f"{path} is not an NFSv4 mount point; this host has {', '.join(found) or 'none'}")
     return found[os.path.abspath(path)]
 
 
@@ -116,7 +116,7 @@ def abort(mount_point: str, yes: bool) -> None:
     if os.geteuid():
         raise click.UsageError("only root may do this")
     if not yes:
-        question = f"Locks and unsynced writes of this host on all mounts of {mount.address} will be lost. Go on?"
+        question = f"Locks and unsynced writes of this host on all mounts of {mount.address} will be lost. Continue?"
         click.confirm(question, abort=True)
     if asyncio.run(_await_serving(mount, DEAD_S)) is not MountPhase.DOWN:
         raise click.ClickException(f"{mount.address} answers, so nothing was aborted; use umount")

@@ -113,7 +113,7 @@ class _History(CommandGroup):
             if click.get_current_context().args:  # This form has no further argument, so `show ID` was mistyped.
                 self.refuse_unknown(ctx, cmd_name)
             found = call(GetHistory(volume=cmd_name))
-            text = table(found) if found else f"no takeover of a volume {cmd_name!r} is on record"
+            text = table(found) if found else f"the history has no failover of a volume {cmd_name!r}"
             render.show(found, text, json_wanted or ctx.params["json_wanted"])
 
         return super().get_command(ctx, cmd_name) or (None if cmd_name.startswith("-") else takeovers)

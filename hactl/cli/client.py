@@ -55,13 +55,15 @@ def named(kind: str, name: str, rows: Sequence[N]) -> N:
 
 
 def progress(step: str) -> None:
-    """Prints a step with the time since the command's first step.
+    """Prints a step, unless it repeats the last one, with the time since the command's first step.
 
     Steps share stdout with the result unless that is JSON, because ssh does not keep the order between two streams.
     """
     context, now = click.get_current_context(), time.monotonic()
-    after_s = now - context.meta.setdefault("hactl.first_step", now)
-    click.echo(f"  {after_s:4.1f} s  {step}", err=context.params.get("json_wanted", False))
+    after_s = now - context.meta.setdefault("hactl.first_step_at", now)
+    if step != context.meta.get("hactl.last_step"):
+        click.echo(f"  {after_s:4.1f} s  {step}", err=context.params.get("json_wanted", False))
+    context.meta["hactl.last_step"] = step
 
 
 def wait_until(
@@ -74,15 +76,13 @@ def wait_until(
     hint: Callable[[T], str] = lambda state: "See `hactl status`",
 ) -> T:
     """Polls until `done`, and prints each state before the final one. The caller prints the result."""
-    began, shown = time.monotonic(), ""
+    began = time.monotonic()
     while True:
         state = read()
         if done(state):
             return state
         text = show(state)
-        if text != shown:
-            progress(text)
-            shown = text
+        progress(text)
         if time.monotonic() - began > timeout_s:
             fail(f"{what}: not done after {timeout_s:g} s: {text}. {hint(state)}", Exit.UNKNOWN)
         time.sleep(POLL_S)

@@ -58,7 +58,7 @@ def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
         totem = corosync.recommended()
         click.echo(f"{away}. The table is for token {totem.token}, which `hactl corosync-conf` writes.", err=True)
     for broken in corosync.violations(cluster.timing, totem):
-        click.echo(f"node watch will not run with this: {broken}", err=True)
+        click.echo(f"hactl-nodewatch will not run with these values: {broken}", err=True)
     return corosync.table(cluster.timing, totem) + further
 
 
@@ -73,9 +73,9 @@ def client_rows(volumes: Sequence[VolumeStatus], takeovers: Sequence[HistoryEntr
                 phase=f"clients of {volume.name} are back",
                 best_ms=round(found.back_ms),
                 worst_ms=round(found.back_ms + found.full_journal_ms + volume.lease_s * 1000 * 2 / 3),
-                because=f"{nfs.known} clients, {nfs.states} opens and locks; from {found.takeovers} takeovers on "
+                because=f"{nfs.known} clients, {nfs.states} opens and locks; from {found.takeovers} failovers on "
                 f"record. Worst: the journal is full ({found.full_journal_ms:.0f} ms), and an idle client without "
-                "hactl-clerk renews its lease after 2/3 of lease_s",
+                "hactl-clerk renews its NFS lease after 2/3 of lease_s",
             )
 
 
@@ -97,12 +97,12 @@ def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
     """
     state = call(GetStatus())
     named("node", node, state.nodes)
-    click.echo(f"{node} will be revoked and kept out until `hactl unfence {node}`.")
+    click.echo(f"{node} will lose its node lease and serve no volume until `hactl unfence {node}`.")
     if level == Level.POWER:
-        click.echo(f"  its power will be switched OFF, and stays off until `hactl unfence {node} --power-on`")
+        click.echo(f"  it will be powered OFF, and stays off until `hactl unfence {node} --power-on`")
     for each in state.volumes:
         if each.server == node:
-            click.echo(f"  volume {each.name} goes to {each.next or 'NOBODY: no other node is ready'}")
+            click.echo(f"  volume {each.name} will move to {each.next or 'NO NODE, because no other is ready'}")
     if not yes:
         click.confirm("Continue?", abort=True)
     call(FenceNode(node=node, level=level or ""))

@@ -61,22 +61,22 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
         show=lambda found: f"waiting for the list of clients (the volume is {found.state})",
         what=f"volume {volume}",
         timeout_s=timeout_s,
-        hint=lambda _: "If it is served, its server has an older release; see `hactl upgrade --check`",
+        hint=lambda _: "If it is served, its primary runs an older release; see `hactl upgrade --check`",
     )
     asked_s, rows = time.monotonic(), _clients(volume)
     one = _chosen(name, rows)
-    heard = "it is not back since the takeover" if one.silent_s is None else f"last heard {one.silent_s} s ago"
+    heard = "not seen since the failover" if one.silent_s is None else f"last seen {one.silent_s} s ago"
     had = "" if one.opens is None else f", {one.opens} files open, {one.locks} locks"
     click.echo(
-        f"{one.name} ({one.address or 'address not known'}): {one.state}, {heard}{had}\n"
-        "If it still runs and is only unreachable, other clients get its locks while its applications work on under\n"
-        "them, until they get I/O errors: files may be damaged. Check it on site: it must be off, or cut off for good."
+        f"{one.name} ({one.address or 'address unknown'}): {one.state}, {heard}{had}\n"
+        "If the client is still running, other clients get its locks while its applications still rely on them, and\n"
+        "files may be damaged. Make sure that it is powered off or permanently disconnected."
     )
-    if not yes and not click.confirm(f"Is {one.name} off?"):
+    if not yes and not click.confirm(f"Is {one.name} powered off?"):
         fail("nothing was changed", Exit.REFUSED)
     silent_s = (one.silent_s or 0) + time.monotonic() - asked_s - ROUNDED_S
     call(EvictClient(volume=volume, client=one.id, silent_s=round(max(silent_s, 0.0), 1)))
-    click.echo(f"{one.name} is evicted from {volume}: what it had open and locked is free")
+    click.echo(f"{one.name} is evicted from {volume}: its open files and locks are released")
 
 
 def _clients(volume: str) -> list[VolumeClient]:
@@ -89,7 +89,7 @@ def _chosen(name: str, rows: list[VolumeClient]) -> VolumeClient:
     found = [row for row in rows if name in (row.name, row.address, row.id)]
     if len(found) != 1:
         which = ", ".join(f"{row.name} ({row.address or '-'})" for row in found or rows) or "none"
-        fail(f"{len(found) or 'no'} clients are called {name!r}; there are: {which}. Nothing was changed", Exit.USAGE)
+        fail(f"{len(found) or 'no'} clients match {name!r}; there are: {which}. Nothing was changed", Exit.USAGE)
     return found[0]
 
 

@@ -86,7 +86,7 @@ def node_drain(timeout_s: float) -> None:
             call(ResumeNode())
             fail(f"no other node is ready to take {names}: {state.me} keeps them. See `hactl status`", Exit.REFUSED)
         if now - began >= timeout_s:
-            fail(f"{state.me} still has {names}, and stays on standby; see `hactl status`", Exit.UNKNOWN)
+            fail(f"{state.me} still holds {names} and stays on standby; see `hactl status`", Exit.UNKNOWN)
         time.sleep(POLL_S)
     click.echo(f"{state.me} is on standby and has no volume, after {time.monotonic() - began:.1f} s")
 
@@ -112,13 +112,13 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
     """
     listed = ", ".join(names)
     click.echo(
-        f"If {listed} still runs and is only unreachable, two nodes may serve one volume, and clients read old data.\n"
-        f"Check it on site: {listed} must be switched off, or never have been installed."
+        f"If {listed} is still running, two nodes may serve the same volume, and clients may read old data.\n"
+        f"Make sure that {listed} is powered off or was never installed."
     )
-    if not yes and not click.confirm(f"Is {listed} switched off?"):
+    if not yes and not click.confirm(f"Is {listed} powered off?"):
         fail("nothing was changed", Exit.REFUSED)
     call(StartWithout(nodes=names))
-    click.echo("Done. `hactl status` shows when this node takes part.")
+    click.echo("Done. `hactl status` shows when this node has joined the cluster.")
 
 
 def _held(state: ClusterStatus) -> list[VolumeStatus]:
@@ -194,7 +194,7 @@ def node_remove(name: str, force: bool, timeout_s: float, json_wanted: bool) -> 
     Example: hactl node remove n4
     """
     result = change_members(RemoveNode(node=name, force=force), timeout_s)
-    click.echo(f"If {name} still runs, run `systemctl disable --now hactl-nodewatch hactld` there", err=True)
+    click.echo(f"If {name} is still running, run `systemctl disable --now hactl-nodewatch hactld` there", err=True)
     _show(result, json_wanted)
 
 
@@ -268,7 +268,7 @@ def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:
         show=_progress,
         what=answer.what,
         timeout_s=timeout_s,
-        hint=lambda state: "It continues by itself once the missing nodes are reachable; see `hactl status`",
+        hint=lambda state: "The change resumes once the missing nodes are reachable; see `hactl status`",
     )
     unheard = [name for name, version in state.versions.items() if version == 0]
     seconds = round(time.monotonic() - began, 1)
@@ -280,7 +280,7 @@ def _progress(state: ConfigProgress) -> str:
         how = "chosen" if state.chosen else f"accepted by {', '.join(state.accepted_by) or 'no node yet'}"
         return f"version {state.version + 1}: {state.change}, {how}"
     late = f", but not yet on {', '.join(state.behind)}" if state.behind else ""
-    return f"version {state.version} is in force{late}"
+    return f"version {state.version} is in effect{late}"
 
 
 def _show(result: ConfigChanged, json_wanted: bool) -> None:

@@ -61,9 +61,7 @@ class DiskName(click.ParamType):  # type: ignore[type-arg]
             return value
         found = [device for device, wwid in _disks() if wwid == value]
         if not found:
-            self.fail(
-                f"no disk with the WWID {value} here; `hactl doctor` lists those that the nodes share", param, ctx
-            )
+            self.fail(f"no disk with the WWID {value} on this node; `hactl doctor` lists the shared disks", param, ctx)
         return found[0]
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:

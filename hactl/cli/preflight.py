@@ -24,9 +24,9 @@ from hactl.volume.offline.disks import named_wwid
 EXITS = {Verdict.BROKEN: Exit.DEGRADED, Verdict.NOT_TESTED: Exit.UNKNOWN, Verdict.KEPT: Exit.OK}
 """The worst first."""
 _SUMMARY = {
-    Verdict.KEPT: "fit: every promise that was tested is kept",
-    Verdict.BROKEN: "NOT FIT for a volume: a promise is broken",
-    Verdict.NOT_TESTED: "not known to be fit: not everything could be tested",
+    Verdict.KEPT: "suitable: it meets every requirement that was tested",
+    Verdict.BROKEN: "NOT SUITABLE for a volume: it fails a requirement",
+    Verdict.NOT_TESTED: "not known to be suitable: some requirements could not be tested",
 }
 
 
@@ -102,7 +102,7 @@ def _wwids(devices: tuple[str, ...]) -> dict[str, str]:
     for device in devices:
         wwid = named_wwid(device)
         if " " in wwid:
-            fail(f"{device}: its WWID {wwid!r} has a blank, which the nodes' facts cannot carry", Exit.USAGE)
+            fail(f"{device}: its WWID {wwid!r} contains a space, which preflight does not support", Exit.USAGE)
         named.setdefault(wwid, device)
     return named
 

@@ -106,7 +106,7 @@ def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
             had = f" of {nfs.states_before}" if nfs.states_before else ""
             lines.append(
                 f"  {row.name}: {nfs.back} of {nfs.known} clients are back, with {nfs.states}{had} opens "
-                f"and locks; others may open files in {nfs.grace_left_s} s at the latest"
+                f"and locks; the grace period ends within {nfs.grace_left_s} s"
             )
             if left := nfs.known - nfs.back:
                 names = ", ".join(nfs.awaited) + (", ..." if left > len(nfs.awaited) else "")
@@ -117,7 +117,9 @@ def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
 def nodes(state: ClusterStatus, details: bool = False) -> str:
     rows = state.nodes
     columns = "node number state daemon ready" + (" fenced" if any(row.fenced for row in rows) else "")
-    shown = [encode(row) | {"node": row.name, "links": " ".join(row.links), "ready": _ready(row, state)} for row in rows]
+    shown = [
+        encode(row) | {"node": row.name, "links": " ".join(row.links), "ready": _ready(row, state)} for row in rows
+    ]
     return table(columns + (" links config_version" if details else ""), shown)
 
 
@@ -155,10 +157,10 @@ def placed(volume: Succession, last: HistoryEntry | None) -> str:
     if last is not None:
         when = datetime.fromtimestamp(last.unix_ms / 1000)
         result = "" if last.verdict == "serving" else " FAILED"
-        lines.append(f"last takeover{result}: {when:%Y-%m-%d %H:%M:%S}, by {last.to}: {last.cause} ({last.id})")
+        lines.append(f"last failover or move{result}: {when:%Y-%m-%d %H:%M:%S}, by {last.to}: {last.cause} ({last.id})")
     for number, each in enumerate(volume.others, 1):
         why = f"cannot take it: {each.cannot}" if each.cannot else "could take it now"
-        why += f"; it comes before the next one since {each.before}" if each.before else ""
+        why += f"; it ranks above the next node because {each.before}" if each.before else ""
         lines.append(f"{'-' if each.cannot else number}  {each.node} {why}")
     return "\n  ".join(lines)
 
@@ -170,8 +172,8 @@ def without(found: Explanation, lost: Iterable[str]) -> str:
         what = f"votes left: {found.votes_left}, needed: {found.votes_needed}"
         return f"{lines[0]}\n  NO VOLUME would be served: {what}"
     for each in found.after_loss:
-        waits = f", but not at once: {each.waits}" if each.waits else ""
-        lines.append(f"{each.volume} would go to {each.to or 'NOBODY'}{waits}")
+        waits = f", but not immediately: {each.waits}" if each.waits else ""
+        lines.append(f"{each.volume} would go to {each.to or 'NO NODE'}{waits}")
     return "\n  ".join(lines if found.after_loss else [*lines, "no volume would move"])
 
 

@@ -18,9 +18,9 @@ from hactl.storage_checks.fitness import refuse_unfit
 from hactl.volume.offline.create import create_witness
 
 WARNING = """\
-This node will take the witness over although another node claimed it last, and then serve. The disks stay fenced, so
-nothing is written twice. But if an unreachable node still runs and serves, its clients may read old data for some
-seconds. Make sure that every unreachable node is off."""
+This node will claim the quorum witness and serve the volumes, although another node claimed the witness last. Fencing
+still prevents two nodes from writing to a disk. But if an unreachable node is still serving, its clients may read old
+data for several seconds. Make sure that every unreachable node is powered off."""
 
 
 @click.group(cls=CommandGroup)
@@ -37,7 +37,7 @@ def witness_show(json_wanted: bool) -> None:
     """Show the state of each LUN of the quorum witness."""
     shown = call(GetStatus()).witness
     if not shown:
-        fail("no witness is configured: see docs/manual/two-nodes.md", Exit.USAGE)
+        fail("no quorum witness is configured: see docs/manual/two-nodes.md", Exit.USAGE)
     render.show(shown, render.witness(shown), json_wanted)
 
 
@@ -73,6 +73,6 @@ def witness_force(yes: bool) -> None:
     """
     click.echo(WARNING)
     if not yes:
-        confirm("Are all unreachable nodes off?")
+        confirm("Are all unreachable nodes powered off?")
     call(ForceWitness())
-    click.echo("Requested; `hactl witness show` shows the result.")
+    click.echo("The request was sent; `hactl witness show` shows the result.")

@@ -258,4 +258,4 @@ def test_a_new_leg_of_a_grown_volume_can_be_used_alone() -> None:
         hactl(node, f"remove-leg v1 {a}")
         assert_all_there(client, writer.end()["acknowledged"])
         hactl(node, "stop v1")
-        assert "is in order" in hactl(node, "check v1")
+        assert "the file system is clean" in hactl(node, "check v1")

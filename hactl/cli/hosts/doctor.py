@@ -90,7 +90,7 @@ def _facts(node: MemberStatus) -> HostFacts | str:
     except HaError as failed:
         return str(failed)
     except DecodeError as wrong:
-        return f"its facts cannot be read ({wrong}): is its hactl of another version?"
+        return f"its report cannot be read ({wrong}); it may run another version of hactl"
 
 
 def _text(found: list[HostFinding], disks: list[SharedDiskRow], hosts: int) -> str:
@@ -108,5 +108,5 @@ def _text(found: list[HostFinding], disks: list[SharedDiskRow], hosts: int) -> s
     ]
     lines += ["", render.table("wwid gib contents seen_by", rows)] if rows else []
     wrong = sum(each.weight is not Weight.NOTE for each in found)
-    end = f"{wrong} to look at" if wrong else "nothing is wrong"
+    end = f"{wrong} {'problem' if wrong == 1 else 'problems'} found" if wrong else "nothing is wrong"
     return "\n".join([*lines, "", f"{hosts} hosts checked: {end}."])

@@ -24,10 +24,10 @@ from nodewatch.config.parser import parse_config
 from nodewatch.engines import corosync
 
 EVEN = (
-    "Warning: {} nodes have no majority when half of them fail, and then serve nothing. Add a witness LUN (--witness) "
-    "or a node that only votes: docs/manual/two-nodes.md"
+    "Warning: {} nodes have no majority when half of them fail, and then stop serving. Add a quorum witness "
+    "(--witness) or a node that only votes: docs/manual/two-nodes.md"
 )
-NEXT = "Next: `hactl doctor` lists the disks that all nodes see, `hactl volume add` makes one a volume."
+NEXT = "Next: list the shared disks with `hactl doctor`, then create a volume with `hactl volume add`."
 _token = click.IntRange(corosync.TOKEN_MIN_MS, 60_000)
 _directory = partial(
     click.option, "--dir", "directory", type=click.Path(path_type=Path), show_default=True, help="Output directory."
@@ -77,7 +77,7 @@ def init(
     if ssh != bool(hosts) or (ssh and nodes) or (package and not ssh):
         fail("name the hosts with --ssh, or each node with --node", Exit.USAGE)
     if engine == COROSYNC and not nodes:
-        fail("corosync is set up with --node: docs/manual/corosync.md", Exit.USAGE)
+        fail("--engine corosync requires --node; see docs/manual/corosync.md", Exit.USAGE)
     remotes = [over_ssh.Remote(host) for host in hosts or [os.uname().nodename]]
     config, key = directory / "hactl.toml", directory / "cluster.key"
     text = f"""\
@@ -122,11 +122,11 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
             over_ssh.wait_until_complete(remotes[0])
         except HaError as wrong:
             fail(str(wrong), Exit.UNKNOWN)
-        click.echo(NEXT if ssh else "Next: `hactl invite`, once for each further node.")
+        click.echo(NEXT if ssh else "Next: `hactl invite`, once for each additional node.")
         return
     for path in (config, key):
         if path.exists():
-            fail(f"{path} exists already: this node is in a cluster. Nothing was written", Exit.USAGE)
+            fail(f"{path} already exists, so this node is in a cluster. Nothing was written", Exit.USAGE)
     write_file(key, secret, mode=0o600)
     write_file(config, text)
     click.echo(f"Wrote {config} and {key}. Copy both to every node (the key is secret, mode 0600), then on each:")
@@ -134,7 +134,7 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         click.echo("  hactl corosync-conf && systemctl enable corosync && systemctl restart corosync")
     click.echo("  systemctl enable --now hactl-nodewatch hactld")
     if witness:
-        click.echo("Then, on one node, for each LUN of the witness: hactl witness add DEVICE")
+        click.echo("Then, on one node, for each LUN of the quorum witness: hactl witness add DEVICE")
 
 
 def _node(text: str) -> NodeConfig:
@@ -177,4 +177,4 @@ def corosync_conf(config: Path, directory: Path, token: int | None, force: bool)
     write_file(path, corosync.render_conf(cluster.name, cluster.nodes, str(key_file), token))
     click.echo(f"Wrote {path} and {key_file}.")
     if cluster.engine != COROSYNC:
-        click.echo(f'{config} lacks `engine = "corosync"` in [cluster]: node watch will not use it.')
+        click.echo(f'{config} lacks `engine = "corosync"` in [cluster]: hactl-nodewatch will not use corosync.')

@@ -49,7 +49,7 @@ class Channel:
         try:
             self._box = Fernet(token)
         except ValueError:
-            raise HaError("this is not a whole token: copy it from `hactl invite`") from None
+            raise HaError("the token is incomplete: copy it from `hactl invite`") from None
         self._member = member
         self._sent = self._received = 0
         connection.settimeout(ANSWER_S)
@@ -71,7 +71,7 @@ class Channel:
         if self._member and self._received == 1 and body["session"].startswith(self._session):
             self._session = body["session"]  # with what the host drew
         if (body["session"], body["member"], body["number"]) != (self._session, not self._member, self._received):
-            raise HaError("a message of another connection came again")
+            raise HaError("a message from another connection was replayed")
         if "error" in body["content"]:
             raise HaError(str(body["content"]["error"]))
         return dict(body["content"])
@@ -81,19 +81,19 @@ class Channel:
             self._lines.write(self._box.encrypt(json.dumps(body).encode()) + b"\n")
             self._lines.flush()
         except OSError as lost:
-            raise HaError(f"the other side hung up ({lost})") from None
+            raise HaError(f"the other host closed the connection ({lost})") from None
 
     def _read(self) -> Any:
         try:
             line = self._lines.readline(LINE_BYTES_MAX)
         except OSError as lost:
-            raise HaError(f"no answer from the other side ({lost})") from None
+            raise HaError(f"no answer from the other host ({lost})") from None
         if not line:
-            raise HaError("the other side hung up: its token is another one, or was used already")
+            raise HaError("the other host closed the connection: the token is wrong or was already used")
         try:
             return json.loads(self._box.decrypt(line.strip(), ttl=VALID_S))
         except InvalidToken:
-            raise HaError("the other side has another token") from None
+            raise HaError("the other host has a different token") from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +113,7 @@ class Invitation:
             try:
                 connection, (address, *_) = listener.accept()
             except TimeoutError:
-                raise HaError(f"nobody came within {VALID_S // 60} minutes; the token is void now") from None
+                raise HaError(f"no host joined within {VALID_S // 60} minutes; the token has expired") from None
             with connection:
                 try:
                     channel = Channel(connection, self.token, member=True)
@@ -126,13 +126,13 @@ class Invitation:
 
     def _admit(self, channel: Channel, name: str, address: str, say: Callable[[str], None]) -> None:
         try:
-            say(f"{name} ({address}) gets the configuration and the key")
+            say(f"sending the configuration and the cluster key to {name} ({address})")
             channel.send(config=self.prepare(name, address), key=self.key)
             channel.receive()
-            say(f"{name} runs; the membership is changed")
+            say(f"{name} is running; adding it to the cluster")
             done = self.add(name, address)
         except HaError as wrong:
-            channel.send(error=f"the cluster did not take it: {wrong}")
+            channel.send(error=f"the cluster refused this host: {wrong}")
             raise
         channel.send(done=done)
         say(done)
@@ -144,7 +144,7 @@ def join_member(member: tuple[str, int], token: str, name: str, begin: Callable[
         connection = socket.create_connection(member, timeout=10)
     except OSError as refused:
         raise HaError(
-            f"{member[0]} does not answer on TCP port {member[1]} ({refused}): does `hactl invite` still wait there?"
+            f"{member[0]} does not answer on TCP port {member[1]} ({refused}): is `hactl invite` still running there?"
         ) from None
     with connection:
         channel = Channel(connection, token, member=False)
@@ -205,11 +205,11 @@ def join(address: str, token: str, port: int) -> None:
     Example: hactl join 192.0.2.11 --token TOKEN
     """
     if CONFIG.exists():
-        fail(f"{CONFIG} exists: this host is in a cluster already. Nothing was changed", Exit.USAGE)
+        fail(f"{CONFIG} exists: this host is already in a cluster. Nothing was changed", Exit.USAGE)
     here = Remote(os.uname().nodename)
 
     def begin(config: str, key: str) -> None:
-        click.echo("the configuration and the key are here")
+        click.echo("received the configuration and the cluster key")
         start([here], {CONFIG.with_name("cluster.key"): key, CONFIG: config})
 
     click.echo(join_member((address, port), token, here.target, begin))

@@ -103,7 +103,7 @@ def look_at(hosts: Sequence[Remote], package: Path | None) -> list[Found]:
     others = [each.address for each in found if each.address != "-"]
     for place, (host, each) in enumerate(zip(hosts, found, strict=True)):
         if each.configured:
-            raise HaError(f"{each.name} has /etc/hactl/hactl.toml: it is in a cluster already. Nothing was changed")
+            raise HaError(f"{each.name} has /etc/hactl/hactl.toml: it is already in a cluster. Nothing was changed")
         if each.address == "-":
             found[place] = _with_address(host, each, others)
     if package is not None:
@@ -125,7 +125,7 @@ def _with_address(host: Remote, found: Found, others: Sequence[str]) -> Found:
         [route] = json.loads(host.run(f"ip -json route get {others[0] if others else SOMEWHERE}"))
     except HaError:
         raise HaError(
-            f"{found.name} has no default route, which would tell its address for the others: name it with "
+            f"{found.name} has no default route, so its address cannot be determined; specify it with "
             f"--node {found.name}=1,ADDRESS"
         ) from None
     return replace(found, address=route["prefsrc"])
@@ -136,13 +136,13 @@ def start(hosts: Sequence[Remote], files: dict[Path, str]) -> None:
     for path, content in files.items():
         on_all(hosts, lambda host, path=path, content=content: host.put(path, content))  # type: ignore[misc]
     on_all(hosts, lambda host: host.run("systemctl enable --now hactl-nodewatch hactld"))
-    click.echo(f"  configuration, key and daemons are on {', '.join(host.target for host in hosts)}")
+    click.echo(f"  configured and started {', '.join(host.target for host in hosts)}")
 
 
 def wait_until_complete(host: Remote) -> None:
     """Until all nodes hear each other, as seen there. Raises HaError with what is missing."""
     waited_s = wait(host, _missing)
-    click.echo(f"  all nodes hear each other, after {waited_s:.1f} s")
+    click.echo(f"  all nodes are connected after {waited_s:.1f} s")
 
 
 def wait(host: Remote, missing: Callable[[ClusterStatus], str]) -> float:
@@ -157,7 +157,7 @@ def wait(host: Remote, missing: Callable[[ClusterStatus], str]) -> float:
         if not lacking:
             return waited_s
         if waited_s > READY_S:
-            raise HaError(f"after {READY_S:g} s the cluster is not complete: {lacking}. `hactl doctor` may tell why")
+            raise HaError(f"after {READY_S:g} s the cluster is not complete: {lacking}. `hactl doctor` may show why")
         time.sleep(POLL_S)
 
 
@@ -165,5 +165,5 @@ def _missing(state: ClusterStatus) -> str:
     """What is not there yet; "" = a leader, and every node."""
     silent = [node.name for node in state.nodes if node.state != "alive"]
     if silent:
-        return f"{', '.join(silent)} not heard"
+        return f"no heartbeats from {', '.join(silent)}"
     return "" if state.leader else "no leader"

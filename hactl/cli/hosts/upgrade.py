@@ -31,7 +31,7 @@ def upgrade(package: Path | None, check: bool) -> None:
     Example: hactl upgrade ./hactl_0.2.0_all.deb
     """
     if check == (package is not None):
-        fail("name a package, or --check", Exit.USAGE)
+        fail("give either a PACKAGE or --check", Exit.USAGE)
     state = call(GetStatus())
     if package is None:
         _show(state)
@@ -49,7 +49,7 @@ def upgrade(package: Path | None, check: bool) -> None:
             click.echo(f"  {name} has hactl {version} now")
         wait(here, partial(obstacle, name=""))
     except HaError as wrong:
-        fail(f"{wrong}. Repeat the command to go on: it leaves out what is done", Exit.UNKNOWN)
+        fail(f"{wrong}. Repeat the command to resume; it skips the upgraded nodes", Exit.UNKNOWN)
     click.echo("All nodes are ready.")
 
 
@@ -72,7 +72,7 @@ def obstacle(state: ClusterStatus, name: str) -> str:
             return f"no other node could take {volume.name}"
     voters = {node.name for node in state.nodes} - set(state.non_voters)
     if state.witness is None and 2 * len(voters - {name}) <= len(voters):
-        return f"without {name} there is no majority: install the package there by hand, clients wait meanwhile"
+        return f"without {name} there is no majority: install the package there by hand; clients wait meanwhile"
     return "" if state.leader else "no leader"
 
 

@@ -53,7 +53,7 @@ class Since(click.ParamType):  # type: ignore[type-arg]
         try:
             return datetime.fromisoformat(value).timestamp() * 1000
         except ValueError:
-            self.fail(f"{value!r} is neither like 30m, 2h or 7d, nor like 2026-12-23 or '2026-12-23 03:00'", param, ctx)
+            self.fail(f"{value!r} is not a time such as 30m, 2h, 7d, 2026-12-23 or '2026-12-23 03:00'", param, ctx)
 
 
 html_option = click.option(
@@ -101,7 +101,7 @@ def _show(entries: Sequence[HistoryEntry], html: Path | None, json_wanted: bool,
     if html is not None:
         html.write_text(page(entries))
     text = "\n\n".join([table(entries), *(_steps(entry) for entry in entries if steps and entry.steps)])
-    render.show(entries, text if entries else "nothing is on record", json_wanted)
+    render.show(entries, text if entries else "no entries found", json_wanted)
 
 
 def table(entries: Sequence[HistoryEntry]) -> str:

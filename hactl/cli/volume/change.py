@@ -141,9 +141,9 @@ def volume_set(
     known_nodes = [node.name for node in state.nodes]
     change = checked_settings(given, known_nodes, lease_s=before.lease_s, grace_s=before.grace_s)
     if change.address and drop_address is not None:
-        fail("give a volume its new address first, and drop the old one when no client uses it", Exit.USAGE)
+        fail("add the new floating IP first, and drop the old one when no client uses it", Exit.USAGE)
     if not _changed(change) and drop_address is None:
-        fail("nothing to change was given; see `hactl volume set --help`", Exit.USAGE)
+        fail("no setting was given; see `hactl volume set --help`", Exit.USAGE)
     stopped = _is_stopped(before)
     if change.address:
         if not stopped:
@@ -155,7 +155,7 @@ def volume_set(
     if stopped:
         if change.grace_s is not None and change.grace_s < before.grace_s:
             what = f"clients that wait for the volume may need its grace_s of {before.grace_s}"
-            fail(f"{what}: `hactl volume start {name}` first. Nothing was changed", Exit.REFUSED)
+            fail(f"{what}: run `hactl volume start {name}` first. Nothing was changed", Exit.REFUSED)
         steps = (f"this node writes to the label of the stopped volume: {_listed(change)}",)
         Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
         _change_stopped(change, config)
@@ -167,7 +167,7 @@ def volume_set(
         click.echo(
             f"clients can use {new} and {old} now. On each of them, unmount the volume, then mount the new address."
         )
-        click.echo(f"When all did: hactl volume set {name} --drop-address {old}")
+        click.echo(f"When all clients have remounted, run: hactl volume set {name} --drop-address {old}")
 
 
 @click.command("rename")
@@ -188,15 +188,15 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
     check_name(new)
     state, before = look(name)
     if new in [each.name for each in state.volumes]:
-        fail(f"there is a volume {new} already; choose another name", Exit.USAGE)
+        fail(f"a volume {new} already exists; choose another name", Exit.USAGE)
     nodes = [node for node in state.nodes if not node.votes_only]
     if behind := [node.name for node in nodes if node.label_format < SINCE["first_name"]]:
-        why = f"{', '.join(behind)} would go on with the old name: unreachable, or of an older release"
+        why = f"{', '.join(behind)} would keep the old name (unreachable, or running an older release)"
         fail(f"{why}. Nothing was changed; see `hactl upgrade --check`", Exit.REFUSED)
     distrust = load(config).cluster.fencing.distrust
     if (name in distrust) != (new in distrust):
         fail(
-            f"[fencing] distrust in {config} must have {name} and {new}, on every node. Nothing was changed",
+            f"[fencing] distrust in {config} must list both {name} and {new} on every node. Nothing was changed",
             Exit.REFUSED,
         )
     require_same_services(name, new, force=force)
@@ -207,7 +207,7 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
         _change_stopped(change, config)
     else:
         _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
-    click.echo(f"volume {name} is called {new} now")
+    click.echo(f"volume {name} is renamed to {new}")
 
 
 def _is_stopped(before: VolumeStatus) -> bool:
@@ -239,7 +239,7 @@ def _change_served(
     if _changed(change).keys() - {"nodes", "weight"}:
         if not able:
             fail(
-                f"no other node is ready to take {name}, and this change takes a move; nothing was changed",
+                f"no other node is ready to take {name}, and this change requires a move; nothing was changed",
                 Exit.REFUSED,
             )
         target = before.next if before.next in able else able[0]
@@ -408,7 +408,7 @@ def able_server(state: ClusterStatus, before: VolumeStatus, label_format: int = 
     if server is None or not before.is_served:
         fail(f"volume {name} is not served now; nothing was changed", Exit.REFUSED)
     if named("node", server, state.nodes).label_format < label_format:
-        fail(f"{server} has an older release, which cannot do this; nothing was changed", Exit.REFUSED)
+        fail(f"{server} runs an older release that cannot do this; nothing was changed", Exit.REFUSED)
     return server
 
 

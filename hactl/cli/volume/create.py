@@ -114,9 +114,9 @@ def volume_add(
     cluster = load(config)
     settings.check_name(name)
     if export == "none" and options["clients"]:
-        fail("--export none has no --clients", Exit.USAGE)
+        fail("--clients cannot be used with --export none", Exit.USAGE)
     if export == "nfs" and not options["clients"]:
-        fail("name who may mount it: --clients 192.0.2.0/24, or --export none", Exit.USAGE)
+        fail("give the networks that may mount it (--clients 192.0.2.0/24) or --export none", Exit.USAGE)
     given = ChangeSettings(volume=name, lease_s=lease_s, wanted="started", **options)
     given = settings.checked_settings(given, cluster.numbers, lease_s=lease_s, grace_s=lease_s)
     new = VolumeSettings(
@@ -129,12 +129,12 @@ def volume_add(
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
     require_stack(new, devices)
     if (stack == MIRROR) != bool(witness) or (witness and len(devices) != 2):
-        fail("--stack mirror takes two disks and a --witness, and nothing else takes one", Exit.USAGE)
+        fail("--stack mirror requires two disks and --witness, and --witness requires --stack mirror", Exit.USAGE)
     if witness:
         refuse_older_nodes()
         devices = (*devices, witness)
     if snapshot_percent and not new.stack.startswith("lvm"):
-        fail("--snapshot-space is for a volume on LVM: add --stack lvm", Exit.USAGE)
+        fail("--snapshot-space requires LVM: add --stack lvm", Exit.USAGE)
     require_security(new)
     _refuse_known(name, reuse_name)
     new = replace(new, address=checked_address(name, new.address, new.nodes, call(GetStatus()), probe=not no_probe))
@@ -164,13 +164,13 @@ def checked_address(name: str, address: str, nodes: Collection[str], state: Clus
 def refuse_older_nodes() -> None:
     nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
     if behind := [node.name for node in nodes if node.label_format < SINCE["states"]]:
-        fail(f"{', '.join(behind)}: unreachable, or of a release without mirrors. Nothing was changed", Exit.REFUSED)
+        fail(f"{', '.join(behind)}: unreachable or too old to support mirrors. Nothing was changed", Exit.REFUSED)
 
 
 def _refuse_known(name: str, reuse: bool) -> None:
     """Fails if there is a volume of that name, or was one whose disk may come back."""
     if name in [each.name for each in call(GetStatus()).volumes]:
-        fail(f"there is a volume {name} already; choose another name", Exit.USAGE)
+        fail(f"a volume {name} already exists; choose another name", Exit.USAGE)
     served = () if reuse else call(GetHistory(volume=name))
     if served:
         what = f"{served[-1].to} served a volume {name} before, and its disk may come back"

@@ -14,7 +14,7 @@ import click
 
 from fencing.errors import some
 from fencing.label import MIRROR, SINCE
-from hactl.cli.client import Exit, fail, wait_until
+from hactl.cli.client import Exit, fail, progress, wait_until
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume, whereabouts
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
@@ -57,22 +57,22 @@ def volume_grow(
     Example: hactl volume grow v1
     """
     if disks and snapshot_percent is not None:
-        fail("give --snapshot-space first, or afterwards, without disks", Exit.USAGE)
+        fail("--snapshot-space cannot be combined with DISKS; run two commands", Exit.USAGE)
     if disks:
         _change_luns(name, disks, "", planning=planning, config=config)
-        click.echo(f"volume {name} is on {', '.join(disks)}, too")
+        click.echo(f"volume {name} now also uses {', '.join(disks)}")
         return
     state, before = look(name)
     server = able_server(state, before)
-    steps = (f"{server} asks the disks for their size, and extends partitions and file system",)
+    steps = (f"{server} reads the size of the disks, and extends the partitions and the file system",)
     able = backups(state, before, server)
     Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
     grown = decode(Grown, set_volume(server, Grow(volume=name, snapshot_percent=snapshot_percent), GROW_S))
     old, new = (f"{size / 2**30:.2f} GiB" for size in (grown.bytes_before, grown.bytes_after))
     click.echo(
-        f"volume {name} has {new}, had {old}"
+        f"volume {name} grew from {old} to {new}"
         if grown.bytes_after != grown.bytes_before
-        else f"volume {name} has {new} as before: its LUNs did not grow, or by no more than is kept for snapshots"
+        else f"volume {name} still has {new}: its LUNs did not grow, or the new space is reserved for snapshots"
     )
 
 
@@ -98,14 +98,14 @@ def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool,
     if one.mirror:
         if not one.mirror.get(wwid_or_name(old), "").startswith("witness"):
             refuse_misfits(one, state.me, (new,), wwid_or_name(old))
-        steps = (f"{one.server} copies to {new} what {old} has or should have, and then gives {old} up",)
+        steps = (f"{one.server} builds {new} as the replacement for {old}, and then releases {old}",)
         Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
         change_mirror(one, config, new=new, old=old)
     elif one.is_served:
         _change_luns(name, (new,), old, planning=planning, config=config)
     else:
         _replace_lost(one, old, new, yes=yes, planning=planning, config=config)
-    click.echo(f"volume {name} has {new} in place of {old}")
+    click.echo(f"volume {name} now uses {new} in place of {old}")
 
 
 def _change_luns(name: str, disks: tuple[str, ...], old: str, *, planning: bool, config: Path) -> None:
@@ -116,17 +116,17 @@ def _change_luns(name: str, disks: tuple[str, ...], old: str, *, planning: bool,
     refuse_misfits(before, state.me, disks, leaves)
     able = backups(state, before, server, label_format=SINCE["joining"])
     if not able:
-        why = f"no other node of this release is ready to take {name}, and this change takes a move"
+        why = f"no other node of this release is ready to take {name}, and this change requires a move"
         fail(f"{why}; nothing was changed", Exit.REFUSED)
     target = before.next if before.next in able else able[0]
     copies = f"moves the data of {leaves} there" if old else "extends the file system over them"
     steps: tuple[str, ...] = (
-        f"{server} reserves {some(joins)} for the volume, and makes partitions and labels there",
+        f"{server} reserves {some(joins)} for the volume, and writes partitions and labels",
         *planned_move(before, target),
         f"{target} {copies}, while clients use the volume",
     )
     if old:
-        steps += (f"the volume moves once more, and the next node makes {leaves} an empty disk",)
+        steps += (f"the volume moves once more, and the next node empties {leaves}",)
     Plan(volume=before, steps=steps, stall=lambda: stall_of_move(name), backups=able).agree(planning=planning)
     _test_new_disks(before, disks, able, config)
     _apply(server, ChangeLuns(volume=name, joins=joins, leaves=leaves), disks)
@@ -178,6 +178,7 @@ def _carry_on(name: str) -> None:
 
     while (one := wait_until(settled, read, show, what=f"volume {name}", timeout_s=math.inf)).change:
         assert one.change.next, "a change has settled only if a node can continue it"
+        progress(one.change.what)
         try:
             call(MoveVolume(volume=name, node=one.change.next[0], cause="its LUNs change"))
         except RequestRefused as refused:  # the command that began a change and the one that cancels it both move it
@@ -199,12 +200,12 @@ def _replace_lost(one: VolumeStatus, lost: str, new: str, *, yes: bool, planning
     replacement = LostLunReplacement.find(name, cluster, lost, new)
     luns = replacement.luns.identify()
     steps = (
-        f"this node takes {luns}, and writes to its label that {named_wwid(new)} is in place of {lost}",
+        f"this node takes {luns}, and records in its label that {named_wwid(new)} replaces {lost}",
         "a node that sees both serves the volume, and copies its data there",
     )
     Plan(steps=steps, stall="no node can serve it now").agree(planning=planning)
     if not yes and replacement.may_lose_writes():
-        confirm(f"If {some(replacement.sources)} failed before {lost} did, what was written in between is lost. Go on?")
+        confirm(f"If {some(replacement.sources)} failed before {lost}, the writes in between are lost. Continue?")
     if not replacement.begun:
         refuse_new_risks(new, load(config), say, accepted=one.risk)
     refuse_servable(look(name)[1])  # the question may have waited for long
@@ -242,7 +243,7 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
 def _cancel_served(state: ClusterStatus, one: VolumeStatus, what: str, *, yes: bool, planning: bool) -> list[str]:
     name, server = one.name, able_server(state, one)
     steps = (
-        f"{server} takes this change back: {what}",
+        f"{server} reverts this change: {what}",
         "the new LUNs are emptied; an LVM or md volume that uses them already moves once for that",
     )
     Plan(volume=one, steps=steps, stall=lambda: stall_of_move(name), backups=one.ready).agree(planning=planning)
@@ -271,7 +272,7 @@ def _cancel_unserved(one: VolumeStatus, *, yes: bool, planning: bool, config: Pa
     steps = (f"this node takes {some(cancellation.staying)}, and removes {some(cancellation.new)} from the volume",)
     Plan(steps=steps, stall="it is not served now").agree(planning=planning)
     if cancellation.may_lose_writes() and not yes:
-        confirm("md gave up one of the old LUNs. Writes that reached only the new LUN are lost. Continue?")
+        confirm("md marked one of the old LUNs as failed. Writes that reached only the new LUN are lost. Continue?")
     refuse_startable(look(name)[1])  # the question may have waited for long
     cancellation.carry_out(cluster)
     call(RescanDisks(volume=name, after="volume cancel-change"))

@@ -40,7 +40,7 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
     if not before.mirror and not before.change:  # else the command is repeated, perhaps since a node failed
         refuse_older_nodes()
     refuse_misfits(before, state.me, (disk,), "")
-    one = _plan_with_move(name, f"{disk} becomes a leg and gets a full copy, {witness} the witness", planning)
+    one = _plan_with_move(name, f"{disk} becomes a leg and gets a full copy; {witness} is the mirror witness", planning)
     change_mirror(one, config, new=disk, witness=witness)
     click.echo(f"volume {name} is a mirror; `hactl status` shows the copy until {disk} is complete")
 
@@ -57,12 +57,12 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
     """
     before = look(name)[1]
     if before.is_served and not before.mirror and not before.change:  # the command is repeated
-        click.echo(f"volume {name} is no mirror with a witness: there is nothing to remove")
+        click.echo(f"volume {name} is not a mirror with a witness: there is nothing to remove")
         return
     if wwid_or_name(disk) not in before.mirror and not before.change:
-        fail(f"volume {name} is no served mirror with {disk}; see `hactl volume show {name}`", Exit.REFUSED)
+        fail(f"volume {name} is not a served mirror on {disk}; see `hactl volume show {name}`", Exit.REFUSED)
     refuse_short_partition(before.mirror, wwid_or_name(disk))
-    one = _plan_with_move(name, f"{disk} and the witness are emptied: the data are on ONE array then", planning)
+    one = _plan_with_move(name, f"{disk} and the mirror witness are emptied, which leaves only ONE copy", planning)
     change_mirror(one, config, old=disk)
     click.echo(f"volume {name} is on one LUN")
 
@@ -73,7 +73,7 @@ def _plan_with_move(name: str, step: str, planning: bool) -> VolumeStatus:
     if one.change and not planning:  # it was begun, and goes on when a node is ready
         return one
     if not one.next:
-        fail(f"no other node is ready to take {name}, and this change takes a move; nothing was changed", Exit.REFUSED)
+        fail(f"no other node is ready to take {name}, and this requires a move; nothing was changed", Exit.REFUSED)
     steps, able = (step, *planned_move(one, one.next)), backups(state, one, one.next)
     Plan(volume=one, steps=steps, stall=lambda: stall_of_move(name), backups=able).agree(planning=planning)
     return one
@@ -94,8 +94,8 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
     state, one = look(name)
     server = able_server(state, one)
     if not one.mirror or not (sites or copy_mb_s):
-        fail("this takes a volume with --stack mirror, and --site or --copy-mb-s", Exit.USAGE)
-    steps = (f"{server} writes that to the volume's label",)
+        fail("this command requires a volume with --stack mirror, and --site or --copy-mb-s", Exit.USAGE)
+    steps = (f"{server} writes the settings to the volume's label",)
     Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
     sites_by_wwid = {wwid_or_name(disk): site for disk, site in sites}
     set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, copy_mb_s=copy_mb_s or 0))
@@ -118,10 +118,10 @@ def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -
     forced = ForcedLeg.find(name, cluster, leg)
     steps = (f"this node makes {leg} the only LUN of volume {name}, and stops the volume", forced.loss)
     Plan(steps=steps, stall="no node can serve it now").agree(planning=planning)
-    last_use = f"It was last used in epoch {forced.label.epoch}: `hactl history --volume {name}` tells when."
+    last_use = f"It was last used in epoch {forced.label.epoch}: `hactl history --volume {name}` shows when."
     click.echo(f"{forced.loss}. {last_use}")
     if not yes:
-        confirm("The other leg must never be mapped to these nodes again. Go on?")
+        confirm("The other leg must never be mapped to these nodes again. Continue?")
     refuse_servable(look(name)[1])  # the question may have waited for long
     call(StopVolume(volume=name))
     forced.carry_out(cluster)

@@ -40,13 +40,13 @@ class Plan:
                 click.echo(f"  {warning}", err=True)
         if self.backups is not None and not self.backups and self.volume and self.volume.ready and not force:
             what = f"no other node could take volume {self.volume.name} over afterwards"
-            fail(f"{what}; --force does it all the same. Nothing was changed", Exit.REFUSED)
+            fail(f"{what}; --force overrides this check. Nothing was changed", Exit.REFUSED)
         if planning:
             click.get_current_context().exit()
 
     def _redundancy(self) -> str:
         if self.backups is None:
-            return "no node serves it then"
+            return "afterwards no node serves it"
         return f"afterwards {' or '.join(self.backups) or 'NO other node'} can take it over"
 
 
@@ -71,8 +71,8 @@ def backups(
 def planned_move(volume: VolumeStatus, target: str) -> tuple[str, str]:
     """The steps of one."""
     return (
-        f"{volume.server} stops the services that follow the volume, answers the requests that run, and unmounts it",
-        f"{target} fences the disk, mounts it and opens its address",
+        f"{volume.server} stops the services that follow the volume, completes pending requests, and unmounts it",
+        f"{target} fences the disk, mounts it and brings up the floating IP",
     )
 
 
@@ -81,9 +81,9 @@ def stall_of_move(volume: str) -> str:
     try:
         takeovers = call(GetHistory(volume=volume))
     except HaError as unknown:
-        return f"how long clients wait is not known: {unknown}"
+        return f"the client pause is unknown: {unknown}"
     moves = [takeover for takeover in takeovers if any(step.name == "leave" for step in takeover.steps)]
     known = [each.stall_ms for each in moves if each.stall_ms is not None][-COUNTED:]
     if not known:
-        return "how long clients wait is not known: no planned move of it is on record"
+        return "the client pause is unknown: the history has no planned move of this volume"
     return f"clients wait for up to {max(known) / 1000:.1f} s (planned moves on record: {len(known)})"

@@ -43,7 +43,7 @@ def snapshot_create(volume: str, keep: int) -> None:
     done = _ask(volume, "create", keep=keep)
     for name in done.removed:
         click.echo(f"snapshot {name} of volume {volume} is removed")
-    click.echo(f"snapshot {done.name} of volume {volume} is made")
+    click.echo(f"snapshot {done.name} of volume {volume} is created")
 
 
 @snapshot.command("list")
@@ -60,7 +60,7 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
         rows = decode(tuple[SnapshotRow, ...], [asdict(each) | {"mounted": False, "active": False} for each in found])
         no_usage = "unknown"
     else:
-        rows, no_usage = _ask(volume, "list").snapshots, "LOST: it ran full"
+        rows, no_usage = _ask(volume, "list").snapshots, "LOST: out of space"
     shown = [
         {
             "name": row.name,
@@ -124,5 +124,5 @@ def _ask(volume: str, verb: str, name: str = "", *, keep: int = 0, here: bool = 
             where += f": run `hactl volume stop {volume}`, then repeat this"
         fail(f"volume {volume} is {where}. Nothing was changed", Exit.REFUSED)
     if named("node", server, state.nodes).label_format < SINCE["snapshots"]:  # it would not even answer
-        fail(f"{server} has an older release, which has no snapshots. Nothing was changed", Exit.REFUSED)
+        fail(f"{server} runs an older release without snapshots. Nothing was changed", Exit.REFUSED)
     return call(ManageSnapshots(node=server, volume=volume, verb=verb, name=name, keep=keep), WAIT_S)

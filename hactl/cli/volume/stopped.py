@@ -62,7 +62,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
     if discard_log and not (repair and tools.discard_log):
         fail("--discard-log needs --repair, and is only for XFS", Exit.USAGE)
     steps = (
-        f"this node takes {stopped.luns.describe()} for itself, and replays the journal if necessary",
+        f"this node reserves {stopped.luns.describe()}, and replays the journal if necessary",
         f"it runs `{' '.join(tools.repair if repair else tools.check)}` on the file system",
         *[f"it runs `{' '.join(tools.discard_log)}` if the log cannot be replayed"] * discard_log,
     )
@@ -81,10 +81,10 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
         fail(f"volume {name} is not repaired: its log cannot be replayed. {again} --discard-log` {loss}", Exit.DEGRADED)
     if outcome is not CheckOutcome.CLEAN:
         why = "see above" if outcome is CheckOutcome.DAMAGED else "its journal cannot be replayed"
-        fail(f"volume {name} is damaged: {why}, and repeat this with --repair", Exit.DEGRADED)
+        fail(f"volume {name} is damaged ({why}); repeat the command with --repair", Exit.DEGRADED)
     if errors:
         say(f"its superblock records {errors} earlier errors; {again}` clears them")
-    click.echo(f"volume {name} is in order; `hactl volume start {name}` serves it again")
+    click.echo(f"volume {name}: the file system is clean; start it with `hactl volume start {name}`")
 
 
 @click.command("remove")
@@ -113,10 +113,10 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         named("volume", name, known)
     elif stopped.lost and stop_state(name).ready:
         stopped.require_usable()
-    what = "its data is lost" if wipe else "its data stays on them"
+    what = "its data is lost" if wipe else "its data is kept"
     lost = [f"{some(stopped.lost)} cannot be reached, and keeps its label, reservation and data"] * bool(stopped.lost)
     legs = [] if wipe else stopped.where_data_stays()
-    steps = (f"this node takes label and reservation off {luns.identify()}; {what}", "all nodes forget the volume")
+    steps = (f"this node removes label and reservation from {luns.identify()}; {what}", "all nodes forget the volume")
     Plan(steps=(*steps, *lost, *legs), stall=NOT_SERVED).agree(planning=planning)
     for line in (*lost, *legs):
         say(line)
@@ -125,7 +125,7 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?")
     stopped.remove(with_data=wipe)
     call(RescanDisks(volume=name, after="volume remove", removed=luns.label.volume_uuid))
-    click.echo(f"volume {name} is removed; {', '.join(luns.devices.values())} may be used for something else")
+    click.echo(f"volume {name} is removed; {', '.join(luns.devices.values())} can be reused")
 
 
 def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> None:
@@ -137,7 +137,7 @@ def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> 
         fail(f"{unseen}, so it cannot erase the data. Without --wipe, the nodes forget the volume", Exit.REFUSED)
     Plan(steps=(unseen, "all nodes forget the volume"), stall=NOT_SERVED).agree(planning=planning)
     if not yes:
-        confirm(f"No disk of volume {name} is seen on this node. Forget the volume?")
+        confirm(f"This node sees no disk of volume {name}. Forget the volume?")
     call(RescanDisks(volume=name, after="volume remove", removed=before.uuid))
     wait_until(
         lambda state: not state.nodes,

@@ -32,7 +32,7 @@ def test_a_silent_node_is_explained_from_the_silence_to_the_end_of_its_lease() -
     assert "overdue: silent for 900 ms" in words
     assert "8 sent, the last one 150 ms ago, also through n3 (n3 received a heartbeat 12 ms ago): no answer" in words
     assert "revoked by a majority (promised by n1, n3): its last lease ends within 700 ms" in words
-    assert "hactld ok: it works (as last reported)" in words
+    assert "hactld ok: it is running (as last reported)" in words
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_a_silent_node_is_explained_from_the_silence_to_the_end_of_its_lease() -
         ({"revoked": False}, "not revoked: the cluster acknowledges"),
         ({"revoked": False, "role": "follower"}, "not revoked: this node acknowledges"),
         ({"role": "follower"}, "the leader knows"),
-        ({"daemon": "gone"}, "so that it can restart"),
+        ({"daemon": "gone"}, "to allow a restart"),
         ({"daemon": "absent"}, "the node serves nothing"),
     ],
 )
@@ -63,7 +63,7 @@ def test_a_node_that_only_votes_and_one_that_uses_the_witness_say_so() -> None:
     told = node_status(view, replace(ROW, votes_only=True), [], seen_ms_ago=0)
     assert encode(told.witness) == {"uses": True, "claimed_last": ["naa.1"]}
     assert any("it only votes" in line for line in told.verdicts)
-    assert any("it uses the witness" in line for line in told.verdicts)
+    assert any("it uses the quorum witness" in line for line in told.verdicts)
     assert NODE.witness is None
 
 
@@ -72,7 +72,7 @@ def test_a_node_without_state_says_whom_it_waits_for_and_what_to_type() -> None:
     [told] = without_state(replace(VIEW, waits_for=("n2",)))
     assert "until it reaches n2" in told and "`hactl node start-without n2` on n1" in told
     [told] = without_state(replace(VIEW, waits_for=()))
-    assert "waits some seconds for a leader" in told
+    assert "waits a few seconds for a leader" in told
 
 
 def test_only_the_nodes_that_a_node_waits_for_and_nobody_hears_can_be_called_off() -> None:

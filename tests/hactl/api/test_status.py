@@ -119,7 +119,7 @@ def test_a_backup_in_the_servers_domain_is_a_problem_if_no_other_comes_first() -
         return list(one.problems)
 
     assert problems(n1="a", n2="a", n3="b") == problems() == []
-    assert problems(n1="a", n2="a", n3="a") == ["n1 and n2, which takes over from it, are in one domain: a"]
+    assert problems(n1="a", n2="a", n3="a") == ["n1 and its backup node n2 are in the same failure domain: a"]
 
 
 def test_a_volume_that_nobody_could_take_says_what_each_attempt_met() -> None:

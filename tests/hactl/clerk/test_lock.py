@@ -32,7 +32,7 @@ def test_one_holds_it_at_a_time_and_each_gets_a_higher_token(file: int) -> None:
 
 def test_a_file_with_other_content_is_left_alone(file: int) -> None:
     os.write(file, b"17\n")
-    with pytest.raises(ValueError, match="no lock file"):
+    with pytest.raises(ValueError, match="not a hactl lock file"):
         acquire(file, 0)
     assert Path("lock").read_text() == "17\n"
 
@@ -49,7 +49,7 @@ def test_the_command_gets_the_token_and_its_status_is_passed_on(file: int) -> No
 def test_the_command_is_stopped_when_another_token_appears(file: int) -> None:
     held = HeldLock(file, acquire(file, 0), lambda: 1000)
     assert supervise(held, ["sh", "-c", "printf 'hactl-lock %020d\n' 2 >lock; sleep 30"]) is None
-    assert "somebody else" in held.lost
+    assert "another process" in held.lost
 
 
 def test_while_the_server_is_silent_the_command_is_asked_to_stop_and_then_killed(

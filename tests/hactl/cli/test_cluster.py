@@ -19,7 +19,7 @@ def test_fencing_shows_its_plan_and_asks_first(daemon: dict[str, Any]) -> None:
     daemon["status"] = {"ok": True, "result": STATE}
     result = CliRunner().invoke(main, ["fence", "n1"], input="n\n")
     assert result.exit_code == 1
-    assert "volume v1 goes to n2" in result.output
+    assert "volume v1 will move to n2" in result.output
 
 
 @pytest.mark.parametrize("level", ["reservation", "power", "watchdog"])
@@ -28,7 +28,7 @@ def test_fencing_by_a_level_waits_until_it_is_confirmed(daemon: dict[str, Any], 
     daemon.update(status={"ok": True, "result": {**STATE, "nodes": [revoked]}}, fence={"ok": True, "result": {}})
     done = run("fence", "n1", "--level", level, "--yes")
     assert done.exit_code == 0 and f"{level}=confirmed" in done.output, done.output
-    assert ("switched OFF" in done.output) == (level == "power")
+    assert ("powered OFF" in done.output) == (level == "power")
     for fenced, shown in ((None, "not revoked yet"), ({level: "failed: confirmed"}, f"{level}=failed: confirmed")):
         daemon["status"]["result"]["nodes"] = [{**revoked, "fenced": fenced}]
         late = run("fence", "n1", "--level", level, "--yes", "--timeout", "0.1")

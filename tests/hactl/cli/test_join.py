@@ -44,7 +44,7 @@ def test_a_host_with_the_token_gets_configuration_and_key_and_is_added(listener:
 
 def test_without_the_token_there_is_no_key_and_the_next_host_can_join(listener: socket.socket) -> None:
     token, written = invite(listener), []
-    with pytest.raises(HaError, match="another token"):
+    with pytest.raises(HaError, match="a different token"):
         join_member(
             listener.getsockname(), Fernet.generate_key().decode(), "evil", lambda *given: written.append(given)
         )
@@ -72,7 +72,7 @@ def test_a_recorded_message_is_refused() -> None:
     here, there = socket.socketpair()
     channel = Channel(here, token, member=True)
     there.sendall(first_of_host("what was drawn for an earlier connection"))
-    with pytest.raises(HaError, match="came again"):
+    with pytest.raises(HaError, match="was replayed"):
         channel.receive()
     here, there = socket.socketpair()
     channel = Channel(here, token, member=True)
@@ -83,5 +83,5 @@ def test_a_recorded_message_is_refused() -> None:
 
 def test_half_a_token_is_refused_with_a_clear_line(listener: socket.socket) -> None:
     token = invite(listener)
-    with pytest.raises(HaError, match="not a whole token"):
+    with pytest.raises(HaError, match="the token is incomplete"):
         join_member(listener.getsockname(), token[:20], "n4", lambda *given: None)

@@ -50,7 +50,7 @@ def test_evict_says_what_happens_if_the_client_lives_and_asks(daemon: dict[str, 
     answers(daemon)
     asked = CliRunner().invoke(main, ["client", "evict", "v1", "10.77.1.21"], input="n\n")
     assert asked.exit_code == 1
-    assert "last heard 8 s ago, 5 files open, 2 locks" in asked.output and "files may be damaged" in asked.output
+    assert "last seen 8 s ago, 5 files open, 2 locks" in asked.output and "files may be damaged" in asked.output
     daemon["evict"] = {"ok": True, "result": []}
     assert run("client", "evict", "v1", "c1", "--yes").exit_code == 0
 
@@ -66,7 +66,7 @@ def test_a_name_that_no_client_or_several_have_changes_nothing(daemon: dict[str,
 
 def test_status_shows_how_far_the_clients_are_after_a_takeover() -> None:
     text = render.status(states("reclaiming", COUNTS))
-    assert "1 of 3 clients are back, with 9 of 20 opens and locks; others may open files in 7 s at the latest" in text
+    assert "1 of 3 clients are back, with 9 of 20 opens and locks; the grace period ends within 7 s" in text
     assert "awaited: c2 (10.77.1.22), c3. If one is dead: `hactl client evict v1 CLIENT`" in text
     assert "clients are back" not in render.status(states("serving", COUNTS))
 

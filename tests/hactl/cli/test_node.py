@@ -72,14 +72,14 @@ def test_a_drain_that_takes_too_long_says_what_is_left(daemon: dict[str, Any]) -
     daemon.update(drain={"ok": True, "result": {}}, status=served("n1", "n2"))
     result = run("node", "drain", "--timeout", "0.2")
     assert result.exit_code == 3
-    assert "n1 still has v1" in result.output
+    assert "n1 still holds v1" in result.output
 
 
 def test_starting_without_a_node_asks_first_and_says_what_it_means(daemon: dict[str, Any]) -> None:
     daemon["start-without"] = {"ok": True, "result": {}}
     result = CliRunner().invoke(main, ["node", "start-without", "n2", "n3"], input="n\n")
     assert result.exit_code == 1
-    assert "n2, n3 must be switched off, or never have been installed" in result.output
+    assert "n2, n3 is powered off or was never installed" in result.output
     assert run("node", "start-without", "n2", "n3", "--yes").exit_code == 0
 
 
@@ -107,7 +107,7 @@ def test_adding_a_node_tells_the_steps_and_what_to_do_on_the_new_host(daemon: di
     daemon["status"] = {"ok": True, "result": {**STATE, "config": CONFIG_STATE}}
     result = run(*ADD, "--config", str(config))
     assert result.exit_code == 0, result.output
-    assert "version 2 is in force" in result.output and "systemctl enable --now" in result.output
+    assert "done, version 2 of the configuration" in result.output and "systemctl enable --now" in result.output
     told = CliRunner().invoke(main, [*ADD, "--config", str(config), "--json"])
     assert json.loads(told.stdout)["unheard"] == ["n4"]
 
@@ -118,7 +118,7 @@ def test_a_change_that_takes_too_long_is_neither_done_nor_refused(daemon: dict[s
     daemon["status"] = {"ok": True, "result": {**STATE, "config": slow}}
     result = run(*ADD, "--config", str(config), "--timeout", "0")
     assert result.exit_code == 3
-    assert "accepted by n1" in result.output and "continues by itself" in result.output
+    assert "accepted by n1" in result.output and "The change resumes" in result.output
 
 
 def test_a_new_key_is_done_when_only_it_counts(daemon: dict[str, Any]) -> None:

@@ -45,7 +45,7 @@ def test_good_storage_is_exit_code_0_and_every_node_keeps_the_verdict(command: A
     cluster = tagged()
     done = command(cluster)
     assert done.exit_code == 0, done.output
-    assert "/dev/1 is fit" in done.output and "NOT TESTED" in done.output
+    assert "/dev/1 is suitable" in done.output and "NOT TESTED" in done.output
     kept = sorted((node, each.verdict, each.risk) for node, each in cluster.results)
     assert kept == [("n1", "kept", ""), ("n2", "kept", "")]
 

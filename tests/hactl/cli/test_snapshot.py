@@ -27,7 +27,7 @@ def test_what_a_new_one_replaced_is_named(answers: dict[str, Any]) -> None:
     answers["snapshot"] = {"ok": True, "result": {"name": "new", "removed": ["old"]}}
     assert run("volume", "snapshot", "create", "v1").output.splitlines() == [
         "snapshot old of volume v1 is removed",
-        "snapshot new of volume v1 is made",
+        "snapshot new of volume v1 is created",
     ]
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import click
 import pytest
 
 from fencing.devices import _discover
@@ -132,7 +133,7 @@ def test_a_change_is_planned_without_doing_it(daemon: dict[str, Any]) -> None:
         (("stop", "v1"), "until `hactl volume start v1`"),
         (("grow", "v1"), "no client waits"),
         (("grow", "v1", "/dev/sdx"), "extends the file system over them"),
-        (("replace-lun", "v1", "naa.1", "/dev/sdx"), "makes naa.1 an empty disk"),
+        (("replace-lun", "v1", "naa.1", "/dev/sdx"), "empties naa.1"),
         (("set", "v1", "--address", "192.0.2.60/24"), "address = 192.0.2.60/24,192.0.2.50/24"),
         (("set", "v1", "--lease-s", "10", "--threads", "32"), "lease_s = 10, threads = 32"),
         (("set", "v1", "--weight", "3"), "no client waits"),
@@ -154,7 +155,7 @@ def test_how_long_clients_wait_is_not_invented(daemon: dict[str, Any]) -> None:
     answer(daemon)
     takeover = {**MOVE, "steps": MOVE["steps"][1:]}
     daemon["history"] = {"ok": True, "result": [takeover]}
-    assert "no planned move of it is on record" in run("volume", "move", "v1", "--plan").output
+    assert "the history has no planned move" in run("volume", "move", "v1", "--plan").output
 
 
 def test_the_last_backup_is_not_given_up_by_mistake(daemon: dict[str, Any]) -> None:
@@ -179,7 +180,7 @@ def test_nodes_that_cannot_read_the_new_label_are_no_backups(
     refused = run("volume", "replace-lun", "v1", "naa.1", "/dev/null")
     assert refused.exit_code == 1 and "nothing was changed" in refused.output
     refused = run("volume", "rename", "v1", "w1")
-    assert refused.exit_code == 1 and "n2, n3 would go on with the old name" in refused.output
+    assert refused.exit_code == 1 and "n2, n3 would keep the old name" in refused.output
 
 
 @pytest.mark.parametrize("found", [{"state": "starting", "ready": []}, {"state": "down", "ready": ["n2"]}], ids=str)
@@ -240,7 +241,7 @@ def test_a_name_that_something_else_depends_on_is_not_changed(
 @pytest.mark.parametrize(
     ("args", "why"),
     [
-        ((), "nothing to change"),
+        ((), "no setting was given"),
         (("--clients", "10.0.0.1/8"), "host bits"),
         (("--clients", "10.0.0.0/8,rw"), "no_root_squash"),
         (("--node", "n9"), "no node 'n9'"),
@@ -265,7 +266,7 @@ def test_a_stopped_volume_gets_its_new_address_alone_and_keeps_the_grace_that_cl
     planned = run("volume", "set", "v1", "--address", "192.0.2.60/24", "--lease-s", "20", "--plan")
     assert planned.exit_code == 0 and "address = 192.0.2.60/24\n" in planned.output
     refused = run("volume", "set", "v1", "--grace-s", "10")
-    assert refused.exit_code == 1 and "grace_s of 20: `hactl volume start v1` first" in refused.output
+    assert refused.exit_code == 1 and "grace_s of 20: run `hactl volume start v1` first" in refused.output
 
 
 def test_a_server_of_the_release_before_is_not_asked_for_what_it_does_not_know(daemon: dict[str, Any]) -> None:
@@ -274,7 +275,7 @@ def test_a_server_of_the_release_before_is_not_asked_for_what_it_does_not_know(d
     answer(daemon, {**STATE, "nodes": older, "volumes": [VOLUME]})
     for change in (("--lease-s", "10"), ("--weight", "3"), ("--threads", "32")):
         refused = run("volume", "set", "v1", *change)
-        assert refused.exit_code == 1 and "has an older release" in refused.output
+        assert refused.exit_code == 1 and "runs an older release" in refused.output
 
 
 def test_a_change_that_takes_a_move_needs_somebody_to_move_to(daemon: dict[str, Any]) -> None:
@@ -304,7 +305,8 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
 
     monkeypatch.setattr(luns, "look", look)
     monkeypatch.setattr(luns, "call", lambda request: asked.append(f"{request.VERB} {request.node}"))
-    luns._carry_on("v1")
+    with click.Context(luns.volume_grow):
+        luns._carry_on("v1")
     assert asked == ["move n2", "move n1"] and not seen
 
 

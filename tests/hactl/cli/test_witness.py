@@ -14,7 +14,7 @@ def test_force_asks_first_and_says_what_it_means(daemon: dict[str, Any]) -> None
     daemon["force-witness"] = {"ok": True, "result": {}}
     result = CliRunner().invoke(main, ["witness", "force"], input="n\n")
     assert result.exit_code == 1
-    assert "Make sure that every unreachable node is off" in result.output
+    assert "Make sure that every unreachable node is powered off" in result.output
     assert run("witness", "force", "--yes").exit_code == 0
 
 
