@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from importlib import import_module
+from inspect import cleandoc
 
 import click
 
@@ -67,7 +68,8 @@ def load_command(name: str) -> click.Command:
 
 def _summarize(command: click.Command) -> None:
     """Makes the first line of each help text its summary. click would otherwise truncate it in lists and man pages."""
-    command.short_help = (command.help or "").partition("\n")[0]
+    command.help = cleandoc(command.help or "")  # click 8.1 would keep the indentation in the man pages.
+    command.short_help = command.help.partition("\n")[0]
     for subcommand in getattr(command, "commands", {}).values():
         _summarize(subcommand)
 

@@ -71,7 +71,7 @@ def test_a_volume_leaves_a_primary_whose_client_network_is_down(cluster: Cluster
     run(cluster, 2000)
     assert server(cluster) is not old and server(cluster).kernel.takes_writes("v1")
     assert clients_are_served(cluster)
-    assert f"node {old.name}: v1: the interface to the client network is down" in (complaints(server(cluster)) or [])
+    assert complaints(server(cluster)) == [f"volume v1: {old.name}: the interface to the client network is down"]
 
 
 def test_nothing_moves_when_the_client_network_is_down_everywhere(cluster: Cluster) -> None:
@@ -79,7 +79,7 @@ def test_nothing_moves_when_the_client_network_is_down_everywhere(cluster: Clust
     for host in cluster.hosts.values():
         host.kernel.connected = False
     run(cluster, 12_000)
-    assert reported_everywhere(cluster, f"{primary.name}: the interface to the client network is down")
+    assert reported_everywhere(cluster, "n1, n2, n3: the interface to the client network is down")
     back_at = cluster.world.now
     for host in cluster.hosts.values():
         host.kernel.connected = True
