@@ -57,12 +57,12 @@ def named(kind: str, name: str, rows: Sequence[N]) -> N:
 def progress(step: str) -> None:
     """Prints a step, unless it repeats the last one, with the time since the command's first step.
 
-    Steps share stdout with the result unless that is JSON, because ssh does not keep the order between two streams.
+    Steps go to stderr, because scripts read the result from stdout.
     """
     context, now = click.get_current_context(), time.monotonic()
     after_s = now - context.meta.setdefault("hactl.first_step_at", now)
     if step != context.meta.get("hactl.last_step"):
-        click.echo(f"  {after_s:4.1f} s  {step}", err=context.params.get("json_wanted", False))
+        click.echo(f"  {after_s:4.1f} s  {step}", err=True)
     context.meta["hactl.last_step"] = step
 
 

@@ -1,4 +1,4 @@
-"""How cost and times grow with nodes and volumes: `python -m tests.sim.scale` prints the tables of docs/internals/scale.md.
+"""`python -m tests.sim.scale` prints the tables of docs/internals/scale.md.
 
 Three measurements, all of the shipped code. Node watch: whole clusters of real cores in virtual time, with the real
 seal.
@@ -348,7 +348,7 @@ def takeover_table(sizes: list[tuple[int, int]]) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.sim.scale", description="The tables of docs/internals/scale.md.")
+    parser = argparse.ArgumentParser(prog="python -m tests.sim.scale", description="Print the tables of scale.md.")
     parser.add_argument("--quick", action="store_true", help="small sizes only")
     quick = parser.parse_args().quick
     print(

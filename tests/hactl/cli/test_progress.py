@@ -58,20 +58,20 @@ def test_a_move_prints_its_steps_in_order_and_ends_with_the_result(monkeypatch):
         ("reclaiming", "n2", False),
     )
     result = run("volume", "move", "v1", "n2")
-    assert without_times(result.stdout) == [
+    assert without_times(result.output) == [
         "moving volume v1 from n1 to n2",
         "n1 is releasing the volume",
         "waiting for a node to take the volume",
         "n2 is taking over the volume",
         "volume v1 is served by n2 after",
     ]
-    assert result.stdout == result.output
-    assert seconds(result.stdout) == sorted(set(seconds(result.stdout)))
+    assert "releasing" not in result.stdout
+    assert seconds(result.output) == sorted(set(seconds(result.output)))
 
 
 def test_a_start_ends_with_the_result(monkeypatch):
     hactld_reports(monkeypatch, *[("down", None, False)] * 3, ("serving", "n2", False))
-    assert without_times(run("volume", "start", "v1").stdout) == [
+    assert without_times(run("volume", "start", "v1").output) == [
         "waiting for a node to take the volume",
         "volume v1 is served by n2",
     ]
@@ -85,7 +85,7 @@ def wait_twice(json_wanted):
 
 
 def test_the_time_does_not_restart_within_a_command():
-    times = seconds(CliRunner().invoke(wait_twice).stdout)
+    times = seconds(CliRunner().invoke(wait_twice).output)
     assert len(times) == 4 and times == sorted(set(times))
 
 
