@@ -235,7 +235,7 @@ class Hactld:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, end)
         # Without node watch there is no lease and no leader. The next hactld adopts what is served.
-        node.nodewatch.on_lost = lambda: end("node watch closed the connection")
+        node.nodewatch.on_lost = lambda: end("hactl-nodewatch closed the connection")
         await node.connect(self._paths.boot / "nodewatch.sock")
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self._close)
@@ -283,16 +283,16 @@ class Hactld:
         node, repeat = self.node, self.node.background.repeat
         paths = PathWatch(node.volumes.seen)
         work = [
-            repeat("bringing paths back", paths.bring_back, REPEAT_S),
+            repeat("restoring disk paths", paths.bring_back, REPEAT_S),
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
             repeat("recording the boot of this node", self._record_reboot, EXCHANGE_S),
             repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),
-            repeat("looking at the paths", paths.count, COUNT_PATHS_S),
+            repeat("checking the disk paths", paths.count, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
         ]
         if agents(node.config.cluster):
             work.append(repeat("checking the fence agents", node.fencer.check_agents, CHECK_AGENTS_S))
-            work.append(repeat("looking for dead clients", self.router.clients.find_dead, LOOK_EVERY_S))
+            work.append(repeat("checking for dead clients", self.router.clients.find_dead, LOOK_EVERY_S))
         if self._exerciser is not None:
             work.append(self._exerciser.run())
         if self._witness.luns:

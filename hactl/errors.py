@@ -1,7 +1,7 @@
 """What hactl raises on purpose. Each text says what happened, to what, and what to do next.
 
-The packages below have families of their own (`fencing.errors`, `nodewatch.errors`, `fs.errors`); `volume/executor.py`
-turns those into `StepFailed` values, so that the cores never see an exception.
+The packages below have families of their own (`fencing.errors`, `fs.errors`); `volume/executor.py` turns those into
+`StepFailed` values, so that the cores never see an exception.
 """
 
 from __future__ import annotations

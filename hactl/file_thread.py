@@ -47,7 +47,7 @@ class FileThread:
 
     def _start(self, call: Callable[[], T]) -> asyncio.Future[T]:
         if self._waiting >= WAITING_MAX:
-            raise HaError(f"{self._waiting} reads and writes wait for a disk that does not answer")
+            raise HaError(f"{self._waiting} reads and writes are waiting for a disk that does not answer")
         self._waiting += 1
         done = asyncio.get_running_loop().run_in_executor(self._thread, call)
         done.add_done_callback(self._ended)

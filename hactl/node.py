@@ -88,7 +88,7 @@ class Node:
     def view(self) -> View:
         """Node watch's last one. It sends one when hactld connects."""
         if self.nodewatch.view is None:
-            raise HaError("node watch has sent no view yet; see `systemctl status hactl-nodewatch`")
+            raise HaError("hactl-nodewatch has not reported yet; see `systemctl status hactl-nodewatch`")
         return self.nodewatch.view
 
     def view_age_ms(self) -> int:
@@ -221,7 +221,7 @@ class Node:
     def _lead(self, repeat: bool) -> None:
         facts = self.facts()
         self.leader.decide(facts, repeat=repeat)
-        with self.background.attempt("noting in the history what happened to the nodes"):
+        with self.background.attempt("recording node changes in the history"):
             for kind, change in list(self.history.changes(self.view, facts, self.leader.kept_out)):
                 self.replica.record(kind, change)
 
@@ -306,10 +306,10 @@ class Node:
         if step is not VolumeStep.ACQUIRE and (step is not VolumeStep.MOUNT or reserves):
             return ""
         if not await self.gate.leased(clock_ms):  # first: all else may change while it waits
-            why = "it was revoked" if self.view.revoked else "no majority acknowledges it"
-            return f"this node has no lease ({why}): another one may serve the volume by now; see `hactl node list`"
+            why = "it was revoked" if self.view.revoked else "no majority renews it"
+            return f"this node has no lease ({why}), so another node may be serving the volume; see `hactl node list`"
         if not local.runtime.machine.mine:
-            return "the volume was assigned to another node meanwhile"
+            return "the volume has been assigned to another node"
         return self.facts().contested.get(volume, "") if step is VolumeStep.ACQUIRE else ""
 
     # -- commands -----------------------------------------------------------------------------------------------
@@ -317,7 +317,7 @@ class Node:
     def stand_by(self, wanted: bool) -> None:
         """The leader moves the volumes of a node on standby away, and assigns none to it."""
         self.standby = wanted
-        _log.info("standby %s", "wanted: volumes are moved away" if wanted else "ended")
+        _log.info("standby %s", "requested: volumes will be moved away" if wanted else "ended")
         self.dirty.set()
 
     def rescan(self, removed: str) -> None:

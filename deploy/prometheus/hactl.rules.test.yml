@@ -53,8 +53,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, volume: v1}
             exp_annotations:
-              summary: "Volume v1 is wanted, but nobody serves it"
-              action: "Run `hactl status` on any node: under Wrong it lists why each node cannot take the volume."
+              summary: "Volume v1 is started, but no node serves it"
+              action: "Run `hactl status` on any node. It lists why each node cannot take the volume."
 
   - name: no backup and a silent node, which not every node sees
     interval: 5s
@@ -72,15 +72,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, volume: v1}
             exp_annotations:
-              summary: "Volume v1 has no node that could take it over"
-              action: "Run `hactl node list`: each node that is not ready says why."
+              summary: "Volume v1 has no backup node that is ready"
+              action: "Run `hactl node list` to see why each node is not ready."
       - eval_time: 65s
         alertname: HactlNodeOverdue
         exp_alerts:
           - exp_labels: {severity: warning, node: n2}
             exp_annotations:
-              summary: "Node n2 is not heard"
-              action: "Look at the host and its network. It comes back as a backup by itself."
+              summary: "Node n2 is unreachable"
+              action: "Check the host and its network. It rejoins as a backup node automatically."
 
   - name: a state directory that takes no writes, seen by the other nodes, and one that was full for a moment
     interval: 5s
@@ -94,8 +94,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, node: n2}
             exp_annotations:
-              summary: "Node n2 can take over nothing: its state directory takes no writes"
-              action: "Free space in /var/lib/hactl there, or repair its file system. `hactl node list` has the error."
+              summary: "Node n2 cannot take a volume: its state directory is not writable"
+              action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl node list` shows the error."
 
   - name: every hactld is dead or unreachable, and no metric tells of it
     interval: 5s
@@ -112,7 +112,7 @@ tests:
         exp_alerts: &no_quorum
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "No node reports a majority: nothing is served, or no hactld answers"
+              summary: "No node reports quorum: no volume is served, or no hactld answers"
               action: "Start the nodes that are off, and restore the network between them. Mount a volume to see whether it is served."
       - {eval_time: 25m, alertname: HactlNoQuorum, exp_alerts: *no_quorum}
       - eval_time: 25m
@@ -120,8 +120,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "No hactld answers: whether volumes are served is not known"
-              action: "Run `hactl status` on any node: under Wrong it lists why each node cannot take the volume."
+              summary: "No hactld answers: the state of the volumes is unknown"
+              action: "Run `hactl status` on any node. It lists why each node cannot take the volume."
 
   - name: two clusters without a label; one of them lost its quorum
     interval: 5s
@@ -145,15 +145,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: b}
             exp_annotations:
-              summary: "No node reports a majority: nothing is served, or no hactld answers"
+              summary: "No node reports quorum: no volume is served, or no hactld answers"
               action: "Start the nodes that are off, and restore the network between them. Mount a volume to see whether it is served."
       - eval_time: 2m
         alertname: HactlNoBackup
         exp_alerts:
           - exp_labels: {severity: warning, cluster: b, volume: v1}
             exp_annotations:
-              summary: "Volume v1 has no node that could take it over"
-              action: "Run `hactl node list`: each node that is not ready says why."
+              summary: "Volume v1 has no backup node that is ready"
+              action: "Run `hactl node list` to see why each node is not ready."
 
   - name: what a node without quorum says of the others is no alarm
     interval: 5s
@@ -183,7 +183,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, volume: v1}
             exp_annotations:
-              summary: "Volume v1 was taken over after a failure, and is served"
+              summary: "Volume v1 failed over and is served again"
               action: "Run `hactl history`: it shows which node failed, and how long clients waited."
       - {eval_time: 10m, alertname: HactlTakeover}
 
@@ -201,7 +201,7 @@ tests:
           - exp_labels: {severity: critical, volume: v1}
             exp_annotations:
               summary: "No probe can use volume v1"
-              action: "Run `hactl status`: if the volume is served, look at the network between clients and its address."
+              action: "Run `hactl status`. If the volume is served, check the network between the clients and its floating IP."
 
   - name: redundancy is lost while all is served
     interval: 5s
@@ -219,20 +219,20 @@ tests:
           - exp_labels: {severity: warning, node: n1}
             exp_annotations:
               summary: "Node n1 lost a path to a disk"
-              action: "Run `hactl status`: it lists the path, and the volumes. They are served; the next fault may move them."
+              action: "Run `hactl status` to see the path and its volumes. They are still served, but another fault may cause a failover."
       - eval_time: 2m
         alertname: HactlMirrorDegraded
         exp_alerts:
           - exp_labels: {severity: warning, volume: v2}
             exp_annotations:
-              summary: "The mirror of volume v2 lacks a disk"
-              action: "Run `hactl status`: is the disk being brought up to date, or is it gone?"
+              summary: "The mirror of volume v2 is degraded"
+              action: "Run `hactl status` to see whether the disk is resynchronizing or missing."
       - eval_time: 2m
         alertname: HactlWitnessLost
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "A node cannot read the witness"
+              summary: "A node cannot read the quorum witness"
               action: "Run `hactl witness show` on each node. If half of the nodes fail now, the others may stop serving."
 
   - name: a volume is full, another has no room for files, and one has errors
@@ -263,7 +263,7 @@ tests:
           - exp_labels: {severity: warning, volume: v2}
             exp_annotations:
               summary: "The file system of volume v2 has recorded errors"
-              action: "Look at the kernel log of the node that serves it, and plan `hactl volume check v2`."
+              action: "Read the kernel log of the primary, and schedule `hactl volume check v2`."
 
   - name: an exercise that found a fault, and a problem that stays
     interval: 5s
@@ -279,15 +279,15 @@ tests:
           - exp_labels: {severity: warning, kind: reads, volume: v1}
             exp_annotations:
               summary: "The scheduled exercise (reads) of volume v1 found a fault"
-              action: "Run `hactl status` on the node that reports it: under Wrong it says which path or node. The volume is served."
+              action: "Run `hactl status` on the reporting node to see which path or node failed. The volume is still served."
       - {eval_time: 4m, alertname: HactlNodeProblems}
       - eval_time: 5m
         alertname: HactlNodeProblems
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "hactl lists problems of the whole cluster"
-              action: "Run `hactl status`: under Wrong it lists them, each with what to do (a fence agent that is not fit, a disk that is not used)."
+              summary: "hactl reports cluster-wide problems"
+              action: "Run `hactl status`. It lists each problem, such as a faulty fence agent or an unusable disk, and what to do."
 
   - name: snapshots that are made, and some that are not any more
     interval: 5s
@@ -302,7 +302,7 @@ tests:
           - exp_labels: {severity: warning, volume: v1}
             exp_annotations:
               summary: "The newest snapshot of volume v1 is older than two days"
-              action: "Run `journalctl -u hactl-snapshot@v1` on the nodes. If nobody needs the snapshot, remove it: it slows writes down."
+              action: "Run `journalctl -u hactl-snapshot@v1` on the nodes. Remove the snapshot if it is not needed, because it slows down writes."
 
   - name: a frozen file system, a long grace period, and a repair
     interval: 5s
@@ -321,7 +321,7 @@ tests:
           - exp_labels: {severity: critical, volume: v1, cause: frozen}
             exp_annotations:
               summary: "Clients cannot use volume v1; the cause is: frozen"
-              action: "Run `hactl status` on any node. It explains the cause under Wrong."
+              action: "Run `hactl status` on any node. It explains the cause."
       - eval_time: 60s
         alertname: HactlVolumeRepaired
         exp_alerts:

@@ -71,7 +71,7 @@ def _key_age() -> Iterator[Metric]:
         changed = KEY.stat().st_mtime
     except OSError:
         return
-    text = "When the cluster's key last changed on this node, Unix time"
+    text = "Time of the last change of the cluster key on this node, in Unix time"
     yield gauges("hactl_key_change_time_seconds", text, [], [([], changed)])
 
 
@@ -88,9 +88,9 @@ def processes(pids: Mapping[str, int], proc: Path = Path("/proc")) -> list[Metri
         start.append(([name], booted + int(fields[19]) / _TICKS_S))
         memory.append(([name], int(fields[21]) * _PAGE_BYTES))
     return [
-        counters("process_cpu_seconds_total", "User and system time", ["process"], cpu),
-        gauges("process_resident_memory_bytes", "Resident memory", ["process"], memory),
-        gauges("process_start_time_seconds", "When it began, Unix time", ["process"], start),
+        counters("process_cpu_seconds_total", "User and system CPU time in seconds", ["process"], cpu),
+        gauges("process_resident_memory_bytes", "Resident memory in bytes", ["process"], memory),
+        gauges("process_start_time_seconds", "Start time of the process, in Unix time", ["process"], start),
     ]
 
 

@@ -243,9 +243,9 @@ class Handlers:
 
     async def force_witness(self, request: ForceWitness) -> None:
         if not self.node.view.witness:
-            raise RequestRefused("no witness is configured")
+            raise RequestRefused("no quorum witness is configured")
         if self.node.view.quorum:
-            raise RequestRefused("this node has quorum already: there is nothing to force")
+            raise RequestRefused("this node already has quorum: there is nothing to force")
         self.node.nodewatch.witness({"t": "force-witness"})
 
     async def start_without(self, request: StartWithout) -> None:

@@ -54,51 +54,51 @@ def _cluster(status: ClusterStatus) -> Iterator[Metric]:
     def one(name: str, text: str, value: float) -> Metric:
         return gauges(name, text, [], [([], value)])
 
-    yield one("hactl_quorum", "This node reaches a majority of the nodes", status.quorum)
-    yield one("hactl_leader", "This node is the leader", status.leader == status.me)
-    yield one("hactl_problems", "Problems of the whole cluster in `hactl status`", len(status.problems))
+    yield one("hactl_quorum", "1 if this node has quorum", status.quorum)
+    yield one("hactl_leader", "1 if this node is the leader", status.leader == status.me)
+    yield one("hactl_problems", "Number of cluster-wide problems in `hactl status`", len(status.problems))
     if witness := status.witness:
         reachable = all(lun.reachable for lun in witness.luns)
-        yield one("hactl_witness_reachable", "This node can read every LUN of the witness", reachable)
-        yield one("hactl_witness_in_use", "Some reachable node uses the witness", bool(witness.used_by))
+        yield one("hactl_witness_reachable", "1 if this node can read every LUN of the quorum witness", reachable)
+        yield one("hactl_witness_in_use", "1 if a reachable node uses the quorum witness", bool(witness.used_by))
     if exercise := status.exercise:
         kinds = {"reads": exercise.reads, "swaps": exercise.swaps}
         results = {(kind, volume): each for kind, outcomes in kinds.items() for volume, each in outcomes.items()}
         labels = ("kind", "volume")
         failed = [(key, not each.good) for key, each in results.items()]
-        yield gauges("hactl_exercise_failed", "The last exercise on this node found a fault", labels, failed)
+        yield gauges("hactl_exercise_failed", "1 if the last exercise on this node found a fault", labels, failed)
         ended = [(key, each.unix_ms / 1000) for key, each in results.items()]
-        yield gauges("hactl_exercise_end_seconds", "When the last one ended, Unix time", labels, ended)
+        yield gauges("hactl_exercise_end_seconds", "End time of the last exercise, in Unix time", labels, ended)
 
 
 def _nodes(nodes: Sequence[MemberStatus]) -> Iterator[Metric]:
     def each(name: str, text: str, value: Callable[[MemberStatus], bool]) -> Metric:
         return gauges(name, text, ["node"], [([node.name], value(node)) for node in nodes])
 
-    yield each("hactl_node_alive", "The node is reachable", lambda node: node.state == "alive")
-    yield each("hactl_node_ready", "The node could take any volume now", lambda node: node.ready)
-    yield each("hactl_node_unfit", "Its state directory is not writable", lambda node: bool(node.unfit))
+    yield each("hactl_node_alive", "1 if the node is reachable", lambda node: node.state == "alive")
+    yield each("hactl_node_ready", "1 if the node could take any volume now", lambda node: node.ready)
+    yield each("hactl_node_unfit", "1 if the node's state directory is not writable", lambda node: bool(node.unfit))
 
 
 def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> Iterator[Metric]:
     def each(name: str, text: str, value: Callable[[VolumeStatus], float | None]) -> Metric:
         return _by_volume(name, text, {volume.name: volume for volume in volumes}, value)
 
-    yield each("hactl_volume_serving", "This node serves the volume", lambda v: v.is_served and v.server == me)
+    yield each("hactl_volume_serving", "1 if this node serves the volume", lambda v: v.is_served and v.server == me)
     down = [([volume.name], not volume.is_served and volume.wanted == "started") for volume in volumes]
     down += [([name], True) for name in missing]
-    yield gauges("hactl_volume_down", "No node serves it, and one should", ["volume"], down)
+    yield gauges("hactl_volume_down", "1 if the volume is started but no node serves it", ["volume"], down)
     faults = [([volume.name, volume.fault], 1) for volume in volumes if volume.fault]
-    yield gauges("hactl_volume_fault", "Why clients cannot use the volume on its primary", ["volume", "cause"], faults)
-    yield each("hactl_volume_backup_ready", "Another node could take it", lambda v: v.next is not None)
-    yield each("hactl_volume_epoch", "The epoch on the volume's label", lambda v: v.epoch)
+    yield gauges("hactl_volume_fault", "Reason why the volume is unusable", ["volume", "cause"], faults)
+    yield each("hactl_volume_backup_ready", "1 if a backup node is ready for the volume", lambda v: v.next is not None)
+    yield each("hactl_volume_epoch", "Epoch on the volume's label", lambda v: v.epoch)
     yield each("hactl_volume_snapshot_age_seconds", "Age of the volume's newest snapshot", lambda v: v.snapshot_age_s)
-    yield each("hactl_volume_problems", "Problems listed for the volume", lambda v: len(v.problems))
+    yield each("hactl_volume_problems", "Number of problems listed for the volume", lambda v: len(v.problems))
     copies = {volume.name: volume.copy for volume in volumes if volume.copy}
-    text = "What a leg of the mirror that catches up still lacks"
+    text = "Bytes left to copy to a mirror leg that is resynchronizing"
     yield _by_volume("hactl_volume_copy_left_bytes", text, copies, lambda copy: copy.left_bytes)
-    yield _by_volume("hactl_volume_copy_bytes_per_second", "How fast it catches up", copies, lambda c: c.bytes_per_s)
-    yield _by_volume("hactl_volume_copy_left_seconds", "How long that will take", copies, lambda copy: copy.left_s)
+    yield _by_volume("hactl_volume_copy_bytes_per_second", "Mirror copy rate", copies, lambda c: c.bytes_per_s)
+    yield _by_volume("hactl_volume_copy_left_seconds", "Mirror copy time left", copies, lambda copy: copy.left_s)
     yield from _clients({volume.name: volume.nfs for volume in volumes if volume.nfs})
 
 
@@ -114,11 +114,11 @@ def _clients(counts: Mapping[str, NfsStatus]) -> Iterator[Metric]:
     def each(name: str, text: str, value: Callable[[NfsStatus], int]) -> Metric:
         return _by_volume(name, text, counts, value)
 
-    yield each("hactl_volume_clients_known", "NFS clients; after a takeover, those that may reclaim", lambda n: n.known)
-    text = "NFS clients that are there; after a takeover, those of the known"
+    yield each("hactl_volume_clients_known", "NFS clients; after a failover, those that may reclaim", lambda n: n.known)
+    text = "Number of NFS clients present; after a failover, the known clients that have returned"
     yield each("hactl_volume_clients_back", text, lambda nfs: nfs.back)
-    yield each("hactl_volume_client_states", "Files that NFS clients have open, and locks", lambda nfs: nfs.states)
-    text = "How long new opens wait for clients at most"
+    yield each("hactl_volume_client_states", "Number of opens and locks that NFS clients hold", lambda nfs: nfs.states)
+    text = "Longest remaining time of the NFS grace period"
     yield each("hactl_volume_grace_left_seconds", text, lambda nfs: nfs.grace_left_s)
 
 
@@ -138,15 +138,15 @@ def _disks(disks: Mapping[str, VolumeCondition], me: str) -> Iterator[Metric]:
     mirrors = {volume: usage.mirror for volume, usage in usages.items() if any(usage.mirror)}
     paths = {volume: disk.paths for volume, disk in disks.items()}
     repairs = [([me, volume, cause], count) for volume, disk in disks.items() for cause, count in disk.repairs.items()]
-    text = "Repairs of the volume's service on this node"
+    text = "Number of repairs of the volume's service on this node"
     yield counters("hactl_volume_repairs_total", text, ["node", "volume", "cause"], repairs)
-    yield counted("hactl_volume_paths", "Paths of this node to the volume's disks", paths)
-    yield counted("hactl_volume_mirror_disks", "Disks of a served mirror; lost: not up to date", mirrors)
+    yield counted("hactl_volume_paths", "Number of paths from this node to the volume's disks", paths)
+    yield counted("hactl_volume_mirror_disks", "Number of disks of a served mirror; lost means not up to date", mirrors)
     yield _by_volume("hactl_volume_size_bytes", "Size of the served file system", usages, lambda u: u.size_bytes)
-    yield _by_volume("hactl_volume_free_bytes", "What clients can still write there", usages, lambda u: u.free_bytes)
-    text = "How many files they can still make there"
+    yield _by_volume("hactl_volume_free_bytes", "Free space available to clients", usages, lambda u: u.free_bytes)
+    text = "Number of files that clients can still create"
     yield _by_volume("hactl_volume_files_free", text, usages, lambda usage: usage.files_free)
-    text = "Errors that ext4 has counted since it was last checked"
+    text = "Number of errors that ext4 has recorded since its last check"
     yield _by_volume("hactl_volume_file_system_errors", text, usages, lambda usage: usage.errors)
 
 
@@ -154,11 +154,11 @@ class TakeoverCounts:
     """Every takeover that this hactld learns of when it ends, on whichever node."""
 
     def __init__(self) -> None:
-        text = "Takeovers that ended while this hactld ran"
+        text = "Number of failovers and planned moves that ended since hactld started"
         self._ended = Counter("hactl_takeovers_total", text, OUTCOME, registry=None)
         self._steps = Histogram(
             "hactl_takeover_step_seconds",
-            "How long each step of the takeovers took",
+            "Duration of each step of failovers and planned moves",
             ["volume", "step"],
             buckets=BUCKETS_S,
             registry=None,

@@ -113,8 +113,8 @@ class Router:
         """`volume` is the status of the requested volume, or None if no node reports it."""
         server = volume.server if volume else None
         if volume is None or server is None or volume.nfs is None:
-            why = f"{server} is about to serve it, or has an older release" if server else "no node serves it now"
-            raise RequestRefused(f"volume {request.volume}: its clients are not known: {why}")
+            why = f"{server} is about to serve it, or runs an older release" if server else "no node serves it now"
+            raise RequestRefused(f"volume {request.volume}: cannot list its clients: {why}")
         message = ClientsRequest(ident=_new_ident(), volume=request.volume)
         if isinstance(request, EvictClient):
             message = replace(message, evict=request.client, silent_s=request.silent_s)
@@ -176,7 +176,7 @@ class Router:
     def _lead(self, message: LeaderRequest) -> object:
         self._require_leadership()
         if message.verb not in FOR_LEADER:
-            raise RequestRefused(f"the leader has no command {message.verb!r}: do all nodes run the same version?")
+            raise RequestRefused(f"the leader has no command {message.verb!r}; the versions may differ")
         request = FOR_LEADER[message.verb].from_args(message.args)
         if isinstance(request, Explain):
             return self._explain_here(request)
@@ -186,7 +186,7 @@ class Router:
 
     def _require_leadership(self) -> None:
         if not self.node.leads:
-            raise RequestRefused(f"{self.node.config.me} does not lead the cluster any more; try again")
+            raise RequestRefused(f"{self.node.config.me} is no longer the leader; try again")
 
     def _explain_here(self, request: Explain) -> Explanation:
         node, facts = self.node, self.node.facts()

@@ -107,7 +107,7 @@ class Api:
 
     async def _answers(self, line: bytes, client: socket.socket) -> AsyncIterator[object]:
         if self._busy > CONNECTIONS_MAX:
-            raise HaError(f"hactld answers {CONNECTIONS_MAX} other clients (`hactl watch`?): end some of them")
+            raise HaError(f"hactld has {CONNECTIONS_MAX} other clients, such as `hactl watch`: end some")
         envelope = ApiRequest.parse(line)
         kind = self._kinds.get(envelope.verb)
         if kind is None:

@@ -45,11 +45,11 @@ async def switch(agent: Agent, wanted: str, directory: Path = DIRECTORY) -> str:
     """
     expected = STATUS[wanted]
     if (await _run(agent, "status", directory)).status == expected:
-        return f"{wanted} already, reports {agent.agent}"
+        return f"already {wanted}, according to {agent.agent}"
     switched = await _run(agent, wanted, directory)
     after = await _run(agent, "status", directory)
     if after.status == expected:
-        return f"{wanted}, read back by {agent.agent}"
+        return f"{wanted}, confirmed by {agent.agent}"
     error = switched.error if switched.status else after.error
     found = "no answer in time" if after.status is None else "unknown"
     found = next((name for name, status in STATUS.items() if status == after.status), found)
@@ -115,9 +115,9 @@ def _secret(agent: Agent) -> dict[str, str]:
             mode = os.fstat(file.fileno()).st_mode
             line = file.readline(4096).rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
-        raise PowerUnknown(f"secret_file {agent.secret_file}: {error}; write the secret into it, mode 0600") from error
+        raise PowerUnknown(f"secret_file {agent.secret_file}: {error}; store the secret there, mode 0600") from error
     if stat.S_IMODE(mode) & 0o077:
-        wrong = f"others may read it (mode {stat.S_IMODE(mode):04o}); run `chmod 600` on it"
+        wrong = f"other users can read it (mode {stat.S_IMODE(mode):04o}); run `chmod 600` on it"
         raise PowerUnknown(f"secret_file {agent.secret_file}: {wrong}")
     if not line or not line.isprintable():
         raise PowerUnknown(f"secret_file {agent.secret_file}: its first line is empty or not printable")

@@ -74,7 +74,7 @@ class Changes:
                     if accepted is not None and accepted["digest"] == digest:
                         self._send_details(sender, change_from(accepted["change"]), digest, chosen=False)
         except _CANNOT as wrong:
-            self._report(f"a change from {sender} cannot be made here: {wrong}")
+            self._report(f"a change from {sender} cannot be applied on this node: {wrong}")
 
     def _take_proposal(self, sender: str, proposal: ChangeProposal, view: View) -> None:
         accepted = view.config.accepted
@@ -158,7 +158,7 @@ class Changes:
         if change is not None:
             self.watch.reconfigure(change.to_plain())
         else:
-            self._report("hactl.toml is newer than what node watch runs with: restart hactl-nodewatch")
+            self._report("hactl.toml is newer than the running configuration: restart hactl-nodewatch")
 
     def _help_nodes_behind(self, view: View) -> None:
         for name, node in view.nodes.items():
@@ -228,7 +228,7 @@ class Changes:
     def request(self, request: ConfigRequest, view: View, facts: ClusterFacts) -> ConfigChangeBegun:
         """Begin a change; this node leads. Raises RequestRefused."""
         if view.config.blocked or view.config.must_take is not None:
-            why = view.config.blocked or "a change that an earlier leader began comes first"
+            why = view.config.blocked or "a change started by an earlier leader must finish first"
             raise RequestRefused(f"the configuration cannot be changed now: {why}")
         if late := behind(view):
             raise RequestRefused(f"{', '.join(late)} does not have the last change yet; see `hactl node list`")
@@ -254,12 +254,12 @@ class Changes:
         if after.non_voters and not cluster.non_voters:
             older = [name for name, node in facts.nodes.items() if node.report is None or not node.report.deltas]
             if older:
-                what = f"the new node would not vote, and {', '.join(older)} may have a release that knows no such node"
+                what = f"the new node would not vote, and {', '.join(older)} may run a release without that feature"
                 raise RequestRefused(f"{what}; see `hactl upgrade --check`")
         if request.force:
             return change
         if change.add is not None and change.add.number in {known.remove for known in self.files.changes.values()}:
-            what = f"number {change.add.number} was another node's"
+            what = f"number {change.add.number} belonged to another node"
             raise RequestRefused(f"{what}: use a new one, or --force if this is the same host again")
         alive, needed = len(_alive(view) - cluster.non_voters), majority(after.votes)
         if alive < needed:
@@ -270,16 +270,16 @@ class Changes:
     def _removal(self, name: str, view: View, facts: ClusterFacts, force: bool) -> Change:
         node = view.nodes.get(name)
         if node is None:
-            raise RequestRefused(f"no node {name!r}; there are {', '.join(sorted(view.nodes))}")
+            raise RequestRefused(f"no node {name!r}; the nodes are {', '.join(sorted(view.nodes))}")
         if name == view.me:
-            raise RequestRefused(
-                f"{name} leads the cluster: run `systemctl stop hactl-nodewatch` there, then remove it"
-            )
+            raise RequestRefused(f"{name} is the leader: run `systemctl stop hactl-nodewatch` there, then remove it")
         member = facts.nodes.get(name)
         reports = member.report.volumes if member is not None and member.report is not None else {}
         held = [volume for volume, report in reports.items() if report.holding]
         if node.state == "alive" and held:
-            raise RequestRefused(f"{name} has {', '.join(held)}: move them first, with `hactl volume move VOLUME NODE`")
+            raise RequestRefused(
+                f"{name} holds {', '.join(held)}: move them first with `hactl volume move VOLUME NODE`"
+            )
         if node.state != "alive" and not (node.confirmed and node.safe_in_ms == 0):
             raise RequestRefused(f"{name} is unreachable, and may still serve for a moment; try again")
         cluster = self.files.cluster
@@ -288,9 +288,9 @@ class Changes:
         left = len(_alive(view) - cluster.non_voters - {name})
         count, votes = len(view.nodes) - len(cluster.non_voters) - 1, cluster.votes - 1
         if left < majority(votes):
-            raise RequestRefused(f"of the other {count} nodes only {left} are reachable: the cluster would stop")
+            raise RequestRefused(f"only {left} of the other {count} nodes are reachable: the cluster would stop")
         if votes <= 2 and not force:
-            raise RequestRefused(f"{count} nodes survive no failure; add a node first, or use --force")
+            raise RequestRefused(f"{count} nodes cannot survive a failure; add a node first, or use --force")
         return self._next_change(remove=self.files.config.numbers[name])
 
     def _new_key(self, view: View) -> Change:
@@ -303,7 +303,7 @@ class Changes:
                 f"{names} only votes, and cannot store a new key: remove it, and add it again afterwards"
             )
         if len(self.files.cluster.keys) > 1:
-            raise RequestRefused("the key is being changed already")
+            raise RequestRefused("the cluster key is already being changed")
         present, key = self.files.counting_keys()[0], secrets.token_bytes(KEY_BYTES)
         self.files.add_key(key)
         return self._next_change(keys=(key_id(present), key_id(key)))
@@ -313,7 +313,7 @@ def addition(cluster: ClusterConfig, request: AddNode) -> Change:
     """Returns the change that adds a node. Raises RequestRefused."""
     first, *further = [address.strip() for address in ",".join(request.addresses).split(",")]
     if request.number < 1:
-        raise RequestRefused("a node needs a number from 1 to 4095 that no node ever had")
+        raise RequestRefused("a node needs a number from 1 to 4095 that has never been used")
     new = NodeConfig(
         name=request.node,
         number=request.number,
@@ -379,12 +379,12 @@ def problems(view: View, cluster: ClusterConfig) -> list[str]:
         away = [name for name, version in state.versions.items() if version != state.version]
         lines.append(f"the cluster key is being changed: waiting for {', '.join(away) or 'the next step'}")
     lines += [
-        f"{name} has version {state.versions[name]} of the configuration, not {state.version}: if this stays, "
-        "copy hactl.toml and cluster.key to it, and restart hactl-nodewatch there"
+        f"{name} has version {state.versions[name]} of the configuration, not {state.version}: if this persists, copy "
+        "hactl.toml and cluster.key to it, and restart hactl-nodewatch there"
         for name in state.behind
     ]
     return lines + [
-        f"node {name} has another hactl.toml: make the files equal, and restart hactl-nodewatch there"
+        f"node {name} has a different hactl.toml: make the files identical, and restart hactl-nodewatch there"
         for name in view.config_mismatch
         if not 0 < state.versions[name] < state.version
     ]

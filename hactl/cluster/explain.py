@@ -24,7 +24,7 @@ def explain(
     """Raises RequestRefused for an unknown node."""
     lost = set(request.lost) - {""}
     if unknown := lost - view.nodes.keys():
-        raise RequestRefused(f"no node {min(unknown)!r}; there are {', '.join(sorted(view.nodes))}")
+        raise RequestRefused(f"no node {min(unknown)!r}; the nodes are {', '.join(sorted(view.nodes))}")
     uncounted = lost | cluster.non_voters
     left = sum(node.state == "alive" for name, node in view.nodes.items() if name not in uncounted)
     left += bool(cluster.witness)

@@ -85,7 +85,7 @@ def _join(text: str) -> object:
         inflate = zlib.decompressobj()
         plain = inflate.decompress(base64.b64decode(text, validate=True), BODY_BYTES_MAX)
         if not inflate.eof:
-            raise MessageError("a message that is cut off or too long")
+            raise MessageError("a message that is truncated or too long")
         return json.loads(plain)
     except (ValueError, zlib.error, RecursionError) as wrong:
         raise MessageError(f"a message in fragments that cannot be decoded: {wrong}") from wrong

@@ -50,7 +50,7 @@ class Leader:
             self.revoke(name)
         for name in plan.restores:
             if name not in known.restores:  # until node watch did it, every decision asks for it
-                _log.info("leader: node=%s is back and released what others took; its right to serve is restored", name)
+                _log.info("leader: node=%s is back and has released its volumes; it may serve again", name)
             self.restore(name)
         self.fencer.switch_off(plan.power)
         assign = plan.message(self.fencer.status(facts))
@@ -68,9 +68,9 @@ class Leader:
     def request(self, request: PlacementRequest, facts: ClusterFacts) -> PlacementReply:
         """Carry out an administrator's command. Raises RequestRefused, and has changed nothing then."""
         if self.plan is None:
-            raise RequestRefused("this node has just become the leader and has no overview yet; try again")
+            raise RequestRefused("this node has just become the leader and is still collecting reports; try again")
         if isinstance(request, FenceNode) and request.node == facts.me:
-            what = f"{facts.me} leads the cluster and cannot fence itself"
+            what = f"{facts.me} is the leader and cannot fence itself"
             raise RequestRefused(f"{what}: run `systemctl stop hactl-nodewatch` there, or cut its power")
         self.decide(facts)  # they may be newer than the last decision
         plan, volume = apply(self.plan, request, facts), ""
@@ -92,7 +92,7 @@ def apply(plan: PlacementPlan, request: PlacementRequest, facts: ClusterFacts) -
     if isinstance(request, FenceNode | UnfenceNode):
         node = request.node
         if node not in facts.nodes:
-            raise RequestRefused(f"no node {node!r} in the configuration; there are {', '.join(sorted(facts.nodes))}")
+            raise RequestRefused(f"no node {node!r} in the configuration; it has {', '.join(sorted(facts.nodes))}")
         kept_out = plan.kept_out | {node} if isinstance(request, FenceNode) else plan.kept_out - {node}
         return replace(plan, kept_out=kept_out)
     volume = request.volume
@@ -113,7 +113,7 @@ def _move(plan: PlacementPlan, volume: str, target: str, cause: str, facts: Clus
     others = [name for name in placement.candidates(plan, volume, facts) if name != current.node]
     target = target or (others[0] if others else "")
     if target == current.node:
-        raise RequestRefused(f"volume {volume} is on {target} already")
+        raise RequestRefused(f"volume {volume} is already on {target}")
     if target not in others:
         raise RequestRefused(f"{target or 'no other node'} is not ready to take {volume}; see `hactl status`")
     plan = replace(plan, prefer={**plan.prefer, volume: target})

@@ -107,7 +107,7 @@ def judge(order: Sequence[Level], proof: Proof, *, reserves: bool, refused: bool
             case Level.RESERVATION:
                 if reserves and not refused:
                     return FencingVerdict(level=level, power=power)
-                failures.append("the fence on its disk failed" if reserves else "its storage holds no reservations")
+                failures.append("disk fencing failed" if reserves else "its storage enforces no reservations")
             case Level.POWER:
                 if not proof.tries:
                     return FencingVerdict(level=None, power=True, why="its power is being switched off")
@@ -116,7 +116,7 @@ def judge(order: Sequence[Level], proof: Proof, *, reserves: bool, refused: bool
             case Level.WATCHDOG if proof.reset_in_ms is not None:
                 return FencingVerdict(level=None, power=power, why="its watchdog may not have reset it yet")
             case Level.WATCHDOG:
-                failures.append("its watchdog proves nothing")
+                failures.append("its watchdog does not guarantee a reset")
             case _ as unreachable:
                 assert_never(unreachable)
     if reserves:

@@ -135,8 +135,8 @@ def _explain(claims: Mapping[str, list[tuple[str, str, bool]]]) -> str:
         for uuid, where in sorted(claims.items())
     )
     return (
-        f"{len(claims)} volumes have this name ({volumes}), so no node takes it over. Find out which is the right one, "
-        "and take the LUNs of the other away from all nodes (unmap them on the storage)"
+        f"{len(claims)} volumes have this name ({volumes}), so no node takes it over. Find the right one, and unmap "
+        "the LUNs of the other from all nodes"
     )
 
 
@@ -146,7 +146,7 @@ def _by_present_name(volumes: Mapping[str, VolumeReport], renamed: Mapping[str, 
     for name, each in volumes.items():
         present = renamed.get(each.uuid, name)
         if present != name and not each.holding:
-            each = replace(each, ready=False, why=f"it knows the volume as {name}, and has not read its new name yet")
+            each = replace(each, ready=False, why=f"it knows the volume as {name} and has not read the new name yet")
         if present not in found or each.holding:
             found[present] = each
     return found
@@ -292,7 +292,7 @@ def node_reasons(node: MemberFacts) -> list[str]:
         return [UNREACHABLE]
     reasons = []
     if node.revoked:
-        reasons.append("revoked: a majority does not renew its lease until it has released its volumes")
+        reasons.append("revoked: its node lease is not renewed until it has released its volumes")
     if node.daemon != "ok":
         reasons.append(f"its hactld is {node.daemon}; see `journalctl -u hactld` there")
     if node.report is None:

@@ -89,9 +89,9 @@ class Fencer:
             self._agent(name)
             self._requested.add(name)
         elif level == Level.WATCHDOG and self.reset_after_ms is None:
-            raise RequestRefused('"watchdog" is none of [fencing] levels, so no node must reset itself')
+            raise RequestRefused('"watchdog" is not in [fencing] levels, so nodes do not reset themselves')
         elif level not in ("", *Level):
-            raise RequestRefused(f"there is no level {level!r}; there are {', '.join(Level)}")
+            raise RequestRefused(f"there is no level {level!r}; the levels are {', '.join(Level)}")
 
     def unfence(self, name: str, *, power_on: bool = False) -> None:
         """The node need not be off any longer; with `power_on`, its agent switches it on. Raises RequestRefused."""
@@ -104,7 +104,7 @@ class Fencer:
         try:
             result = await _fence_agent.switch(agent, "on")
         except Exception as failed:
-            result = f"not known to be on: {failed}"
+            result = f"power-on was not confirmed: {failed}"
         _log.info("fencing: node=%s %s", agent.node, result)
 
     def _agent(self, name: str) -> Agent:
@@ -121,7 +121,7 @@ class Fencer:
                 continue
             again = lost.power is Power.FAILED and self.now_ms() - lost.ended_ms >= RETRY_MS
             if lost.power is Power.UNTRIED or again:
-                _log.info("fencing: node=%s level=power agent=%s begun", name, agent.agent)
+                _log.info("fencing: node=%s level=power agent=%s started", name, agent.agent)
                 lost.power, lost.generation_off = Power.RUNNING, lost.generation
                 lost.task = asyncio.get_running_loop().create_task(self._switch_off(lost, agent))
 
@@ -141,7 +141,7 @@ class Fencer:
     async def check_agents(self) -> None:
         """Before they are needed."""
         for agent in (*self.config.agents, *self.config.clients):
-            with self.background.attempt(f"the check of the fence agent of {agent.node}"):
+            with self.background.attempt(f"checking the fence agent of {agent.node}"):
                 await _fence_agent.check(agent)
 
     def proof(self, name: str, *, alive: bool) -> Proof:
@@ -153,7 +153,7 @@ class Fencer:
         if power is Power.OFF and alive:
             wrong_host = now_ms - lost.ended_ms >= GONE_MS
             power, tries = (Power.FAILED, tries + 1) if wrong_host else (Power.RUNNING, tries)
-            text = "its agent reports off, but it is still heard: does the agent switch another host?"
+            text = "its agent reports off, but it still sends heartbeats; the agent may control another host"
         after_ms = self.reset_after_ms
         reset_in_ms = None if after_ms is None else max(0, lost.lease_over_ms + after_ms - now_ms)
         return Proof(power=power, tries=tries, text=text, reset_in_ms=reset_in_ms)

@@ -83,11 +83,9 @@ class Messenger:
                     self.send(node, request)
                     await asyncio.wait({waiting}, timeout=RESEND_S)
                     if not waiting.done() and self._lost(node):
-                        raise NoAnswer(f"{node} became unreachable before it answered; whether it acted is unknown")
+                        raise NoAnswer(f"{node} became unreachable before it answered; the outcome is unknown")
         except TimeoutError:
-            raise NoAnswer(
-                f"hactld of {node} did not answer within {timeout_s:g} s; whether it acted is unknown"
-            ) from None
+            raise NoAnswer(f"hactld of {node} did not answer within {timeout_s:g} s; the outcome is unknown") from None
         finally:
             del self._waiting[request.ident]
         reply = waiting.result()

@@ -69,7 +69,7 @@ class WitnessLun:
         if device is None:
             raise OSError("this node does not see it")
         if self.busy:
-            raise TimeoutError("its last command is not answered yet")
+            raise TimeoutError("its last command has not completed yet")
         self.busy = True
         future = asyncio.get_running_loop().run_in_executor(self.thread, self._run, device, work)
         return await asyncio.wait_for(asyncio.shield(future), ANSWER_S)
@@ -204,10 +204,10 @@ class Witness:
         read_at = 0.0
         while True:
             if self._watched:
-                with self.background.attempt("the check of the witness"):
+                with self.background.attempt("checking the quorum witness"):
                     await self._check(self._watched)
             if time.monotonic() >= read_at:
-                with self.background.attempt("reading the witness"):
+                with self.background.attempt("reading the quorum witness"):
                     await self._read()
                 read_at = time.monotonic() + READ_S
             self._wake.clear()
@@ -255,9 +255,9 @@ class Witness:
     def problems(self, view: WitnessView) -> list[str]:
         problems = self._unreadable()
         if view.get("waits_for"):
-            problems.append(f"this node has not claimed the witness: {view['waits_for']}")
+            problems.append(f"this node has not claimed the quorum witness: {view['waits_for']}")
         if view.get("state") == "lost":
-            what = "this node lost the witness to another one, and serves nothing until it reaches a majority of nodes"
+            what = "this node lost the quorum witness to another node, and serves nothing until it reaches a majority"
             problems.append(f"{what}; if the others are off permanently, run `hactl witness force`")
         return problems
 

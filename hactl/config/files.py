@@ -125,10 +125,10 @@ def changed(text: str, change: Change) -> tuple[str, ClusterConfig]:
         found = parse_config(edited)
     except (ConfigError, ChangeRefused, TOMLKitError) as wrong:
         raise ConfigFileError(
-            f"the change to version {change.version} does not fit hactl.toml here: {wrong}"
+            f"the change to version {change.version} does not apply to this node's hactl.toml: {wrong}"
         ) from wrong
     if found != wanted:
-        raise ConfigFileError(f"the change to version {change.version} would have another result in hactl.toml here")
+        raise ConfigFileError(f"the change to version {change.version} would give a different hactl.toml on this node")
     return edited, found
 
 

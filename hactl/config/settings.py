@@ -60,7 +60,7 @@ def read_cluster(path: Path) -> ClusterConfig:
         return parse_config(path.read_text())
     except OSError as missing:
         raise ConfigFileError(
-            f"{path}: {missing.strerror}. Make it with `hactl init` on one node and copy it to the others"
+            f"{path}: {missing.strerror}. Create it with `hactl init` on one node and copy it to the others"
         ) from missing
     except (UnicodeDecodeError, ConfigError) as wrong:
         raise ConfigFileError(f"{path}: {wrong}") from wrong

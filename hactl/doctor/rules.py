@@ -85,36 +85,36 @@ Blockers = dict[str, tuple[str, ...]]
 """The processes and mounts that keep each volume of one node busy (`_blockers.py`)."""
 _TO_DO: Mapping[Weight, Mapping[str, str]] = {
     Weight.ERROR: {
-        "answers": "look there with `systemctl status hactl-nodewatch hactld`, then with `hactl doctor --local`",
-        "module": "install the kernel's full set of modules (on Debian linux-image-amd64, not -cloud-), or unblock it "
-        "in /etc/modprobe.d",
-        "program": "install the package that has {what}",
-        "state-directory": "free space there, or repair its file system; until then this node can take no volume",
-        "multipath-queue": "set `no_path_retry fail` in multipath.conf, then `multipathd reconfigure`",
-        "twins": "give each host its own (/etc/iscsi/initiatorname.iscsi, /etc/nvme/hostid and hostnqn), and connect "
-        "to the targets anew",
-        "heartbeats": "open hactl's UDP port (`port` in hactl.toml) between all nodes, both ways; is hactl-nodewatch "
-        "up?",
-        "address": "connect the host to that network, or leave it out of the volume's nodes",
+        "answers": "run `systemctl status hactl-nodewatch hactld` and `hactl doctor --local` on that node",
+        "module": "install the full set of kernel modules (on Debian linux-image-amd64, not -cloud-), or unblock the "
+        "module in /etc/modprobe.d",
+        "program": "install the package that provides {what}",
+        "state-directory": "free up space there, or repair the file system; until then this node cannot take a volume",
+        "multipath-queue": "set `no_path_retry fail` in multipath.conf, then run `multipathd reconfigure`",
+        "twins": "give each host a unique name (/etc/iscsi/initiatorname.iscsi, /etc/nvme/hostid and hostnqn), and "
+        "reconnect to the targets",
+        "heartbeats": "open hactl's UDP port (`port` in hactl.toml) in both directions between all nodes, and check "
+        "that hactl-nodewatch is running",
+        "address": "connect the host to that network, or remove it from the volume's list of nodes",
     },
     Weight.WARNING: {
-        "state-directory": "free space there",
-        "clock": "find out why the kernel distrusts the TSC (`journalctl -k | grep -i clocksource`); on a virtual "
-        "machine choose kvm-clock or the hypervisor's own",
-        "gate": "allow bpf(2): is the kernel locked down (`cat /sys/kernel/security/lockdown`), or older than 5.7? "
-        "Nothing is less safe without",
-        "nfs-server": "unless you need it for something else: `systemctl disable --now nfs-server`",
+        "state-directory": "free up space there",
+        "clock": "find out why the kernel does not use the TSC (`journalctl -k | grep -i clocksource`); on a virtual "
+        "machine, use kvm-clock or the hypervisor's clock source",
+        "gate": "allow bpf(2): check whether the kernel is locked down (`cat /sys/kernel/security/lockdown`) or "
+        "older than 5.7. Safety is not affected",
+        "nfs-server": "run `systemctl disable --now nfs-server`, unless you need these exports",
         "iscsi-timeouts": "shorten noop_out_interval, noop_out_timeout and replacement_timeout: docs/manual/storage.md",
         "nvme-policy": "choose round-robin or queue-depth: docs/manual/storage.md",
-        "versions": "finish the upgrade, one node after the other",
-        "disk-not-seen": "check zoning, masking (ACLs) and sessions, then rescan: no volume on it can move here",
-        "disk-size": "it was resized: rescan it on each node (`echo 1 > /sys/block/DISK/device/rescan`)",
+        "versions": "finish the upgrade, one node at a time",
+        "disk-not-seen": "check zoning, masking (ACLs) and sessions, then rescan; its volume cannot move here",
+        "disk-size": "rescan the resized disk on each node (`echo 1 > /sys/block/DISK/device/rescan`)",
         "volume-busy": "stop or unmount these, or let a service follow the volume: `systemctl add-wants "
         "hactl-volume@{what}.target UNIT`",
     },
     Weight.NOTE: {
-        "disk-in-use": "nothing, if that is meant; `hactl volume add` refuses it",
-        "volume-busy": "upgrade hactl on that node, or look there with `fuser -vm /srv/VOLUME`",
+        "disk-in-use": "nothing, if this is intended; `hactl volume add` refuses the disk",
+        "volume-busy": "upgrade hactl on that node, or run `fuser -vm /srv/VOLUME` there",
     },
 }
 
@@ -132,7 +132,7 @@ def findings(
 ) -> list[HostFinding]:
     """The worst first. `silent`: nodes without facts, and why. `volumes`: as `hactl status` has them. `blockers` has
     each primary's answer, or the reason why it gave none."""
-    found = [_finding(Weight.ERROR, "answers", [name], f"it gave no facts: {why}") for name, why in silent.items()]
+    found = [_finding(Weight.ERROR, "answers", [name], f"its check failed: {why}") for name, why in silent.items()]
     for name, host in hosts.items():
         found += _host(name, host)
     found += _versions(hosts)
@@ -152,26 +152,24 @@ def _host(name: str, host: HostFacts) -> Iterator[HostFinding]:
     for program in host.missing_programs:
         yield error("program", [name], f"{program} is not installed", program)
     if host.state_problem:
-        yield error("state-directory", [name], f"/var/lib/hactl takes no writes: {host.state_problem}")
+        yield error("state-directory", [name], f"/var/lib/hactl is not writable: {host.state_problem}")
     elif host.state_mb < STATE_MB_LOW:
         yield warning("state-directory", [name], f"/var/lib/hactl has only {host.state_mb} MB left")
     if host.gate_refusal:
-        says = (
-            f"its kernel ends a lease by whole seconds only ({host.gate_refusal}): all takeovers take a second longer"
-        )
+        says = f"its kernel refuses the BPF filter ({host.gate_refusal}), so every failover takes a second longer"
         yield warning("gate", [name], says)
     if host.clock in SLOW_CLOCKS:
-        yield warning("clock", [name], f"its clock source is {host.clock}: reading the time is slow, and may jump")
+        yield warning("clock", [name], f"its clock source is {host.clock}, which is slow to read and may jump")
     if host.nfs_threads:
-        yield warning("nfs-server", [name], "the host exports directories by NFS itself, beside hactl's volumes")
+        yield warning("nfs-server", [name], "the host has NFS exports of its own besides hactl's volumes")
     if host.iscsi_stall_s is not None and host.iscsi_stall_s > STALL_S_MAX:
-        says = f"when an iSCSI path is lost, clients may stand still for {host.iscsi_stall_s} s"
+        says = f"when an iSCSI path is lost, client I/O may pause for {host.iscsi_stall_s} s"
         yield warning("iscsi-timeouts", [name], says)
     for device in host.queueing:
-        says = f"{device} queues I/O for ever when its last path is lost: it can then not be unmounted"
+        says = f"{device} queues I/O indefinitely when its last path is lost, which prevents unmounting"
         yield error("multipath-queue", [name], says)
     if "numa" in host.nvme_policies:
-        says = "an NVMe disk with several paths uses the policy numa: with one path silent the volume moves"
+        says = "a multipath NVMe disk uses the I/O policy numa, so one unresponsive path causes a failover"
         yield warning("nvme-policy", [name], says)
 
 
@@ -209,14 +207,14 @@ def _twins(hosts: Hosts) -> Iterator[HostFinding]:
     )
     for what, names in groups.items():
         if len(names) > 1:
-            says = f"they have the same {what}: a disk cannot fence one without the other"
+            says = f"they have the same {what}, so a disk cannot fence one without the other"
             yield _finding(Weight.ERROR, "twins", names, says)
 
 
 def _links(hosts: Hosts) -> Iterator[HostFinding]:
     for name, host in hosts.items():
         for other, address in host.silent_links:
-            says = f"{name} hears no heartbeat of {other} from {address}, although that address answers a ping"
+            says = f"{name} receives no heartbeats from {other} at {address}, although that address answers a ping"
             yield _finding(Weight.ERROR, "heartbeats", [name, other], says)
 
 
@@ -230,7 +228,7 @@ def _addresses(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[HostFi
             and not any(address in ipaddress.ip_interface(each).network for each in host.networks)
         ]
         if lacking:
-            says = f"no interface is in the network of volume {volume.name}'s address {volume.address}"
+            says = f"no interface is in the network of {volume.address}, the floating IP of volume {volume.name}"
             yield _finding(Weight.ERROR, "address", lacking, says)
 
 
@@ -238,14 +236,14 @@ def _disks(hosts: Hosts) -> Iterator[HostFinding]:
     """Disks that at least two nodes see are meant to be shared."""
     for wwid, seen in shared_disks(hosts).items():
         if lacking := [name for name in hosts if name not in seen]:
-            says = f"{wwid} ({contents(seen) or 'empty'}) is seen by {', '.join(seen)}, and not here"
+            says = f"{wwid} ({contents(seen) or 'empty'}) is seen by {', '.join(seen)}, but not by this node"
             yield _finding(Weight.WARNING, "disk-not-seen", lacking, says)
         if len(sizes := {disk.size_bytes for disk in seen.values()}) > 1:
-            says = f"{wwid} has different sizes on them: {', '.join(str(size) for size in sorted(sizes))} bytes"
+            says = f"{wwid} has different sizes on these nodes: {', '.join(str(size) for size in sorted(sizes))} bytes"
             yield _finding(Weight.WARNING, "disk-size", seen, says)
         found = contents(seen)
         if found and not found.startswith("volume "):
-            says = f"{wwid} carries data that are not hactl's: {found}"
+            says = f"{wwid} contains data that is not a hactl volume: {found}"
             yield _finding(Weight.NOTE, "disk-in-use", seen, says)
 
 

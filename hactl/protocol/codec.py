@@ -19,7 +19,7 @@ from hactl.errors import HaError
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
-SAME_VERSION = "are hactl and hactld of the same version?"
+SAME_VERSION = "check that hactl and hactld have the same version"
 _hints: Callable[[type], Mapping[str, Any]] = cache(get_type_hints)
 
 

@@ -80,7 +80,7 @@ def read_here(path: str, from_mb: int, count_mb: int, slow_ms: int) -> PathRead:
                 time.sleep(PAUSE_S)
     except OSError as error:
         return PathRead(trouble=f"{path}: {error.strerror} at {at} MiB", read_mb=done, next_mb=at)
-    trouble = f"{path}: a MiB took {slowest_ms:.0f} ms, more than {slow_ms}" if slowest_ms > slow_ms else ""
+    trouble = f"{path}: reading 1 MiB took {slowest_ms:.0f} ms, more than {slow_ms}" if slowest_ms > slow_ms else ""
     return PathRead(trouble=trouble, read_mb=done, slowest_ms=round(slowest_ms), next_mb=at)
 
 

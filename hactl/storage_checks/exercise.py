@@ -96,7 +96,7 @@ def next_swap(
             return "", f"{name} is not ready: {reasons[0]}"
     for name, stable in served.items():
         if not stable and facts.latest(name).wanted == "started":
-            return "", f"{name} has no stable server"
+            return "", f"{name} has no stable primary"
     return left[0], ""
 
 

@@ -59,12 +59,12 @@ class Exerciser:
             self._zone = UTC if self.config.zone == "UTC" else ZoneInfo(self.config.zone)
         except (ZoneInfoNotFoundError, ValueError) as unknown:
             raise HaError(
-                f"[exercise] zone {self.config.zone!r} is not known on this host; is the package tzdata installed?"
+                f"[exercise] zone {self.config.zone!r} is not known on this host; check that tzdata is installed"
             ) from unknown
 
     async def run(self) -> None:
         """For ever."""
-        reads, swaps = "the exercise of reads", "the exercise of role swaps"
+        reads, swaps = "the scheduled read test", "the scheduled role swap"
         with self.background.attempt(reads):
             await self.load()
         await asyncio.gather(
@@ -84,7 +84,7 @@ class Exerciser:
     def _keep(self, record: ExerciseRecord) -> None:
         self.record = record
         text = json.dumps(asdict(record))
-        self.files.write("the record of exercises", lambda: write_atomic(self.path, text, stable=True))
+        self.files.write("the exercise results", lambda: write_atomic(self.path, text, stable=True))
 
     @property
     def now(self) -> str:
@@ -140,7 +140,7 @@ class Exerciser:
             swapped = [each.volume for each in takeovers if each.cause == cause]
             volume, why = exercise.next_swap(self.record, now, facts, plan, swapped)
             if why and why != self.waits:
-                _log.info("exercise: no swap begins: %s", why)
+                _log.info("exercise: no swap is started: %s", why)
             self.waits = why
             if volume:
                 self._begin(volume, cause, now, facts, plan)

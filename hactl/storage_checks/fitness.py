@@ -44,7 +44,7 @@ def refuse_unfit(
     failed = [result for result in check_disk(device, cluster, overwrite) if not result.ok]
     if failed and not accept:
         details = "; ".join(f"{result.name}: {result.detail}" for result in failed)
-        raise RequestRefused(f"{device} is not fit for {purpose} ({details}). Nothing was written{advice}")
+        raise RequestRefused(f"{device} is not suitable for {purpose} ({details}). Nothing was written{advice}")
     return [promise_of(result.name).value for result in failed]
 
 
@@ -62,7 +62,7 @@ def refuse_new_risks(device: str, cluster: Config, say: Say, *, accepted: str) -
     accept = bool(accepted)
     found = {*refuse_unfit(device, cluster, "a volume", accept=accept), *_preflight_risks(device, say, accept=accept)}
     if worse := found - set(accepted.split(", ")):
-        what = f"{device} breaks promises that the other disks keep: {', '.join(worse)}"
+        what = f"{device} fails storage requirements that the other disks meet: {', '.join(worse)}"
         raise RequestRefused(f"{what}. Nothing was changed")
 
 
@@ -70,7 +70,7 @@ def _preflight_risks(device: str, say: Say, *, accept: bool) -> list[str]:
     """What the last preflight of the device found broken. Raises RequestRefused unless that is accepted."""
     result = PreflightResults(STABLE).of(named_wwid(device))
     if result is None:
-        say(f"no preflight of {device} is on record; only that tests it from several nodes")
+        say(f"no preflight of {device} is on record; `hactl preflight` tests it from several nodes")
     if result is None or result.verdict != Verdict.BROKEN:
         return []
     if not accept:

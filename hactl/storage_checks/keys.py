@@ -46,7 +46,7 @@ def explain_key(
     """
     key = Key.parse(value)
     if key.belongs_to(tag):
-        node = names.get(key.node, f"node number {key.node}, which is not configured any more")
+        node = names.get(key.node, f"node number {key.node}, which is no longer configured")
         return f"this cluster, {node}, epoch {key.epoch}: {_standing(key.epoch, epoch)}"
     if clusters and key.cluster_tag in clusters and key.node:
         where = f'cluster "{clusters[key.cluster_tag]}", node number {key.node}, epoch {key.epoch}'
@@ -64,11 +64,11 @@ def other_clusters(label: Label | None, tag: int) -> dict[int, str]:
 
 def _standing(key_epoch: int, label_epoch: int | None) -> str:
     if key_epoch == PROBE_EPOCH:
-        return "the scratch key of a check that did not finish"
+        return "a temporary key left by an interrupted check"
     if label_epoch is None:
-        return "but there is no label of this cluster"
+        return "but the disk has no label of this cluster"
     if key_epoch == label_epoch:
-        return "the present handle"
+        return "the current key"
     if key_epoch < label_epoch:
-        return "an old handle that should be gone"
+        return "a stale key that should have been removed"
     return "newer than the label: an acquisition is in progress, or one was interrupted"

@@ -98,7 +98,7 @@ class PreflightRun:
             try:
                 facts[node] = structure(NodeFacts, answer.result)
             except ValueError as wrong:
-                self.silent[node] = f"its facts are not understood ({wrong})"
+                self.silent[node] = f"its reply cannot be parsed ({wrong})"
         return facts
 
     def _one(self, wwid: str, device: str, facts: Mapping[str, NodeFacts]) -> DeviceReport:
@@ -127,7 +127,7 @@ class PreflightRun:
             if answer.error:
                 self.say(f"{node} did not store the result: {answer.error}")
         for old in sorted({str(answer.result["risk"]) for answer in answers if not answer.error} - {risk}):
-            self.say(f"{report.device}: an earlier preflight found this broken, and this one did not test it: {old}")
+            self.say(f"{report.device}: an earlier preflight found a failure that this one did not test for: {old}")
 
     def run(self, acts: Sequence[NodeAct]) -> list[ActResult]:
         """Acts of different nodes at the same time."""

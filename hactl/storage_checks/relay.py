@@ -70,7 +70,7 @@ class PreflightProcess:
                 body = json.loads(await self._output.readline())
             except (ConnectionError, ValueError):  # no line, or an endless one
                 self.ended = True
-                raise HaError("the process of the preflight ended") from None
+                raise HaError("the preflight process exited") from None
         if "error" in body:
             raise RequestRefused(str(body["error"]))
         return dict(body["ok"])
@@ -109,7 +109,7 @@ class PreflightRelay:
             return {"risk": kept.risk}
         process = self._process
         if process is None or process.session != request.session or process.ended:
-            raise RequestRefused(f"{self.me} has no such preflight (any more)")
+            raise RequestRefused(f"this preflight is not running on {self.me}")
         if request.act == "end":
             await self.close()
             return {}
@@ -122,18 +122,18 @@ class PreflightRelay:
     async def _begin(self, session: str) -> dict[str, object]:
         if self._process is not None and not self._process.ended and self._process.session != session:
             if self.now_s() - self._used_s < IDLE_S:
-                raise RequestRefused(f"another preflight is under way on {self.me}")
+                raise RequestRefused(f"another preflight is running on {self.me}")
             await self.close()
         process = await asyncio.create_subprocess_exec(*self.argv, stdin=PIPE, stdout=PIPE, limit=LINE_BYTES_MAX)
         self._process, self._used_s = PreflightProcess(session, process), self.now_s()
-        _log.info("preflight %s began", session)
+        _log.info("preflight %s started", session)
         return {}
 
     async def close(self) -> None:
         process, self._process = self._process, None
         if process is not None:
             ended = await process.end()
-            outcome = "ended" if ended else "does not end: a device hangs its process"
+            outcome = "ended" if ended else "does not exit: its process is blocked on a device"
             _log.info("preflight %s %s", process.session, outcome)
 
 
@@ -143,7 +143,7 @@ async def _host_facts(command: Sequence[str]) -> dict[str, object]:
         output, errors = await asyncio.wait_for(process.communicate(), FACTS_S)
     except TimeoutError:
         process.kill()
-        raise HaError(f"its facts were not there within {FACTS_S:g} s: a device hangs") from None
+        raise HaError(f"its devices could not be examined within {FACTS_S:g} s: one of them hangs") from None
     if process.returncode:
-        raise HaError(f"its facts cannot be collected: {errors.decode(errors='replace').strip()[-200:]}")
+        raise HaError(f"its devices cannot be examined: {errors.decode(errors='replace').strip()[-200:]}")
     return dict(json.loads(output))

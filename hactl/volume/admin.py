@@ -30,7 +30,7 @@ from hactl.volume.storage.interface import OLDER_RELEASE
 
 _log = logging.getLogger(__name__)
 
-STILL_RECLAIMING = "clients are still coming back from the last move: try again in some seconds"
+STILL_RECLAIMING = "clients are still reclaiming after the last move: try again in a few seconds"
 
 
 async def change(volume: LocalVolume, request: changes.ChangeRequest) -> changes.Grown | changes.Cancelled | None:
@@ -94,8 +94,8 @@ async def _refuse_cut_off(volume: LocalVolume, request: changes.ChangeSettings) 
         raise RequestRefused(STILL_RECLAIMING)
     if clients := await volume.runtime.executor.on_service(lambda service: service.clients_of(dropped)):
         raise RequestRefused(
-            f"{some(clients)} still use the address that is given up: unmount the volume there, then mount the "
-            "other address; or repeat this with --force. Nothing was changed"
+            f"{some(clients)} still use the old address: remount the volume there from the other address, or use "
+            "--force. Nothing was changed"
         )
 
 
@@ -110,15 +110,15 @@ async def _refuse_short_grace(volume: LocalVolume, request: changes.ChangeSettin
     lease_s = await volume.runtime.executor.on_service(lambda service: service.lease_s())
     if grace_s < lease_s:
         raise RequestRefused(
-            f"clients have a lease of {lease_s} s until the volume has moved, and the next server must wait for "
-            f"them as long: with grace_s = {lease_s} now, and less afterwards. Nothing was changed"
+            f"clients keep an NFS lease of {lease_s} s until the volume moves, and the grace period must cover it: "
+            f"set grace_s = {lease_s} now, and lower it after the move. Nothing was changed"
         )
 
 
 async def _grow(volume: LocalVolume, request: changes.Grow) -> changes.Grown:
     storage, executor = volume.storage, volume.runtime.executor
     if not storage.can_grow(volume.label):
-        raise RequestRefused("a mirror cannot grow: `hactl volume remove-leg`, `grow`, then `add-leg`")
+        raise RequestRefused("a mirror cannot grow: run `hactl volume remove-leg`, `grow`, then `add-leg`")
     await executor.on_snapshots(lambda own: own.refuse_growth(request.snapshot_percent))
     await executor.on_disk(storage.disk.verify)  # a disk that is silent now would not report its new size
     for device in storage.luns.devices.values():
@@ -168,7 +168,7 @@ async def _note_snapshots(volume: LocalVolume, present: bool) -> None:
     if volume.label.snapshots is present:
         return
     if present and not volume.node.all_read_labels(SINCE["snapshots"]):
-        why = "some node has an older release or is unreachable, and could not release a volume with snapshots"
+        why = "a node is unreachable or runs an older release, which cannot release a volume with snapshots"
         raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
     disk, executor = volume.storage.disk, volume.runtime.executor
     volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: replace(label, snapshots=present))))
@@ -189,5 +189,5 @@ def _on_snapshots(request: messages.SnapshotRequest, own: Snapshots, new: str) -
             rows = (convert(SnapshotRow, each, mounted=each.name == mounted) for each in own.look().snapshots)
             return messages.SnapshotList(snapshots=tuple(rows))
         case _:
-            raise RequestRefused(f"this release does not know how to {request.verb!r} a snapshot")
+            raise RequestRefused(f"this release does not support the snapshot action {request.verb!r}")
     return None

@@ -53,8 +53,8 @@ class Clients:
     """Clients whose agent reads another host."""
 
     async def carry_out(self, volume: LocalVolume, request: ClientsRequest) -> ClientList:
-        if request.evict and not await self._evict(volume, request.evict, request.silent_s, "as an administrator said"):
-            raise RequestRefused("that client sent something meanwhile, so it is alive. Nothing was changed")
+        if request.evict and not await self._evict(volume, request.evict, request.silent_s, "evicted by command"):
+            raise RequestRefused("that client has just sent a request, so it is alive. Nothing was changed")
         return ClientList(clients=await self._list(volume))
 
     async def _list(self, volume: LocalVolume) -> list[ClientRow]:
@@ -64,7 +64,7 @@ class Clients:
         name = client.encode("latin-1")
         done = await volume.runtime.executor.on_service(lambda service: service.clients.evict(name, silent_s))
         if done:
-            _log.info("volume=%s client %r is dead, %s: what it had locked is free", volume.label.volume, client, why)
+            _log.info("volume=%s client %r is dead, %s: its locks were released", volume.label.volume, client, why)
         return done
 
     async def find_dead(self) -> None:
@@ -85,15 +85,15 @@ class Clients:
 
     async def _look_at_power(self, volume: LocalVolume, row: ClientRow, address: str, agent: Agent) -> None:
         began_s = time.monotonic()
-        with volume.node.background.attempt(f"reading the power of client {address}"):
+        with volume.node.background.attempt(f"reading the power state of client {address}"):
             off = await _fence_agent.is_off(agent)
             if row.state not in _SUSPECT:
                 (self._wrong.add if off else self._wrong.discard)(address)
             if off and address in self._wrong:
-                raise HaError(f"{agent.agent} reports off while the client is heard: does it read another host?")
+                raise HaError(f"{agent.agent} reports off, but the client is active; it may read another host")
             if off:
                 silent_s = time.monotonic() - began_s
-                await self._evict(volume, row.id, silent_s, f"since its power is off, reports {agent.agent}")
+                await self._evict(volume, row.id, silent_s, f"because {agent.agent} reports that its power is off")
 
 
 def agents(cluster: ClusterConfig) -> dict[str, Agent]:

@@ -211,7 +211,7 @@ class Executor:
         # Without BPF, node watch closes the gate by removing the floating IP.
         gone = (ServiceFault.ADDRESS, ServiceFault.ROUTE)
         faults = {fault: text for fault, text in check.faults.items() if fault not in gone}
-        blocked = "node watch blocks the floating IP; see `journalctl -u hactl-nodewatch`"
+        blocked = "hactl-nodewatch blocks the floating IP; see `journalctl -u hactl-nodewatch`"
         return replace(check, faults={**faults, ServiceFault.GATE: blocked})
 
     async def _timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
@@ -253,7 +253,7 @@ class Executor:
     async def _listen(self) -> bool:
         start_s = self._now_s()
         answered = await self.on_service(lambda service: service.answered_elsewhere())
-        self.timeline.add("listen", start_s, "still answered" if answered else "nobody answers")
+        self.timeline.add("listen", start_s, "another host still answers" if answered else "no host answers")
         return not answered
 
     async def _insist(self, step: VolumeStep) -> bool:
@@ -268,8 +268,8 @@ class Executor:
                     raise
                 if self._now_s() - began_s >= SHORTAGE_S:
                     raise NodeExhausted(
-                        f"hactld could not check the disk: this node lacks descriptors, memory or threads ({error}); "
-                        "next: see `systemctl status hactld` and /proc/PID/fd"
+                        "hactld could not check the disk: this node is out of file descriptors, memory or threads "
+                        f"({error}); see `systemctl status hactld` and /proc/PID/fd"
                     ) from error
             await asyncio.sleep(SHORTAGE_RETRY_S)
 

@@ -80,7 +80,7 @@ class GateKeeper:
                     await self._changed.wait()
         except TimeoutError:
             state = self._state(volume) or "gone"
-            raise HaError(f"node watch reports the gate of {volume} as {state!r}, not {wanted!r}") from None
+            raise HaError(f"hactl-nodewatch reports the gate of {volume} as {state!r}, not {wanted!r}") from None
 
     def _state(self, volume: str) -> str:
         view = self.nodewatch.view

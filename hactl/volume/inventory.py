@@ -91,7 +91,7 @@ class Inventory:
     async def scan(self) -> None:
         """Read every disk."""
         found = None
-        with self.node.background.attempt("looking at the disks"):
+        with self.node.background.attempt("scanning the disks"):
             found = await self._disks.scan()
         if found is None:
             return
@@ -129,7 +129,7 @@ class Inventory:
         """BEFORE a volume is used under a new name: no epoch that this node meant under the old one is used again."""
         if known is None or known.runtime.name == name:
             return True
-        with self.node.background.attempt(f"recording that volume {known.runtime.name} is called {name} now"):
+        with self.node.background.attempt(f"recording that volume {known.runtime.name} was renamed to {name}"):
             await asyncio.to_thread(self.node.records.inherit, name, known.runtime.name)
             return True
         return False
@@ -155,7 +155,7 @@ class Inventory:
     def _rename(self, volume: LocalVolume, label: Label) -> None:
         """If another volume here has the new name, the label is not applied, and both volumes claim the name."""
         if label.volume not in self.seen:
-            _log.info("volume=%s is called %s now", volume.label.volume, label.volume)
+            _log.info("volume=%s was renamed to %s", volume.label.volume, label.volume)
             del self.seen[volume.label.volume]
             volume.label, self.seen[label.volume] = label, volume
             self.found(label.volume, volume.runtime)
@@ -167,7 +167,7 @@ class Inventory:
             if known.label.volume_uuid == label.volume_uuid:
                 order = known.runtime.machine.order  # an older one may still be known for its new name
             before = f"{known.runtime.name} on {known.storage.luns.describe()}"
-            _log.info("volume=%s on %s was %s", label.volume, luns.describe(), before)
+            _log.info("volume=%s on %s replaces %s", label.volume, luns.describe(), before)
             self.seen.pop(known.label.volume).drop()
         try:
             volume = make_volume(self.node, luns, order, self._rename)

@@ -147,7 +147,7 @@ class VolumeRuntime:
             self._unrecorded = False
         except OSError as failed:
             self._unrecorded = True
-            _log.info("volume=%s the order to leave it cannot be recorded: %s", self.name, failed)
+            _log.info("volume=%s the order to release it cannot be recorded: %s", self.name, failed)
 
     def wake(self) -> None:
         """Node watch opened the address again by itself: neighbours and clients must learn of it."""
@@ -157,7 +157,7 @@ class VolumeRuntime:
         try:
             await self.executor.on_service(lambda service: service.wake_clients())
         except Exception as failed:
-            _log.info("volume=%s the address is back, but clients were not notified: %s", self.name, failed)
+            _log.info("volume=%s the floating IP is up, but clients were not notified: %s", self.name, failed)
 
     def launch(self, run: RunStep) -> None:
         self.background.start(self._run(run))
@@ -166,7 +166,7 @@ class VolumeRuntime:
         try:
             why = await self.forbid(self.name, run.step)
         except Exception as failed:
-            why = f"whether it may be done is unknown: {type(failed).__name__}: {failed}"
+            why = f"cannot check whether this step is allowed: {type(failed).__name__}: {failed}"
         answer = StepFailed(step=run.step, text=why) if why else await self.executor.run(run)
         self.tick()
         self.feed(answer)

@@ -37,7 +37,7 @@ def checked_settings(
 ) -> ChangeSettings:
     """The settings that were given, in the form that the label stores. The times are the volume's present ones."""
     if unknown := [node for node in given.nodes or () if node not in known_nodes]:
-        raise InvalidSetting(f"no node {unknown[0]!r}; there are {', '.join(sorted(known_nodes))}")
+        raise InvalidSetting(f"no node {unknown[0]!r}; the nodes are {', '.join(sorted(known_nodes))}")
     try:
         networks = tuple(chosen(each) for each in given.clients or ())
         floating_ip = _parse(given.address) if given.address is not None else None
@@ -154,14 +154,14 @@ def check_second_address(name: str, present: str, address: str) -> None:
     """A served volume keeps its present address while its clients change to the new one."""
     old, *others = interfaces(present)
     if others:
-        again = f"`hactl volume set {name} --drop-address` one of them first"
-        raise InvalidSetting(f"volume {name} has two addresses already, {old} and {others[0]}: {again}")
+        again = f"remove one first with `hactl volume set {name} --drop-address`"
+        raise InvalidSetting(f"volume {name} already has two addresses, {old} and {others[0]}: {again}")
     new = ipaddress.ip_interface(address)
     if new.ip == old.ip:
-        raise InvalidSetting(f"volume {name} has the address {new.ip} already")
+        raise InvalidSetting(f"volume {name} already has the address {new.ip}")
     if new.version != old.version:
         what = f"a volume that is served cannot have an IPv4 and an IPv6 address, {new} and {old}"
-        raise RequestRefused(f"{what}: `hactl volume stop {name}` first. Nothing was changed")
+        raise RequestRefused(f"{what}: run `hactl volume stop {name}` first. Nothing was changed")
 
 
 def without_address(name: str, present: str, address: str) -> str:

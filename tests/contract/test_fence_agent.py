@@ -97,10 +97,10 @@ def test_a_real_agent_switches_off_reads_back_and_switches_on(controller: Contro
     agent = controller.agent
     asyncio.run(check(agent, AGENTS))
     assert not asyncio.run(is_off(agent, AGENTS))
-    assert "read back by fence_ipmilan" in asyncio.run(switch(agent, "off", AGENTS))
+    assert "confirmed by fence_ipmilan" in asyncio.run(switch(agent, "off", AGENTS))
     assert not controller.on and asyncio.run(is_off(agent, AGENTS))
-    assert "off already" in asyncio.run(switch(agent, "off", AGENTS))
-    assert "read back by fence_ipmilan" in asyncio.run(switch(agent, "on", AGENTS))
+    assert "already off" in asyncio.run(switch(agent, "off", AGENTS))
+    assert "confirmed by fence_ipmilan" in asyncio.run(switch(agent, "on", AGENTS))
     assert controller.on
 
 

@@ -25,7 +25,7 @@ def test_writes_to_a_disk_that_hangs_wait_in_order_and_only_so_many(monkeypatch:
         with pytest.raises(HaError, match="did not answer within"):
             await files.result(lambda: written.append(2))
         files.write("line 3", lambda: written.append(3))
-        with pytest.raises(HaError, match="4 reads and writes wait"):
+        with pytest.raises(HaError, match="4 reads and writes are waiting"):
             await files.result(lambda: written.append(4))
         assert written == []
         answers.set()
@@ -34,7 +34,7 @@ def test_writes_to_a_disk_that_hangs_wait_in_order_and_only_so_many(monkeypatch:
 
     asyncio.run(go())
     assert written == [0, 1, 2]
-    assert caplog.messages == ["line 3 not written: 4 reads and writes wait for a disk that does not answer"]
+    assert caplog.messages == ["line 3 not written: 4 reads and writes are waiting for a disk that does not answer"]
 
 
 def test_a_write_that_fails_is_logged_and_the_next_one_is_done(caplog) -> None:

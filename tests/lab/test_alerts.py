@@ -108,19 +108,19 @@ def test_a_takeover_that_succeeded_is_one_mail_of_information(lab: Lab, watched:
     known = subjects(watched)
     failed = lab.hosts[status([lab.hosts["n1"]])["volumes"][0]["server"]]
     inject("kill", failed)
-    taken = "Volume v1 was taken over after a failure, and is served"
+    taken = "Volume v1 failed over and is served again"
     assert "hactl history" in with_subject(watched, taken)
-    assert "Look at the host and its network" in with_subject(watched, f"Node {failed.name} is not heard")
+    assert "Check the host and its network" in with_subject(watched, f"Node {failed.name} is unreachable")
     inject("power-on", failed)
-    with_subject(watched, f"over: Node {failed.name} is not heard")
-    about_the_node = [f"{over}Node {failed.name} is not heard" for over in ("", "over: ")]
+    with_subject(watched, f"over: Node {failed.name} is unreachable")
+    about_the_node = [f"{over}Node {failed.name} is unreachable" for over in ("", "over: ")]
     assert subjects(watched) == sorted([*known, taken, *about_the_node])
 
 
 def test_a_total_outage_is_one_mail_and_its_end_another(lab: Lab, watched: Monitoring) -> None:
     wait_until_serving(lab.topology.volume, lab.with_role(HostRole.NODE))
     known = subjects(watched)
-    outage = "No node reports a majority: nothing is served, or no hactld answers"
+    outage = "No node reports quorum: no volume is served, or no hactld answers"
     in_parallel(lambda host: inject("kill", host), lab.with_role(HostRole.NODE))
     assert "HactlNoQuorum.md" in with_subject(watched, outage)
     time.sleep(NO_MAIL_S)
@@ -140,7 +140,7 @@ def test_a_path_of_a_backup_that_died_unseen_is_a_mail_and_no_outage(lab: Lab, w
     script = "cat >> /etc/hactl/hactl.toml && systemctl restart hactld"
     backup.command.run(["sh", "-c", script], input=section.encode())
     text = with_subject(watched, "The scheduled exercise (reads) of volume v1 found a fault")
-    assert "The volume is served" in text
+    assert "The volume is still served" in text
     after = status([lab.hosts[before["server"]]])["volumes"][0]
     assert (after["server"], after["state"], after["epoch"]) == (before["server"], "serving", before["epoch"])
     problems = "\n".join(status([backup])["problems"])

@@ -81,7 +81,7 @@ def test_nodes_and_the_key_change_while_a_client_writes(own_lab: Lab) -> None:
     wait_until(lambda: any("removed" in line for line in status([n4])["problems"]), "n4 to know that it was removed")
     run(n4, "systemctl", "stop", "hactld", "hactl-nodewatch")
     refused = primary.command.run(["hactl", "node", "add", *arguments], check=False, timeout_s=60)
-    assert refused.status == 1 and b"another node's" in refused.stderr
+    assert refused.status == 1 and b"belonged to another node" in refused.stderr
 
     arguments = prepare(primary, n4, 5)
     busy = (status([primary])["leader"], primary.name)
@@ -242,7 +242,7 @@ def test_a_served_volume_gets_another_lease_while_its_server_fails(lab: Lab) -> 
     assert leases() == (30, 30)
     assert lab.hosts[server_of(by, "v1")].sh("cat /run/hactl/nfs/v1/nfsd/threads").strip() == "64"
     refused = by.command.run(["hactl", "volume", "set", "v1", "--lease-s", "10", "--grace-s", "10"], check=False)
-    assert refused.status == 1 and b"a lease of 30 s" in refused.stderr, refused
+    assert refused.status == 1 and b"an NFS lease of 30 s" in refused.stderr, refused
     run(by, "hactl", "volume", "set", "v1", "--lease-s", "10")
     assert leases() == (10, 10)
     run(by, "hactl", "volume", "set", "v1", "--grace-s", "10", "--threads", "8")

@@ -196,7 +196,7 @@ def test_what_is_purged_leaves_nothing_and_names_the_disks_with_data(lab: Lab) -
     nodes = lab.with_role(HostRole.NODE)
     lab.hosts["c1"].sh("umount /mnt/v1")
     told = in_parallel(lambda node: node.sh("dpkg --purge hactl 2>&1", timeout_s=120), nodes)
-    assert all("these disks still carry volumes" in each for each in told)
+    assert all("these disks still contain volumes" in each for each in told)
     others = " ".join(f"-not -path '*/{name}/*'" for name in ("doc", "udev", "iscsi"))
     files = f"find /etc /usr /var /run -xdev -name '*hactl*' {others} -exec find {{}} ';'"
     left = [node.sh(f"{files}; pgrep -a -f '[h]actl.daemon|[n]odewatch'; true") for node in nodes]

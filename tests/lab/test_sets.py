@@ -109,7 +109,7 @@ def test_a_lun_takes_the_place_of_another_while_a_client_writes_and_nodes_fail(l
     nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
     first, other = lab.disks["v1a"].wwid, lab.disks["v2"].wwid
     writer = WritingClient(client)
-    for moment, old, new in (("goes on when the volume moves", first, other), ("copied", other, first)):
+    for moment, old, new in (("continues when the volume moves", first, other), ("copied", other, first)):
         change_while_a_node_fails(lab, moment, "replace-lun", "v1", old, new)
         wait_until(lambda: all(node["ready"] for node in status(nodes)["nodes"]), "all nodes to be ready", 120)
         assert status(nodes)["volumes"][0]["change"] is None

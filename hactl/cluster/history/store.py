@@ -285,7 +285,7 @@ class History:
             before = self._latest_of(name).get("state", "back")
             state, cause = before, node.why
             if member is not None and member.proof.stopped_by is not None:
-                state, cause = "stopped", f"proved by: {member.proof.stopped_by}"
+                state, cause = "stopped", f"confirmed by: {member.proof.stopped_by}"
             elif node.state == "overdue" or (node.state != "alive" and node.revoked):
                 state = "lost" if before != "stopped" else before
             elif node.state == "alive" and not node.revoked:

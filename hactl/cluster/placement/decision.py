@@ -152,7 +152,7 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
     choice = choice or ("" if fit else _revoked_holder(plan, volume, facts))
     uncleared = [n for n in sorted(facts.nodes) if n != choice and not cleared(plan, n, volume, facts)]
     if uncleared:
-        return plan, f"not yet known that {', '.join(uncleared)} cannot serve it"
+        return plan, f"waiting for confirmation that {', '.join(uncleared)} cannot serve it"
     verdicts = fencing_verdicts(plan, volume, choice, facts)
     plan = replace(plan, power=plan.power | {name for name, verdict in verdicts.items() if verdict.power})
     unproved = [f"{name}: {verdict.why}" for name, verdict in verdicts.items() if verdict.level is None]
@@ -212,7 +212,7 @@ def _cause(before: Assignment | None, source: str, revoked: MemberFacts | None) 
     if revoked.alive and revoked.overdue_unix_ms:
         return f"{source} was overdue, and is back without it"
     if revoked.deaf:
-        return f"{source} hears nobody and is revoked"
+        return f"{source} receives no heartbeats and is revoked"
     return f"{source} is revoked" if revoked.alive else f"{source} is overdue and revoked"
 
 

@@ -18,8 +18,8 @@ def progress_table() -> list[TimingRow]:
     """Rows for `hactl timing`: how long a volume waits for a node that hangs."""
     worst = PROGRESS_MS + 2 * round(REPEAT_S * 1000)
     because = (
-        f"PROGRESS_MS = {PROGRESS_MS} without a finished step, an answer of a disk or finished I/O; reports and "
-        f"decisions {REPEAT_S:g} s apart at most; if another node is ready"
+        f"PROGRESS_MS = {PROGRESS_MS} without a finished step, a disk reply or completed I/O; reports and "
+        f"decisions are at most {REPEAT_S:g} s apart; only if another node is ready"
     )
     return [
         TimingRow("volume withdrawn from a node that hangs", PROGRESS_MS, worst, because),

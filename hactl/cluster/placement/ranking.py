@@ -17,9 +17,9 @@ def unfit(plan: PlacementPlan, name: str, report: VolumeReport | None, facts: Cl
     """Why this node, which reports that of a volume, could not take it now; "" = it could."""
     node = facts.nodes.get(name)
     if node is None or not node.alive:
-        return "it is unreachable" if node is not None else "it is no node of the cluster"
+        return "it is unreachable" if node is not None else "it is not a member of the cluster"
     if node.revoked or name in plan.kept_out:
-        return "a majority revoked its lease" if name not in plan.kept_out else "an administrator fenced it"
+        return "a majority revoked its node lease" if name not in plan.kept_out else "an administrator fenced it"
     if node.daemon != "ok" or node.report is None:
         return f"its hactld is {node.daemon}" if node.daemon != "ok" else "its hactld has not reported yet"
     if report is None:
@@ -27,7 +27,7 @@ def unfit(plan: PlacementPlan, name: str, report: VolumeReport | None, facts: Cl
     if node.report.standby:
         return "it is on standby"
     if report.holding:
-        return "it has the volume in use"
+        return "it is still using the volume"
     return "" if report.ready else report.why or node.report.unfit or "it is not ready"
 
 
@@ -51,8 +51,8 @@ def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, t
 PREFERRED = (
     "it is the target of a planned move",
     "it had the volume last",
-    "it shares no domain with the last owner",
-    "its volumes weigh less",
+    "it shares no failure domain with the last primary",
+    "its volumes have a lower total weight",
     "it comes first in the list of nodes",
 )
 """Why a node comes before another: by the first part in which their ranks differ."""

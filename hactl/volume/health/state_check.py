@@ -24,7 +24,7 @@ class StateCheck:
 
     records: Records
     changed: Callable[[], None]
-    trouble: str = "not known yet whether the state directory takes writes"
+    trouble: str = "the state directory has not been checked yet"
     """Why this node can take no volume, "" = it can."""
     low: str = ""
     """A warning while there is little space left."""
@@ -42,13 +42,13 @@ class StateCheck:
             attempt = asyncio.get_running_loop().run_in_executor(self._thread, self._write)
             await asyncio.wait({attempt}, timeout=ANSWER_S)
             if not attempt.done():
-                self._note(f"a write to {where} does not end: check its disk")
+                self._note(f"a write to {where} hangs: check its disk")
             left = await attempt
         except OSError as wrong:
             why = wrong.strerror or wrong
-            self._note(f"{where} takes no writes ({why}): free space there, or repair its file system")
+            self._note(f"{where} is not writable ({why}): free up space there, or repair its file system")
         except Exception as wrong:
-            self._note(f"whether {where} takes writes cannot be tried: {wrong!r}")
+            self._note(f"cannot test whether {where} is writable: {wrong!r}")
         else:
             self.low = f"{where} has only {left >> 20} MB left" if left < LOW_BYTES else ""
             self._note("")
@@ -60,6 +60,6 @@ class StateCheck:
     def _note(self, trouble: str) -> None:
         if trouble != self.trouble:
             if trouble:
-                _log.info("this node can take no volume: %s", trouble)
+                _log.info("this node cannot take a volume: %s", trouble)
             self.trouble = trouble
             self.changed()

@@ -27,7 +27,7 @@ async def poll(volume: LocalVolume) -> None:
     """Keeps a backup ready to take over, and the clients of a primary findable, until the volume is dropped."""
     node, executor = volume.node, volume.runtime.executor
     while not volume.dropped:
-        with node.background.attempt(f"looking after volume {volume.label.volume}"):
+        with node.background.attempt(f"checking volume {volume.label.volume}"):
             if volume.runtime.machine.phase is VolumePhase.STANDBY:
                 # The previous result expires if this check takes too long, and that must be reported.
                 expiry = asyncio.get_running_loop().call_later(READY_S - POLL_EVERY_S, node.changed)
@@ -57,10 +57,10 @@ async def _check_readiness(volume: LocalVolume) -> None:
         found = await executor.on_disk(volume.storage.disk.check)
         if found.volume != volume.runtime.name:
             node.scan_due.set()
-            raise HaError(f"it is called {found.volume} now, and is not prepared under that name yet")
+            raise HaError(f"it was renamed to {found.volume}, and is not prepared under that name yet")
         if not volume.storage.fits(found):
             node.scan_due.set()
-        volume.awaits = "the preparation of its export has not ended"
+        volume.awaits = "preparing its export has not finished"
         await executor.prepare()
         label = found
     except Exception as error:
@@ -79,7 +79,7 @@ async def _continue_lun_change(volume: LocalVolume) -> None:
     before = volume.storage.describe()
     await volume.storage.go_on()
     if (now := volume.storage.describe()) != before:
-        _log.info("volume=%s %s", volume.label.volume, now or "its LUNs are as they were wanted")
+        _log.info("volume=%s %s", volume.label.volume, now or "the change of its LUNs has ended")
         volume.node.changed()
 
 
@@ -97,7 +97,7 @@ class PathWatch:
             if not retired():
                 return
             for address in await asyncio.get_running_loop().run_in_executor(self._thread, bring_back):
-                _log.info("path=%s: its transport is up again, scanned for it", address)
+                _log.info("path=%s: its transport is up again; rescanned", address)
 
     async def count(self) -> None:
         """Reads the state of the paths from the kernel; no disk is asked."""

@@ -141,7 +141,7 @@ class Health:
         if text := self.faults.get(ServiceFault.NETWORK) or self.faults.get(ServiceFault.UNCHECKED):
             return text
         if self.network_down_ms is not None and self.now_ms - self.network_down_ms < self._settle_ms:
-            return "its client network has only just come back"
+            return "its client network has just come back"
         return None
 
     @property

@@ -23,7 +23,7 @@ def require_stack(new: VolumeSettings, devices: tuple[str, ...]) -> None:
     """Raises HaError if these disks cannot be joined in this way, or if this node lacks the tools for it."""
     if len(devices) > 1 and not new.stack:
         choices = "; ".join(f"--stack {name}: {kind.about}" for name, kind in KINDS.items() if name)
-        raise InvalidSetting(f"{len(devices)} disks need something that joins them: {choices}")
+        raise InvalidSetting(f"{len(devices)} disks must be combined: {choices}")
     try:
         Assembly(Stack.of(new.stack, new.volume, "", devices)).prepare()
     except ValueError as error:
@@ -41,8 +41,8 @@ def require_security(new: VolumeSettings) -> None:
 def require_same_services(name: str, new_name: str, *, force: bool) -> None:
     """Services follow a volume by its name, so they must be attached to the new name before a rename."""
     if (units := Units(name).wanted()) and Units(new_name).wanted() != units and not force:
-        follow = f"`systemctl add-wants {Units(new_name).target} {' '.join(units)}` on every node first, or use --force"
-        raise RequestRefused(f"these services would not follow it: {follow}. Nothing was changed")
+        follow = f"run `systemctl add-wants {Units(new_name).target} {' '.join(units)}` on every node or use --force"
+        raise RequestRefused(f"its services would not follow the new name: {follow}. Nothing was changed")
 
 
 def create_volume(

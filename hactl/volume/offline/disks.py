@@ -70,7 +70,7 @@ def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:
     if not mine:
         raise NoDisksSeen(f"volume {name}: this node sees none of its disks. Nothing was changed")
     if len(mine) > 1:
-        what = f"volume {name}: {len(mine)} volumes of this name are seen on this node"
+        what = f"volume {name}: this node sees {len(mine)} volumes with this name"
         raise RequestRefused(f"{what}. Nothing was changed")
     return mine[0], {disk.wwid for disk in seen if disk.label is None}
 

@@ -48,14 +48,14 @@ class LostLunReplacement:
     def find(cls, name: str, cluster: Config, lost: str, new: str) -> LostLunReplacement:
         luns, _ = seen_luns(name, cluster)
         if luns.label.stack != "md" or set(luns.label.wwids) - set(luns.devices) != {lost}:
-            raise RequestRefused(f"volume {name} is no mirror that lacks {lost} and nothing else; nothing was changed")
+            raise RequestRefused(f"volume {name} is not a mirror that lacks only {lost}; nothing was changed")
         begun = named_wwid(new) in luns.label.joining
         refuse_other_change(luns.label, lost, named_wwid(new))
         if not begun:
             refuse_misfit(new, luns.label, luns.devices, lost)
         sources = tuple(device for wwid, device in luns.devices.items() if wwid not in luns.label.joining)
         if not sources:
-            raise RequestRefused(f"only a LUN that was still joining is left of volume {name}; nothing was changed")
+            raise RequestRefused(f"the only remaining LUN of volume {name} was still being added; nothing was changed")
         return cls(luns=luns, lost=lost, new=new, begun=begun, sources=sources)
 
     def may_lose_writes(self) -> bool:
@@ -112,7 +112,7 @@ class ForcedLeg:
     def find(cls, name: str, cluster: Config, device: str) -> ForcedLeg:
         newest, disk = seen_luns(name, cluster)[0].label, _discover.look_at(device)
         if newest.stack != MIRROR or disk.wwid not in members.legs(newest) or not isinstance(disk.label, Label):
-            raise RequestRefused(f"{device} is no readable leg of volume {name}. Nothing was changed")
+            raise RequestRefused(f"{device} is not a readable leg of volume {name}. Nothing was changed")
         loss = rules.loss_of_forcing(newest, disk.wwid, disk.label)
         return cls(name=name, device=device, label=disk.label, loss=loss)
 

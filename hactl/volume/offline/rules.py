@@ -15,7 +15,7 @@ from hactl.volume.storage.sets import LunSet
 _LOSS: dict[str, str] = {
     members.COMPLETE: "if the volume was served without this leg after it failed, ALL WRITES SINCE THEN ARE LOST",
     members.STALE: "the volume was served without this leg: ALL WRITES SINCE IT FAILED ARE LOST",
-    members.COPYING: "this leg was catching up: it is a mixture of old and new, and ANY FILE MAY BE LOST OR DAMAGED",
+    members.COPYING: "this leg was resynchronizing: it mixes old and new data, and ANY FILE MAY BE LOST OR DAMAGED",
     members.BLANK: "this leg is new, or was restored to an earlier state: ALL DATA MAY BE LOST",
 }
 
@@ -23,7 +23,7 @@ _LOSS: dict[str, str] = {
 def require_stopped(name: str, state: StopState, *, force: bool = False) -> None:
     """`force` accepts a node that cannot serve the volume any more but still has it mounted."""
     if not state.stopped:
-        raise RequestRefused(f"volume {name} is not stopped: `hactl volume stop {name}` first. Nothing was changed")
+        raise RequestRefused(f"volume {name} is not stopped: run `hactl volume stop {name}` first. Nothing was changed")
     if state.holders and not force:
         raise RequestRefused(
             f"{some(state.holders)} has not released volume {name}; see `hactl status`. To take the disks from that "
@@ -39,7 +39,7 @@ def require_takeable(label: Label, state: StopState, *, force: bool) -> None:
     elif label.epoch < state.epoch:
         why = f"its label has epoch {label.epoch} on this node and {state.epoch} on another; use that node"
     elif state.doubt and (label.wanted != "stopped" or state.holders):
-        why = f"its stop is not certain, because {state.doubt}"
+        why = f"it may not be stopped, because {state.doubt}"
     else:
         return
     raise RequestRefused(f"volume {label.volume}: {why}. Nothing was changed")
@@ -72,7 +72,7 @@ def cancellable(luns: LunSet) -> tuple[str, ...]:
     if label.stack == MIRROR:
         raise RequestRefused(f"volume {name} is a mirror with a witness: start it first. Nothing was changed")
     if label.stack == "md" and not label.leaving:
-        raise RequestRefused(f"{some(new)} takes the place of a LUN that is gone: use `hactl volume replace-lun`")
+        raise RequestRefused(f"{some(new)} is replacing a lost LUN: use `hactl volume replace-lun`")
     if unseen := sorted(set(label.wwids) - {*new, *luns.devices}):
         raise RequestRefused(f"this node does not see {some(unseen)}, which volume {name} needs. Nothing was changed")
     return new
@@ -83,7 +83,7 @@ def md_may_lose_writes(name: str, staying: Sequence[int], new: Sequence[int]) ->
     Raises RequestRefused if the members that stay certainly lack writes."""
     # md also counts a member as current that missed one update of the superblocks.
     if not max(staying) or max(new, default=0) > max(staying) + 1:
-        raise RequestRefused(f"the newest data of volume {name} are on the new LUN alone. Nothing was changed")
+        raise RequestRefused(f"only the new LUN has the newest data of volume {name}. Nothing was changed")
     return min(staying) + 1 < max(staying) and not new
 
 

@@ -413,11 +413,11 @@ def check(volume: Volume) -> list[str]:
     """The invariants that are broken, each as a sentence."""
     broken = []
     if volume.phase in OPEN_PHASES and volume.lost:
-        broken.append("the address is open though the handle is lost")
+        broken.append("the floating IP is open although the reservation is lost")
     if volume.phase in OPEN_PHASES and not volume.exposed:
-        broken.append("the address is open, and reported as shut")
+        broken.append("the floating IP is open but reported as closed")
     if volume.phase is VolumePhase.STANDBY and volume.running is not None:
-        broken.append(f"standby, yet {volume.running} runs")
+        broken.append(f"the phase is standby, but {volume.running} is running")
     if volume.phase is VolumePhase.LEAVING and volume.running is None:
-        broken.append("leaving, yet nothing runs: it would never end")
+        broken.append("the phase is leaving, but no step is running")
     return broken

@@ -55,7 +55,7 @@ class Disks:
         if not listed.wwid or (answer is not None and answer.wwid == listed.wwid):
             return answer or listed
         silent = NotDelivered(
-            "no answer yet, so it is not known whether a volume is on it",
+            "no answer yet, so it is not known whether it holds a volume",
             device=listed.device,
             operation="read label",
             next_action="check its path and its target; if it is not needed, remove it from this node",

@@ -131,7 +131,7 @@ class FencedDisk:
         uses a higher epoch."""
         self.epoch_meant = epoch
         if not self.machine().mine:
-            raise HaError(f"volume {self.volume} was given to another node while its disk was being read")
+            raise HaError(f"volume {self.volume} was assigned to another node while its disk was being read")
         self.records.intend(self.volume, epoch)
 
     def _answered(self) -> float:
@@ -161,17 +161,17 @@ class FencedDisk:
         self._beside = {key: known.get(key, now_s) for key in strangers}
         for foreign in foreign_keys(strangers, self.identity.tag):
             if foreign not in known:
-                line = "volume=%s %s is registered beside this node and may write the disk; %s"
-                _log.info(line, self.volume, describe_key(foreign), "find who uses it, and have that key unregistered")
+                line = "volume=%s %s is also registered and can write to the disk; %s"
+                _log.info(line, self.volume, describe_key(foreign), "find its owner and unregister the key")
         lasting = [key for key, since_s in self._beside.items() if now_s - since_s >= TAKEOVER_S]
         for key in map(Key.parse, handles.expel(handle, lasting)):
-            what = "was registered beside this node and could write the disk (a command that arrived late?): removed"
+            what = "was also registered and could write to the disk, perhaps after a delayed command; removed"
             _log.info("volume=%s key=%s node=%s epoch=%s %s", self.volume, key, key.node, key.epoch, what)
 
     def _held(self) -> Held:
         held = self.records.held().get(self.volume)
         if held is None:
-            raise HandleLost(f"volume {self.volume}: no handle is on record for this boot")
+            raise HandleLost(f"volume {self.volume}: no reservation has been recorded since this node booted")
         return held
 
     def _adopt(self) -> None:
@@ -210,7 +210,7 @@ class FencedDisk:
         """Changes the label, which only the owner can write. An older hactl refuses a disk with one copy that it cannot
         read, so a change of the format is written to both. `change` must give the same when it is repeated."""
         if self.handle is None:
-            raise HandleLost(f"volume {self.volume}: there is no handle to change its label with")
+            raise HandleLost(f"volume {self.volume}: cannot change its label without holding the reservation")
         with self._writing_labels:
             for _ in range(copies):
                 label = handles.update_label(self.handle, change)

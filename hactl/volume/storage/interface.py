@@ -45,7 +45,7 @@ from hactl.volume.storage.sets import LunSet
 _log = logging.getLogger(__name__)
 
 FAILURES = (FencingError, FsError, HaError, HandleLost, OSError)
-OLDER_RELEASE = "not every node is known to have a release that can do this"
+OLDER_RELEASE = "some nodes may run a release that does not support this"
 
 
 @dataclass(kw_only=True)
@@ -161,7 +161,7 @@ class VolumeStorage(ABC):
         said = [f"{some(label.joining)} joins"] if label.joining else []
         said += [f"{some(label.leaving)} leaves"] if label.leaving else []
         said += [f"{some(label.loose)} becomes an ordinary disk"] if label.loose else []
-        state = "goes on when the volume moves" if self.waits() else self._trouble or self._copied
+        state = "continues when the volume moves" if self.waits() else self._trouble or self._copied
         return ", ".join(said) + (f": {state}" if state else "")
 
     async def change_legs(self, new_legs: Sequence[str], witness: str, old: str) -> Label:
@@ -171,7 +171,7 @@ class VolumeStorage(ABC):
             if set(joins) <= set(label.wwids) - {old} and old not in set(label.wwids) - set(label.leaving):
                 return label  # it was begun before, or is done
             if self.waits():
-                raise RequestRefused(f"an earlier change goes on when it moves: `hactl volume move {label.volume}`")
+                raise RequestRefused(f"an earlier change is waiting for a move: run `hactl volume move {label.volume}`")
             _refuse_mirror(label, joins, old)
             source = min(members.having(label, COMPLETE))
             self._refuse_unseen([wwid for wwid in (source, *joins) if wwid not in self.listed()])
@@ -220,7 +220,7 @@ class VolumeStorage(ABC):
     async def tune_mirror(self, request: TuneMirror) -> None:
         def tuned(label: Label) -> Label:
             if label.stack != MIRROR or not request.sites.keys() <= members.legs(label):
-                raise RequestRefused(f"that is no leg of a mirror: see `hactl volume show {label.volume}`")
+                raise RequestRefused(f"that LUN is not a leg of a mirror: see `hactl volume show {label.volume}`")
             for wwid, site in request.sites.items():
                 label = members.changed(label, [wwid], site=site)
             return replace(label, copy_mb_s=request.copy_mb_s or label.copy_mb_s)
@@ -285,18 +285,18 @@ class VolumeStorage(ABC):
 
     def _handle(self) -> Handle:
         if self.disk.handle is None:
-            raise HandleLost(f"volume {self.disk.volume}: this node does not own it any more")
+            raise HandleLost(f"volume {self.disk.volume}: this node no longer owns it")
         return self.disk.handle
 
 
 def _refuse_mirror(label: Label, new: Sequence[str], old: str) -> None:
     name, complete = label.volume, members.having(label, COMPLETE)
     if not old and (label.stack or len(set(new)) != 2):
-        raise RequestRefused("only a volume on one LUN can become a mirror, with two more: a leg and a witness")
+        raise RequestRefused("only a volume on one LUN can become a mirror, by adding a leg and a mirror witness")
     if old and old not in (label.wwids if new else members.legs(label)):
-        raise RequestRefused(f"{old} is no {'LUN' if new else 'leg'} of volume {name}: see `hactl volume show {name}`")
+        raise RequestRefused(f"{old} is not a {'LUN' if new else 'leg'} of {name}: see `hactl volume show {name}`")
     if known := [wwid for wwid in new if wwid in (*label.wwids, *label.loose)]:
-        raise RequestRefused(f"{some(known)} belongs to volume {name} already")
+        raise RequestRefused(f"{some(known)} already belongs to volume {name}")
     # A change that is stuck, since a LUN fails, goes on when that is replaced or removed.
     if (label.joining or label.leaving) and (old in complete or old in label.leaving):
         raise RequestRefused(under_way(name))
@@ -306,8 +306,8 @@ def _refuse_mirror(label: Label, new: Sequence[str], old: str) -> None:
 
 def under_way(name: str) -> str:
     return (
-        f"another change of the LUNs of volume {name} is under way; see `hactl status`, or run "
-        f"`hactl volume cancel-change {name}`"
+        f"another change of the LUNs of volume {name} is in progress; see `hactl status`, or run `hactl volume "
+        f"cancel-change {name}`"
     )
 
 

@@ -104,7 +104,7 @@ class MirrorKeeper:
     def close(self) -> None:
         """From now on it touches neither labels nor legs: the next keeper may have them."""
         with self.proposing:
-            self._lose("this node left it")
+            self._lose("this node released it")
             self._closed = True
 
     def _release(self, legs: dict[str, LegCondition], wwids: set[str]) -> None:

@@ -73,7 +73,7 @@ class LunSetStorage(VolumeStorage):
                 return  # it was begun before, or is done
             _refuse(label, new, old)
             if set(new) & set(label.loose) and (trouble := await self._release(label)):
-                raise RequestRefused(f"an earlier change is not taken back yet: {trouble}")
+                raise RequestRefused(f"an earlier change has not been rolled back yet: {trouble}")
             devices = {wwid: self.listed().get(wwid, "") for wwid in new}
             self._refuse_unseen([wwid for wwid, device in devices.items() if not device])
             present = {wwid: device for wwid, device in self.listed().items() if wwid in label.wwids}
@@ -158,7 +158,7 @@ def _refuse(label: Label, new: Sequence[str], old: str) -> None:
     if label.snapshots:
         raise RequestRefused(f"volume {name} has snapshots: remove them first (`hactl volume snapshot list {name}`)")
     if not label.stack:
-        raise RequestRefused(f"volume {name} is on {kind}: only volumes that were made with --stack can do this")
+        raise RequestRefused(f"volume {name} is on {kind}: only volumes created with --stack support this")
     if not old and label.stack != "lvm":
         raise RequestRefused(
             f"volume {name} is {kind}, which cannot take more LUNs: enlarge each of them on the storage, then run "
@@ -167,7 +167,7 @@ def _refuse(label: Label, new: Sequence[str], old: str) -> None:
     if old and old not in label.wwids:
         raise RequestRefused(f"volume {name} is on {some(label.wwids)}, not on {old}")
     if known := [wwid for wwid in new if wwid in label.wwids]:
-        raise RequestRefused(f"{some(known)} belongs to volume {name} already")
+        raise RequestRefused(f"{some(known)} already belongs to volume {name}")
 
 
 def _refuse_finished(handle: Handle) -> None:
@@ -177,6 +177,6 @@ def _refuse_finished(handle: Handle) -> None:
         found = lun.labels.read() if lun.wwid in label.loose else None
         if found is not None and found.label.joining:
             raise RequestRefused(
-                f"the data of {lun.wwid} are on {some(found.label.joining)} already. End the change with "
-                f"`hactl volume move {label.volume}`; `hactl volume replace-lun` can move the data back afterwards"
+                f"the data of {lun.wwid} is already on {some(found.label.joining)}. Finish the change with `hactl "
+                f"volume move {label.volume}`; `hactl volume replace-lun` can move the data back afterwards"
             )

@@ -50,7 +50,7 @@ class MirrorStorage(VolumeStorage):
     def describe(self) -> str:
         label = self._label
         last_leg = label is not None and len(label.wwids) == 1
-        return super().describe() or ("its last leg becomes a plain volume when it moves" if last_leg else "")
+        return super().describe() or ("it becomes a plain volume on its last leg at the next move" if last_leg else "")
 
     def _differs(self, found: LunSet, known: Label) -> bool:
         return (known.volume_uuid, self.disk.volume) != (found.label.volume_uuid, found.label.volume)

@@ -22,17 +22,17 @@ def withdrawn(label: Label) -> tuple[str, ...]:
     name, old = label.volume, set(label.leaving)
     if label.joining:
         if len(label.wwids) - len(label.joining) == 2:
-            raise RequestRefused(f"volume {name} is a mirror already: `hactl volume remove-leg` reverses that")
+            raise RequestRefused(f"volume {name} is already a mirror: `hactl volume remove-leg` reverses that")
         return label.joining
     staying = members.legs(label) - old
     if label.stack == MIRROR and len(staying) < 2:
-        raise RequestRefused(f"volume {name} has given up its leg already: `hactl volume add-leg` reverses that")
+        raise RequestRefused(f"the leg of volume {name} is already removed: `hactl volume add-leg` reverses that")
     if not old & members.having(label, COMPLETE):
         return ()
     # The label does not say which of the legs that stay is the new one. That one is never stale before it is complete.
     unfinished = staying & members.having(label, BLANK, COPYING)
     if len(unfinished) != 1:
-        why = "two of its legs are incomplete" if unfinished else "its new leg has a complete copy already"
+        why = "two of its legs are incomplete" if unfinished else "its new leg already has a complete copy"
         raise RequestRefused(f"volume {name}: {why}. Let the change finish, or use `hactl volume replace-lun`")
     return tuple(unfinished)
 

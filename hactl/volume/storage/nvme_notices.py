@@ -38,7 +38,7 @@ class NvmeNotices:
         try:
             self._events = FenceEvents()
         except OSError as wrong:
-            _log.info("no notices of NVMe reservations: %s", wrong)
+            _log.info("NVMe reservation notifications are not available: %s", wrong)
             return
         asyncio.get_running_loop().add_reader(self._events.fileno(), self._ready)
 
@@ -65,6 +65,6 @@ class NvmeNotices:
             for notice in await reading:
                 _log.info("nvme=%s %s", name, notice)
         except (FencingError, OSError) as wrong:
-            _log.info("nvme=%s its reservation notices cannot be read: %s", name, wrong)
+            _log.info("nvme=%s its reservation notifications cannot be read: %s", name, wrong)
         finally:
             del self._reading[name]

@@ -144,7 +144,7 @@ def test_the_leader_refuses_a_verb_of_a_newer_release_and_a_follower_refuses_all
     with pytest.raises(RequestRefused, match="the leader has no command 'explode'"):
         asyncio.run(hactld.router.carry_out(LeaderRequest(ident="1", verb="explode", args={})))
     hactld.node.nodewatch.view = replace(VIEW, leader="n2")
-    with pytest.raises(RequestRefused, match="n1 does not lead"):
+    with pytest.raises(RequestRefused, match="n1 is no longer the leader"):
         asyncio.run(hactld.router.carry_out(LeaderRequest(ident="2", verb="explain", args={})))
 
 
@@ -165,7 +165,7 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Hac
     with patch.object(HistoryReplica, "record") as record, patch.object(Messenger, "send"):
         carry_out(MoveVolume(volume="v1", node="n2"))
         carry_out(MoveVolume(volume="v1", node="n2"), RequestRefused("n2 is not ready"))
-        carry_out(StopVolume(volume="v1"), NoAnswer("whether it acted is unknown"))
+        carry_out(StopVolume(volume="v1"), NoAnswer("the outcome is unknown"))
         carry_out(SetVolume(node="n1", change='{"volume": "v1", "grace_s": 20, "clients": null}'))
         carry_out(RescanDisks(volume="v1", after="volume remove", removed="5b0c"))
         carry_out(RescanDisks())
@@ -173,7 +173,7 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Hac
     entries = [made.args[1] for made in record.call_args_list]
     assert [(entry["command"], entry["by"], entry["cause"]) for entry in entries] == [
         ("move v1 n2", "alice on n1", ""),
-        ("stop v1", "alice on n1", "whether it acted is unknown"),
+        ("stop v1", "alice on n1", "the outcome is unknown"),
         ("set-volume n1 v1 grace_s=20", "alice on n1", ""),
         ("volume remove v1", "alice on n1", ""),
         ("node-add n4 number=4 addresses=192.0.2.14 votes_only=no force=yes", "alice on n1", ""),
@@ -206,7 +206,7 @@ def test_commands_and_the_exporter_are_answered_through_the_socket(hactld: Hactl
         assert list(exchange("drain", {}, 30)) == [{}] and hactld.node.standby
         assert [entry.command for entry in call(GetHistory(kind="all"))] == ["drain"]
         assert [event.type for event in stream(GetEvents(), 30)] == ["command"]
-        with pytest.raises(RequestRefused, match="no witness"):
+        with pytest.raises(RequestRefused, match="no quorum witness"):
             call(ForceWitness())
 
     async def serve() -> None:

@@ -160,7 +160,7 @@ def test_with_every_connection_busy_the_next_one_is_told_so(tmp_path: Path, monk
         async with asyncio.timeout(20):
             await reader.readline()
             [refused] = await ask(tmp_path / "s", request("hello"))
-        assert not refused["ok"] and "answers 1 other clients" in refused["error"]
+        assert not refused["ok"] and "has 1 other clients" in refused["error"]
         endless.set()
         writer.close()
         server.close()

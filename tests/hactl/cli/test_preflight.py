@@ -75,7 +75,7 @@ def test_what_an_earlier_preflight_found_broken_and_this_one_did_not_test_is_rep
     assert {each.untested for _, each in cluster.results} == {"persistence"}
     cluster.on_record = "persistence"
     output = command(cluster).output
-    assert "/dev/1: an earlier preflight found this broken" in output and "--restart-target" in output
+    assert "/dev/1: an earlier preflight found a failure" in output and "--restart-target" in output
 
 
 def test_one_reason_for_several_promises_is_told_once(command: Any) -> None:

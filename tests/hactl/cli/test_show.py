@@ -28,7 +28,7 @@ EXPLAINED: dict[str, Any] = {
             "volume": "v1",
             "server": "n1",
             "others": [
-                {"node": "n2", "cannot": "", "before": "its volumes weigh less"},
+                {"node": "n2", "cannot": "", "before": "its volumes have a lower total weight"},
                 {"node": "n3", "cannot": "it is unreachable", "before": ""},
             ],
         }

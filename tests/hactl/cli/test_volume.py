@@ -200,7 +200,7 @@ def test_a_disk_that_a_node_can_still_use_is_not_lost(
         ("192.0.2.50/24", ("--address", "192.0.2.50/24"), 2, "already"),
         ("192.0.2.50/24", ("--address", "198.51.100.50/24", "--plan"), 0, "address = 198.51.100.50/24,192.0.2.50/24\n"),
         ("192.0.2.50/24", ("--address", "fd00:1::50/64"), 1, "IPv6"),
-        ("192.0.2.60/24,192.0.2.50/24", ("--address", "192.0.2.70/24"), 2, "two addresses already"),
+        ("192.0.2.60/24,192.0.2.50/24", ("--address", "192.0.2.70/24"), 2, "already has two addresses"),
         ("192.0.2.50/24", ("--drop-address", "192.0.2.50"), 2, "not one of two"),
         ("192.0.2.60/24,192.0.2.50/24", ("--drop-address", "192.0.2.70"), 2, "not one of two"),
         ("192.0.2.60/24,192.0.2.50/24", ("--drop-address", "192.0.2.50", "--plan"), 0, "address = 192.0.2.60/24\n"),
@@ -290,10 +290,10 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
 ) -> None:
     """Whoever serves it copies, in between; and a server that fails is a move as well."""
     seen = [
-        (1, {"what": "goes on when the volume moves", "next": []}),
-        (1, {"what": "goes on when the volume moves", "next": ["n2"]}),
+        (1, {"what": "continues when the volume moves", "next": []}),
+        (1, {"what": "continues when the volume moves", "next": ["n2"]}),
         (2, {"what": "50 % copied", "next": None}),
-        (3, {"what": "goes on when the volume moves", "next": ["n1"]}),
+        (3, {"what": "continues when the volume moves", "next": ["n1"]}),
         (4, None),
         (4, None),
     ]

@@ -51,6 +51,6 @@ def test_what_would_happen_is_what_happens() -> None:
 def test_where_the_disk_fences_nobody_it_says_what_the_volume_waits_for() -> None:
     risky = replace(SEEN, distrust=frozenset({"v1"}))
     (unproved,) = after_loss(PLAN, risky, {"n1"})
-    assert unproved.to == "" and "its storage holds no reservations" in unproved.waits
+    assert unproved.to == "" and "its storage enforces no reservations" in unproved.waits
     (switched,) = after_loss(PLAN, replace(risky, levels=(Level.RESERVATION, Level.POWER)), {"n1"})
     assert switched.to == "n2" and "its power is being switched off" in switched.waits

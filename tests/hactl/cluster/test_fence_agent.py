@@ -49,11 +49,11 @@ def bench(tmp_path: Path) -> Bench:
 
 
 def test_off_is_switched_and_read_back_with_the_options_on_stdin(bench: Bench) -> None:
-    assert "read back by fence_lab" in bench.run()
+    assert "confirmed by fence_lab" in bench.run()
     assert bench.actions == ["status", "off", "status"]
     assert (bench.place / "stdin.off").read_text() == "ip=10.0.0.1\nlanplus=1\naction=off\n"
-    assert "off already" in bench.run()
-    assert "on, read back" in bench.run(wanted="on")
+    assert "already off" in bench.run()
+    assert "on, confirmed" in bench.run(wanted="on")
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_anything_but_a_status_of_off_is_not_a_success(bench: Bench, answers: st
 
 def test_off_counts_by_the_status_even_if_the_agent_failed(bench: Bench) -> None:
     bench.script(HONEST.replace("off) echo off >state;;", "off) echo off >state; exit 1;;"))
-    assert "read back" in bench.run()
+    assert "confirmed" in bench.run()
 
 
 def test_an_agent_that_hangs_is_ended_with_all_that_it_started(bench: Bench) -> None:

@@ -68,7 +68,7 @@ def test_that_a_node_is_restored_is_logged_once_however_often_node_watch_is_aske
     back = {**SERVED, "n3": node(revoked=True, confirmed=True)}
     for _ in range(3):
         rig.leader.decide(facts(**back))
-    assert rig.restored == ["n3"] * 3 and sum("restored" in line for line in caplog.messages) == 1
+    assert rig.restored == ["n3"] * 3 and sum("may serve again" in line for line in caplog.messages) == 1
 
 
 def test_a_command_takes_effect_at_once_and_a_wrong_one_changes_nothing() -> None:

@@ -66,7 +66,7 @@ def test_a_level_that_failed_gives_way_to_the_next_and_is_tried_again() -> None:
     assert verdict.level is None and verdict.power and "watchdog" in verdict.why
     assert judge((R, P, W), replace(failed, reset_in_ms=0), reserves=False, refused=False).level is W
     alone = judge((R, P), FAILED, reserves=False, refused=False)
-    assert "holds no reservations" in alone.why and "no answer in 60 s" in alone.why
+    assert "enforces no reservations" in alone.why and "no answer in 60 s" in alone.why
 
 
 def test_the_status_confirms_a_level_only_by_its_proof() -> None:

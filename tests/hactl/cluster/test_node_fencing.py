@@ -30,7 +30,7 @@ class Rig:
     def __init__(self, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch) -> None:
         self.loop = loop
         self.now_ms = 100_000
-        self.answer: str | Exception = "off, read back"
+        self.answer: str | Exception = "off, confirmed"
         self.runs: list[str] = []
         self.fencer = Fencer(
             config=CONFIG,
@@ -108,7 +108,7 @@ def test_a_failed_agent_is_run_again_after_a_while(rig: Rig) -> None:
     rig.see(lost())
     assert rig.runs == ["n1"]
     rig.now_ms += 1
-    rig.answer = "off, read back"
+    rig.answer = "off, confirmed"
     rig.see(lost())
     assert (rig.runs, rig.power()) == (["n1", "n1"], Power.OFF)
 
@@ -143,7 +143,7 @@ def test_a_level_that_is_not_configured_or_unknown_is_refused(rig: Rig) -> None:
     rig.fencer.reset_after_ms = None
     for node, level, why in (
         ("n2", "power", "no .*fencing.agent"),
-        ("n1", "watchdog", "none of .fencing. levels"),
+        ("n1", "watchdog", "not in .fencing. levels"),
         ("n1", "prayer", "no level 'prayer'"),
     ):
         with pytest.raises(RequestRefused, match=why):

@@ -321,7 +321,7 @@ def test_a_node_that_is_heard_but_hears_nobody_is_revoked_at_once_even_without_a
     before = decide(facts(**SERVED))
     decision = decide(facts(n1=revoked, n2=node(), n3=node()), before)
     given = decision.table["v1"]
-    assert (given.node, given.wait_ms, given.cause) == ("n2", 700, "n1 hears nobody and is revoked")
+    assert (given.node, given.wait_ms, given.cause) == ("n2", 700, "n1 receives no heartbeats and is revoked")
 
 
 def standing_by(report: VolumeReport) -> MemberFacts:

@@ -169,7 +169,7 @@ def test_a_node_comes_another_goes_and_the_volume_is_served_all_the_time(sim: Sh
 
 def test_a_node_beyond_the_voters_does_not_vote(sim: ShippedSimulation, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nodewatch.config.cluster.VOTERS", 3)
-    assert "n1 may have a release that knows no such node" in refused(sim, ADD_N4[0], **ADD_N4[1])
+    assert "n1 may run a release without that feature" in refused(sim, ADD_N4[0], **ADD_N4[1])
     sim.facts = facts(n1=replace(node(), report=replace(node().report, deltas=True)))
     sim.hosts[4].config = replace(sim.hosts[4].config, voter=False)
     sim.requests = [ADD_N4]
@@ -251,9 +251,9 @@ def refused(sim: ShippedSimulation, verb: str, **args: str) -> str:
 
 def test_what_would_be_unsafe_or_foolish_is_refused_with_the_way_out(sim: ShippedSimulation) -> None:
     sim.facts = facts(n3=node(volume("serving")))
-    assert "leads the cluster" in refused(sim, "node-remove", node="n1")
+    assert "is the leader" in refused(sim, "node-remove", node="n1")
     assert "move them first" in refused(sim, "node-remove", node="n3")
-    assert "survive no failure" in refused(sim, "node-remove", node="n2")
+    assert "cannot survive a failure" in refused(sim, "node-remove", node="n2")
     assert "no node 'n9'" in refused(sim, "node-remove", node="n9")
     assert "number" in refused(sim, "node-add", node="n4", addresses="10.0.0.4")
     assert "already" in refused(sim, "node-add", node="n3", number="4", addresses="10.0.0.4")
@@ -281,7 +281,7 @@ def test_a_number_that_was_another_nodes_is_not_given_again(sim: ShippedSimulati
     sim.until_done(3)
     sim.requests = [("node-add", {"node": "n5", "number": "3", "addresses": "10.0.0.5"})]
     sim.run_until(sim.now + 1000)
-    assert "was another node's" in sim.refusals[-1]
+    assert "belonged to another node" in sim.refusals[-1]
 
 
 def test_an_offer_of_somebody_who_does_not_lead_is_ignored(sim: ShippedSimulation) -> None:

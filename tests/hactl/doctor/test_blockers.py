@@ -43,7 +43,7 @@ def test_a_plan_warns_only_about_its_own_volume(monkeypatch: pytest.MonkeyPatch)
 
 def test_a_plan_says_so_if_the_primary_cannot_be_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
-        raise RequestRefused("n1 has no such preflight")
+        raise RequestRefused("this preflight is not running on n1")
 
     monkeypatch.setattr(blockers, "trial", refuse)
     assert "could not be checked" in (blockers.move_warning("v1", "n1") or "")

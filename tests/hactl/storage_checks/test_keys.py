@@ -14,12 +14,12 @@ OURS = Identity(cluster_uuid=CLUSTER, node=1, node_name="n1")
 @pytest.mark.parametrize(
     ("key", "epoch", "words"),
     [
-        (OURS.key(4).value, 4, "n1, epoch 4: the present handle"),
-        (OURS.key(3).value, 4, "should be gone"),
+        (OURS.key(4).value, 4, "n1, epoch 4: the current key"),
+        (OURS.key(3).value, 4, "should have been removed"),
         (OURS.key(5).value, 4, "an acquisition is in progress"),
-        (OURS.key(0).value, 4, "scratch key"),
+        (OURS.key(0).value, 4, "temporary key"),
         (OURS.key(4).value, None, "no label of this cluster"),
-        (Key(cluster_tag=OURS.tag, node=9, epoch=4).value, 4, "node number 9, which is not configured any more"),
+        (Key(cluster_tag=OURS.tag, node=9, epoch=4).value, 4, "node number 9, which is no longer configured"),
         (0x1000000000030002, 4, "it has the form of LVM"),
         (0xD8E50002, 4, "fence_scsi"),
         (0x77, 4, "another cluster or an unknown tool"),

@@ -59,7 +59,7 @@ def test_a_node_whose_facts_are_not_understood_is_not_asked_any_more(facts: Any)
     begun = run(cluster)
     begun.carry = carry
     [found] = begun.all({"naa.1": "/dev/a"}, ["n1", "n2"])
-    assert found.verdict == Verdict.NOT_TESTED and "facts are not understood" in begun.silent["n2"]
+    assert found.verdict == Verdict.NOT_TESTED and "reply cannot be parsed" in begun.silent["n2"]
     assert {node for node, act in cluster.acts if act not in ("begin", "end")} == {"n1"}
 
 

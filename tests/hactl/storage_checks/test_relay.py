@@ -79,14 +79,14 @@ def test_an_action_is_done_by_the_process_of_its_session(tmp_path: Path) -> None
 def test_a_second_preflight_is_refused_until_the_first_was_abandoned(tmp_path: Path) -> None:
     async def scene(rig: Rig) -> None:
         await rig.do("begin")
-        with pytest.raises(RequestRefused, match="under way"):
+        with pytest.raises(RequestRefused, match="another preflight is running"):
             await rig.do("begin", session="s2")
-        with pytest.raises(RequestRefused, match="no such preflight"):
+        with pytest.raises(RequestRefused, match="this preflight is not running"):
             await rig.do("state", session="s2")
         rig.now_s += relay.IDLE_S
         assert await rig.do("begin", session="s2") == {}
         assert rig.ended.read_text() == "ended\n"
-        with pytest.raises(RequestRefused, match="no such preflight"):
+        with pytest.raises(RequestRefused, match="this preflight is not running"):
             await rig.do("state")
 
     play(tmp_path, scene)
@@ -95,7 +95,7 @@ def test_a_second_preflight_is_refused_until_the_first_was_abandoned(tmp_path: P
 def test_an_action_without_a_session_is_refused(tmp_path: Path) -> None:
     async def scene(rig: Rig) -> None:
         for act in ("state", "end", "write"):
-            with pytest.raises(RequestRefused, match="no such preflight"):
+            with pytest.raises(RequestRefused, match="this preflight is not running"):
                 await rig.do(act)
 
     play(tmp_path, scene)
@@ -104,9 +104,9 @@ def test_an_action_without_a_session_is_refused(tmp_path: Path) -> None:
 def test_a_process_that_dies_fails_its_action_and_makes_room_for_another(tmp_path: Path) -> None:
     async def scene(rig: Rig) -> None:
         await rig.do("begin")
-        with pytest.raises(HaError, match="ended"):
+        with pytest.raises(HaError, match="process exited"):
             await rig.do("die")
-        with pytest.raises(RequestRefused, match="no such preflight"):
+        with pytest.raises(RequestRefused, match="this preflight is not running"):
             await rig.do("state")
         assert await rig.do("begin", session="s2") == {}
 

@@ -86,7 +86,7 @@ def test_an_agent_that_reads_another_host_proves_nothing(monkeypatch: pytest.Mon
     """The client was heard while it was "off". Now it is only idle, or slow."""
     served = Served(monkeypatch, row(OFF, "active"), row(ON, "idle"))
     asyncio.run(served.look())
-    assert served.asked == [OFF] and "does it read another host?" in served.background.problems()[0]
+    assert served.asked == [OFF] and "it may read another host" in served.background.problems()[0]
     served.rows = (row(OFF, "awaited"),)
     asyncio.run(served.look())
     assert served.asked == [OFF, OFF] and not served.evicted

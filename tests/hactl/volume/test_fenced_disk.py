@@ -86,7 +86,7 @@ def test_a_key_of_another_tool_beside_the_owner_is_reported_once_and_stays(
         owner.disk.verify()
     assert 0xABCD0001 in unit.state().keys
     [line] = caplog.messages
-    assert show_key(0xABCD0001) in line and "fence_scsi" in line and "may write the disk" in line
+    assert show_key(0xABCD0001) in line and "fence_scsi" in line and "can write to the disk" in line
 
 
 def test_a_node_behind_the_owners_port_is_not_ready_also_after_the_owner_was_fenced(

@@ -178,7 +178,7 @@ def test_a_silent_disk_is_asked_once_and_keeps_no_other_waiting(seen: Disks, nod
     [runtime] = found(node, twice)
     assert runtime.name == "v1"
     assert (seen.looks.count("/dev/sd0"), seen.looks.count("/dev/sda")) == (1, 2)
-    assert "not known whether a volume is on it" in node.unusable["/dev/sd0"]
+    assert "not known whether it holds a volume" in node.unusable["/dev/sd0"]
     assert node.node.devices["naa.9"] == "/dev/sd0"
 
 
@@ -287,7 +287,7 @@ def test_a_scan_that_fails_is_a_problem_and_changes_nothing(
     with monkeypatch.context() as broken:
         broken.setattr(disks, "disks", lambda: [][0])
         assert found(node, node.scan) == [] and "v1" in node.seen
-        assert "looking at the disks" in node.node.background.problems()[0]
+        assert "scanning the disks" in node.node.background.problems()[0]
     run(node.scan)
     assert node.node.background.problems() == []
 
@@ -303,7 +303,7 @@ def test_a_volume_is_looked_after_again_when_one_turn_failed(node: Inventory, mo
 
     monkeypatch.setattr(upkeep, "_check_readiness", check)
     run(node.scan)
-    assert len(checks) > 1 and "looking after volume v1" in node.node.background.problems()[0]
+    assert len(checks) > 1 and "checking volume v1" in node.node.background.problems()[0]
 
 
 def test_a_volume_is_forgotten_only_when_somebody_removed_it(seen: Disks, node: Inventory) -> None:
@@ -362,9 +362,9 @@ def test_the_name_of_another_volume_is_not_taken(seen: Disks, node: Inventory) -
     ("phase", "clients", "force", "why"),
     [
         (VolumePhase.SERVING, ("10.77.1.21",), False, "10.77.1.21 still use"),
-        (VolumePhase.RECLAIMING, (), False, "still coming back"),
-        (VolumePhase.SERVING, ("10.77.1.21",), True, "no handle"),
-        (VolumePhase.SERVING, (), False, "no handle"),
+        (VolumePhase.RECLAIMING, (), False, "still reclaiming"),
+        (VolumePhase.SERVING, ("10.77.1.21",), True, "holding the reservation"),
+        (VolumePhase.SERVING, (), False, "holding the reservation"),
     ],
 )
 def test_an_address_is_given_up_only_when_no_client_uses_it(
@@ -381,11 +381,11 @@ def test_an_address_is_given_up_only_when_no_client_uses_it(
 @pytest.mark.parametrize(
     ("phase", "times", "why"),
     [
-        (VolumePhase.SERVING, {"grace_s": 10}, "a lease of 60 s until the volume has moved"),
-        (VolumePhase.SERVING, {"lease_s": 10, "grace_s": 10}, "a lease of 60 s until the volume has moved"),
-        (VolumePhase.RECLAIMING, {"grace_s": 70}, "still coming back"),
-        (VolumePhase.SERVING, {"grace_s": 70}, "no handle"),
-        (VolumePhase.SERVING, {"lease_s": 10}, "no handle"),
+        (VolumePhase.SERVING, {"grace_s": 10}, "an NFS lease of 60 s until the volume moves"),
+        (VolumePhase.SERVING, {"lease_s": 10, "grace_s": 10}, "an NFS lease of 60 s until the volume moves"),
+        (VolumePhase.RECLAIMING, {"grace_s": 70}, "still reclaiming"),
+        (VolumePhase.SERVING, {"grace_s": 70}, "holding the reservation"),
+        (VolumePhase.SERVING, {"lease_s": 10}, "holding the reservation"),
     ],
 )
 def test_the_next_server_waits_as_long_as_the_lease_that_clients_have(
@@ -428,7 +428,7 @@ def test_a_volume_gets_snapshots_only_when_every_node_could_release_it(node: Inv
         await node.scan()
         each = node.seen["v1"]
         await admin._note_snapshots(each, False)
-        for known, why in ((None, "older release"), (False, "older release"), (True, "no handle")):
+        for known, why in ((None, "older release"), (False, "older release"), (True, "holding the reservation")):
             node.node.all_read_labels = lambda format, known=known: known
             with pytest.raises((HaError, HandleLost), match=why):
                 await admin._note_snapshots(each, True)

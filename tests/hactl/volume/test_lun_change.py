@@ -287,11 +287,11 @@ def test_whoever_comes_next_goes_on_or_takes_it_back_wherever_a_node_ends(
 @pytest.mark.parametrize(
     ("label", "new", "old", "says"),
     [
-        ({"stack": ""}, "naa.0", "", "made with --stack"),
+        ({"stack": ""}, "naa.0", "", "created with --stack"),
         ({"stack": "lvm-stripe"}, "naa.0", "", "enlarge each of them"),
         ({"stack": "md"}, "naa.0", "", "enlarge each of them"),
         ({}, "naa.0", "naa.7", "not on naa.7"),
-        ({}, "naa.2", "naa.1", "belongs to volume v1 already"),
+        ({}, "naa.2", "naa.1", "already belongs to volume v1"),
         ({"joining": ("naa.2",)}, "naa.0", "", "another change"),
         ({}, "naa.9", "", "does not see naa.9"),
     ],
@@ -320,7 +320,7 @@ def test_a_change_that_was_begun_can_be_asked_for_again(
     server = take(storage, 1, tmp_path, monkeypatch)
     asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
     said = server.change.describe()
-    assert said == "naa.0 joins, naa.1 leaves: goes on when the volume moves"
+    assert said == "naa.0 joins, naa.1 leaves: continues when the volume moves"
     asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
     asyncio.run(server.change.go_on())
     assert server.change.describe() == said

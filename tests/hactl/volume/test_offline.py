@@ -175,7 +175,7 @@ def test_a_lost_lun_is_replaced_only_if_it_is_the_one_that_is_missing(storage: S
     checked = []
     monkeypatch.setattr(recovery, "refuse_misfit", lambda new, label, devices, lost: checked.append(new))
     storage.add(md("a", "b"), "a")
-    with pytest.raises(RequestRefused, match="no mirror that lacks a"):
+    with pytest.raises(RequestRefused, match="not a mirror that lacks only a"):
         recovery.LostLunReplacement.find("v1", CONFIG, "a", "c")
     found = recovery.LostLunReplacement.find("v1", CONFIG, "b", "c")
     assert (found.sources, found.begun, checked) == (("a",), False, ["c"])
@@ -185,7 +185,7 @@ def test_a_lost_lun_is_replaced_only_if_it_is_the_one_that_is_missing(storage: S
 @pytest.mark.parametrize(
     ("label", "seen", "why"),
     [
-        (md("a", "c", joining=("c",)), "a", "takes the place of a LUN that is gone"),
+        (md("a", "c", joining=("c",)), "a", "is replacing a lost LUN"),
         (md("a", "b", "c", joining=("c",), leaving=("b",)), "ac", "does not see b"),
     ],
 )
@@ -216,12 +216,12 @@ def test_writes_are_in_doubt_if_md_gave_up_an_old_lun_and_the_new_one_is_gone(st
 
 @pytest.mark.parametrize(("staying", "new"), [([0], []), ([9, 9], [11])])
 def test_a_new_lun_with_the_newest_data_is_not_dropped(staying, new) -> None:
-    with pytest.raises(RequestRefused, match="on the new LUN alone"):
+    with pytest.raises(RequestRefused, match="only the new LUN has the newest data"):
         rules.md_may_lose_writes("v1", staying, new)
 
 
 def test_only_a_leg_can_be_forced_and_its_loss_is_named(storage: Storage) -> None:
     storage.add(mirror(STALE, COMPLETE), "a", "w")
     assert "ALL WRITES SINCE IT FAILED" in recovery.ForcedLeg.find("v1", CONFIG, "a").loss
-    with pytest.raises(RequestRefused, match="no readable leg"):
+    with pytest.raises(RequestRefused, match="not a readable leg"):
         recovery.ForcedLeg.find("v1", CONFIG, "w")

@@ -523,7 +523,7 @@ def test_a_disk_that_this_node_could_not_check_for_long_is_in_doubt(monkeypatch:
         rig.ports.raises["verify"] = OSError(errno.EMFILE, "too many open files")
         failed = await rig.runtime.executor.run(RunStep(step=VolumeStep.VERIFY))
         assert isinstance(failed, StepFailed) and failed.silent
-        assert "this node lacks descriptors" in failed.text
+        assert "this node is out of file descriptors" in failed.text
 
     asyncio.run(go())
 

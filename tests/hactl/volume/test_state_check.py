@@ -13,8 +13,11 @@ from hactl.volume.health.state_check import StateCheck
 @pytest.mark.parametrize(
     ("wrong", "trouble"),
     [
-        (OSError(28, "No space left on device"), "/state takes no writes (No space left on device): free space there"),
-        (MemoryError("no room"), "whether /state takes writes cannot be tried: MemoryError('no room')"),
+        (
+            OSError(28, "No space left on device"),
+            "/state is not writable (No space left on device): free up space there",
+        ),
+        (MemoryError("no room"), "cannot test whether /state is writable: MemoryError('no room')"),
     ],
 )
 def test_a_write_that_fails_is_a_reason_to_take_no_volume(wrong: Exception, trouble: str) -> None:

@@ -70,13 +70,13 @@ def owned(label: Label, *requests: changes.ChangeRequest, all_read: bool = True)
 def test_a_single_lun_becomes_a_mirror_when_it_moves() -> None:
     volume, _ = owned(SINGLE, ADD_LEG)
     assert [member.state for member in members.of(volume.label).values()] == [COMPLETE, BLANK, WITNESS]
-    assert volume.storage.describe() == "b, w joins: goes on when the volume moves"
+    assert volume.storage.describe() == "b, w joins: continues when the volume moves"
     assert volume.storage.taken == {"a"} and not volume.storage.can_grow(volume.label)
     assert volume.storage.is_replaced_by(found(volume.label), volume.label)
 
 
 def test_a_leg_is_added_only_if_all_nodes_know_mirrors() -> None:
-    with pytest.raises(RequestRefused, match="not every node"):
+    with pytest.raises(RequestRefused, match="some nodes may run a release"):
         owned(SINGLE, ADD_LEG, all_read=False)
 
 
@@ -107,7 +107,7 @@ def test_a_last_leg_is_served_as_a_mirror_until_it_moves(monkeypatch: pytest.Mon
     monkeypatch.setattr(MirrorDevice, "assembled", lambda self: True)
     volume, result = owned(SINGLE, CANCEL)
     assert result == changes.Cancelled(cancelled=[])
-    assert volume.storage.describe() == "its last leg becomes a plain volume when it moves"
+    assert volume.storage.describe() == "it becomes a plain volume on its last leg at the next move"
     assert volume.storage.waits() and not volume.storage.can_grow(SINGLE)
     assert volume.storage.is_replaced_by(found(SINGLE), SINGLE)
 
@@ -125,7 +125,7 @@ def test_only_a_mirror_can_be_tuned_and_it_cannot_grow() -> None:
     tune = changes.TuneMirror(volume="v1", sites={"b": "east"}, copy_mb_s=7)
     label = owned(MIRROR, tune)[0].storage.disk.handle.label  # type: ignore[union-attr]
     assert label is not None and (label.sites, label.copy_mb_s) == (("", "east", ""), 7)
-    with pytest.raises(RequestRefused, match="no leg of a mirror"):
+    with pytest.raises(RequestRefused, match="not a leg of a mirror"):
         owned(SINGLE, tune)
     with pytest.raises(RequestRefused, match="a mirror cannot grow"):
         owned(MIRROR, changes.Grow(volume="v1"))

@@ -135,7 +135,7 @@ def test_each_change_of_a_nodes_state_is_an_entry_once(tmp_path: Path) -> None:
     assert step({}, node()) == ["n1 leads: elected in term 3"]
     assert step(overdue, gone()) == ["n2 lost: silent for 900 ms"]
     assert step({**overdue, "revoked": True}, gone()) == []
-    assert step({**overdue, "revoked": True}, replace(gone(), proof=off)) == ["n2 stopped: proved by: power"]
+    assert step({**overdue, "revoked": True}, replace(gone(), proof=off)) == ["n2 stopped: confirmed by: power"]
     assert step({"revoked": True}, node(revoked=True)) == [], "heard, but not back yet"
     assert step({}, node()) == ["n2 back: it may serve again"]
     assert step({"revoked": True, "daemon": "hung"}, node(revoked=True)) == ["n2 revoked: its hactld is hung"]
