@@ -91,7 +91,7 @@ def test_cancelling_twice_does_not_resume_the_change(storage: Storage, tmp_path:
 def test_a_finished_copy_is_not_cancelled(storage: Storage, tmp_path: Path, monkeypatch: Patch) -> None:
     server = begin(storage, tmp_path, monkeypatch, moved=True)
     asyncio.run(server.change.go_on())
-    with pytest.raises(RequestRefused, match=f"on {NEW} already"):
+    with pytest.raises(RequestRefused, match=f"already on {NEW}"):
         asyncio.run(server.change.cancel())
 
 
