@@ -16,19 +16,19 @@ LAB_TESTS ?= lab and not long
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
-	@echo "make test     make check, a short simulation and the main drills on real kernels"
-	@echo "make test-more   what CI runs after make test: 300 seeds and the other lab tests"
-	@echo "make test-all    everything, including the long lab tests; takes hours"
-	@echo "make lab-tests [LABS=N]   tests and drills on real kernels, N labs at a time (default 1; 2 want four cores)"
-	@echo "make lab-tests-long   more on real kernels: corosync, changes while running, flap, starved, stop-node, storage"
-	@echo "make check    lint, types, layers and unit tests; needs no root"
-	@echo "make deb      the Debian package, in build/deb/"
-	@echo "make sim [SEEDS=N]     simulate N seeds of misfortune (default 1000)"
-	@echo "make soak [HOURS=N]    simulate new seeds for hours"
-	@echo "make lab-soak [HOURS=N] [SEED=S] [TOPOLOGY=NAME]   random faults on real kernels until one breaks a promise (default: 1 hour)"
-	@echo "make bench    client stalls, CPU and memory, beside the last release; updates docs/measurements.md"
-	@echo "make bench-fence   how long fencing 1, 8 and 100 LUNs takes"
-	@echo "make down     take the lab down; leaves nothing behind"
+	@echo "make test     run make check, a short simulation and the main drills on real kernels"
+	@echo "make test-more   run what CI runs after make test: 300 seeds and the other lab tests"
+	@echo "make test-all    run everything, including the long lab tests; takes hours"
+	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
+	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
+	@echo "make check    run the linter, type and import checks, and unit tests; does not need root"
+	@echo "make deb      build the Debian package in build/deb/"
+	@echo "make sim [SEEDS=N]     simulate random faults with N seeds (default 1000)"
+	@echo "make soak [HOURS=N]    simulate with new seeds for N hours (default 1)"
+	@echo "make lab-soak [HOURS=N] [SEED=S] [TOPOLOGY=NAME]   inject random faults on real kernels for N hours (default 1), or until a check fails"
+	@echo "make bench    compare client pauses, CPU and memory with the last release; updates docs/measurements.md"
+	@echo "make bench-fence   measure how long fencing 1, 8 and 100 LUNs takes"
+	@echo "make down     remove the lab with its processes, networks and disks"
 
 setup-dev:
 	@deploy/scripts/setup dev

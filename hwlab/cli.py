@@ -4,6 +4,7 @@ import dataclasses
 import json
 import sys
 import time
+from collections.abc import Callable
 from enum import IntEnum
 from pathlib import Path
 from typing import Any
@@ -18,9 +19,10 @@ from hwlab.machines import topology
 from hwlab.machines.open import all_labs, open_lab, remove_lab
 from hwlab.machines.protocols import Host, Lab, PowerState
 
-bench_out = click.option(
-    "--out", default=Path("build/bench"), show_default=True, type=click.Path(path_type=Path), help="For the results."
-)
+
+def _out_option(default: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    directory = click.Path(path_type=Path)
+    return click.option("--out", default=Path(default), show_default=True, type=directory, help="Result directory.")
 
 
 class ExitStatus(IntEnum):
@@ -58,19 +60,22 @@ class Context:
 
 
 @click.group()
-@click.option("--lab", default="lab", show_default=True, help="Which lab: several can be up side by side.")
+@click.option("--lab", default="lab", show_default=True, help="Name of the lab. Several labs can run at once.")
 @click.option("--json", "as_json", is_flag=True, help="Print results as JSON.")
 @click.pass_context
 def cli(context: click.Context, lab: str, as_json: bool) -> None:
-    """A lab of real Linux kernels with a shared disk, and what can happen to it."""
+    """Test hactl under faults in a lab of real Linux kernels with shared disks.
+
+    Start with `hwlab drill kill-primary`. `hwlab list` shows all drills, topologies and faults.
+    """
     context.obj = Context(lab=lab, as_json=as_json)
 
 
 @cli.command()
-@click.option("--topology", "name", help="A topology's name (see `hwlab list`) or a path ending in .toml.")
+@click.option("--topology", "name", help="Topology name (see `hwlab list`) or path of a .toml file.")
 @click.pass_obj
 def up(context: Context, name: str | None) -> None:
-    """Start the lab's hosts; builds their disk image the first time."""
+    """Start the lab's hosts. The first run builds their disk image."""
     lab = open_lab(context.lab, name)
     lab.up(context.log)
     context.show(_status(lab), f"lab {lab.name} is up: try `hwlab --lab {lab.name} exec n1 -- hostname`")
@@ -79,15 +84,15 @@ def up(context: Context, name: str | None) -> None:
 @cli.command()
 @click.pass_obj
 def image(context: Context) -> None:
-    """Build the disk image of the hosts now, if the cache has none: otherwise the first `up` does."""
+    """Build the hosts' disk image unless it is cached. The first `up` also does this."""
     ensure_image(context.log)
 
 
 @cli.command()
-@click.option("--topology", "name", help="As for `up`.")
+@click.option("--topology", "name", help="Topology, as for `up`.")
 @click.pass_obj
 def serve(context: Context, name: str | None) -> None:
-    """Bring the lab to a running cluster whose volume the client has mounted; undoes all faults."""
+    """Start a cluster and mount its volume on the client. This also undoes all faults."""
     lab = open_lab(context.lab, name)
     setup.serve(lab, context.log)
     context.show(_status(lab), "")
@@ -97,7 +102,7 @@ def serve(context: Context, name: str | None) -> None:
 @click.option("--all", "everything", is_flag=True, help="Remove every lab on this machine.")
 @click.pass_obj
 def down(context: Context, everything: bool) -> None:
-    """Remove the lab with all its processes, networks and disks, whatever state it is in."""
+    """Remove the lab. This removes all its processes, networks and disks, in any state."""
     names = all_labs() if everything else [context.lab]
     for name in names:
         remove_lab(name, context.log)
@@ -107,7 +112,7 @@ def down(context: Context, everything: bool) -> None:
 @cli.command()
 @click.pass_obj
 def status(context: Context) -> None:
-    """Show the hosts of the lab, their power and their links."""
+    """Show the power and link state of each host."""
     value = _status(_existing(context))
     lines = [f"{'HOST':8} {'ROLE':8} {'POWER':8} LINKS"]
     for host in value["hosts"]:
@@ -119,10 +124,10 @@ def status(context: Context) -> None:
 @cli.command("exec")
 @click.argument("host")
 @click.argument("argv", nargs=-1, required=True)
-@click.option("--timeout", "timeout_s", default=300.0, show_default=True, help="Seconds.")
+@click.option("--timeout", "timeout_s", default=300.0, show_default=True, help="Time limit in seconds.")
 @click.pass_obj
 def exec_(context: Context, host: str, argv: tuple[str, ...], timeout_s: float) -> None:
-    """Run a command on a host: hwlab exec n1 -- CMD. Returns the command's status."""
+    """Run a command on a host. The exit code is the command's. Example: hwlab exec n1 -- hactl status"""
     lab = _existing(context)
     data = None if sys.stdin.isatty() else sys.stdin.buffer.read()
     result = _host(lab, host).command.run(argv, input=data, timeout_s=timeout_s, check=False)
@@ -137,7 +142,7 @@ def exec_(context: Context, host: str, argv: tuple[str, ...], timeout_s: float) 
 @click.argument("host")
 @click.pass_obj
 def fault(context: Context, kind: str, host: str) -> None:
-    """Inject a fault, or undo one; `hwlab list` shows the kinds."""
+    """Inject or undo a fault on a host. `hwlab list` shows the kinds. Example: hwlab fault kill n1"""
     target, began = _host(_existing(context), host), time.monotonic()
     faults.inject(kind, target)
     took_ms = round((time.monotonic() - began) * 1000)
@@ -146,12 +151,15 @@ def fault(context: Context, kind: str, host: str) -> None:
 
 @cli.command()
 @click.argument("name")
-@click.option("--runs", default=1, show_default=True, type=click.IntRange(min=1))
-@click.option("--duration", "duration_s", type=click.FloatRange(min=1), help="Seconds, for a drill that has a length.")
-@click.option("--out", default=Path("build/drills"), show_default=True, type=click.Path(path_type=Path))
+@click.option("--runs", default=1, show_default=True, type=click.IntRange(min=1), help="Number of runs.")
+@click.option("--duration", "duration_s", type=click.FloatRange(min=1), help="Duration in seconds, for timed drills.")
+@_out_option("build/drills")
 @click.pass_obj
 def drill(context: Context, name: str, runs: int, duration_s: float | None, out: Path) -> None:
-    """Play a drill and judge it: 0 valid, 1 invalid, 2 could not begin, 3 unknown. Starts the lab if need be."""
+    """Run a drill and check its result. This starts the lab if necessary.
+
+    Exit codes: 0 valid, 1 invalid, 2 could not start, 3 unknown.
+    """
     from hwlab.bench import lun_race
     from hwlab.cluster.stage import LabStage
     from hwlab.runner import scripted
@@ -168,7 +176,7 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, out:
     lab = open_lab(context.lab, None if there else wanted or None)
     if wanted and lab.topology.name != wanted:
         has = f"lab {context.lab} has {lab.topology.name}"
-        raise LabError(f"drill {name} needs topology {wanted}, {has}: take another --lab")
+        raise LabError(f"drill {name} needs topology {wanted}, {has}: use another --lab")
     if isinstance(chosen, scripted.ScriptedDrill):
         verdict, report = scripted.play(name, lab, say, out, runs=runs, duration_s=duration_s)
         context.show(report, f"{name}: {verdict.name.lower()}")
@@ -177,14 +185,14 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, out:
 
 
 @cli.command()
-@click.option("--hours", default=1.0, show_default=True, help="Of the machine's clock; 0 plays one round.")
-@click.option("--seed", type=int, required=True, help="The same seed draws the same faults.")
-@click.option("--first", default=1, show_default=True, type=click.IntRange(min=1), help="Begin with this round.")
-@click.option("--out", default=Path("build/soak"), show_default=True, type=click.Path(path_type=Path))
-@click.option("--topology", "name", help="As for `up`. A new lab gets `clientnet` by default.")
+@click.option("--hours", default=1.0, show_default=True, help="Wall-clock hours to run; 0 runs one round.")
+@click.option("--seed", type=int, required=True, help="Random seed. The same seed gives the same faults.")
+@click.option("--first", default=1, show_default=True, type=click.IntRange(min=1), help="Number of the first round.")
+@_out_option("build/soak")
+@click.option("--topology", "name", help="Topology, as for `up`. The default for a new lab is `clientnet`.")
 @click.pass_obj
 def soak(context: Context, hours: float, seed: int, first: int, out: Path, name: str | None) -> None:
-    """Random faults until the time is over or one round is invalid; exit codes as of `drill`."""
+    """Inject random faults for hours. The soak stops at the first invalid round. Exit codes are as for `drill`."""
     from hwlab.cluster.stage import LabStage
     from hwlab.runner import soak as soaking
     from hwlab.runner.series import say
@@ -204,11 +212,11 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
 
 
 @cli.command()
-@click.option("--runs", default=9, show_default=True, type=click.IntRange(min=1))
-@bench_out
+@click.option("--runs", default=9, show_default=True, type=click.IntRange(min=1), help="Number of runs of each drill.")
+@_out_option("build/bench")
 @click.pass_obj
 def bench(context: Context, runs: int, out: Path) -> None:
-    """Measure client stalls and what an idle cluster costs, beside the last release."""
+    """Measure client pauses and idle resource use. The results are compared with the last release."""
     from hwlab.bench import takeover
 
     figures = takeover.compare(open_lab(context.lab), out, context.log, runs=runs)
@@ -216,13 +224,15 @@ def bench(context: Context, runs: int, out: Path) -> None:
 
 
 @cli.command("bench-engines")
-@click.option("--windows", default=5, show_default=True, type=click.IntRange(min=1), help="Measurements of idle cost.")
+@click.option(
+    "--windows", default=5, show_default=True, type=click.IntRange(min=1), help="Number of idle measurements."
+)
 @click.option("--window-s", default=15.0, show_default=True, help="Length of each measurement, in seconds.")
-@click.option("--kills", default=5, show_default=True, type=click.IntRange(min=1), help="Nodes to detect as lost.")
-@bench_out
+@click.option("--kills", default=5, show_default=True, type=click.IntRange(min=1), help="Number of node failures.")
+@_out_option("build/bench")
 @click.pass_obj
 def bench_engines(context: Context, windows: int, window_s: float, kills: int, out: Path) -> None:
-    """Node watch and corosync side by side: detection time, packets, and CPU of an idle node."""
+    """Compare the built-in engine with corosync. This measures detection time, packet rate and idle CPU use."""
     from hwlab.bench import engines
 
     effort = engines.Effort(windows=windows, window_s=window_s, kills=kills)
@@ -231,7 +241,7 @@ def bench_engines(context: Context, windows: int, window_s: float, kills: int, o
 
 
 @cli.command("bench-fence")
-@click.option("--rounds", default=20, show_default=True, type=click.IntRange(min=2), help="Takeovers for each size.")
+@click.option("--rounds", default=20, show_default=True, type=click.IntRange(min=2), help="Failovers per LUN count.")
 @click.option(
     "--luns",
     "sizes",
@@ -241,10 +251,10 @@ def bench_engines(context: Context, windows: int, window_s: float, kills: int, o
     type=click.IntRange(1, 128),
     help="Number of LUNs; repeatable.",
 )
-@bench_out
+@_out_option("build/bench")
 @click.pass_obj
 def bench_fence(context: Context, rounds: int, sizes: tuple[int, ...], out: Path) -> None:
-    """How long it takes to fence the owner of 1, 8 and 100 LUNs."""
+    """Measure how long fencing takes. The default is to measure 1, 8 and 100 LUNs."""
     from hwlab.bench import fencing
 
     lab = open_lab(context.lab)
@@ -258,7 +268,7 @@ def bench_fence(context: Context, rounds: int, sizes: tuple[int, ...], out: Path
 @click.argument("files", nargs=-1, type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.pass_obj
 def ledger(context: Context, files: tuple[Path, ...]) -> None:
-    """Add results (JSON) of simulation, fuzzer, drills and soaks to the track record, and update its sums."""
+    """Add test results to the track record. FILES are JSON results of the simulation, fuzzer, drills or soaks."""
     from datetime import date
 
     from hwlab.report import ledger as track_record
@@ -270,7 +280,7 @@ def ledger(context: Context, files: tuple[Path, ...]) -> None:
 @cli.command("list")
 @click.pass_obj
 def list_(context: Context) -> None:
-    """List labs, drills, topologies and kinds of faults."""
+    """List labs, drills, topologies and faults."""
     from hwlab.bench import lun_race
     from hwlab.runner.drillfile import names
     from hwlab.runner.scripted import SCRIPTED
@@ -301,7 +311,7 @@ def _existing(context: Context) -> Lab:
 
 def _host(lab: Lab, name: str) -> Host:
     if name not in lab.hosts:
-        raise LabError(f"lab {lab.name} has no host {name!r}: take one of {', '.join(lab.hosts)}")
+        raise LabError(f"lab {lab.name} has no host {name!r}: choose one of {', '.join(lab.hosts)}")
     return lab.hosts[name]
 
 

@@ -151,16 +151,16 @@ def _reboot(host: Host) -> None:
 FAULTS = {
     "kill": FaultKind("power loss: nothing is flushed", lambda host: host.power.off(), undo="power-on"),
     "power-on": FaultKind("start a host that is off", lambda host: host.power.on()),
-    "pause": FaultKind("freeze the host with all it has in flight", lambda host: host.power.pause(), undo="resume"),
+    "pause": FaultKind("freeze the host, including its pending I/O", lambda host: host.power.pause(), undo="resume"),
     "resume": FaultKind("undo pause", lambda host: host.power.resume()),
-    "reboot": FaultKind("orderly reboot", _reboot),
+    "reboot": FaultKind("reboot cleanly", _reboot),
     # The service network: heartbeats and clients.
     "cut": FaultKind("the host loses the service network", _cut_lan, undo="heal"),
-    "cut-in": FaultKind("it receives nothing there, but sends", _script_for_lan(host_faults.cut_in), undo="heal"),
-    "cut-out": FaultKind("it sends nothing there, but receives", _script_for_lan(host_faults.cut_out), undo="heal"),
-    "cut-from-nodes": FaultKind("it and the other nodes lose each other there", _cut_from_nodes, undo="heal"),
+    "cut-in": FaultKind("as cut, but incoming packets only", _script_for_lan(host_faults.cut_in), undo="heal"),
+    "cut-out": FaultKind("as cut, but outgoing packets only", _script_for_lan(host_faults.cut_out), undo="heal"),
+    "cut-from-nodes": FaultKind("as cut, but only to and from the other nodes", _cut_from_nodes, undo="heal"),
     "lossy": FaultKind(
-        f"{host_faults.LOSS_PERCENT} % of its frames there are lost, both ways",
+        f"{host_faults.LOSS_PERCENT} % packet loss on the service network, in both directions",
         _script_for_lan(host_faults.lossy),
         undo="heal",
     ),
@@ -192,9 +192,9 @@ FAULTS = {
     "relieve": FaultKind("undo saturate", _script(service_faults.RELIEVE)),
     # The storage networks.
     "cut-storage": FaultKind("the host loses every storage network", _cut_storage, undo="heal-storage"),
-    "hang-storage": FaultKind("the same, but commands wait and never fail (iSCSI)", _hang_storage, undo="heal-storage"),
+    "hang-storage": FaultKind("as cut-storage, but commands hang (iSCSI)", _hang_storage, undo="heal-storage"),
     "cut-path": FaultKind(
-        "it loses the last of several storage networks",
+        "the host loses the last of several storage networks",
         lambda host: _link(host, _last_path(host)).cut(),
         "heal-storage",
     ),
@@ -207,16 +207,16 @@ FAULTS = {
     "fast-storage": FaultKind("undo slow-storage", _script_for_storage(service_faults.fast_storage)),
     "renew-path": FaultKind("log the last path's iSCSI session out, and in with another ISID", _renew_path),
     # Other LUNs, and the target itself.
-    "foreign-lun": FaultKind("target: there is a LUN that is no volume, and it answers; node: see it", _foreign_lun),
+    "foreign-lun": FaultKind("target: export a working LUN that is not a volume; node: scan for it", _foreign_lun),
     "hang-foreign-lun": FaultKind(
-        "target: that LUN does not answer any more", _script_on_target(host_faults.HANG_FOREIGN_LUN), undo="foreign-lun"
+        "target: that LUN stops answering", _script_on_target(host_faults.HANG_FOREIGN_LUN), undo="foreign-lun"
     ),
     "volatile": FaultKind(
         "target: the next power loss loses all reservations", _script_on_target(host_faults.VOLATILE), undo="persistent"
     ),
     "persistent": FaultKind("undo volatile", _script_on_target(host_faults.PERSISTENT)),
     # Processor and clocks.
-    "busy": FaultKind("every CPU has more to do than it can", _script(host_faults.BUSY), undo="idle"),
+    "busy": FaultKind("overload every CPU", _script(host_faults.BUSY), undo="idle"),
     "idle": FaultKind("undo busy", _script(host_faults.IDLE)),
     "clock-fast": FaultKind(
         f"all clocks run {host_faults.DRIFT_PERCENT} % fast",
@@ -230,14 +230,14 @@ FAULTS = {
     ),
     "clock-true": FaultKind("undo clock-fast and clock-slow", _script(host_faults.clock_rate(0))),
     # The daemons.
-    "stop-daemon": FaultKind("stop hactld in order", _run("systemctl", "stop", DAEMON), undo="start-daemon"),
+    "stop-daemon": FaultKind("stop hactld cleanly", _run("systemctl", "stop", DAEMON), undo="start-daemon"),
     # In this order: `systemctl stop` makes a job for each in turn, and the node watch's brings hactl-drain first.
     "stop-node": FaultKind(
-        "stop node watch and hactld in order, as a shutdown does",
+        "stop hactl-nodewatch and hactld cleanly, as a shutdown does",
         _run("systemctl", "stop", NODEWATCH, DAEMON),
         undo="start-daemon",
     ),
-    "start-daemon": FaultKind("start hactld and node watch", _run("systemctl", "start", NODEWATCH, DAEMON)),
+    "start-daemon": FaultKind("start hactld and hactl-nodewatch", _run("systemctl", "start", NODEWATCH, DAEMON)),
     "kill-controller": FaultKind(
         "SIGKILL to hactld alone", _run("systemctl", "kill", "--kill-who=main", "--signal=KILL", DAEMON)
     ),
@@ -247,7 +247,7 @@ FAULTS = {
         undo="thaw-daemon",
     ),
     "hang-daemon": FaultKind(
-        "SIGSTOP to all processes of hactld and of node watch",
+        "SIGSTOP to all processes of hactld and hactl-nodewatch",
         _run("systemctl", "kill", "--signal=STOP", DAEMON, NODEWATCH),
         undo="thaw-daemon",
     ),
@@ -255,7 +255,7 @@ FAULTS = {
         "undo hang-daemon and hang-controller", _run("systemctl", "kill", "--signal=CONT", NODEWATCH, DAEMON)
     ),
     "previous-release": FaultKind(
-        "install the release of hactl before this one", _install(ensure_previous), undo="this-release"
+        "install the previous release of hactl", _install(ensure_previous), undo="this-release"
     ),
     "this-release": FaultKind("install the release under test", _install(ensure_package)),
 }
