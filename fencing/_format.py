@@ -145,7 +145,7 @@ def format_volume(
             raise FormatFailed(
                 f"formatting was not completed: {error}",
                 device=some(devices),
-                next_action="remove the cause and format again with force",
+                next_action="fix the cause and format again with --force",
             ) from error
         return label
 
@@ -159,9 +159,9 @@ def relabel_volume(device: str, new: VolumeSettings, identity: Identity, *, floo
     with closing(open_lun(device)) as lun:
         old, _ = label_on(lun.labels)
         if old is not None:
-            raise _refused(device, f"the label of volume {old.volume} can be read", "use the volume as it is")
+            raise _refused(device, f"the label of volume {old.volume} is readable", "use the volume as it is")
         if not os.path.exists(partition(device, 2)):
-            raise _refused(device, "it has no second partition", "format it, if nothing on it is needed")
+            raise _refused(device, "it has no second partition", "format it if you do not need its data")
         handle = fence([lun], identity, floor=floor, intent=intent, stopwatch=stopwatch)
         label = _first_label(new, identity, [lun], handle.epoch)
         erase_labels(lun)
@@ -220,7 +220,9 @@ def stopped_volume(
         )
         label, writable = read()
         if label.epoch != before.epoch:
-            raise _refused(devices[0], f"a node has taken volume {label.volume} meanwhile", "see `hactl status`")
+            raise _refused(
+                devices[0], f"a node has acquired volume {label.volume} in the meantime", "see `hactl status`"
+            )
         if change and writable:
             label = replace(change(label), wanted="stopped", epoch=handle.epoch, seq=label.seq + 1)
             stamp(handle, label, stopwatch=stopwatch)
@@ -229,7 +231,7 @@ def stopped_volume(
 
 def refuse_other_sectors(device: str, other: str) -> None:
     if sector_bytes(device) != sector_bytes(other):
-        what = f"its sectors have {sector_bytes(device)} bytes, those of {other} {sector_bytes(other)}"
+        what = f"its sector size is {sector_bytes(device)} bytes, but that of {other} is {sector_bytes(other)}"
         raise _refused(device, what, "use LUNs with the same sector size")
 
 
@@ -259,9 +261,11 @@ def _in_order(disks: Sequence[tuple[str, Lun]], new: VolumeSettings) -> list[tup
     """By WWID. FormatRefused if they cannot be one volume."""
     first = disks[0][0]
     if len(disks) > MEMBERS_MAX:
-        raise _refused(first, f"{len(disks)} disks, a volume has at most {MEMBERS_MAX}", "use fewer disks")
+        raise _refused(
+            first, f"{len(disks)} disks were given, but a volume can have at most {MEMBERS_MAX}", "use fewer disks"
+        )
     if len(disks) > 1 and not new.stack:
-        raise _refused(first, f"{len(disks)} disks and nothing that joins them", "choose how: --stack")
+        raise _refused(first, f"{len(disks)} disks were given, but no way to combine them", "choose one with --stack")
     ordered = sorted(disks, key=lambda each: each[1].wwid)
     for (device, lun), (other, twin) in pairwise(ordered):
         if lun.wwid == twin.wwid:
@@ -302,7 +306,7 @@ def refuse_full(device: str, lun: Lun, needed: int, *, force: bool = False) -> L
         raise _refused(
             device,
             f"it is not empty: {', '.join(filter(None, [what, *found]))}",
-            "choose another disk, or destroy what is on it with force",
+            "choose another disk, or erase this one with --force",
         )
     return old
 
@@ -330,7 +334,7 @@ def erase_labels(lun: Lun) -> None:
 def _make_file_system(
     devices: Sequence[str], new: VolumeSettings, label: Label, join: Join | None, say: Callable[[str], None]
 ) -> None:
-    say(f"made the partitions hactl-label and hactl-data on {some(devices)}")
+    say(f"created the partitions hactl-label and hactl-data on {some(devices)}")
     parts = tuple(partition(device, 2) for device in devices)
     if join is None:
         _mkfs(new, parts[0], say)
@@ -338,7 +342,7 @@ def _make_file_system(
     joined = join(label.volume_uuid, parts)
     try:
         data = joined.create()
-        say(f"joined {len(parts)} disks as {new.stack}: {data}")
+        say(f"combined {len(parts)} disks as {new.stack}: {data}")
         _mkfs(new, data, say)
     finally:
         # the node that starts the volume assembles it, once it owns the disks
@@ -349,7 +353,7 @@ def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None]) -> None:
     kind = FILE_SYSTEMS[new.fstype]
     options = kind.small if size_bytes(data) <= SMALL_BYTES else kind.options
     run_tool([f"mkfs.{new.fstype}", *options, "-L", new.volume[: kind.label_chars_max], data])
-    say(f"made the {new.fstype} file system on {data}")
+    say(f"created the {new.fstype} file system on {data}")
 
 
 def _start(handle: Handle, label: Label) -> None:
@@ -357,7 +361,7 @@ def _start(handle: Handle, label: Label) -> None:
         offer(handle, label.wanted)
     except FencingError as error:
         raise FormatFailed(
-            f"volume {label.volume} is made, but stays stopped: {error}",
+            f"volume {label.volume} was created, but remains stopped: {error}",
             device=some(label.wwids),
             next_action=f"start it: hactl volume start {label.volume}",
         ) from error

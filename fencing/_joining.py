@@ -26,7 +26,7 @@ def refuse_misfit(device: str, label: Label, present: Mapping[str, str], old: st
     # An md array has the largest sector size of its members. LVM and a mirror's legs allow only one size.
     if own > wanted or (own < wanted and label.stack != "md"):
         raise FormatRefused(
-            f"its sectors have {own} bytes, and those of volume {label.volume} have {wanted}",
+            f"its sector size is {own} bytes, but that of volume {label.volume} is {wanted}",
             device=device,
             next_action=f"use a LUN with a sector size of {wanted} bytes",
         )

@@ -43,7 +43,9 @@ def replace_lost(
         def read() -> Label:
             label = newest_label(read_labels(luns, spread, stopwatch), identity)
             if set(label.wwids) - {lun.wwid for lun in luns} != {lost}:
-                raise _refused(devices[0], f"volume {label.volume} lacks other LUNs than {lost}", "see `hactl status`")
+                raise _refused(
+                    devices[0], f"{lost} must be the only missing LUN of volume {label.volume}", "see `hactl status`"
+                )
             return label
 
         before = read()
@@ -56,7 +58,9 @@ def replace_lost(
         handle = fence(luns, identity, floor=floor, intent=intent, stopwatch=stopwatch, spread=spread)
         label = read()
         if label.epoch != before.epoch:  # so its owner had the lost LUN, too, and what it wrote last may be there alone
-            raise _refused(devices[0], f"a node has taken volume {label.volume} meanwhile", "see `hactl status`")
+            raise _refused(
+                devices[0], f"a node has acquired volume {label.volume} in the meantime", "see `hactl status`"
+            )
         if begun:
             label = set_change.extended(label, {}, lost=lost)
             stamp(handle, replace(label, epoch=handle.epoch, seq=label.seq + 1), stopwatch=stopwatch)
@@ -83,11 +87,13 @@ def refuse_other_change(label: Label, lost: str, new: str) -> None:
     if lost in label.leaving and label.joining:
         if new not in label.joining:
             again = f"hactl volume replace-lun {name} {lost} {label.joining[0]}"
-            raise _refused(new, f"{some(label.joining)} is replacing {lost} already", again)
+            raise _refused(new, f"{some(label.joining)} is already replacing {lost}", again)
     elif lost in label.leaving or (lost in label.joining and label.leaving):
-        raise _refused(lost, f"volume {name} does not need a LUN in its place", f"hactl volume cancel-change {name}")
+        raise _refused(
+            lost, f"volume {name} does not need a replacement for this LUN", f"hactl volume cancel-change {name}"
+        )
     elif new in label.wwids:
-        raise _refused(new, f"it belongs to volume {name} already", "use an empty disk")
+        raise _refused(new, f"it already belongs to volume {name}", "use an empty disk")
 
 
 def force_leg(device: str, agreed: Label, identity: Identity, *, floor: int, intent: Intent, settle: Settle) -> None:
@@ -97,7 +103,7 @@ def force_leg(device: str, agreed: Label, identity: Identity, *, floor: int, int
 
         def refuse_changed() -> None:
             if label_on(lun.labels)[0] != agreed:
-                raise _refused(device, f"a node uses volume {agreed.volume}", "see `hactl status`")
+                raise _refused(device, f"a node is using volume {agreed.volume}", "see `hactl status`")
 
         refuse_changed()
         if (missing := agreed.data_bytes - room_bytes(device)) > 0:
@@ -134,7 +140,9 @@ def cancel_unserved(
         def read() -> Label:
             label = newest_label(read_labels(luns, spread, stopwatch), identity)
             if label.epoch > agreed.epoch or (label.epoch == agreed.epoch and label.seq > agreed.seq):
-                raise _refused(devices[0], f"a node has used volume {label.volume} meanwhile", "see `hactl status`")
+                raise _refused(
+                    devices[0], f"a node has used volume {label.volume} in the meantime", "see `hactl status`"
+                )
             return label
 
         read()

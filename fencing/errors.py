@@ -37,7 +37,7 @@ def some(names: Sequence[str]) -> str:
 class FencingError(Exception):
     """Root of this package's errors: what happened, on which device, what to do next."""
 
-    DEFAULT_ACTION = "look at the kernel log of this node for the device"
+    DEFAULT_ACTION = "check this node's kernel log for messages about the device"
 
     def __init__(self, what: str, *, device: str, next_action: str = "") -> None:
         super().__init__(what)
@@ -82,13 +82,13 @@ class PortError(FencingError):
 class NotDelivered(PortError):
     """The command did not reach the device, or the device did not begin it. Nothing changed."""
 
-    DEFAULT_ACTION = "try again; if it stays so, check the path to the device"
+    DEFAULT_ACTION = "try again; if the error persists, check the path to the device"
 
 
 class Refused(PortError):
     """The device refused it: a conflict, a wrong key, an unknown operation. Nothing changed."""
 
-    DEFAULT_ACTION = "read the reservation again, then decide"
+    DEFAULT_ACTION = "read the reservation again before retrying"
 
     @property
     def conflict(self) -> bool:
@@ -108,7 +108,7 @@ class OutcomeUnknown(PortError):
 class InvalidResponse(PortError):
     """The device answered with bytes that mean nothing. Nothing may be concluded from them."""
 
-    DEFAULT_ACTION = "do not use this device for shared volumes; report the bytes to its vendor"
+    DEFAULT_ACTION = "do not use this device for shared volumes; report this response to its vendor"
 
 
 class NoEffect(PortError):
@@ -120,15 +120,17 @@ class NoEffect(PortError):
 class LabelProblem(Enum):
     """What is wrong with a label; the value is what to do about it."""
 
-    DAMAGED = "if the disk is a volume of this cluster, see docs/internals/disk-format.md; else leave it alone"
-    UNREADABLE = "check the device: the kernel log has the reason"
-    NEWER_FORMAT = "use the newer hactl on this node, too"
+    DAMAGED = "if the disk is a volume of this cluster, see docs/internals/disk-format.md; otherwise leave it alone"
+    UNREADABLE = "check the device and the kernel log"
+    NEWER_FORMAT = "upgrade hactl on this node"
     BLANK = "add a volume with `hactl volume add`"
-    WRONG_CLUSTER = "check that this node should see that disk, and the configuration's cluster uuid"
+    WRONG_CLUSTER = "check the cluster uuid in hactl.toml, and whether this node should have access to this disk"
     WRONG_SET = "make all disks of the volume visible to this node"
-    TWO_OWNERS = "find out which cluster the disk belongs to, and take it away from the other; it is not written before"
-    COPIED = "take the copy away from the nodes, or give the LUN its identity back; it is not used"
-    SHRANK = "make the LUN as large as it was; what was beyond its end is missing until then"
+    TWO_OWNERS = (
+        "find out which cluster owns the disk and unmap it from the other; hactl will not write to it until then"
+    )
+    COPIED = "unmap the copy from the nodes, or restore the LUN's WWID; hactl will not use it until then"
+    SHRANK = "restore the LUN's original size; until then the data beyond its end is missing"
     RESTORED = "undo the restore, or see `hactl volume accept-restore --help`"
     TOO_LONG = "name fewer clients, for example one network instead of its hosts"
 
@@ -147,9 +149,9 @@ class ForeignOwner(FencingError):
     def __init__(self, keys: Iterable[int], *, device: str, detail: str = "") -> None:
         names = ", ".join(map(describe_key, keys)) or "an unknown holder"
         super().__init__(
-            f"in use by somebody outside this cluster: {names}{detail and '; ' + detail}",
+            f"in use outside this cluster: {names}{detail and '; ' + detail}",
             device=device,
-            next_action="find who uses the device; repeat with force only when that user is gone for good",
+            next_action="find out what uses the device; use --force only after that has stopped permanently",
         )
 
 
@@ -160,21 +162,21 @@ class SharedNexus(FencingError):
     def __init__(self, key: int, node: int, *, nexuses: Iterable[str], device: str) -> None:
         self.node = node
         super().__init__(
-            f"the storage takes this node and node {node} for one initiator: node {node} is registered with "
+            f"the storage sees this node and node {node} as one initiator: node {node} is registered with "
             f"{show_key(key)} under this node's own identity ({', '.join(nexuses)}), so neither can be fenced",
             device=device,
-            next_action="give each node an identity of its own: InitiatorName in /etc/iscsi/initiatorname.iscsi, "
-            "/etc/nvme/hostid (uuidgen), for virtual machines a port (NPIV) or an iSCSI session each; connect again "
-            f"and restart hactld. If this node had number {node} before, remove the old key: sg_persist --out "
-            f"--register --param-rk={show_key(key)} DEVICE, or nvme resv-register --rrega=1 "
-            f"--crkey={show_key(key)} DEVICE",
+            next_action="give each node its own identity: InitiatorName in /etc/iscsi/initiatorname.iscsi, "
+            "/etc/nvme/hostid (uuidgen), and a separate port (NPIV) or iSCSI session for each virtual machine. "
+            f"Then reconnect and restart hactld. If this node had number {node} before, remove the old key: "
+            f"sg_persist --out --register --param-rk={show_key(key)} DEVICE, or "
+            f"nvme resv-register --rrega=1 --crkey={show_key(key)} DEVICE",
         )
 
 
 class LostRace(FencingError):
     """Another node got the device, or is getting it, with a newer right."""
 
-    DEFAULT_ACTION = "observe the volume again before a new attempt"
+    DEFAULT_ACTION = "check the state of the volume before trying again"
 
 
 class DeviceBusy(FencingError):
@@ -194,4 +196,4 @@ class FormatFailed(FencingError):
 class InvariantBroken(FencingError):
     """Something that the rules exclude was observed. Stop; the primary fences itself."""
 
-    DEFAULT_ACTION = "stop serving the volume on this node and report this"
+    DEFAULT_ACTION = "stop serving the volume on this node and report this as a bug"

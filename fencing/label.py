@@ -248,7 +248,7 @@ def encode(label: Label) -> bytes:
     version = label.format
     payload = to_json(label).encode()
     if len(payload) > PAYLOAD_BYTES_MAX[version]:
-        what = f"the label would have {len(payload)} bytes, at most {PAYLOAD_BYTES_MAX[version]} fit"
+        what = f"the label needs {len(payload)} bytes, but only {PAYLOAD_BYTES_MAX[version]} fit"
         raise LabelError(what, device=f"volume {label.volume}", problem=LabelProblem.TOO_LONG)
     header = _HEADER.pack(MAGIC, version, len(payload), label.round)
     copy = header + hashlib.sha256(header + payload).digest() + payload
@@ -276,24 +276,28 @@ def _whole_blocks(count: int) -> int:
 def decode(block: bytes, *, device: str = "label") -> Label | None:
     """One copy; None if no label was ever written there. LabelError: damaged, or of a newer format."""
     if not block.startswith(MAGIC):
-        return None if not any(block[: len(MAGIC)]) else _damaged(device, "it does not begin with the label's magic")
+        return (
+            None
+            if not any(block[: len(MAGIC)])
+            else _damaged(device, "it does not begin with the magic number of a label")
+        )
     if len(block) < PAYLOAD_OFFSET:
         return _damaged(device, f"only {len(block)} bytes could be read")
     _, version, length, number = _HEADER.unpack_from(block)
     if version < 1:
         return _damaged(device, "it has format 0")
     if version > FORMAT:
-        what = f"the label has format {version}, this hactl knows up to {FORMAT}"
+        what = f"the label has format {version}, but this hactl supports only formats up to {FORMAT}"
         raise LabelError(what, device=device, problem=LabelProblem.NEWER_FORMAT)
     payload = block[PAYLOAD_OFFSET : PAYLOAD_OFFSET + length]
     if length > PAYLOAD_BYTES_MAX[version] or len(payload) < length:
-        return _damaged(device, f"its length says {length} bytes")
+        return _damaged(device, f"its length field is invalid ({length} bytes)")
     if hashlib.sha256(block[: _HEADER.size] + payload).digest() != block[_HEADER.size : PAYLOAD_OFFSET]:
         return _damaged(device, "its checksum does not match")
     try:
         return replace(from_json(payload, version), round=number)
     except (ValueError, TypeError, KeyError, RecursionError) as error:
-        return _damaged(device, f"its checksum is good, its content is not: {error}")
+        return _damaged(device, f"its checksum matches, but its content is invalid: {error}")
 
 
 def _damaged(device: str, how: str) -> NoReturn:
@@ -350,14 +354,14 @@ def check_member(label: Label, wwid: str, size_bytes: int = 0) -> None:
     if wwid not in label.wwids or label.member not in (NO_MEMBER, label.wwids.index(wwid)):
         meant = label.wwids[label.member] if label.member != NO_MEMBER else _names(label.wwids)
         raise LabelError(
-            f"it has the label of volume {label.volume}, written for {meant}, but is {wwid}: a copy (snapshot, clone), "
-            "or the LUN got another identity",
+            f"it has the label of volume {label.volume} that was written for {meant}, but its WWID is {wwid}: it is a "
+            "copy (snapshot, clone), or the LUN got another identity",
             device=wwid,
             problem=LabelProblem.COPIED,
         )
     made = label.size_of(wwid)
     if size_bytes and size_bytes < made:
-        what = f"it has {size_bytes} bytes; when volume {label.volume} was made on it, it had {made}: it shrank"
+        what = f"it shrank to {size_bytes} bytes; it had {made} when volume {label.volume} was created"
         raise LabelError(what, device=wwid, problem=LabelProblem.SHRANK)
 
 
@@ -373,7 +377,7 @@ def common_label(
     missing, more = set(label.wwids) - set(found), set(found) - set(label.wwids)
     if missing:
         count = f"{len(missing)} of its {len(label.wwids)} LUNs"
-        what = f"volume {label.volume} is not complete, {count} are missing: {_names(missing)}"
+        what = f"volume {label.volume} is incomplete, {count} are missing: {_names(missing)}"
         raise LabelError(what, device=min(found), problem=LabelProblem.WRONG_SET)
     if more:
         what = f"volume {label.volume} is on {_names(label.wwids)}, not on {_names(more)}"
@@ -389,7 +393,7 @@ def newest_label(
     labels: list[Label] = []
     for wwid, each in found.items():
         if each is None:
-            raise LabelError("there is no label on it", device=wwid, problem=LabelProblem.BLANK)
+            raise LabelError("it has no hactl label", device=wwid, problem=LabelProblem.BLANK)
         label = each.label
         if label.cluster_uuid != identity.cluster_uuid:
             what = f'it belongs to cluster "{label.cluster_name}" ({label.cluster_uuid})'
@@ -414,7 +418,7 @@ def recency(label: Label) -> tuple[int, int, int]:
 def disagreement(label: Label, other: Label) -> str:
     """Why two LUNs with these labels cannot be of one volume; "" if they can."""
     if label.volume_uuid != other.volume_uuid:
-        return f"it belongs to volume {label.volume}, another of these LUNs to {other.volume}"
+        return f"it belongs to volume {label.volume}, but another of these LUNs belongs to {other.volume}"
     converted = {label.stack, other.stack} == {"", MIRROR}
     if (label.stack != other.stack and not converted) or (age(label) == age(other) and label.wwids != other.wwids):
         return f"its label and another one describe volume {label.volume} differently (stale disk or snapshot?)"

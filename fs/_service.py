@@ -244,7 +244,9 @@ class VolumeService:
         if self._mount.mounted() is not Mounted.OURS:
             raise NotPossible(name, "its file system is not mounted", "call mount() first")
         if not running and self._tracker.pid() is None:
-            raise NotPossible(name, "nobody records its clients: locks would be lost", "call start_tracking() first")
+            raise NotPossible(
+                name, "client tracking is not running, so locks would be lost", "call start_tracking() first"
+            )
         self._responder.start(self._export, [peer.host for peer in self._peers])
         if any(MANAGE_GIDS in each.options for each in self.spec.access):
             self._groups.start()

@@ -47,7 +47,7 @@ def run(
         try:
             output, errors = _wait(tool, within_s, progress or (lambda: 0))
         except subprocess.TimeoutExpired as error:
-            what = "made no progress for" if progress else "did not end within"
+            what = "made no progress for" if progress else "did not finish within"
             raise NotConfirmed(volume, f"{shown} {what} {within_s:.0f} s", next_action) from error
         finally:
             tool.kill()

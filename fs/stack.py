@@ -44,13 +44,13 @@ class StackKind:
 _LVM = ("lvm", "dmsetup")
 _DM = ("dm_mod", "dm_snapshot")
 KINDS = {
-    "": StackKind(about="one LUN, nothing in between", members_min=1),
-    "lvm": StackKind(about="an LVM volume, one LUN after the other", members_min=1, tools=_LVM, modules=_DM),
+    "": StackKind(about="a single LUN, used directly", members_min=1),
+    "lvm": StackKind(about="an LVM volume, concatenated", members_min=1, tools=_LVM, modules=_DM),
     "lvm-stripe": StackKind(about="an LVM volume, striped", members_min=2, tools=_LVM, modules=_DM),
     "md": StackKind(about="an md mirror (RAID 1)", members_min=2, tools=("mdadm",), modules=("raid1",), copies=True),
     # Not assembled here: `mount/_mirror.py`.
     "mirror": StackKind(
-        about="a mirror over two arrays, with --witness",
+        about="a mirror across two arrays, with --witness",
         members_min=2,
         modules=("raid1", "dm_mirror", "dm_delay", "dm_zero"),
     ),
@@ -77,7 +77,9 @@ class Stack:
             known = ", ".join(filter(None, KINDS))
             raise ValueError(f"volume {volume} has LUNs joined by {kind!r}; this version of hactl supports {known}")
         if len(members) < KINDS[kind].members_min or (not kind and len(members) > 1):
-            raise ValueError(f"volume {volume} has {len(members)} LUNs, joined by {kind or 'nothing'}: that cannot be")
+            raise ValueError(
+                f"volume {volume} has {len(members)} LUNs, joined by {kind or 'nothing'}: this combination is invalid"
+            )
         return cls(kind=kind, volume=volume, uuid=uuid, members=members)
 
     @property

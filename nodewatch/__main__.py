@@ -17,13 +17,15 @@ EXIT_REFUSED = 2
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        prog="nodewatch", description="Watches the nodes of a cluster and keeps the lease."
+        prog="nodewatch", description="Monitor the nodes of the cluster and maintain this node's lease."
     )
     parser.add_argument("--config", default="/etc/hactl/hactl.toml", metavar="FILE")
-    parser.add_argument("--node", metavar="NAME", help="which [[node]] this is (default: the host's name)")
-    parser.add_argument("--socket", default="/run/hactl/nodewatch.sock", metavar="PATH", help="where hactld connects")
-    parser.add_argument("--state", default="/var/lib/hactl", metavar="DIR", help="where votes are remembered")
-    parser.add_argument("--no-realtime", action="store_true", help="ordinary scheduling, no locked memory")
+    parser.add_argument("--node", metavar="NAME", help="name of this [[node]] (default: the host name)")
+    parser.add_argument(
+        "--socket", default="/run/hactl/nodewatch.sock", metavar="PATH", help="socket to which hactld connects"
+    )
+    parser.add_argument("--state", default="/var/lib/hactl", metavar="DIR", help="directory in which votes are stored")
+    parser.add_argument("--no-realtime", action="store_true", help="do not use real-time scheduling or lock memory")
     parser.add_argument("--view", action="store_true", help="print the running process's view as JSON and exit")
     chosen = parser.parse_args()
     start_logging("hactl-nodewatch", "nodewatch")

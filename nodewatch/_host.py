@@ -92,10 +92,10 @@ def enable_realtime() -> None:
     try:
         os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(_PRIORITY))
     except OSError as error:
-        _log.info("not scheduled in real time: %s", error.strerror)
+        _log.info("cannot enable real-time scheduling: %s", error.strerror)
     # ONFAULT: keep what was touched, do not load whole libraries for it.
     if ctypes.CDLL(None, use_errno=True).mlockall(_MCL_CURRENT | _MCL_ONFAULT) != 0:
-        _log.info("memory not locked: %s", os.strerror(ctypes.get_errno()))
+        _log.info("cannot lock memory: %s", os.strerror(ctypes.get_errno()))
 
 
 def notify_systemd(state: str) -> None:
@@ -106,4 +106,4 @@ def notify_systemd(state: str) -> None:
         try:
             notify.sendto(state.encode(), "\0" + path[1:] if path.startswith("@") else path)
         except OSError as error:
-            _log.info("systemd not notified of %s: %s", state, error.strerror)
+            _log.info("cannot notify systemd of %s: %s", state, error.strerror)

@@ -58,7 +58,7 @@ def read_keys(path: str, wanted: tuple[str, ...]) -> tuple[bytes, ...]:
     except (OSError, UnicodeDecodeError) as error:
         raise StartError(f"cluster key {path}: {error}; copy it from another node, mode 0600") from error
     if mode & 0o077:
-        raise StartError(f"cluster key {path}: others may read it (mode {mode & 0o777:04o}); run `chmod 600 {path}`")
+        raise StartError(f"cluster key {path}: other users can read it (mode {mode & 511:04o}); run `chmod 600 {path}`")
     try:
         return keyring.choose(keyring.parse(text), wanted)
     except keyring.BadKeys as error:
@@ -99,7 +99,10 @@ class Service:
         self._watchdog = HostWatchdog(config, Path(socket_path).with_name("watchdog-armed"))
         refused = _filter.refused()
         if refused:
-            _log.warning("this kernel refuses the filter that shuts gates in time; failovers take longer: %s", refused)
+            _log.warning(
+                "this kernel refuses the BPF filter that blocks floating IPs on time, so failovers take longer: %s",
+                refused,
+            )
         self._watch = NodeWatch(
             config=config,
             me=me,
@@ -127,7 +130,9 @@ class Service:
             _log.warning("%s", warning)
         # Last: from here on the host is reset if this process does not go on.
         if self._watchdog.left_armed:
-            _log.warning("the watchdog is armed since before; it is opened when it may be patted")
+            _log.warning(
+                "the watchdog is still armed from an earlier run; it will be opened once this node may feed it"
+            )
         else:
             try:
                 self._watchdog.open()
@@ -227,7 +232,7 @@ class Service:
             try:
                 received = connection.receive()
             except ValueError as error:
-                _log.warning("hactld's socket: %s; hung up", error)
+                _log.warning("hactld's socket: %s; closed the connection", error)
                 received = None
             if received is None:
                 self._hang_up(connection)
@@ -376,7 +381,7 @@ class Service:
         if connection.fileno() not in self._connections:
             return
         if connection.overflowed:
-            _log.warning("a client does not read its messages: hung up")
+            _log.warning("a client does not read its messages: closed the connection")
             connection.overflowed = False
             self._hang_up(connection)
             return

@@ -74,13 +74,13 @@ def _number(value: Any, kind: type) -> Any:
     if kind is float and type(value) is int:
         value = float(value)
     if _of(kind, value) < 0:
-        raise ValueError(f"{value!r} is below zero")
+        raise ValueError(f"{value!r} is negative")
     return value
 
 
 def _one_of(allowed: tuple[Any, ...], value: Any) -> Any:
     if value not in allowed:
-        raise ValueError(f"{value!r} is none of {', '.join(allowed)}")
+        raise ValueError(f"{value!r} is not one of {', '.join(allowed)}")
     return value
 
 
@@ -93,7 +93,7 @@ def _sequence(kind: Any) -> Hook:
         # A text is a sequence, too, and cattrs would take it for one.
         found = tuple(CONVERTER.structure(value if isinstance(value, tuple) else _of(list, value), items))
         if size not in (None, len(found)):
-            raise ValueError(f"{value!r} has not {size} items")
+            raise ValueError(f"{value!r} does not have {size} items")
         return found
 
     return read

@@ -173,7 +173,7 @@ def fence(
 
 
 def _unsettled(wwid: str) -> None:
-    what = "nothing shows whether the writes of the previous owner are over"
+    what = "cannot tell whether the previous owner's writes have finished"
     raise OutcomeUnknown(what, device=wwid, operation="preempt")
 
 
@@ -243,7 +243,9 @@ def _stamp_set(handle: Handle, label: Label, stopwatch: Stopwatch) -> None:
 
 def _refuse_newer(wwid: str, found: FoundLabel | None, label: Label, newest: int) -> None:
     if found is not None and found.label.epoch > newest:
-        raise LostRace(f"the label has epoch {found.label.epoch} already, mine is {label.epoch}", device=wwid)
+        raise LostRace(
+            f"the label already has epoch {found.label.epoch}; this node has epoch {label.epoch}", device=wwid
+        )
 
 
 def stamp_one(lun: Lun, label: Label, newest: int, stopwatch: Stopwatch) -> None:
@@ -277,7 +279,7 @@ def offer(handle: Handle, wanted: str) -> None:
         or found.label.volume_uuid != label.volume_uuid
         or (found.label.epoch, found.label.seq) < (label.epoch, label.seq)
     ):
-        raise failure or InvariantBroken("the label does not read back as it was written", device=lun.wwid)
+        raise failure or InvariantBroken("the label that was read back differs from the one written", device=lun.wwid)
     handle.label = label
 
 
@@ -391,7 +393,7 @@ class Contest:
 
     def _no_effect(self, step: Action, state: ReservationState) -> NoEffect:
         return NoEffect(
-            f"reported success {REPEATS_MAX} times and did nothing: {state.describe()}",
+            f"the device reported success {REPEATS_MAX} times, but nothing changed: {state.describe()}",
             device=self._lun.port.device,
             operation=type(step).__name__.lower(),
             own_key=self._key.value,

@@ -95,14 +95,14 @@ def verify(handle: Handle) -> Good | Lost:
 def _loss(lun: Lun, state: ReservationState, key: Key) -> Lost | None:
     rival = next((holder for holder in state.holders if holder != key.value), None)
     if not state.registrants:
-        forgot = "nor is anybody's: the device forgot everything (a power loss?), or it was cleared"
+        forgot = "nor is any other: the device lost its reservations (power loss?), or they were cleared"
         return Lost(rival=None, reason=f"my key is not registered any more, {forgot}", device=lun.wwid)
     if key.value not in state.keys:
         return Lost(rival=rival, reason="my key is not registered any more", device=lun.wwid)
     if key.value not in state.holders:
-        return Lost(rival=rival, reason="my key does not hold the reservation any more", device=lun.wwid)
+        return Lost(rival=rival, reason="this node's key no longer holds the reservation", device=lun.wwid)
     if state.type is not OUR_TYPE:
-        return Lost(rival=None, reason=f"the reservation became {state.describe()}", device=lun.wwid)
+        return Lost(rival=None, reason=f"the reservation changed to {state.describe()}", device=lun.wwid)
     return None
 
 
@@ -131,7 +131,8 @@ def expel(handle: Handle, lasting: Container[int] = ()) -> tuple[int, ...]:
                     lun.port.preempt(handle.key.value, key, OUR_TYPE, abort=True)
         else:
             raise NoEffect(
-                f"{', '.join(map(show_key, found))} may write beside the owner, and preempting it does nothing",
+                f"{', '.join(map(show_key, found))} can write in addition to the owner, and preempting it has no "
+                "effect",
                 device=lun.port.device,
                 operation="preempt",
                 own_key=handle.key.value,
@@ -160,7 +161,7 @@ def in_order(luns: Sequence[Lun]) -> tuple[Lun, ...]:
     """By WWID: the same order on every node, so that contenders meet on the first device."""
     ordered = tuple(sorted(luns, key=lambda lun: lun.wwid))
     if not ordered or len({lun.wwid for lun in ordered}) < len(ordered):
-        raise ValueError("a volume has one LUN at least, and each only once")
+        raise ValueError("a volume needs at least one LUN, and no LUN may be listed twice")
     return ordered
 
 
@@ -191,7 +192,7 @@ def update_label(handle: Handle, change: Callable[[Label], Label]) -> Label:
     def rewrite(lun: Lun) -> None:
         found = lun.labels.read()
         if found is None or found.label.epoch != handle.epoch:
-            raise InvariantBroken("the label changed under its owner", device=lun.wwid)
+            raise InvariantBroken("the label changed while this node owned the volume", device=lun.wwid)
         write_copy(lun, replace(changed, round=found.label.round), found.next_slot)
 
     handle.label = replace(label, seq=changed.seq)  # if this fails on some devices, the next one is newer everywhere
@@ -214,11 +215,11 @@ def write_copy(lun: Lun, label: Label, slot: int) -> None:
         try:
             lun.labels.write(label, slot)
         except Refused as error:
-            raise LostRace(f"it refuses my label: {error.what}", device=lun.wwid) from error
+            raise LostRace(f"the device refuses the label write: {error.what}", device=lun.wwid) from error
         except (NotDelivered, OutcomeUnknown) as error:
             failure = error
         found = lun.labels.read()
         copy = found.copies[slot] if found else None
         if copy is not None and (copy, copy.round) == (label, label.round):
             return
-    raise failure or InvariantBroken("the label does not read back as it was written", device=lun.wwid)
+    raise failure or InvariantBroken("the label that was read back differs from the one written", device=lun.wwid)

@@ -95,7 +95,7 @@ def plan(
     if refusal is not None:
         return Unregister() if registered and not holding else refusal
     if not registered:
-        return Lost(rival=None, reason="my registration was removed") if entered else Register()
+        return Lost(rival=None, reason="this node's registration was removed") if entered else Register()
     if observed.type is None:
         return Reserve()
     if observed.type.all_registrants:
@@ -106,7 +106,7 @@ def plan(
     if others:
         return Preempt(victim=others[0])
     if not observed.exclusive_to(wanted.value):
-        return Lost(rival=None, reason=f"I hold a reservation of type {observed.type.name}")
+        return Lost(rival=None, reason=f"this node holds a reservation of type {observed.type.name}")
     return Done()
 
 
@@ -142,7 +142,7 @@ def _foreign(observed: ReservationState, wanted: Key, force: bool) -> Foreign | 
         return None
     keys = foreign_keys(observed.keys, wanted.cluster_tag)
     if keys:
-        return Foreign(keys=keys, reason="keys that this cluster did not make")
+        return Foreign(keys=keys, reason="keys that this cluster did not create")
     if observed.type is not None and observed.type is not OUR_TYPE:
         return Foreign(keys=observed.holders, reason=f"a reservation of type {observed.type.name}")
     return None
@@ -159,7 +159,7 @@ def _outranked(observed: ReservationState, wanted: Key, limit: int | None) -> Lo
             if key.epoch > limit and holds:
                 return Lost(rival=value, reason=f"node {key.node} claimed it with epoch {key.epoch}, beyond {limit}")
         elif key.epoch > wanted.epoch:
-            return Lost(rival=value, reason=f"epoch {key.epoch} of node {key.node} is newer")
+            return Lost(rival=value, reason=f"node {key.node} has the newer epoch {key.epoch}")
         elif key.epoch == wanted.epoch and holds:
-            return Lost(rival=value, reason=f"node {key.node} was first with the same epoch")
+            return Lost(rival=value, reason=f"node {key.node} acquired it first, with the same epoch")
     return None

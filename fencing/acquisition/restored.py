@@ -86,7 +86,7 @@ def next_round(handle: Handle, spread: Spread) -> None:
     luns = [lun for lun in handle.luns if lun.wwid in label.wwids]
     found = {wwid: each for wwid, each in read_labels(luns, spread, Stopwatch(lambda: 0.0)).items() if each}
     if len(found) < len(luns) or any(each.label.epoch > handle.epoch for each in found.values()):
-        raise LostRace("its labels are no longer this node's", device=luns[0].wwid)
+        raise LostRace("its labels no longer belong to this node", device=luns[0].wwid)
     if wwids := restored(found) or [wwid for wwid, each in found.items() if each.label.epoch < handle.epoch]:
         handle.lost = Lost(rival=None, reason="the LUN was restored to an earlier state while in use", device=wwids[0])
         raise LostRace(handle.lost.reason, device=wwids[0])

@@ -127,7 +127,7 @@ def release(
     A LUN that has become something else meanwhile is left alone.
     """
     if lun.wwid in {*label_of(handle).wwids, *(each.wwid for each in handle.luns)}:
-        raise ValueError(f"{lun.wwid} is a part of the volume")
+        raise ValueError(f"{lun.wwid} is part of the volume")
     found = None
     try:
         found = lun.labels.read()

@@ -64,16 +64,19 @@ def survey(lun: Lun, identity: Identity, numbers: Mapping[str, int]) -> Standing
     state = survey_state(lun, identity)
     label = None if found is None else found.label
     if label is None or not is_witness(label):
-        what = "there is no label on it" if label is None else f"it is volume {label.volume}"
+        what = "it has no hactl label" if label is None else f"it belongs to volume {label.volume}"
         raise LabelError(
-            what, device=lun.wwid, problem=LabelProblem.BLANK, next_action="make it one: hactl witness add"
+            what,
+            device=lun.wwid,
+            problem=LabelProblem.BLANK,
+            next_action="make it a quorum witness with `hactl witness add`",
         )
     if label.cluster_uuid != identity.cluster_uuid:
         raise LabelError(
             f'it belongs to cluster "{label.cluster_name}"',
             device=lun.wwid,
             problem=LabelProblem.WRONG_CLUSTER,
-            next_action="check that this node should see that disk",
+            next_action="check whether this node should have access to this disk",
         )
     return _standing(lun, state, label, identity, numbers)
 
@@ -90,10 +93,10 @@ def _standing(
         return Standing(epoch=label.epoch, owner=NOBODY, highest=highest, label=label)
     if label.owner not in numbers:
         raise LabelError(
-            f"node {label.owner}, which is not configured, claimed it last",
+            f"it was last claimed by node {label.owner}, which is not in the configuration",
             device=lun.wwid,
             problem=LabelProblem.WRONG_SET,
-            next_action="when that node is surely off: hactl witness add --force",
+            next_action="make sure that node is powered off, then run `hactl witness add --force`",
         )
     return Standing(epoch=label.epoch, owner=numbers[label.owner], highest=highest, label=label)
 
@@ -115,7 +118,7 @@ def take(lun: Lun, standing: Standing, identity: Identity, epoch: int, clock: Cl
     label = replace(standing.label, epoch=epoch, owner=identity.node_name, seq=standing.label.seq + 1)
     stamp_one(lun, label, standing.epoch, stopwatch)
     if not holds(lun.port.read(), handle.key):
-        raise LostRace("taken away while it was claimed", device=lun.wwid)
+        raise LostRace("another node took the quorum witness while this node was claiming it", device=lun.wwid)
 
 
 def holds(state: ReservationState, key: Key) -> bool:

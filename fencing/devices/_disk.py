@@ -104,7 +104,7 @@ class RawDisk:
         try:
             now = wwid(self._device)
             if now != self._wwid:
-                raise OSError(errno.ENODEV, f"the disk of this name is {now} now, was {self._wwid}")
+                raise OSError(errno.ENODEV, f"this device name now refers to disk {now} instead of {self._wwid}")
         except OSError:
             os.close(descriptor)
             raise
@@ -185,7 +185,7 @@ def label_on(labels: LabelStore) -> tuple[Label | None, str]:
     try:
         found = labels.read()
     except LabelError as error:
-        return None, f"a label that cannot be used ({error.what})"
+        return None, f"an unusable label ({error.what})"
     if found is None:
         return None, ""
     return found.label, f'volume "{found.label.volume}" of cluster "{found.label.cluster_name}"'
@@ -218,7 +218,7 @@ def open_lun(device: str) -> Lun:
     port = _open_paths(path, name)
     if wwid(path) != name:
         port.close()
-        raise OSError(errno.ENODEV, "became another disk while it was opened", path)
+        raise OSError(errno.ENODEV, "the device name changed to another disk while it was being opened", path)
     labels = DiskLabels(path, name)
     return Lun(
         wwid=name,
@@ -261,7 +261,7 @@ def block_name(device: str) -> str:
     if not stat.S_ISBLK(mode.st_mode):
         raise OSError(errno.ENOTBLK, "not a block device", device)
     if os.path.exists(f"/sys/class/block/{name}/partition"):
-        raise OSError(errno.EINVAL, "a partition; reservations are of whole disks", device)
+        raise OSError(errno.EINVAL, "it is a partition, but reservations apply to whole disks", device)
     return name
 
 
@@ -278,7 +278,11 @@ def wwid(device: str) -> str:
     mapped = _device_mapper.uuid_wwid(name)
     if mapped.startswith("3"):  # how scsi_id writes an identifier of type NAA
         return f"naa.{mapped[1:]}"
-    raise OSError(errno.ENODATA, "the disk gives no unique name (VPD page 83), so nodes could mistake it", device)
+    raise OSError(
+        errno.ENODATA,
+        "the disk reports no unique name (WWID, VPD page 83), so nodes could confuse it with another",
+        device,
+    )
 
 
 def path_states(devices: Iterable[str]) -> dict[str, dict[str, str]]:

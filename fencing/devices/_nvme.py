@@ -83,7 +83,7 @@ class NvmePort(Passthrough):
     def __init__(self, device: str, ioctl: Ioctl = kernel_ioctl) -> None:
         """OSError if it cannot be opened or is no whole namespace; no command is sent yet."""
         if os.path.exists(f"/sys/class/block/{os.path.basename(os.path.realpath(device))}/partition"):
-            raise OSError(errno.EINVAL, "a partition; reservations are of whole namespaces", device)
+            raise OSError(errno.EINVAL, "it is a partition, but reservations apply to whole namespaces", device)
         super().__init__(device, ioctl)
         self._extended = True
         try:
@@ -130,7 +130,7 @@ class NvmePort(Passthrough):
             if needed <= length:
                 return answer
             if needed > nvme.REPORT_BYTES_MAX:
-                raise self.invalid(f"a report of {needed} bytes, longer than any that makes sense")
+                raise self.invalid(f"an implausibly long report of {needed} bytes")
             length = (needed + REPORT_BYTES - 1) // REPORT_BYTES * REPORT_BYTES
 
     def _report_of(self, length: int) -> bytes:

@@ -69,8 +69,8 @@ class NvmePaths(ForwardingPort):
                     return each.result()
                 except PortError as error:
                     failure = error
-        waits = f"asked {len(asked)} times, {self._answer_s:g} s apart; {len(self._waiting)} reads wait"
-        what = f"no answer by any path: {waits}"
+        waits = f"tried {len(asked)} times, {self._answer_s:g} s apart; {len(self._waiting)} reads are pending"
+        what = f"no answer on any path: {waits}"
         raise failure or NotDelivered(what, device=self.device, operation="read", sense="no answer")
 
     def close(self) -> None:

@@ -94,7 +94,7 @@ def extend_data(device: str, at_least: int) -> None:
         run_tool([*_SFDISK_IN_USE, "--partno", "2", path], stdin=f", {-(-at_least // sector_bytes(path))}\n")
         on_disk = _table_data_bytes(path)
         if on_disk < at_least:
-            raise OSError(f"sfdisk made the data partition of {device} {on_disk} bytes large, not {at_least}")
+            raise OSError(f"sfdisk created the data partition of {device} with {on_disk} bytes instead of {at_least}")
     if known_data_bytes(path) != on_disk:
         _reread_data(path)
 

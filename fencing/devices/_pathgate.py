@@ -46,7 +46,7 @@ def main(arguments: Sequence[str]) -> int:
     except FileNotFoundError:
         return 0  # gone again, or a disk without a name, which nobody uses
     except (FencingError, OSError, ValueError) as error:
-        print(f"hactl: {name} is kept out: {error}", file=sys.stderr)
+        print(f"hactl: path {name} is withheld from multipathd: {error}", file=sys.stderr)
         return 1
     return 0
 

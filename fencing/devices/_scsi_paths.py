@@ -95,7 +95,7 @@ class BlockPath(ForwardingPort):
         if identity_of(self.name) != self.identity:
             what = "the path is gone"
         if self._hanging is not None and not self._hanging.done():
-            what = "an earlier command still waits for its answer"
+            what = "an earlier command is still pending"
         if what:
             raise NotDelivered(what, device=self.device, operation=operation)
 
@@ -182,7 +182,7 @@ def noted_key(wwid: str) -> int | None:
         return None
     note = json.loads(text)
     if not isinstance(note, dict) or note.get("wwid") != wwid:
-        raise ValueError(f"the note of the key of {wwid} is damaged: {text[:100]!r}")
+        raise ValueError(f"the saved reservation key of {wwid} is damaged: {text[:100]!r}")
     return int(note["key"], 16)
 
 
@@ -206,10 +206,10 @@ def retire(name: str, wwid: str) -> None:
     while identity_of(name) == identity and identity and state_of(name) not in (*_REFUSING, ""):
         if time.monotonic() > end:
             raise NotDelivered(
-                "cannot be registered, and cannot be taken out of use",
+                "this path can be neither registered nor disabled",
                 device=f"/dev/{name}",
                 operation="retire",
-                next_action=f"echo 1 > /sys/class/block/{name}/device/delete, and look at the kernel log",
+                next_action=f"run `echo 1 > /sys/class/block/{name}/device/delete` and check the kernel log",
             )
         time.sleep(0.005)
 

@@ -78,7 +78,7 @@ class SgCommands:
     def _run(self, fd: int, cdb: bytes, set_data: Any, buffer: Any, length: int) -> int:
         command = self._library.construct_scsi_pt_obj_with_fd(fd, 0)
         if not command:
-            raise MemoryError("libsgutils2 could not make a command")
+            raise MemoryError("libsgutils2 could not create a command")
         try:
             sense = ctypes.create_string_buffer(_SENSE_BYTES)
             self._library.set_scsi_pt_cdb(command, cdb, len(cdb))

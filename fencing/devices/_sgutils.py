@@ -124,7 +124,7 @@ class SgPort(DeviceFile):
         self._run("read", lambda fd: self._commands.receive(fd, cdb, buffer, length))
         if buffer.raw[:_HEADER_BYTES] == _UNTOUCHED * _HEADER_BYTES:
             # with zeros in the buffer it would look like a device that nobody is registered with
-            raise self.invalid("success, and no data")
+            raise self.invalid("the device reported success but returned no data")
         return buffer.raw
 
     def _out(self, operation: str, action: int, type: PrType, parameters: bytes, own_key: int) -> None:

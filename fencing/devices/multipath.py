@@ -120,7 +120,7 @@ class MultipathPort:
         self._take_out()
         state = self._through_any(self._in_order(), lambda path: path.read())
         if self._unsettled and self._key in state.keys:
-            what = "the key is registered, but no path says that it has it"
+            what = "the reservation key is registered, but no path reports it as its own"
             raise NotDelivered(what, device=self._device, operation="read", own_key=self._key)
         return state
 
@@ -176,7 +176,7 @@ class MultipathPort:
                 else:
                     failed[path.device] = path, error
         else:
-            raise NotDelivered("its paths change all the time", device=self._device, operation="register", own_key=key)
+            raise NotDelivered("its paths keep changing", device=self._device, operation="register", own_key=key)
         if not self._joined:
             self._unsettled = True
             raise self._worst([error for _, error in failed.values()], "register")

@@ -169,7 +169,7 @@ def parse_capabilities(identify: bytes, *, active: bool) -> Capabilities:
     bits = identify[_RESCAP_BYTE]
     types = frozenset(kind for code, kind in TYPES.items() if bits & 1 << code)
     if not types:
-        raise ValueError("this namespace has no reservations (RESCAP is 0)")
+        raise ValueError("this namespace does not support reservations (RESCAP is 0)")
     return Capabilities(persists=bool(bits & _RESCAP_PERSISTS), persistence_active=active, types=types)
 
 
@@ -222,7 +222,7 @@ _STATUS: dict[int, tuple[str, type[PortError]]] = {
     0x083: (CONFLICT, Refused),
     0x301: ("no access through this path (persistent loss)", NotDelivered),
     0x302: ("no access through this path", NotDelivered),
-    0x303: ("no access through this path for now", NotDelivered),
+    0x303: ("temporarily no access through this path", NotDelivered),
 }
 
 

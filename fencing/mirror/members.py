@@ -66,8 +66,8 @@ def missing(label: Label, wwids: Collection[str]) -> str:
     if not is_majority(label, wwids):
         return f"its mirror has no majority without {some(sorted(set(label.wwids) - set(wwids)))}"
     if not complete:
-        return "no leg of its mirror has the newest data: the last one was restored to an earlier state"
-    return "" if complete.intersection(wwids) else f"the newest data are on {some(sorted(complete))} alone"
+        return "no leg of its mirror has the newest data: the last current leg was restored to an earlier state"
+    return "" if complete.intersection(wwids) else f"the newest data is only on {some(sorted(complete))}"
 
 
 def went_back(label: Label, wwid: str, own: Label) -> bool:

@@ -52,7 +52,7 @@ T = TypeVar("T")
 class NoMajority(FencingError):
     """Too few members of a mirror can be used, or not the right ones."""
 
-    DEFAULT_ACTION = "bring its storage back; if that is gone for good, see docs/manual/mirrors.md"
+    DEFAULT_ACTION = "make its storage available again; if it is permanently lost, see docs/manual/mirrors.md"
 
 
 class Lane(Enum):
@@ -94,7 +94,7 @@ def read_majority(ask: Ask, known: Label, wwids: Iterable[str]) -> tuple[Label, 
     label, counted = judge(answers)
     _require(label, counted, errors)
     if label.stack != MIRROR:
-        raise LostRace("it is no mirror any more", device=label.volume)
+        raise LostRace("it is no longer a mirror", device=label.volume)
     return label, counted
 
 
@@ -157,7 +157,9 @@ class MirrorHandle(Handle):
             settle()
         label, there = read_majority(ask, label, handle._usable())
         if label.epoch >= epoch:
-            raise LostRace(f"the label has epoch {label.epoch} already, mine is {epoch}", device=label.volume)
+            raise LostRace(
+                f"the label already has epoch {label.epoch}; this node has epoch {epoch}", device=label.volume
+            )
         handle.proposed = label  # the old owner went on until it was fenced
         label = members.changed(label, members.having(label, COMPLETE) - there, state=STALE)
         handle.commit(replace(label, epoch=epoch, owner=identity.node_name, wanted="started"))

@@ -63,14 +63,14 @@ class ScratchDisk:
         opened = path, identity_of(os.path.basename(path))
         if opened not in self._ports:
             if wwid(path) != self._wwid:
-                raise OSError(errno.ENODEV, f"{path} is another disk now")
+                raise OSError(errno.ENODEV, f"{path} now refers to another disk")
             # not `open_lun`, which joins all paths of a SCSI disk; NVMe registers hosts, not paths
             self._ports[opened] = NvmePaths(path) if is_nvme(path) else SgPort(path)
         return self._ports[opened]
 
     def hindrance(self) -> str:
         if size_bytes(self._head) < CHECKED_BYTES:
-            return f"it has only {size_bytes(self._head) // MIB} MiB, a preflight needs {CHECKED_BYTES // MIB}"
+            return f"it has only {size_bytes(self._head) // MIB} MiB, but preflight needs {CHECKED_BYTES // MIB}"
         used = in_use(self._head)
         if used:
             return used
@@ -174,7 +174,7 @@ class _Flood:
         _join(self._threads, JOIN_S)
         ended = {why: self._ended.count(why) for why in self._ended}
         hanging = sum(thread.is_alive() for thread in self._threads)
-        return {**ended, **({"still under way": hanging} if hanging else {})}
+        return {**ended, **({"still in progress": hanging} if hanging else {})}
 
     def _run(self, number: int, descriptor: int, data: bytes) -> None:
         why, offset = NEVER_REFUSED, SCRATCH_OFFSET + number % WRITERS * WRITE_BYTES

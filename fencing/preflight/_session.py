@@ -45,7 +45,7 @@ class PreflightSession:
         except (ActRefused, FencingError, OSError) as error:
             return {"ident": ident, "error": str(error)}
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            return {"ident": ident, "error": f"not understood: {error!r}"}
+            return {"ident": ident, "error": f"invalid request: {error!r}"}
 
     def _do(self, act: str, wwid: str, args: dict[str, str]) -> object:
         if act == "facts":

@@ -77,12 +77,15 @@ class _Check:
         except PortError as error:
             self._add("capabilities can be read", False, str(error))
             return
-        known = ", ".join(kind.name for kind in sorted(found.types)) or "the device does not list the types it knows"
+        known = (
+            ", ".join(kind.name for kind in sorted(found.types))
+            or "the device does not list the reservation types that it supports"
+        )
         fit = not found.types or OUR_TYPE in found.types
         self._add("type Write Exclusive - Registrants Only", fit, known)
         detail = "PTPL_C is set"
         if not found.persists:
-            detail = "PTPL_C is not set: a power loss of the target opens the disk to everybody"
+            detail = "PTPL_C is not set: after a power loss of the target, every node can write to the disk"
         self._add("persistence through power loss", found.persists, detail)
 
     def _commands(self) -> bool:

@@ -51,7 +51,7 @@ def compare_devices(wwid: str, nodes: Mapping[str, NodeFacts], evidence: Evidenc
     sizes = {f"{node} {path.name}": path.size_bytes for node, each in seen.items() for path in each.paths}
     sizes |= {f"{node} {each.head}": each.size_bytes for node, each in seen.items()}
     sectors = {node: each.sector_bytes for node, each in seen.items()}
-    for what, values in (("the size differs", sizes), ("the size of a sector differs", sectors)):
+    for what, values in (("the size differs", sizes), ("the sector size differs", sectors)):
         if len(set(values.values())) > 1:
             listed = ", ".join(f"{where}: {count} bytes" for where, count in values.items())
             evidence.bad(StoragePromise.SAME, f"{what}: {listed}")

@@ -116,7 +116,7 @@ class DeviceTester:
             return {"left": self.leave()}
         disk, path = self.disk, args.get("path", "")
         if path not in disk.paths():
-            raise ActRefused(f"{path!r} is no path of this device here")
+            raise ActRefused(f"{path!r} is not a path to this device on this node")
         match act:
             case "claim":
                 why = disk.hindrance() or self._others(disk.port(path).read())
@@ -161,12 +161,12 @@ class DeviceTester:
     def _change(self, act: str, path: str, args: Mapping[str, str]) -> ActReply:
         """The acts that rules 2 and 3 are about."""
         if not self._claimed:
-            raise ActRefused("this node has not found the device unused: nothing is changed on it")
+            raise ActRefused("this node has not confirmed that the device is unused, so it changes nothing on it")
         disk, port, own = self.disk, self.disk.port(path), self._key.value
         others = self._others(port.read())
         if others:
             self._claimed = False
-            raise ActRefused(f"{others}: somebody began to use the device; nothing more is changed on it")
+            raise ActRefused(f"{others}: the device has come into use, so preflight makes no more changes to it")
         match act:
             case "register":
                 register_over(port, own)  # an earlier scratch key
@@ -197,7 +197,7 @@ class DeviceTester:
                 disk.flood(disk.paths(), self._stamp(args))
                 return {}
             case _:
-                raise ActRefused(f"unknown act {act!r}: do all nodes run the same version?")
+                raise ActRefused(f"unknown action {act!r}: do all nodes run the same version?")
         return {"state": state_as_json(port.read())}
 
     def _others(self, state: ReservationState) -> str:
@@ -218,7 +218,7 @@ class DeviceTester:
                 return key
         except ValueError:
             pass
-        raise ActRefused(f"{name} {args.get(name)!r} is no scratch key of this cluster")
+        raise ActRefused(f"{name} {args.get(name)!r} is not a scratch key of this cluster")
 
     def _stamp(self, args: Mapping[str, str]) -> bytes:
         return stamped(node=self._key.node, round=_number(args, "round", ROUND_MAX))

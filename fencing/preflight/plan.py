@@ -31,11 +31,11 @@ FLOOD_END_S = 20
 RESTART_POLL_S = 1.0
 RESTART_STEADY = 3
 """Polls in a row that all paths must answer: one that just came back may fail once more (seen on iSCSI)."""
-FREE_IT = "repair or free the device, or try another LUN of the same storage, which stands for it"
+FREE_IT = "repair or free the device, or test another LUN of the same storage instead"
 ASK_ALL = "start hactld on every node, and run the preflight again"
 SHOW_IT = "make the LUN visible to the other nodes, and run the preflight again"
 RESTART = "run it with --restart-target at a time when the target may be restarted"
-READ_ONLY = "asked to change nothing"
+READ_ONLY = "read-only mode was requested"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,9 +84,9 @@ def run_preflight(
         if hindrance:
             evidence.skipped(promise, hindrance, skipped)
         elif len(device.nodes) < nodes_min:
-            evidence.skipped(promise, "takes two nodes that see the device", SHOW_IT)
+            evidence.skipped(promise, "this test needs two nodes that see the device", SHOW_IT)
         elif promise is StoragePromise.PERSISTENCE and not options.restart_s:
-            evidence.skipped(promise, "no restart of the target was asked for", RESTART)
+            evidence.skipped(promise, "no restart of the target was requested", RESTART)
         else:
             _run(promise, stage, device, options)
     if not hindrance:
@@ -101,7 +101,7 @@ def _run(promise: StoragePromise, stage: Stage, device: SharedDevice, options: P
     except Unprepared as why:
         device.evidence.skipped(promise, str(why))
     except (KeyError, TypeError, ValueError, IndexError) as error:
-        device.evidence.skipped(promise, f"a node's answer is not understood ({error!r})")
+        device.evidence.skipped(promise, f"a node sent an invalid answer ({error!r})")
 
 
 # -- without changing anything ----------------------------------------------------------------------------------
@@ -117,8 +117,8 @@ def _claim(device: SharedDevice) -> str:
         elif done.result.get("why") != "":
             reasons.append(f"{path.node}: {done.result.get('why', 'an answer that is not understood')}")
     if errors:
-        return f"whether the device is free is not known ({'; '.join(errors + reasons)})"
-    return f"the device is not free to be tried ({'; '.join(reasons)})" if reasons else ""
+        return f"cannot tell whether the device is unused ({'; '.join(errors + reasons)})"
+    return f"the device is not free for testing ({'; '.join(reasons)})" if reasons else ""
 
 
 def _capabilities(device: SharedDevice, options: PreflightOptions) -> None:
@@ -129,7 +129,7 @@ def _capabilities(device: SharedDevice, options: PreflightOptions) -> None:
             evidence.bad(promise, f"{path}: {done.error}")
             continue
         fit, persists = done.result["fit"], done.result["persists"]
-        knows = "knows" if fit else "does not know"
+        knows = "knows" if fit else "does not support"
         evidence.note(promise, fit, f"{path}: {knows} the type Write Exclusive - Registrants Only")
         keeps = "keeps" if persists else "does not keep"
         what = f"{path}: reports that it {keeps} registrations through a power loss (PTPL)"
@@ -162,7 +162,7 @@ def _free_writes(device: SharedDevice, options: PreflightOptions) -> None:
     device.clear()
     for path in device.paths:
         error = device.write(path)
-        what = f"{path}: a write while nobody is registered: {error or 'done'}"
+        what = f"{path}: a write while no node is registered: {error or 'done'}"
         device.evidence.note(StoragePromise.PATHS, not error, what)
 
 
@@ -203,7 +203,7 @@ def _operations_seen_by_all(device: SharedDevice, node: str) -> None:
             return
         if not device.expect_keys(StoragePromise.OPERATIONS, f"{act} by {path}", keys, holder):
             return
-    what = f"{path}: register, reserve, change of key, release, clear: all nodes read the same"
+    what = f"{path}: register, reserve, change of key, release, clear: all nodes read the same state"
     device.evidence.good(StoragePromise.OPERATIONS, what)
 
 
@@ -213,7 +213,9 @@ def _room(device: SharedDevice, options: PreflightOptions) -> None:
         _distinguishes(device, path)
         done = device.do(path, "register")
         if done.error:
-            device.evidence.bad(StoragePromise.ROOM, f"{path} could not be registered beside others: {done.error}")
+            device.evidence.bad(
+                StoragePromise.ROOM, f"{path} could not be registered together with the others: {done.error}"
+            )
             return
     if device.expect_keys(StoragePromise.ROOM, "registering all", [device.key(path.node) for path in device.paths]):
         what = f"{len(device.paths)} registrants of {len(device.nodes)} nodes at the same time"
@@ -226,7 +228,7 @@ def _distinguishes(device: SharedDevice, path: PathOfNode) -> None:
     for other in device.nodes[: device.nodes.index(path.node)]:
         same = device.do(path, "rekey", old=device.key(other), new=device.key(other))
         if not same.error and not device.evidence.broken(StoragePromise.CAPABILITIES):
-            what = f"the storage takes {path.node} and {other} for one initiator"
+            what = f"the storage sees {path.node} and {other} as one initiator"
             device.evidence.bad(StoragePromise.NAMES, f"{path}: {what}")
             raise Unprepared(what)
 
@@ -255,7 +257,7 @@ def _fence(device: SharedDevice, options: PreflightOptions) -> None:
             device.expect_write(StoragePromise.FENCE, path, owner=taker)
         # an acquisition also removes keys beside its own; nvmet of Linux 6.18 reports success and does nothing
         device.register(owner)
-        how = f"{taker}, which holds the device, preempts {owner}, which is registered beside it"
+        how = f"{taker}, which holds the device, preempts {owner}, which is also registered"
         if not _preempt(device, taker, [owner], abort, how):
             return
         for path in device.paths_of[owner]:
@@ -285,20 +287,25 @@ def _late_writes(device: SharedDevice, options: PreflightOptions) -> None:
         after = device.do(path, "stamps")
         if done.error or done.result["error"]:
             error = done.error or done.result["error"]
-            raise Unprepared(f"{taker} could not take over from {owner} while it wrote: {error}")
+            raise Unprepared(f"{taker} could not take over from {owner} while {owner} was writing: {error}")
         if ended.error or after.error:
-            raise Unprepared(f"how the writes of {owner} ended is not known: {ended.error or after.error}")
+            raise Unprepared(f"the result of the writes of {owner} is unknown: {ended.error or after.error}")
         if NEVER_REFUSED in ended.result["ended"]:
-            what = f"{owner} went on writing for {FLOOD_END_S} s after {taker} fenced it"
+            what = f"{owner} kept writing for {FLOOD_END_S} s after {taker} fenced it"
             device.evidence.bad(StoragePromise.FENCE, what)
         mine = [device.numbers[taker], number]
         sectors = sum(count for node, round, count in after.result["stamps"] if [node, round] != mine)
         if sectors:
-            what = f"{sectors} sectors written by {owner} landed after {taker} had fenced it and overwritten them"
+            what = (
+                f"{sectors} sectors written by {owner} reached the disk after {taker} had fenced it and overwritten "
+                "them"
+            )
             device.evidence.bad(StoragePromise.LATE_WRITES, what)
         late += sectors
     if not late:
-        what = f"{takeovers} takeovers from a node that was writing ({writes} writes before them): none landed later"
+        what = (
+            f"{takeovers} takeovers from a node that was writing ({writes} writes before them): no write arrived late"
+        )
         device.evidence.good(StoragePromise.LATE_WRITES, what)
 
 
@@ -323,7 +330,7 @@ def _persistence(device: SharedDevice, options: PreflightOptions) -> None:
     device.own(owner)
     [before] = device.read(device.paths_of[owner][:1])
     generation = before.result["state"]["generation"]
-    cluster.say(f"{device.wwid}: restart the target now; waiting up to {options.restart_s} s until it is back")
+    cluster.say(f"{device.wwid}: restart the target now; waiting up to {options.restart_s} s for it to return")
     restarted, steady, began_s = False, 0, cluster.now_s()
     while True:
         states = device.do_all(device.paths, "state")

@@ -52,28 +52,28 @@ _TEXTS = {
     StoragePromise.SAME: PromiseText(
         promise="every node sees the same device: name (WWID), size and sector size",
         broken_means="nodes would write to different disks, or beyond the end of one",
-        to_do="make the LUN visible to every node, mapped alike; rescan the nodes that see an old size",
+        to_do="map the LUN to every node in the same way; rescan on the nodes that see an old size",
     ),
     StoragePromise.NAMES: PromiseText(
         promise="each node has its own host name, initiator names and NVMe host identifier",
-        broken_means="the storage takes two nodes for one: fencing one of them fences neither, or both",
-        to_do="give each node its own (/etc/iscsi/initiatorname.iscsi, /etc/nvme/hostid and hostnqn; virtual machines: "
-        "a port or an iSCSI session each), then log in again",
+        broken_means="the storage cannot tell two nodes apart: fencing one of them fences neither, or both",
+        to_do="give each node its own names (/etc/iscsi/initiatorname.iscsi, /etc/nvme/hostid and hostnqn; a separate "
+        "port or iSCSI session for each virtual machine), then log in again",
     ),
     StoragePromise.PATHS: PromiseText(
-        promise="every path can be read, large amounts too",
+        promise="reads succeed on every path, including large reads",
         broken_means="a failover to that path would fail",
         to_do="repair or remove the path (cable, port, zoning, portal) before it is needed",
     ),
     StoragePromise.CAPABILITIES: PromiseText(
-        promise="the device knows the kind of reservation that is needed (Write Exclusive - Registrants Only), and "
+        promise="the device supports the required reservation type (Write Exclusive - Registrants Only), and "
         "reservation commands reach it through every path",
-        broken_means="it can fence nobody",
-        to_do="turn persistent reservations on at the target (nvmet: resv_enable), or use another one",
+        broken_means="the device cannot fence any node",
+        to_do="enable persistent reservations on the target (nvmet: resv_enable), or use another target",
     ),
     StoragePromise.OPERATIONS: PromiseText(
-        promise="every reservation command does what it reports, through every path, and all nodes read the same",
-        broken_means="a takeover could report success while the old owner still writes",
+        promise="every reservation command does what it reports, through every path, and all nodes read the same state",
+        broken_means="a failover could report success while the old primary still writes",
         to_do="do not use this storage for shared volumes; update or replace the target, and report this to its vendor",
     ),
     StoragePromise.ROOM: PromiseText(
@@ -83,23 +83,24 @@ _TEXTS = {
     ),
     StoragePromise.CONFLICT: PromiseText(
         promise="a node that is not registered cannot write, and every node can read",
-        broken_means="two nodes can write the disk at the same time: data is lost sooner or later",
+        broken_means="two nodes can write to the disk at the same time, which corrupts data",
         to_do="do not use this storage for shared volumes",
     ),
     StoragePromise.FENCE: PromiseText(
-        promise="a preempted node can write through none of its paths, the new owner through all of its own",
-        broken_means="a fenced node goes on writing, or the new owner cannot write",
+        promise="a preempted node cannot write through any path, and the new owner can write through all its paths",
+        broken_means="a fenced node can still write, or the new owner cannot write",
         to_do="do not use this storage for shared volumes",
     ),
     StoragePromise.LATE_WRITES: PromiseText(
-        promise="after a preempt-and-abort no write of the old owner reaches the disk any more",
-        broken_means="a write that the old owner sent before a takeover can destroy what the new owner wrote after it",
-        to_do="do not use this storage without power fencing of the old owner before a takeover",
+        promise="after a preempt-and-abort, no write of the old owner reaches the disk",
+        broken_means="a write that the old primary sent before a failover can overwrite data of the new primary",
+        to_do="use this storage only with power fencing of the old primary before each failover",
     ),
     StoragePromise.PERSISTENCE: PromiseText(
         promise="registrations and reservation survive a restart and a power loss of the target",
-        broken_means="after a power loss of the target every node can write, a fenced one too",
-        to_do="turn persistence (APTPL) on at the target, on stable storage of its own; else keep fenced hosts off",
+        broken_means="after a power loss of the target every node can write, even a fenced one",
+        to_do="enable persistence (APTPL) on the target, backed by non-volatile storage; otherwise keep fenced hosts "
+        "powered off",
     ),
 }
 
@@ -113,7 +114,7 @@ _OF_CHECKS = {
     "persistence through power loss": StoragePromise.PERSISTENCE,
     "persistence through power loss is active": StoragePromise.PERSISTENCE,
 }
-TRY_AGAIN = "remove what prevented it, and run the preflight again"
+TRY_AGAIN = "fix what prevented the test, and run the preflight again"
 
 
 def promise_of(check: str) -> StoragePromise:
@@ -174,7 +175,7 @@ class Evidence:
                 promise=promise,
                 verdict=Verdict.NOT_TESTED,
                 found=(*skipped, *good) or ("not reached",),
-                means=f"unknown; if it is broken: {means}",
+                means=f"unknown; if the storage fails this test: {means}",
                 to_do="; ".join(to_do or [TRY_AGAIN]),
             )
         return Finding(promise=promise, verdict=Verdict.KEPT, found=good)

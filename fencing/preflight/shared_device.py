@@ -199,7 +199,7 @@ class SharedDevice:
         elif error and not landed:
             good, what = False, f"a write ended with {error!r} instead of a reservation conflict"
         else:
-            how = f"ended with {error!r} and landed all the same" if error else "was accepted"
+            how = f"ended with {error!r} but still reached the disk" if error else "was accepted"
             good, what = False, f"a write {how} while {owner} owns the device"
         self.evidence.note(promise, good, f"{path}: {what}")
 

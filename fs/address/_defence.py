@@ -62,7 +62,9 @@ class Defence:
                 if frames.claimed_by_other(frame, macs, address):
                     claimant, claimed = frame[22:28], str(address)
         if claimant and self._now_s() - self._last_s >= INTERVAL_S and self._announce_if_here():
-            _log.warning("volume=%s %s also claims %s: announced again", self._volume, claimant.hex(":"), claimed)
+            _log.warning(
+                "volume=%s %s also claims %s: announced the floating IP again", self._volume, claimant.hex(":"), claimed
+            )
             self._background.later(REPEAT_MS, self._announce_if_here)
 
     def _announce_if_here(self) -> bool:

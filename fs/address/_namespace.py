@@ -187,8 +187,8 @@ class Namespace:
                 return int(found["index"])
         raise NotPossible(
             self.volume,
-            f"no interface of this node has an address in {interface.network}, the network of its served address",
-            "give this node an address in that network, or give the volume another address",
+            f"no interface of this node has an address in {interface.network}, the network of the floating IP",
+            "give this node an address in that network, or give the volume another floating IP",
         )
 
     def host_gateway(self, interfaces: tuple[Interface, ...]) -> str | None:

@@ -40,7 +40,7 @@ class Notices:
         try:
             listener = self._listener = socket.create_server(("", PORT), family=family, backlog=CLERKS_MAX)
         except OSError as error:
-            _log.warning("volume=%s clerks get no notices: %s", self._volume, error)
+            _log.warning("volume=%s cannot send notices to hactl-clerk: %s", self._volume, error)
             return
         listener.setblocking(False)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # connections inherit it

@@ -69,7 +69,7 @@ class Assembly:
         for member in self.stack.members:
             ensure_partition(member)
         if used := self._used_member():  # whoever assembled it may have written to it, or will
-            raise Busy(self.stack.volume, used, "find out who assembled it (see lsblk), and disassemble that")
+            raise Busy(self.stack.volume, used, "find out what assembled it (see lsblk), and deactivate that device")
         try:
             self._assemble()
         except FsError:
@@ -79,7 +79,7 @@ class Assembly:
         if not self.assembled():
             raise FsError(
                 self.stack.volume,
-                f"{self.stack.device} did not appear when its disks were joined",
+                f"{self.stack.device} did not appear after its disks were assembled",
                 "see the kernel log (dmesg), and `lvm pvs` or `mdadm --examine` of its partitions",
             )
         note = f"{KINDS[self.stack.kind].about} assembled"
@@ -136,12 +136,12 @@ class Assembly:
         copying = device_number(stack.copying) is not None
         if copying and stack.cancelled and stacks.copy_sources(run(volume, *stack.list_segments())) - {*stack.leaving}:
             run(volume, *stack.abort_copy())
-            return "the copy is stopped"
+            return "stopped copying"
         busy = [member for member in stack.leaving if used.get(member)]
         if busy:
             if not copying:
                 run(volume, *stack.copy(busy[0]))
-                return "begins to copy"
+                return "started copying"
             done, total = stacks.copied(run(volume, *stack.copy_status())) or (1, 1)
             if done == total:
                 run(volume, *stack.copy())
@@ -162,7 +162,7 @@ class Assembly:
         for old in stack.leaving:
             if states[old] and "faulty" not in states[old] and old in lacking:
                 run(volume, *stack.fail(old))
-                return "the copy is stopped"  # md needs a moment until it lets go of the member
+                return "stopped copying"  # md needs a moment until it lets go of the member
             if states[old]:
                 run(volume, *stack.drop(old))
         for member in set(stack.members) - set(stack.leaving):
@@ -177,15 +177,17 @@ class Assembly:
         for target in targets:
             if "faulty" in states[target]:
                 if target in stack.joining:
-                    raise FsError(volume, f"md has failed {target}", f"see the kernel log (dmesg), and {cancel}")
+                    raise FsError(
+                        volume, f"md has marked {target} as faulty", f"see the kernel log (dmesg), and {cancel}"
+                    )
                 run(volume, *stack.drop(target))
             if "faulty" in states[target] or not states[target]:
                 run(volume, *stack.take_in(target))
-                return "begins to copy"
+                return "started copying"
         for old in needed:
             if "want_replacement" not in states[old]:
                 run(volume, *stack.replace(old))
-                return "begins to copy"
+                return "started copying"
         if not stack.leaving and not mirror(stack.device)[1] and not _synced(self._member_states()[targets[0]]):
             raise FsError(volume, f"the mirror is complete without {targets[0]}", cancel)
         return _progress(stack.device)
@@ -203,18 +205,18 @@ class Assembly:
             used = stacks.group_members(run(volume, *stack.list_group()))
             if any(old not in used for old in stack.leaving):
                 raise NotPossible(
-                    volume, "its data are on the new LUN already, and LVM has given up the old one", finish
+                    volume, "its data is already on the new LUN, and LVM has released the old one", finish
                 )
             if not stack.leaving and any(used.get(new) for new in stack.joining):
-                raise NotPossible(volume, "it was extended over the new LUN already, and cannot shrink", finish)
+                raise NotPossible(volume, "it was already extended onto the new LUN, and cannot shrink", finish)
             return stack.joining
         states = self._member_states()
         unused = tuple(new for new in stack.joining if not _synced(states[new]))
         if not unused:
-            raise NotPossible(volume, "the new LUN is a complete member of its mirror already", finish)
+            raise NotPossible(volume, "the new LUN is already a complete member of its mirror", finish)
         if len(stack.members) - len(unused) < sum(mirror(stack.device)):
-            other = "if the new LUN is unfit, give the volume another one with `hactl volume replace-lun`"
-            raise NotPossible(volume, "the new LUN takes the place of one that is gone", other)
+            other = "if the new LUN is unsuitable, replace it with `hactl volume replace-lun`"
+            raise NotPossible(volume, "the new LUN replaces one that is missing", other)
         return unused
 
     def drop_absent(self) -> None:
@@ -241,7 +243,7 @@ class Assembly:
             saved = Path(directory, "metadata")
             run(volume, *stack.save_metadata(str(saved)))
             if stacks.needs_absent(run(volume, *stack.list_segments()), saved.read_text()):
-                raise NotPossible(volume, "some of its data are on the new LUN alone", again)
+                raise NotPossible(volume, "some of its data is only on the new LUN", again)
             try:
                 restored = lvm_metadata.without_move(saved.read_text())
             except ValueError as error:
@@ -256,7 +258,7 @@ class Assembly:
             return
         self._disassemble()
         if used := self._used_member():
-            raise NotConfirmed(self.stack.volume, used, "disassemble that (see lsblk); else reboot this node")
+            raise NotConfirmed(self.stack.volume, used, "deactivate that device (see lsblk), or reboot this node")
 
     def _disassemble(self) -> None:
         """Tries again for a moment: the kernel releases a device a little after its unmount."""
@@ -341,7 +343,7 @@ def _rewrite_first_block(array: str) -> None:
 
 def _progress(array: str) -> str:
     done, _, total = (Path("/sys/class/block") / _name(array) / "md/sync_completed").read_text().partition("/")
-    return f"{100 * int(done) // int(total)} % copied" if total else "begins to copy"
+    return f"{100 * int(done) // int(total)} % copied" if total else "started copying"
 
 
 def _users(member: str) -> str:

@@ -136,8 +136,8 @@ def mounts() -> tuple[mountinfo.Mount, ...]:
 def busy(volume: str, device: str, path: Path, last_seen: tuple[str, ...] = ()) -> Busy:
     """An error that names the processes that use the file system or the device."""
     users = ", ".join(sorted(users_of(device, path).values()) or last_seen)
-    kernel = "look for another export, swap file, loop or dm device on it (lsblk); else reboot this node"
-    return Busy(volume, f"{device} is in use by {users or 'the kernel'}", "end these processes" if users else kernel)
+    kernel = "look for another export, swap file, loop or dm device on it (lsblk); otherwise reboot this node"
+    return Busy(volume, f"{device} is in use by {users or 'the kernel'}", "stop these processes" if users else kernel)
 
 
 def users_of(device: str, path: Path, *, mounts: bool = True) -> dict[int, str]:

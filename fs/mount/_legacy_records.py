@@ -113,7 +113,7 @@ def _query_clients(database: sqlite3.Connection) -> dict[bytes, bytes]:
 
 def _blob(value: object, bytes_max: int) -> bytes:
     if not isinstance(value, bytes) or len(value) > bytes_max:
-        raise UnusableDatabase("it has an entry that nfsd cannot have made")
+        raise UnusableDatabase("it has an entry that nfsd cannot have written")
     return value
 
 

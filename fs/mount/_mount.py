@@ -159,7 +159,11 @@ class MountPoint:
         if error.errno == errno.EBUSY:
             return _device.busy(self.spec.name, self.spec.device, self.path)
         if error.errno == errno.EBADE:
-            return FsError(self.spec.name, what, "the disk refused the journal's write: fence anew")
+            return FsError(
+                self.spec.name,
+                what,
+                "the disk refused to write the journal: this node must acquire the reservation again",
+            )
         return FsError(self.spec.name, what, "see the kernel log (dmesg) and the paths to the disk")
 
     def _make_directories(self) -> None:
@@ -178,7 +182,7 @@ class MountPoint:
         if not stat.S_ISDIR(os.stat(self.export.name, dir_fd=top, follow_symlinks=False).st_mode):
             raise NotPossible(
                 self.spec.name,
-                f"{self.export} is not a directory: somebody on a client replaced it",
+                f"{self.export} is not a directory: a client replaced it",
                 f"mount the volume manually, find the original directory, and rename it to {self.export.name}",
             )
 
@@ -233,8 +237,8 @@ class MountPoint:
             if not force and error.errno != errno.ENOENT:  # a mirror that is not assembled
                 raise NotConfirmed(
                     self.spec.name,
-                    f"{self.spec.device} cannot be opened to prove that it is free: {error.strerror}",
-                    "check the paths to the disk; don't let this node take the volume again before that",
+                    f"cannot open {self.spec.device} to verify that it is unused: {error.strerror}",
+                    "check the paths to the disk before this node takes the volume again",
                 ) from error
 
     def _open_unused(self) -> None:

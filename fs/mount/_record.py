@@ -39,7 +39,7 @@ class Record:
                     failed.append(error)
         self._newest = max(filter(None, found), default=None)
         if self._newest is None:
-            lost = OSError(errno.ENODATA, "no copy of the record is whole", self._room.partitions[0])
+            lost = OSError(errno.ENODATA, "no copy of the record is intact", self._room.partitions[0])
             raise next((error for error in failed if error.errno != errno.ENODATA), lost)  # that is a medium error
         return self._newest.content
 
@@ -110,4 +110,4 @@ def _write(disk: int, offset: int, data: bytes, *, held: bool) -> None:
     with mmap.mmap(-1, len(data)) as buffer, own_io(disk, len(data), True, recorder=held):
         buffer[:] = data
         if os.pwrite(disk, buffer, offset) != len(data):
-            raise OSError(errno.EIO, "a part of the record was written")
+            raise OSError(errno.EIO, "the record was only partly written")

@@ -38,7 +38,7 @@ class Snapshots:
     def look(self) -> Group:
         """Reads the disks. They are this node's while the volume is mounted, and the same thread unmounts it."""
         if mountinfo.at(_device.mounts(), str(SRV / self._spec.name)) is None:
-            raise NotPossible(self._spec.name, "it is not mounted on this node any more", "see `hactl status`")
+            raise NotPossible(self._spec.name, "it is no longer mounted on this node", "see `hactl status`")
         if not self._stack.lvm:
             raise self._no_lvm()
         return snapshots.parse(run(self._spec.name, *self._stack.list_volumes()))
@@ -82,16 +82,16 @@ class Snapshots:
             self._change(self._stack.remove_snapshots(names))
 
     def _no_lvm(self) -> NotPossible:
-        to_do = "make another one with --stack lvm, and copy its files there. Nothing was changed"
-        return NotPossible(self._spec.name, "only a volume on LVM can have snapshots, and this one is none", to_do)
+        to_do = "create another volume with --stack lvm, and copy the files there. Nothing was changed"
+        return NotPossible(self._spec.name, "snapshots need LVM, and this volume does not use it", to_do)
 
     def _unknown(self, name: str) -> NotPossible:
-        what = f"there is no snapshot {name}" if name else "there is no snapshot of it"
+        what = f"there is no snapshot {name}" if name else "there is no snapshot of this volume"
         return NotPossible(self._spec.name, what, f"see `hactl volume snapshot list {self._spec.name}`")
 
     def _in_use(self, name: str) -> NotPossible:
         what = f"{name} is mounted on {self.path}"
-        return NotPossible(self._spec.name, what, f"`hactl volume snapshot unmount {self._spec.name}` first")
+        return NotPossible(self._spec.name, what, f"run `hactl volume snapshot unmount {self._spec.name}` first")
 
     def _change(self, command: tuple[str, ...]) -> None:
         """A command that fails, or takes too long and is killed, may leave devices suspended: nobody could write to the
@@ -186,7 +186,9 @@ class Snapshots:
             return 0, str(failed)
         good = [name for name in names if name not in self._full]
         lost = [name for name in names if name in self._full]
-        trouble = f"snapshot {', '.join(lost)} ran full and is lost: remove it, or make the next one" if lost else ""
+        trouble = (
+            f"snapshot {', '.join(lost)} ran full and is unusable: remove it, or create the next one" if lost else ""
+        )
         return (snapshots.made_unix_s(max(good)) if good else 0), trouble
 
     def _mapped(self) -> tuple[str, ...]:
@@ -198,7 +200,7 @@ class Snapshots:
 def _no_space(group: Group, keep: int) -> tuple[str, str]:
     """What is wrong, and what to do."""
     if group.spare_bytes < keep * group.extent_bytes:
-        grow = "enlarge its LUNs on the storage, then `hactl volume grow --snapshot-space 20`"
-        return "it keeps no space for snapshots", f"{grow}. Nothing was changed"
+        grow = "enlarge its LUNs on the storage, then run `hactl volume grow --snapshot-space 20`"
+        return "it has no space reserved for snapshots", f"{grow}. Nothing was changed"
     what = f"its other snapshots leave too little space for one of {keep}"
-    return what, "remove one, or make it with the --keep that they were made with. Nothing was changed"
+    return what, "remove a snapshot, or use the same --keep as for the existing ones. Nothing was changed"

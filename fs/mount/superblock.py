@@ -94,7 +94,7 @@ class SuperBlock:
         """What a mount did that read so much. hactl's forecast reads the amounts again."""
         amounts = f"({min(read_bytes, self.journal_bytes) >> 10} of {self.journal_bytes >> 10} KiB)"
         replay = {True: f"journal replayed {amounts}", False: "clean", None: f"log checked {amounts}"}[self.dirty]
-        return replay + ("; marked as damaged: plan `hactl volume check`" if self.had_errors else "")
+        return replay + ("; marked as damaged: schedule `hactl volume check`" if self.had_errors else "")
 
 
 def parse(head: bytes) -> SuperBlock | None:

@@ -35,8 +35,8 @@ def require(volume: str, clients: Iterable[str]) -> bool:
     except FileNotFoundError:
         found = False
     if not found:
-        what = f"its clients need Kerberos, and {KEYTAB} has no key of a principal nfs/NAME"
-        raise NotPossible(volume, what, "add it: docs/manual/kerberos-and-tls.md")
+        what = f"its clients need Kerberos, and {KEYTAB} has no key for a principal nfs/NAME"
+        raise NotPossible(volume, what, "add the key as described in docs/manual/kerberos-and-tls.md")
     return True
 
 
@@ -60,7 +60,10 @@ class Kerberos:
             if not needed:
                 return
             if wrong.errno == errno.EBUSY:
-                what = "a client tried Kerberos before gssproxy ran on this node, and the kernel does without it now"
+                what = (
+                    "a client tried Kerberos before gssproxy started on this node, so the kernel no longer uses "
+                    "gssproxy"
+                )
                 raise NotPossible(self._volume, what, "reboot this node") from wrong
             what = f"its clients need Kerberos, and gssproxy does not answer: {wrong.strerror}"
             raise NotPossible(self._volume, what, "see `systemctl status gssproxy`") from wrong
@@ -68,7 +71,7 @@ class Kerberos:
         if needed and not self._started:
             _tools.load_modules(self._volume, ("rpcsec_gss_krb5",))
             unit = f"hactl-idmapd@{self._volume}.service"
-            to_do = "`rpc.idmapd -f -S` says what is wrong, often in /etc/idmapd.conf"
+            to_do = "run `rpc.idmapd -f -S` to see the error, and check /etc/idmapd.conf"
             _tools.run(self._volume, "systemctl", "start", unit, next_action=to_do)
             self._started = True
 

@@ -136,7 +136,7 @@ class Registry:
         try:
             self._record.write(clients.encode(recorded))
         except OSError as error:
-            print(f"clients cannot be recorded, and will lose their locks at a takeover: {error}", file=sys.stderr)
+            print(f"cannot record clients, so they will lose their locks in a failover: {error}", file=sys.stderr)
             self._unsure = True
         return not self._unsure
 

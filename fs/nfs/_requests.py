@@ -79,15 +79,15 @@ class Requests:
         try:
             self._refuse()
             with self._connect(deadline) as last, contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
-                _wait(deadline, "requests wait for a thread of nfsd", lambda: not self._queues(diag).unread)
+                _wait(deadline, "requests are waiting for an nfsd thread", lambda: not self._queues(diag).unread)
                 self._leave_one_thread(deadline)
                 self._call(last, deadline)
-                _wait(deadline, "replies wait for the network", lambda: not self._queues(diag).unsent)
+                _wait(deadline, "replies are waiting for the network", lambda: not self._queues(diag).unsent)
         except OSError as error:
             raise FsError(
                 self.spec.name,
-                f"its running operations were not waited for: {error}",
-                f"see that the kernel has {', '.join(_MODULES)}, and that the disk is not slow",
+                f"could not wait for its running operations: {error}",
+                f"check that the kernel has {', '.join(_MODULES)}, and that the disk is not slow",
             ) from error
 
     def _connect(self, deadline: float) -> socket.socket:
@@ -101,7 +101,7 @@ class Requests:
         writing.start()
         writing.join(_left_s(deadline))
         if writing.is_alive():
-            raise TimeoutError("operations still run after the time given")
+            raise TimeoutError("operations are still running after the timeout")
 
     def _call(self, last: socket.socket, deadline: float) -> None:
         """When the last thread replies to this, it has replied to everything else."""
@@ -124,7 +124,7 @@ class Requests:
 def _wait(deadline: float, what: str, done: Callable[[], bool]) -> None:
     while not done():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"after the time given, {what}")
+            raise TimeoutError(f"after the timeout, {what}")
         time.sleep(_POLL_S)
 
 

@@ -27,7 +27,9 @@ def require(volume: str, clients: Iterable[str]) -> bool:
     if not any(TLS in Access.parse(each).options for each in clients):
         return False
     if not _kernel_has_handshakes():  # it would ignore the option, and let them in without
-        raise NotPossible(volume, "its clients need TLS, and this kernel has none for NFS", "use Linux 6.4 or newer")
+        raise NotPossible(
+            volume, "its clients need TLS, and this kernel does not support NFS over TLS", "use Linux 6.4 or newer"
+        )
     if not _tools.installed("tlshd"):
         raise NotPossible(volume, "its clients need TLS, and tlshd is not installed", "install ktls-utils")
     settings = configparser.ConfigParser(interpolation=None)
@@ -36,7 +38,7 @@ def require(volume: str, clients: Iterable[str]) -> bool:
         for each in _FILES:
             Path(settings["authenticate.server"][each]).read_bytes()
     except (OSError, KeyError, configparser.Error) as wrong:
-        what = f"its clients need TLS, and {CONFIG} gives this node no certificate for servers: {wrong}"
+        what = f"its clients need TLS, and {CONFIG} has no server certificate for this node: {wrong}"
         raise NotPossible(volume, what, "see docs/manual/kerberos-and-tls.md") from wrong
     return True
 

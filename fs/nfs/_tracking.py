@@ -65,7 +65,7 @@ class Tracker:
                 raise
         except clients.NOT_DECODED:
             pass
-        _log.warning("volume=%s the record of its clients is lost: they cannot reclaim their locks", self.volume)
+        _log.warning("volume=%s the client records are lost, so clients cannot reclaim their locks", self.volume)
         self.write(NOBODY)
 
     def read(self) -> Recorded | None:
@@ -167,9 +167,9 @@ class Tracker:
         deadline = time.monotonic() + _READY_WITHIN_S
         while self.state() not in (wanted, Tracking.ATTACHED):
             if self.pid() is None:
-                raise FsError(self.volume, f"{self.name} ended at once", f"see {self.log}")
+                raise FsError(self.volume, f"{self.name} exited immediately", f"see {self.log}")
             if time.monotonic() > deadline:
-                raise NotConfirmed(self.volume, f"{self.name} is not ready in time", f"see {self.log}")
+                raise NotConfirmed(self.volume, f"{self.name} did not become ready in time", f"see {self.log}")
             time.sleep(_POLL_S)
 
     @contextlib.contextmanager
@@ -203,7 +203,9 @@ class Tracker:
     def _terminate(self, name: str, pid: int) -> None:
         if not any(_end(pid, number, _STOP_WITHIN_S) for number in (signal.SIGTERM, signal.SIGKILL)):
             raise NotConfirmed(
-                self.volume, f"{name} (pid {pid}) waits for the disk", "if that does not come back, reboot this node"
+                self.volume,
+                f"{name} (pid {pid}) is waiting for the disk",
+                "if the disk does not return, reboot this node",
             )
 
     def dismiss_helper(self) -> None:

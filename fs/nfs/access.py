@@ -63,7 +63,7 @@ def chosen(text: str) -> str:
     known = (READ_ONLY, f"no_{ROOT_SQUASH}", *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES)
     unknown = set(options) - set(known)
     if unknown:
-        raise ValueError(f"{text!r}: there are the options {', '.join(known)}, not {min(unknown)!r}")
+        raise ValueError(f"{text!r}: unknown option {min(unknown)!r}; valid options are {', '.join(known)}")
     kept = [option for option in (READ_ONLY, *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES) if option in options]
     squash = [] if f"no_{ROOT_SQUASH}" in options else [ROOT_SQUASH]
     return ",".join([str(ipaddress.ip_network(network)), *kept, *squash])

@@ -32,14 +32,15 @@ def longest_s(grace_s: int) -> int:
 def violations(lease_s: int, grace_s: int) -> list[str]:
     """What is wrong with the times of a volume."""
     found = [
-        f"{name} = {value} is outside {TIME_S_MIN} to {TIME_S_MAX}: the kernel's NFS server accepts nothing else"
+        f"{name} = {value} is outside {TIME_S_MIN} to {TIME_S_MAX}, the range that the kernel's NFS server accepts"
         for name, value in (("lease_s", lease_s), ("grace_s", grace_s))
         if not TIME_S_MIN <= value <= TIME_S_MAX
     ]
     if grace_s < lease_s:
         found.append(
-            f"grace_s = {grace_s} < lease_s = {lease_s}: an idle client learns of a takeover up to 2/3 * lease_s = "
-            f"{lease_s * 2 // 3} s later, and others could have its locks by then; set grace_s to at least {lease_s}"
+            f"grace_s = {grace_s} < lease_s = {lease_s}: an idle client notices a failover up to 2/3 * lease_s = "
+            f"{lease_s * 2 // 3} s later, and other clients could take its locks by then; set grace_s to at least "
+            f"{lease_s}"
         )
     return found
 

@@ -114,8 +114,8 @@ class ClusterConfig:
         raise ConfigError(
             line=0,
             field="[[node]] name",
-            problem=f"this host is called {host_name!r}, and no [[node]] is",
-            action=f"add a [[node]] of that name, or set `this` in [cluster] to one of {names}",
+            problem=f"no [[node]] has this host's name, {host_name!r}",
+            action=f"add a [[node]] with that name, or set `this` in [cluster] to one of {names}",
         )
 
     def digest(self) -> bytes:
@@ -143,13 +143,13 @@ class ClusterConfig:
         count = len(self.nodes) - len(self.non_voters)
         if self.witness and count % 2:
             return [
-                f"{count} nodes and a witness have {count + 1} votes, a majority of them is {majority(count + 1)}: "
-                f"that is one more than the {majority(count)} of the nodes alone, and survives no more losses; with "
-                "an odd number of nodes, do without [witness]"
+                f"{count} nodes and a quorum witness have {count + 1} votes and need {majority(count + 1)} for a "
+                f"majority. The nodes alone need {majority(count)} and survive as many failures; with an odd number "
+                "of nodes, remove [witness]"
             ]
         if count % 2 == 0 and not self.witness:
             return [
-                f"{count} nodes survive the loss of {count - count // 2 - 1}, as {count - 1} would: "
-                f"a majority of {count} is {count // 2 + 1}; add a [witness], or use an odd number of nodes"
+                f"{count} nodes survive the loss of {count - count // 2 - 1}, no more than {count - 1} would: a "
+                f"majority of {count} is {count // 2 + 1}; add a [witness], or use an odd number of nodes"
             ]
         return []

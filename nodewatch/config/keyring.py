@@ -30,9 +30,9 @@ def parse(text: str) -> tuple[bytes, ...]:
             raise BadKeys(f"not {2 * KEY_BYTES} hex digits")
         found.append(key)
     if not found:
-        raise BadKeys("no key in it")
+        raise BadKeys("the file contains no key")
     if len(set(found)) < len(found) or len(found) > KEYS_MAX:
-        raise BadKeys(f"{len(found)} keys, at most {KEYS_MAX} different ones may be in it")
+        raise BadKeys(f"the file has {len(found)} keys, but may have at most {KEYS_MAX}, all different")
     return tuple(found)
 
 

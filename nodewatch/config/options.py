@@ -18,7 +18,7 @@ _NO_POWER = {
     "fence_mpath": "takes reservations, which hactl does itself",
     "fence_sbd": "writes a message to a disk",
     "fence_kdump": "waits for a message of a crashed kernel",
-    "fence_ack_manual": "believes whoever types",
+    "fence_ack_manual": "only asks an operator to confirm",
     "fence_heuristics_ping": "only pings",
     "fence_dummy": "does nothing",
 }
@@ -72,26 +72,28 @@ def check_fencing(fencing: Fencing, nodes: Collection[str], *, watchdog: bool) -
     for index, agent in enumerate(fencing.agents):
         _check_agent(index, agent, nodes)
         if agent.node in [each.node for each in fencing.agents[:index]]:
-            problem = f"{agent.node} has an agent already"
+            problem = f"{agent.node} already has an agent"
             raise Wrong("fencing.agent", "node", problem, "give each node one agent", index=index)
     for index, agent in enumerate(fencing.clients):
         _check_power(agent, index, "fencing.client")
         if agent.node in [each.node for each in fencing.clients[:index]]:
-            problem = f"{agent.node} has an agent already"
+            problem = f"{agent.node} already has an agent"
             raise Wrong("fencing.client", "address", problem, "give each client one agent", index=index)
     levels = fencing.levels
     if RESERVATION not in levels:
-        problem = '"reservation" is missing: the disk always decides who may write'
-        raise Wrong("fencing", "levels", problem, "add it; storage that does not hold them is named in `distrust`")
+        problem = '"reservation" is missing, but this level is always required'
+        raise Wrong(
+            "fencing", "levels", problem, "add it; list volumes whose storage has unreliable reservations in `distrust`"
+        )
     without = sorted(set(nodes) - {agent.node for agent in fencing.agents})
     if POWER in levels and without:
-        action = 'add a [[fencing.agent]] for each, or leave "power" out'
+        action = 'add a [[fencing.agent]] for each, or remove "power" from levels'
         raise Wrong("fencing", "levels", f'"power" is a level, but {", ".join(without)} has no agent', action)
     if WATCHDOG in levels and not watchdog:
-        action = 'add [watchdog] device, or leave "watchdog" out'
+        action = 'add [watchdog] device, or remove "watchdog" from levels'
         raise Wrong("fencing", "levels", '"watchdog" is a level, but there is no [watchdog]', action)
     if fencing.distrust and len(levels) == 1:
-        problem = "reservations are the only level, so nobody could ever take over " + ", ".join(fencing.distrust)
+        problem = "reservations are the only level, so no node could ever take over " + ", ".join(fencing.distrust)
         raise Wrong("fencing", "distrust", problem, 'add "power" or "watchdog" to levels')
 
 
@@ -104,8 +106,8 @@ def _check_agent(index: int, agent: Agent, nodes: Collection[str]) -> None:
 
 def _check_power(agent: Agent, index: int, section: str) -> None:
     if agent.agent in _NO_POWER:
-        problem = f"{agent.agent} {_NO_POWER[agent.agent]}: no power is off after it"
-        raise Wrong(section, "agent", problem, "use one that switches power", index=index)
+        problem = f"{agent.agent} {_NO_POWER[agent.agent]}: it does not power the node off"
+        raise Wrong(section, "agent", problem, "use an agent that switches power", index=index)
 
 
 def agent_options(section: str, index: int, given: Mapping[str, object]) -> dict[str, str]:
@@ -119,7 +121,7 @@ def agent_options(section: str, index: int, given: Mapping[str, object]) -> dict
         elif name in OURS:
             wrong = f"{name} is set by hactl", "remove it"
         elif name in _SECRETS:
-            wrong = f"{name} would lie open in this file", "put it into a secret_file, mode 0600"
+            wrong = f"{name} must not be stored in this file in plain text", "put it into a secret_file, mode 0600"
         elif not isinstance(value, str | int) or not text.isprintable():
             wrong = f"{name} = {value!r} is not valid", "it must be text on one line, or a number"
         if wrong is not None:

@@ -25,7 +25,9 @@ def parse_config(text: str) -> ClusterConfig:
     except tomllib.TOMLDecodeError as error:
         found = re.search(r"at line (\d+)", str(error))
         line = int(found.group(1)) if found else 0
-        raise ConfigError(line=line, field="file", problem=f"not TOML: {error}", action="correct the syntax") from None
+        raise ConfigError(
+            line=line, field="file", problem=f"not valid TOML: {error}", action="correct the syntax"
+        ) from None
     try:
         config = _read(document)
         _check_nodes(config, document["node"], text)
@@ -46,12 +48,12 @@ def _read(document: Mapping[str, Any]) -> ClusterConfig:
     known = [section for section in SECTIONS if "." not in section]
     for section in document:
         if section not in known:
-            action = f"known are {', '.join(f'[{name}]' for name in known)}; remove or rename it"
+            action = f"valid sections are {', '.join(f'[{name}]' for name in known)}; remove or rename it"
             raise Wrong(section, None, "there is no such section", action)
     if "cluster" not in document:
         raise Wrong("cluster", None, "the section is missing", "add [cluster]; `hactl init` writes it")
     if not document.get("node"):
-        raise Wrong("node", None, "no [[node]] at all", "describe every node with name, number and address")
+        raise Wrong("node", None, "the file has no [[node]]", "describe every node with name, number and address")
     read = {section: read_table(section, document.get(section, {})) for section in ("cluster", "timing", "fencing")}
     timing = Timing if read["cluster"]["engine"] == BUILTIN else PatientTiming
     return ClusterConfig(
@@ -74,7 +76,7 @@ def _node(index: int, values: dict[str, Any]) -> NodeConfig:
         problem = "both `address` and `addresses` are given"
         raise Wrong("node", "address", problem, "keep `addresses`, one for each heartbeat link", index=index)
     if not only and not addresses:
-        raise Wrong("node", "address", "is missing", "set it to an IPv4 or IPv6 address, no name", index=index)
+        raise Wrong("node", "address", "is missing", "set it to an IPv4 or IPv6 address, not a host name", index=index)
     first, *further = addresses or (only,)
     return NodeConfig(**values, address=first, further=tuple(further))
 
@@ -113,7 +115,7 @@ def _check_nodes(config: ClusterConfig, tables: list[dict[str, Any]], text: str)
             used = key == "name", value  # A node may be named by its address.
             if used in first:
                 problem = f"{value!r} is already used at line {_line(text, 'node', *first[used])}"
-                raise Wrong("node", key, problem, "give every node its own, on each link", index=index)
+                raise Wrong("node", key, problem, "give every node a unique value, on each link", index=index)
             first[used] = index, key
         if len(node.addresses) != len(nodes[0].addresses):
             problem = f"{len(node.addresses)} addresses, but {nodes[0].name} has {len(nodes[0].addresses)}"
@@ -128,12 +130,12 @@ def _check_nodes(config: ClusterConfig, tables: list[dict[str, Any]], text: str)
 def _check_voters(config: ClusterConfig) -> None:
     voters = [index for index, node in enumerate(config.nodes) if node.voter]
     if not 0 < len(voters) <= VOTERS_MAX:
-        action = f"1 to {VOTERS_MAX} may, and {VOTERS} are enough; the others get `voter = false`"
+        action = f"1 to {VOTERS_MAX} nodes may vote, and {VOTERS} are enough; set `voter = false` on the others"
         raise Wrong("node", None, f"{len(voters)} nodes vote", action, index=max(voters, default=0))
     for index, node in enumerate(config.nodes):
         if not node.voter and (node.votes_only or config.witness or config.engine != BUILTIN):
             other = "votes_only" if node.votes_only else "[witness]" if config.witness else f"engine {config.engine}"
-            raise Wrong("node", "voter", f"false does not go with {other}", "remove one of them", index=index)
+            raise Wrong("node", "voter", f"false cannot be combined with {other}", "remove one of them", index=index)
 
 
 def _check_witness(config: ClusterConfig) -> None:
@@ -144,21 +146,21 @@ def _check_witness(config: ClusterConfig) -> None:
         raise Wrong(
             "witness",
             None,
-            f"engine {config.engine} knows nothing of witness LUNs: its own quorum would be lost in an even split",
+            f"engine {config.engine} does not support a quorum witness: it would lose its own quorum in an even split",
             'remove [witness], or set engine = "builtin"; an odd number of nodes needs neither',
         )
     if count % 2 == 0 or count > WITNESS_LUNS_MAX:
         raise Wrong(
             "witness",
             "wwids",
-            f"{count} LUNs: of two nodes that race for an even number each may get half, and then nobody goes on",
+            f"{count} LUNs: with an even number, two nodes could each claim half, and neither would continue",
             f"use 1, 3 or {WITNESS_LUNS_MAX}",
         )
     if len(config.nodes) < 2:
-        problem = "there is only one node, so nothing to decide"
+        problem = "a cluster of one node does not need a quorum witness"
         raise Wrong("witness", "wwids", problem, "remove [witness], or add a node")
     if all(node.votes_only for node in config.nodes):
-        problem = "no node has storage (votes_only everywhere), so none could claim it"
+        problem = "all nodes are votes_only, so none can claim the quorum witness"
         raise Wrong("witness", "wwids", problem, "remove [witness]")
 
 

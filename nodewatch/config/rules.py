@@ -26,7 +26,7 @@ _UUID = r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"
 _DIGEST = r"[0-9a-f]{16}"
 _WWID = r"[A-Za-z0-9][A-Za-z0-9._:+/ -]{0,127}"
 _PATH = r"/[^\0]*"
-_ADDRESS = "an IPv4 or IPv6 address, no name"
+_ADDRESS = "an IPv4 or IPv6 address, not a host name"
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,11 +99,11 @@ def _endpoint(value: Any) -> Any:
 
 
 _AGENT = {
-    "agent": text(r"fence_[a-z0-9_]{1,40}", "a program of the fence-agents package, as fence_ipmilan"),
-    "options": Rule(_table, 'a table, as { ip = "10.0.0.1", lanplus = 1 }', {}),
+    "agent": text(r"fence_[a-z0-9_]{1,40}", "a program of the fence-agents package, such as fence_ipmilan"),
+    "options": Rule(_table, 'a table, such as { ip = "10.0.0.1", lanplus = 1 }', {}),
     "secret_file": text(f"{_PATH}|", "an absolute path", ""),
     "secret_option": text(
-        f"(?!({'|'.join(OURS)})$){OPTION.pattern}", "the name of the agent's option, as password", "password"
+        f"(?!({'|'.join(OURS)})$){OPTION.pattern}", "the name of the agent's option, such as password", "password"
     ),
     "timeout_s": number(1, 600, 60),
 }
@@ -133,27 +133,25 @@ SECTIONS: Mapping[str, Mapping[str, Rule]] = {
     "network": {"port": number(1, 65535, DEFAULT_PORT)},
     "metrics": {"listen": Rule(_endpoint, '":PORT" (the node\'s own address) or "ADDRESS:PORT"', None)},
     "witness": {
-        "wwids": texts(
-            _WWID, 'a list of unique names, each once, as `hactl check DEVICE` shows them: wwids = ["naa.…"]'
-        )
+        "wwids": texts(_WWID, 'a list of distinct WWIDs, as `hactl check DEVICE` shows them: wwids = ["naa.…"]')
     },
-    "watchdog": {"device": text(_PATH, "an absolute path, as /dev/watchdog0")},
+    "watchdog": {"device": text(_PATH, "an absolute path, such as /dev/watchdog0")},
     "fencing": {
         "levels": texts(
             "|".join(LEVELS),
-            f"a list of some of {', '.join(LEVELS)}, each once, in the order in which they are to be tried",
+            f"a list of distinct levels from {', '.join(LEVELS)}, in the order in which to try them",
             (RESERVATION,),
         ),
         "agent": Rule(lambda value: value, "written as [[fencing.agent]]", []),
         "client": Rule(lambda value: value, "written as [[fencing.client]]", []),
-        "distrust": texts(_NAME, "a list of names of volumes", (), least=0, unique=False),
+        "distrust": texts(_NAME, "a list of volume names", (), least=0, unique=False),
     },
     "exercise": {
         "window": Rule(
             parse_window,
-            'days and times of the day, as "Sun 03:00-04:00", "Mon,Thu 22:30-00:30" or "daily 02:00-02:20"',
+            'days and times, such as "Sun 03:00-04:00", "Mon,Thu 22:30-00:30" or "daily 02:00-02:20"',
         ),
-        "zone": text(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*", "a time zone, as Europe/Berlin or UTC", "UTC"),
+        "zone": text(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*", "a time zone, such as Europe/Berlin or UTC", "UTC"),
         "swap": flag(),
         "read_mb": number(0, 65_536, 64),
         "slow_ms": number(10, 60_000, 5000),
@@ -174,7 +172,7 @@ def read_table(section: str, table: Any, index: int = 0) -> dict[str, Any]:
     rules = SECTIONS[section]
     for key in table:
         if key not in rules:
-            known = f"known in {heading(section)} are {', '.join(rules)}"
+            known = f"valid keys in {heading(section)} are {', '.join(rules)}"
             raise Wrong(section, key, "unknown key", known, index=index)
     return {key: _read(section, index, key, rule, table) for key, rule in rules.items()}
 

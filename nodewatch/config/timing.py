@@ -1,6 +1,6 @@
 """Every duration that node watch is built on, the promises that they must keep together, and the table of a takeover.
 
-The rules R1 to R10 that are named here are in `lease/own.py`.
+The rules R1 to R11 that are named here are in `lease/own.py`.
 """
 
 from __future__ import annotations
@@ -119,15 +119,15 @@ class Timing:
             return []
         return [
             f"the device resets after {real_s} s, not after guard_ms + daemon_hang_ms + daemon_restart_ms = "
-            f"{self.guard_ms} + {self.daemon_hang_ms} + {self.daemon_restart_ms} = {self.watchdog_s} s: others "
-            f"take this node for reset 2 * {self.watchdog_s} + {WATCHDOG_TICK_MS // 1000} s after its lease, and it "
+            f"{self.guard_ms} + {self.daemon_hang_ms} + {self.daemon_restart_ms} = {self.watchdog_s} s: other nodes "
+            f"assume a reset 2 * {self.watchdog_s} + {WATCHDOG_TICK_MS // 1000} s after the node lease ends, but it "
             f"may take 2 * {real_s} + {WATCHDOG_TICK_MS // 1000} s"
         ]
 
     def violations(self) -> list[str]:
         """Every promise that these values break, with its arithmetic; empty = they are good."""
         found = [
-            f"{name} = {value} must lie between {low} and {high}"
+            f"{name} = {value} must be between {low} and {high}"
             for name, value, low, high in (
                 ("heartbeat_ms", self.heartbeat_ms, 20, 5000),
                 ("overdue_ms", self.overdue_ms, 60, 60_000),
@@ -171,15 +171,15 @@ class Timing:
         beat, spent = self.heartbeat_ms, self.overdue_ms + self.head_start_ms + 2 * STAGGER_MS
         if self.head_start_ms < beat + beat // 8:
             found.append(
-                f"head_start_ms = {self.head_start_ms} < 1.125 * heartbeat_ms = {beat + beat // 8}: so much earlier "
-                "may the side that serves nothing find the other one overdue, and win a race that it should lose; set "
+                f"head_start_ms = {self.head_start_ms} < 1.125 * heartbeat_ms = {beat + beat // 8}: the side without "
+                "volumes can detect a split that much earlier, and win the race for the quorum witness; set "
                 f"head_start_ms to at least {beat + beat // 8}"
             )
         if spent > self.guard_ms:
             found.append(
-                f"head_start_ms = {self.head_start_ms} makes a takeover slower: overdue_ms + head_start_ms + "
-                f"{2 * STAGGER_MS} (claim, vote, promise) = {spent} > {self.guard_ms}, when the lease of the lost node "
-                f"must have ended; set head_start_ms to at most {self.head_start_ms - spent + self.guard_ms}"
+                f"head_start_ms = {self.head_start_ms} makes failovers slower: overdue_ms + head_start_ms + "
+                f"{2 * STAGGER_MS} (claim, vote, revocation) = {spent} > {self.guard_ms}, when the failed node's "
+                f"lease must have ended; set head_start_ms to at most {self.head_start_ms - spent + self.guard_ms}"
             )
         return found
 
@@ -188,8 +188,8 @@ class Timing:
         worst = self.guard_ms + self.reset_after_ms
         because = (
             f"guard_ms + (2 * watchdog_s * 1000 + {WATCHDOG_TICK_MS}) * (1 + d) / (1 - d) + {ROUNDING_MS} = "
-            f"{self.guard_ms} + {self.reset_after_ms} after it was heard: last pat before its lease ends, one reload "
-            "when node watch dies"
+            f"{self.guard_ms} + {self.reset_after_ms} after its last heartbeat: the watchdog is last fed before the "
+            "node lease ends, and reloads once if hactl-nodewatch dies"
         )
         return [TimingRow("node without contact has reset itself", (self.watchdog_s - 1) * 1000, worst, because)]
 
@@ -212,32 +212,32 @@ class Timing:
         best, least_guard = least_overdue - least_beat, self._elsewhere_ms(least_lease)
         least_gate = max(0, min(self.shut_ms, least_lease) - 2 * least_beat)
         silence = (
-            f"overdue_ms = {self.overdue_ms} of silence, last heard up to heartbeat_ms = {beat} before the fault; "
-            f"quick nodes: {least_overdue} and {least_beat}"
+            f"overdue_ms = {self.overdue_ms} without heartbeats, the last up to heartbeat_ms = {beat} before the "
+            f"fault; quick nodes: {least_overdue} and {least_beat}"
         )
         ended = (
-            f"lease_ms * (1 + d) / (1 - d) + {ROUNDING_MS} = {guard} after it was heard, d = {self.drift_percent} %; "
-            f"quick nodes: {least_lease} * (1 + d) / (1 - d) + {ROUNDING_MS} = {least_guard}"
+            f"lease_ms * (1 + d) / (1 - d) + {ROUNDING_MS} = {guard} after its last heartbeat, d = "
+            f"{self.drift_percent} %; quick nodes: {least_lease} * (1 + d) / (1 - d) + {ROUNDING_MS} = {least_guard}"
         )
         cut = (
-            f"{self.shut_ms} = overdue_ms + heartbeat_ms after the last acknowledged heartbeat left; "
-            f"quick nodes: {least_lease}"
+            f"{self.shut_ms} = overdue_ms + heartbeat_ms after the last acknowledged heartbeat was sent; quick nodes: "
+            f"{least_lease}"
         )
-        gate = f"as before, by the kernel; one that takes no filter may need lease_ms = {self.lease_ms}"
+        gate = f"as above, by the kernel; without the BPF filter, up to lease_ms = {self.lease_ms}"
         reset = (
             f"guard_ms + daemon_hang_ms + daemon_restart_ms = {guard} + {self.daemon_hang_ms} + "
-            f"{self.daemon_restart_ms} in whole seconds after it should have stopped; patted once a second until then"
+            f"{self.daemon_restart_ms} in whole seconds after it should have stopped; fed once a second until then"
         )
         hang = (
-            f"no beat for daemon_hang_ms = {self.daemon_hang_ms}, then {ANSWER_MS} at most to answer what was asked, "
-            "then closed actively"
+            f"no keepalive for daemon_hang_ms = {self.daemon_hang_ms}, then at most {ANSWER_MS} to finish running "
+            "requests"
         )
         return [
             TimingRow("detect", best, self.overdue_ms, silence),
             TimingRow(
                 "elect, if it led", best, self.overdue_ms + STAGGER_MS, f"two rounds, one stagger of {STAGGER_MS}"
             ),
-            TimingRow("revocation confirmed", best, revoked, "a majority promised: one round trip and one fsync"),
+            TimingRow("revocation confirmed", best, revoked, "a majority agreed: one round trip and one fsync"),
             TimingRow("its lease must have ended", least_guard - least_beat, max(guard, revoked), ended),
             TimingRow("gate of a cut-off node closes", least_gate, self.shut_ms, cut),
             TimingRow("gate of a stopped node watch closes", least_gate, self.lease_ms, gate),

@@ -30,9 +30,9 @@ class StableFile:
             self._fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise StartError(f"{directory} is in use: another node watch runs here; stop it first") from None
+            raise StartError(f"{directory} is in use by another hactl-nodewatch; stop that one first") from None
         except OSError as error:
-            raise StartError(f"{directory}: {error.strerror}; node watch needs it to remember its vote") from error
+            raise StartError(f"{directory}: {error.strerror}; hactl-nodewatch needs it to store its vote") from error
 
     def load(self) -> Stable:
         """What was written last; nothing at all on the first start."""
@@ -43,8 +43,8 @@ class StableFile:
             return Stable()
         except (StableCorrupt, UnicodeDecodeError, OSError) as error:
             raise StartError(
-                f"{self._path}: {error}; this node's votes and promises are lost. Move the file away and start "
-                "hactl-nodewatch again: the node takes part once it heard every other node"
+                f"{self._path}: {error}; this node's stored votes are lost. Move the file away and start "
+                "hactl-nodewatch again: the node rejoins once it has reached every other node"
             ) from error
 
     def save(self, stable: Stable) -> None:
@@ -94,7 +94,9 @@ class StableWriter:
                 self._file.save(stable)
             except OSError as error:
                 if not failed:
-                    self._complain(f"stable storage cannot be written: {error}; this node gives no votes and promises")
+                    self._complain(
+                        f"cannot write the state file: {error}; this node cannot vote in elections or revocations"
+                    )
                 failed = True
                 with self._changed:
                     self._changed.wait(_RETRY_S)

@@ -84,18 +84,20 @@ class Change(FromAnyRelease):
         """The configuration that follows. Raises ChangeRefused."""
         if self.version != config.version + 1 or self.previous != config.digest().hex():
             raise ChangeRefused(
-                f"it leads from {self.previous} to version {self.version}, "
-                f"and here is version {config.version}, {config.digest().hex()}"
+                f"the change is from {self.previous} to version {self.version}, but this node has version "
+                f"{config.version}, {config.digest().hex()}"
             )
         if sum((self.add is not None, bool(self.remove), bool(self.keys))) != 1:
-            raise ChangeRefused("it must add a node, remove one, or change the keys, and one of these only")
+            raise ChangeRefused(
+                "a change must do exactly one thing: add a node, remove a node, or change the cluster keys"
+            )
         following = replace(config, version=self.version, previous=self.previous)
         if self.add is not None:
             return replace(following, nodes=_with(config.nodes, self.add))
         if self.remove:
             nodes = _without(config.nodes, self.remove)
             if config.witness and len(nodes) < 2:
-                raise ChangeRefused("with a witness, two nodes are the fewest: it would decide alone")
+                raise ChangeRefused("a cluster with a quorum witness needs at least two nodes")
             return replace(following, nodes=nodes)
         _check_keys(config.keys, self.keys)
         return replace(following, keys=self.keys)
@@ -116,7 +118,7 @@ def change_from(plain: object) -> Change:
     try:
         return structure(Change, plain)
     except DecodeError as error:
-        raise ChangeRefused(f"not a change: {error}") from error
+        raise ChangeRefused(f"invalid change: {error}") from error
 
 
 def next_keys(present: tuple[str, ...]) -> list[tuple[str, ...]]:
@@ -136,16 +138,16 @@ def _with(nodes: tuple[NodeConfig, ...], new: NodeConfig) -> tuple[NodeConfig, .
     for node in nodes:
         for name in ("number", "name"):
             if getattr(node, name) == getattr(new, name):
-                raise ChangeRefused(f"there is a node of {name} {getattr(new, name)} already")
+                raise ChangeRefused(f"a node with {name} {getattr(new, name)} already exists")
     return (*nodes, new)
 
 
 def _without(nodes: tuple[NodeConfig, ...], number: int) -> tuple[NodeConfig, ...]:
     left = tuple(node for node in nodes if node.number != number)
     if len(left) == len(nodes):
-        raise ChangeRefused(f"there is no node of number {number}")
+        raise ChangeRefused(f"there is no node with number {number}")
     if not any(node.voter for node in left):
-        raise ChangeRefused("the last node that votes cannot be removed")
+        raise ChangeRefused("the last voting node cannot be removed")
     return left
 
 
@@ -197,7 +199,7 @@ class Membership:
         self.accepted_by: tuple[int, ...] = ()
         self.chosen_ms: int | None = None
         """My clock when I knew that the change which I accepted, and proposed, was chosen."""
-        self.blocked = "this node does not lead"
+        self.blocked = "this node is not the leader"
         """Why nothing can be proposed; "" = it can."""
         self.must_take: tuple[int, bytes] | None = None
         """(node, digest): a change that was accepted under an earlier leader and has to be proposed again (M2)."""
@@ -224,12 +226,14 @@ class Membership:
         """M3, for both the leader and its followers; the caller looked at the term. Raises ChangeRefused."""
         following = change.applied(self.config)
         if following.digest().hex() != digest:
-            raise ChangeRefused(f"it makes {following.digest().hex()} of this configuration, {digest} was meant")
+            raise ChangeRefused(
+                f"the change results in configuration {following.digest().hex()}, but {digest} was expected"
+            )
         if self.accepted is not None:
             if self.accepted.term > term:
-                raise ChangeRefused(f"one of the later term {self.accepted.term} was accepted")
+                raise ChangeRefused(f"a change from the later term {self.accepted.term} was already accepted")
             if self.accepted.term == term and self.accepted.digest != digest:
-                raise ChangeRefused(f"another one was accepted in term {term}")
+                raise ChangeRefused(f"another change was accepted in term {term}")
         self._accept(Accepted(term=term, change=change, digest=digest))
 
     def _accept(self, accepted: Accepted) -> None:
@@ -241,7 +245,7 @@ class Membership:
         """M5; the caller made the next configuration durable. Raises ChangeRefused."""
         following = change.applied(self.config)
         if all(node.number != self._me for node in following.nodes):
-            raise ChangeRefused("this node is not in it")
+            raise ChangeRefused("this node is not in the new configuration")
         self._take(following)
         return following
 
@@ -267,16 +271,18 @@ class Membership:
         self.must_take = self._to_be_taken_up(at_mine)
         own = self.accepted
         if own is not None and own.term == term:
-            self.blocked = "a change is under way"
+            self.blocked = "another change is in progress"
             self._count(now_ms, own, durable, at_mine, ahead, needed)
             return
         ready = sum(status.term == status.durable_term == term for status in at_mine.values()) + (durable_term == term)
         if ahead:
-            self.blocked = "a change was chosen already, which this node has not taken yet"
+            self.blocked = "another change was already chosen, and this node has not applied it yet"
         elif ready < needed:
-            self.blocked = f"{ready} of {needed} needed nodes are ready: they must be at this version and in this term"
+            self.blocked = (
+                f"only {ready} of {needed} required nodes are ready: they must have this configuration version and term"
+            )
         else:
-            self.blocked = "" if revocations_settled else "a node is being revoked, which is not confirmed yet"
+            self.blocked = "" if revocations_settled else "the revocation of a node is not confirmed yet"
 
     def forget(self, number: int) -> None:
         """That node lost its state (J1 of `rejoin.py`): what it accepted counts only if the change is chosen."""
@@ -296,7 +302,7 @@ class Membership:
         if self.blocked:
             return self.blocked
         if self.must_take is not None and self.must_take[1].hex() != digest:
-            return f"the change to {self.must_take[1].hex()} was begun under an earlier leader and comes first"
+            return f"the change to {self.must_take[1].hex()} was started under an earlier leader and must finish first"
         return ""
 
     def _to_be_taken_up(self, at_mine: Mapping[int, NodeStatus]) -> tuple[int, bytes] | None:

@@ -91,12 +91,12 @@ class Rejoin:
             return None
         newest = max([term, *(self.heard[number].term for number in others)])
         if leader:
-            return Joined(term=term, why="its leader vouches for it") if vouched and term == newest else None
+            return Joined(term=term, why="the leader vouches for it") if vouched and term == newest else None
         with_state = tuple(number for number in others if self.heard[number].has_state)
         if newest == 0:
-            return Joined(term=0, why="nobody ever led this cluster")
+            return Joined(term=0, why="this cluster has never had a leader")
         if not with_state:
-            return Joined(term=newest + 1, why="no node has state")
+            return Joined(term=newest + 1, why="no node has saved state")
         if now_ms - self._leaderless_ms < PATIENCE_MS:
             return None
-        return Joined(term=newest + 1, revoked=with_state, why="too few nodes have state to lead")
+        return Joined(term=newest + 1, revoked=with_state, why="too few nodes have saved state to elect a leader")

@@ -49,7 +49,7 @@ def from_text(text: str) -> Stable:
     try:
         plain = json.loads(text)
         if plain["format"] != FORMAT:
-            raise StableCorrupt(f"format {plain['format']}, this program reads {FORMAT}")
+            raise StableCorrupt(f"it has format {plain['format']}, but this release reads format {FORMAT}")
         missing = {"generation", "term", "voted_for", "promises"} - plain.keys()
         if missing:
             raise StableCorrupt(f"without {', '.join(sorted(missing))}")

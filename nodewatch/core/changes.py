@@ -36,12 +36,14 @@ def take_proposal(state: State, event: ev.ChangeProposed | ev.ChangeOffered) -> 
     election, membership, version = state.consensus.election, state.membership, event.change.version
     try:
         if isinstance(event, ev.ChangeOffered):
-            refusal = "" if event.term == election.term and election.leader else "it is not of the present leader"
-            refusal = refusal if state.has_state else "this node has no state"
+            refusal = (
+                "" if event.term == election.term and election.leader else "the change is not from the current leader"
+            )
+            refusal = refusal if state.has_state else "this node has no saved state"
         else:
-            refusal = membership.may_propose(event.digest) if state.leads else "this node does not lead"
+            refusal = membership.may_propose(event.digest) if state.leads else "this node is not the leader"
             if event.change.remove == state.me.number and membership.must_take is None:
-                refusal = refusal or "a leader does not remove itself"
+                refusal = refusal or "the leader cannot remove itself"
         if refusal:
             raise ChangeRefused(refusal)
         membership.accept(election.term, event.change, event.digest)
@@ -69,7 +71,7 @@ def make(state: State, event: ev.ChangeMade) -> None:
     try:
         config = state.membership.move(event.change)
     except ChangeRefused as error:
-        state.log(f"configuration version={event.change.version} not taken: {error}", serious=True)
+        state.log(f"configuration version={event.change.version} not applied: {error}", serious=True)
         return
     members = {node.number for node in config.nodes}
     voters = {*members, WITNESS}

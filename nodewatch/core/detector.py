@@ -67,7 +67,7 @@ def follow_voters(state: State, peer: Peer) -> None:
     """The peer is revoked. If it is not watched here, and no voter hears it, its own silence is not waited for."""
     if not peer.watched and peer.alive and peer.number not in heard_by(state):
         peer.overdue = True
-        state.announce_of(peer, "alive->overdue cause=no voter hears it", event="overdue")
+        state.announce_of(peer, "alive->overdue cause=no voter receives its heartbeats", event="overdue")
 
 
 def heard_by(state: State) -> dict[int, tuple[str, ...]]:

@@ -21,7 +21,7 @@ def take_status(state: State, peer: Peer, before: NodeStatus | None) -> None:
         state.revocation.table.forget(peer.number)
         state.membership.forget(peer.number)
         if state.has_state:
-            state.log(f"node={name} has no state: it grants nothing yet", node=name)
+            state.log(f"node={name} has no saved state: it cannot vote or renew leases yet", node=name)
     if peer.my_entry is not None and peer.my_entry.flags & EntryFlag.WENT_BACK:
         if state.consensus.rejoin is None:
             state.log(f"this node's state is older than what it reported to {name}: was it restored?", serious=True)
@@ -40,9 +40,13 @@ def declare_off(state: State, names: tuple[str, ...]) -> None:
     heard = [name for name in names if name in peers and peers[name].number in detector.heard_by(state)]
     silent = all(name in peers and peers[name].status is None for name in names)
     if state.consensus.rejoin is None or heard or not silent:
-        state.log(f"ignored that {', '.join(names)} are off: {', '.join(heard) or 'nobody waits for them'}", True)
+        state.log(
+            f"ignored the confirmation that {', '.join(names)} are off: "
+            f"{', '.join(heard) or 'this node is not waiting for them'}",
+            True,
+        )
         return
-    state.log(f"the operator says that {', '.join(names)} are off", serious=True)
+    state.log(f"the administrator confirmed that {', '.join(names)} are off", serious=True)
     for number in [peers[name].number for name in names]:
         state.consensus.declared_off.add(number)
         state.consensus.rejoin.heard[number] = OFF
@@ -71,7 +75,7 @@ def _join(state: State, joined: Joined) -> None:
     state.consensus.election = state.consensus.election.spend_vote()
     revocation.promise_all(state, joined.revoked, joined.term)
     state.changed = True
-    state.log(f"this node takes part from now on: {joined.why}")
+    state.log(f"this node now takes part in the cluster: {joined.why}")
 
 
 def vouches(state: State, peer: Peer) -> bool:
@@ -89,5 +93,5 @@ def vouches(state: State, peer: Peer) -> bool:
 def start_anew(state: State, why: str) -> None:
     if not state.serving.stopping:
         state.serving.stopping = state.unsettled = True
-        state.log(f"{why}: this machine was restored from a snapshot; node watch starts anew", serious=True)
+        state.log(f"{why}: this machine was restored from a snapshot; hactl-nodewatch restarts", serious=True)
         state.effects.append(ev.StartAnew())

@@ -89,7 +89,7 @@ def note(state: State) -> None:
     for peer in state.watched:
         loss = min(route.loss_percent(peer.newest_number) or 0 for route in peer.routes) if peer.alive else 0
         if loss >= LOSS_PERCENT:
-            _disturb(state, f"{loss} % of the heartbeats of {peer.config.name} got lost")
+            _disturb(state, f"{loss} % of the heartbeats of {peer.config.name} were lost")
     quick = is_quick(state)
     if quick != state.liveness.quick:
         state.liveness.quick = quick

@@ -125,7 +125,7 @@ def _take_news(state: State, peer: Peer, before: NodeStatus | None, pulses: byte
     peer.granted = membership.grants(peer.number, status)
     if peer.mismatch == membership.counts(status):
         peer.mismatch = not peer.mismatch
-        verdict = "differs from ours: it counts for nothing here" if peer.mismatch else "fits ours"
+        verdict = "differs from this node's: its votes are ignored" if peer.mismatch else "matches this node's"
         state.log_of(peer, f"its configuration {verdict}", serious=peer.mismatch)
     if peer.mismatch:
         return
@@ -164,7 +164,7 @@ def _take_message(state: State, peer: Peer, admitted: Admitted) -> None:
         subject = state.peers[sighting.subject]
         silent_ms = subject.silent_ms(state.now_ms)
         state.changed = True
-        state.log_of(subject, f"silent here for {silent_ms} ms, but {peer.config.name} hears it")
+        state.log_of(subject, f"no heartbeat for {silent_ms} ms, but {peer.config.name} still receives them")
 
 
 def take_link(state: State, event: ev.LinkChanged) -> None:

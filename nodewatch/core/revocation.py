@@ -45,10 +45,12 @@ def revoke(state: State, name: str) -> None:
     """hactld asks for it."""
     node = state.membership.config.node(name)
     if node is None or not state.leads:
-        state.log(f"revocation of {name!r} ignored: {'no such node' if node is None else 'this node does not lead'}")
+        state.log(
+            f"revocation of {name!r} ignored: {'no such node' if node is None else 'this node is not the leader'}"
+        )
         return
     state.revocation.table.revoke(node.number, forced=True)
-    _report(state, node.number, "revoked cause=asked by hactld")
+    _report(state, node.number, "revoked cause=requested by hactld")
 
 
 def restore(state: State, name: str) -> None:
@@ -122,7 +124,7 @@ def _revoke_silent(state: State) -> None:
         reported = peer.departed or detector.absent(state, peer)  # by itself or by the engine: no matter of silence
         if peer.alive:
             if standing is not None and state.revocation.table.withdraw(number):
-                _report(state, number, "revocation withdrawn cause=heard again, never confirmed")
+                _report(state, number, "revocation withdrawn cause=reachable again before it was confirmed")
         elif standing is None and not reported and _hears_few(state, peer):
             state.revocation.postponed = True
         elif standing is None and (peer.overdue or state.now_ms - peer.since_ms >= UNHEARD_PATIENCE_MS):
@@ -193,13 +195,15 @@ def reference_ms(state: State, peer: Peer) -> int:
 def _apply_to_self(state: State, order: RevocationOrder) -> None:
     if order.kind == OrderKind.REVOKE and order.forced and order.mark > state.revocation.own_mark:
         if not state.revocation.own_mark:
-            state.announce("this node is revoked: its gates stay shut until the leader restores it", serious=True)
+            state.announce(
+                "this node is revoked: its floating IPs stay blocked until the leader restores it", serious=True
+            )
         state.revocation.own_mark = order.mark
     elif order.kind == OrderKind.RESTORE:
         state.revocation.promises.learn_restored(state.me.number, order.mark)
         if 0 < state.revocation.own_mark <= order.mark:
             state.revocation.own_mark = 0
-            state.announce("this node is revoked no more")
+            state.announce("this node is no longer revoked")
 
 
 def promise_all(state: State, numbers: Iterable[int], term: int) -> None:

@@ -76,7 +76,7 @@ def deadline_ms(state: State) -> int:
 def take_renewed(state: State, event: ev.GatesRenewed) -> None:
     late = state.serving.gates.renewed(event.results, event.now_ms, state.serving.lease.end_ms)
     if late:
-        state.log(f"gates {', '.join(late)} renewed too late: closing them", serious=True)
+        state.log(f"gates {', '.join(late)} were renewed too late: closing them", serious=True)
         state.effects.append(ev.CloseGates(volumes=late))
 
 

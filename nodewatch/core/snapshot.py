@@ -203,32 +203,34 @@ def _reasons(state: State, peer: Peer, links: tuple[LinkView, ...], elsewhere: t
     if peer.alive and mute:
         reasons.append("links " + ", ".join(mute))
     if not peer.alive and elsewhere and not peer.departed:
-        reasons.append(f"but {', '.join(elsewhere)} says that it hears it")
+        reasons.append(f"but it is reachable from {', '.join(elsewhere)}")
     if peer.mismatch:
-        reasons.append("its configuration differs from ours")
+        reasons.append("its configuration differs from this node's")
     if peer.stateless_ms is not None:
-        reasons.append("has no state: it does not vote or acknowledge yet")
+        reasons.append("has no saved state: it does not vote or acknowledge yet")
     if peer.status is not None and peer.alive:
         deaf = [state.name(entry.number) for entry in peer.status.entries if entry.flags & EntryFlag.OVERDUE]
         if deaf:
-            reasons.append(f"does not hear {', '.join(name for name in deaf if name)}")
+            reasons.append(f"receives no heartbeats from {', '.join(name for name in deaf if name)}")
     return reasons
 
 
 def _liveness(state: State, peer: Peer) -> str:
     silence_ms = peer.silent_ms(state.now_ms)
     if peer.departed:
-        return "said goodbye"
+        return "shut down cleanly"
     if state.cut_off and not peer.alive:
-        return "this node is cut off: no link of its own works"
+        return "this node is cut off: none of its heartbeat links works"
     other_release = state.admission.other_release(peer.number, state.now_ms)
     if other_release and not peer.alive:
         return other_release
     if silence_ms is None:
-        hint = ", but its packets arrive: it does not hear us" if state.admission.unproven(peer.number) else ""
-        return f"not heard since this process began {state.now_ms - state.start_ms} ms ago{hint}"
+        hint = (
+            ", but its packets arrive: it does not receive this node's" if state.admission.unproven(peer.number) else ""
+        )
+        return f"no heartbeat since hactl-nodewatch started {state.now_ms - state.start_ms} ms ago{hint}"
     if detector.absent(state, peer):
-        return f"not in corosync's group, last heard {silence_ms} ms ago"
+        return f"not in corosync's group, last heartbeat {silence_ms} ms ago"
     if not peer.alive:
-        return f"silent for {silence_ms} ms, limit {peer.limit_ms(state.liveness.overdue_ms)} ms"
-    return f"heard {silence_ms} ms ago"
+        return f"no heartbeat for {silence_ms} ms, limit {peer.limit_ms(state.liveness.overdue_ms)} ms"
+    return f"last heartbeat {silence_ms} ms ago"

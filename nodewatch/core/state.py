@@ -31,7 +31,7 @@ from nodewatch.witness.rules import Arbitration
 
 FAR_MS = 1 << 60
 """Never."""
-UNDELIVERED = "message to a peer's hactld not delivered"
+UNDELIVERED = "a message to another node's hactld was not delivered"
 """Counted in `View.drops`."""
 
 

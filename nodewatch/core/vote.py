@@ -68,7 +68,7 @@ def _force(state: State) -> None:
     reason = "this node still has volumes" if has_volumes else _hindrance(state, DaemonStatus.OK, False)
     call = None if reason else state.consensus.arbitration.force(state.now_ms)
     if call is None:
-        reason = reason or "exactly half of the nodes must be heard, and no claim in use"
+        reason = reason or "exactly half of the nodes must be reachable, and no claim may be in use"
         state.announce(f"witness not forced: {reason}", serious=True)
         return
     _race(state, call)
@@ -166,7 +166,7 @@ def _hindrance(state: State, daemon: DaemonStatus, forbidden: bool) -> str:
     if forbidden:
         return "this node may not serve (revoked, yielded or stopping)"
     unknown = [state.name(number) or str(number) for number in sorted(set(revocation.unknown_revocations(state)))]
-    return f"a revocation of {', '.join(unknown)} was heard of and not settled" if unknown else ""
+    return f"a revocation of {', '.join(unknown)} is still unresolved" if unknown else ""
 
 
 def _rank(node: NodeConfig, daemon: int, revoked: bool) -> tuple[bool, int]:

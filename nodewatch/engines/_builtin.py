@@ -116,7 +116,9 @@ class BuiltinEngine:
     def _take_reports(self, monitor: LinkMonitor) -> None:
         reports = monitor.take()
         if reports is None:
-            self._news.append(Log(text="heartbeat links are not monitored any more: that process ended", serious=True))
+            self._news.append(
+                Log(text="heartbeat links are no longer monitored: the monitoring process exited", serious=True)
+            )
             self._forget_monitor()
             reports = {number: "" for number, link in enumerate(self._links) if link is not None}
         for number, trouble in reports.items():

@@ -57,13 +57,13 @@ class CorosyncEngine:
         if not to:
             return []
         if self._ring is None:
-            return ["corosync is not there"]
+            return ["corosync is not available"]
         whole = tuple(sorted(to)) == self._everybody
         try:
             taken = self._ring.mcast(corosync.pack(() if whole else to, datagram))
         except RingLost as lost:
             return [str(lost)]  # `receive` will find the same and deal with it
-        return [] if taken else ["corosync takes no messages now"]
+        return [] if taken else ["corosync is not accepting messages"]
 
     def receive(self, ready: Container[int] = ()) -> list[Arrival]:
         with contextlib.suppress(BlockingIOError):
@@ -74,7 +74,7 @@ class CorosyncEngine:
             self._notes.clear()
         if found is not None:
             self._take(found)
-            arrivals.append(Log(text="corosync is there again"))
+            arrivals.append(Log(text="corosync is available again"))
         if self._ring is not None:
             try:
                 self._collect(self._ring, arrivals)
@@ -158,7 +158,10 @@ class CorosyncEngine:
             self.poll.unregister(ring)
         ring.close()
         self._present, self._quorate = frozenset(), False
-        arrivals += [Log(text=f"corosync is lost ({reason}): nobody is heard now", serious=True), self._members()]
+        arrivals += [
+            Log(text=f"lost the connection to corosync ({reason}): no other node is reachable", serious=True),
+            self._members(),
+        ]
         threading.Thread(target=self._reopen, name="corosync", daemon=True).start()
 
     def _reopen(self) -> None:
@@ -169,7 +172,7 @@ class CorosyncEngine:
                 ring = self._checked()
             except (EngineUnreachable, EngineRefused) as reason:
                 if attempt % _SAY_EVERY == 0:
-                    self._hand_over(None, Log(text=f"still without corosync: {reason}", serious=True))
+                    self._hand_over(None, Log(text=f"corosync is still unavailable: {reason}", serious=True))
                 attempt += 1
             else:
                 self._hand_over(ring, None)

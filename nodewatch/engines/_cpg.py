@@ -22,8 +22,8 @@ _DISPATCH_ALL = 2
 _TRACK_CURRENT_AND_CHANGES = 3
 _FLAG_TWO_NODE = 1
 _ERRORS = {
-    2: "no connection to corosync", 3: "another version of the library", 5: "timed out", 6: "busy, try again",
-    7: "invalid parameter", 8: "no memory", 9: "the handle is gone", 11: "access refused: root only", 12: "not there",
+    2: "no connection to corosync", 3: "library version mismatch", 5: "timed out", 6: "busy, try again",
+    7: "invalid parameter", 8: "no memory", 9: "the handle is gone", 11: "access denied: root only", 12: "not found",
     15: "no space", 18: "no resources", 20: "bad operation", 22: "message error", 23: "queue full", 26: "too big",
     100: "security: the caller is not trusted",
 }  # fmt: skip
@@ -125,7 +125,7 @@ def _do(name: str, *arguments: Any) -> None:
     status = _calls[name](*arguments)
     if status != OK:
         reason = _ERRORS.get(status, f"error {status}")
-        raise EngineUnreachable(f"{name}: {reason}; does corosync run here? `systemctl status corosync`")
+        raise EngineUnreachable(f"{name}: {reason}; check that corosync is running: `systemctl status corosync`")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -271,7 +271,7 @@ def _number(cmap: CpgHandle, key: str, default: int | None = None) -> int:
         return value.value
     if default is not None:
         return default
-    raise EngineUnreachable(f"corosync has no {key}: {_ERRORS.get(status, status)}; is it a corosync 3.1?")
+    raise EngineUnreachable(f"corosync has no {key}: {_ERRORS.get(status, status)}; check that its version is 3.1")
 
 
 def _text(cmap: CpgHandle, key: str) -> str:

@@ -179,7 +179,7 @@ def warnings(config: ClusterConfig, facts: Facts) -> list[str]:
     """What is allowed but worth a sentence."""
     found = []
     if facts.two_node:
-        found.append("corosync runs with two_node: node watch wants a majority of its own all the same")
+        found.append("corosync runs with two_node, but hactl-nodewatch still requires its own majority")
     if facts.expected_votes not in (0, len(config.nodes)):
         found.append(
             f"corosync expects {facts.expected_votes} votes, hactl.toml has {len(config.nodes)} nodes: "
@@ -193,16 +193,16 @@ def table(timing: Timing, totem: Totem) -> list[TimingRow]:
     best, lost, silent = totem.consensus, totem.blackout_ms, timing.lease_ms
     guard, beat, worst = timing.guard_ms, timing.heartbeat_ms, max(totem.blackout_ms, timing.lease_ms)
     why = f"token = {totem.token} missed, consensus = {totem.consensus} waited for, {REFORM_MS} for the new ring"
-    hangs = f"or lease_ms = {silent} of silence of a member whose corosync lives"
-    ended = f"lease_ms * (1 + d) / (1 - d) after it was heard = {guard}, d = {timing.drift_percent} %"
+    hangs = f"or lease_ms = {silent} without heartbeats from a member whose corosync still runs"
+    ended = f"lease_ms * (1 + d) / (1 - d) after its last heartbeat = {guard}, d = {timing.drift_percent} %"
     shut = timing.shut_ms
-    cut = f"{shut} = lease_ms - gate_slack_ms after the last acknowledged heartbeat left, closed actively"
+    cut = f"{shut} = lease_ms - gate_slack_ms after the last acknowledged heartbeat was sent, closed actively"
     rows = [
         TimingRow("detect", best, worst, f"{why}; {hangs}"),
         TimingRow("detect a node that is lost", best, lost, why),
         TimingRow("elect, if it led", best, worst + STAGGER_MS, f"two rounds, one stagger of {STAGGER_MS}"),
         TimingRow(
-            "revocation confirmed", best, worst + 2 * STAGGER_MS, "a majority promised: one round trip and one fsync"
+            "revocation confirmed", best, worst + 2 * STAGGER_MS, "a majority agreed: one round trip and one fsync"
         ),
         TimingRow("its lease must have ended", guard - beat, max(guard, worst + 2 * STAGGER_MS), ended),
         TimingRow("gate of a cut-off node closes", max(0, shut - 2 * beat), shut, cut),

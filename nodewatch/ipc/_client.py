@@ -34,7 +34,7 @@ class NodeWatchUnreachable(Exception):
     """Node watch does not answer on its socket. Next action: `systemctl status hactl-nodewatch`."""
 
     def __init__(self, path: str, reason: str) -> None:
-        super().__init__(f"node watch does not answer on {path}: {reason}; see `systemctl status hactl-nodewatch`")
+        super().__init__(f"hactl-nodewatch does not answer on {path}: {reason}; see `systemctl status hactl-nodewatch`")
 
 
 class NodeWatchClient:
@@ -164,7 +164,9 @@ class NodeWatchClient:
         if self._socket is None or len(self._queue) >= _MAX_QUEUE:
             if fd is not None:
                 os.close(fd)
-            raise NodeWatchUnreachable(self._path, "not connected" if self._socket is None else "it takes no messages")
+            raise NodeWatchUnreachable(
+                self._path, "not connected" if self._socket is None else "it does not accept messages"
+            )
         self._queue.append((json.dumps(message, separators=(",", ":")).encode(), fd))
         if len(self._queue) == 1:
             self._flush()
@@ -216,6 +218,6 @@ class NodeWatchClient:
     def _lost(self) -> None:
         self.close()
         if self._first_view is not None and not self._first_view.done():
-            self._first_view.set_exception(ConnectionError("node watch hung up"))
+            self._first_view.set_exception(ConnectionError("hactl-nodewatch closed the connection"))
             return
         self.on_lost()

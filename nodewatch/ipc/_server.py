@@ -121,10 +121,10 @@ class Listener:
         uid = peer_uid(link)
         if uid not in (0, os.geteuid()):
             link.close()
-            return f"refused a connection of uid {uid}: only root may"
+            return f"refused a connection from uid {uid}: only root may connect"
         if connected >= _MAX_CONNECTIONS:
             link.close()
-            return f"refused a connection: {connected} are open already"
+            return f"refused a connection: {connected} are already open"
         link.setblocking(False)
         return Connection(link)
 

@@ -78,7 +78,7 @@ class ConfigView(FromAnyRelease):
     accepted_by: tuple[str, ...] = ()
     safe_in_ms: int | None = None
     """Once the change is chosen: how long until nodes may make it; 0 = now. Else None."""
-    blocked: str = "this node does not lead"
+    blocked: str = "this node is not the leader"
     """Why no change can be proposed now; "" = one can."""
     must_take: tuple[str, str] | None = None
     """(node, digest): only this change can be proposed: it was accepted there under an earlier leader."""

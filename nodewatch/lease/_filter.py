@@ -96,7 +96,7 @@ class Deadline:
 def refused() -> str:
     """Why this kernel cannot have such gates; "" = it can."""
     if _clock_is_shifted():
-        return "this process has a time namespace with a clock of its own"
+        return "this process runs in a time namespace with a separate clock"
     try:
         Deadline().close()
     except OSError as error:

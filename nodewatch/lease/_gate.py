@@ -47,7 +47,7 @@ class Gate:
             self._socket = socket.socket(fileno=fd)
         except OSError as error:
             os.close(fd)
-            raise BadGate(f"the descriptor is no socket: {error.strerror}") from error
+            raise BadGate(f"the descriptor is not a socket: {error.strerror}") from error
         self.last_error = 0
         """What the last renewal or closing answered: only a change is worth a line in the log."""
         self._renew = renew
@@ -70,7 +70,7 @@ class Gate:
         try:
             deadline = Deadline()
         except OSError as failed:
-            raise BadGate(f"its deadline: {failed}") from failed
+            raise BadGate(f"cannot create its deadline: {failed}") from failed
         if before is not None and before._deadline is not None:
             deadline.at_ms = before._deadline.at_ms
         for place, message in enumerate((*_split(attach), *_split(stay))):
@@ -194,7 +194,11 @@ class HeldGates:
                 gate.release()
                 raise
             if error:
-                _log.warning("volume=%s its address closes by lifetime, not by filter: %s", volume, os.strerror(error))
+                _log.warning(
+                    "volume=%s the floating IP is guarded by its address lifetime, not by a BPF filter: %s",
+                    volume,
+                    os.strerror(error),
+                )
         self.release(volume)
         self._gates[volume] = gate
         return gate.exact
@@ -227,7 +231,9 @@ class HeldGates:
             gate = self._gates.get(volume)
             error = 0 if gate is None else gate.refuse()
             if error:
-                _log.warning("volume=%s requests not held back before its gate closes: %s", volume, os.strerror(error))
+                _log.warning(
+                    "volume=%s cannot hold back requests before the gate closes: %s", volume, os.strerror(error)
+                )
 
     def close(self, volumes: tuple[str, ...]) -> dict[str, bool]:
         """Which are surely closed."""

@@ -38,9 +38,9 @@ class WatchdogDevice:
             self._fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         except OSError as error:
             hint = (
-                "another program holds it: is RuntimeWatchdogSec set in /etc/systemd/system.conf?"
+                "another program is using it: is RuntimeWatchdogSec set in /etc/systemd/system.conf?"
                 if error.errno == errno.EBUSY
-                else "is its driver loaded (`modprobe softdog`), and is it the right one of /dev/watchdog*?"
+                else "is its driver loaded (`modprobe softdog`), and is it the right /dev/watchdog* device?"
             )
             raise WatchdogUnusable(f"[watchdog] device {path}: {error.strerror}; {hint}") from error
         try:
@@ -58,7 +58,7 @@ class WatchdogDevice:
             real_s = int(_INT.unpack(fcntl.ioctl(self._fd, WDIOC_GETTIMEOUT, bytes(_INT.size)))[0])
         except OSError as error:
             raise WatchdogUnusable(
-                f"[watchdog] device {path} does not take a timeout of {timeout_s} s: {error.strerror}; use another "
+                f"[watchdog] device {path} does not accept a timeout of {timeout_s} s: {error.strerror}; use another "
                 "device, or shorten daemon_restart_ms"
             ) from error
         if real_s < timeout_s:
@@ -101,8 +101,8 @@ class HostWatchdog:
         if wrong:
             device.disarm()
             raise WatchdogUnusable(
-                f"[watchdog] device {path}: {wrong[0]}; use another device, other timing, or leave "
-                '"watchdog" out of [fencing] levels'
+                f'[watchdog] device {path}: {wrong[0]}; use another device, change the timing, or remove "watchdog" '
+                "from [fencing] levels"
             )
         self._device = device
         self._mark.touch()
@@ -117,7 +117,7 @@ class HostWatchdog:
             if self._device is not None:
                 self._device.pat()
         except (WatchdogUnusable, OSError) as error:
-            _log.warning("watchdog not patted: %s", error)
+            _log.warning("cannot feed the watchdog: %s", error)
 
     def disarm(self) -> None:
         if self._device is not None:

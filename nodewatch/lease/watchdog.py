@@ -57,19 +57,17 @@ def objection(seen: Condition) -> str:
     if seen.lease:
         return "" if seen.held or not seen.lost else _stuck(seen)
     if not seen.shut:
-        return "the lease is lost, and a gate may still be open"
+        return "the node lease is lost, and a gate may still be open"
     if seen.fences and (seen.held or seen.lost):
-        return (
-            f"the lease is lost with {seen.held + seen.lost} volume(s) in hand, and the watchdog is to fence this node"
-        )
+        return f"the node lease is lost with {seen.held + seen.lost} volume(s) held, and watchdog fencing is enabled"
     if seen.daemon != DaemonStatus.OK and (seen.held or seen.lost):
         had = seen.held + seen.lost
-        return f"the lease is lost, and hactld is {seen.daemon.name.lower()} with {had} volume(s) in hand"
+        return f"the node lease is lost, and hactld is {seen.daemon.name.lower()} with {had} volume(s) held"
     return _stuck(seen) if seen.lost else ""
 
 
 def _stuck(seen: Condition) -> str:
-    return f"hactld cannot let go of {seen.lost} volume(s) that it lost"
+    return f"hactld cannot release {seen.lost} volume(s) that it lost"
 
 
 class Watchdog:
@@ -101,4 +99,4 @@ class Watchdog:
         if not self.objection:
             return ""
         left_s = max(0, self.timeout_ms - (now_ms - self.patted_ms)) / 1000
-        return f"{self.objection}: this host is reset in {left_s:.1f} s unless that ends"
+        return f"{self.objection}: the watchdog will reset this host in {left_s:.1f} s unless this is resolved"

@@ -221,9 +221,9 @@ class Admission:
         if not self._stamped(datagram):
             if self._may_look(now_ms):
                 sentence = (
-                    f"packets from the address of {peer.name} are sealed with a key that does not count here: if the "
-                    f"cluster key was changed while a node was away, copy hactl.toml and cluster.key from one that is "
-                    f"in the cluster and restart hactl-nodewatch"
+                    f"packets from the address of {peer.name} use a cluster key that this node does not accept: if "
+                    "the key was changed while a node was away, copy hactl.toml and cluster.key to it from a cluster "
+                    "member and restart hactl-nodewatch"
                 )
                 self._conflict(("key", header.sender), sentence, now_ms)
             return frames.WRONG_KEY
@@ -231,7 +231,7 @@ class Admission:
             age = "old" if header.format < frames.OLDEST_FORMAT else "new"
             sentence = (
                 f"{peer.name} runs a release of hactl that is too {age} for the one on this node: its packets have "
-                f"format {header.format}, known here are {frames.OLDEST_FORMAT} to {frames.NEWEST_FORMAT}"
+                f"format {header.format}, but this node supports {frames.OLDEST_FORMAT} to {frames.NEWEST_FORMAT}"
             )
             self._conflict(("format", header.sender), sentence, now_ms)
             return frames.OTHER_FORMAT
@@ -322,8 +322,8 @@ class Admission:
         """Late frames of a process that ended are harmless. One that heard us lately has not ended."""
         if peer.present is not None and self._names_me(body, peer.present.since_seq + 1, my_seq):
             sentence = (
-                f"two processes at {peer.addresses[0]} call themselves {peer.name} (number {header.sender}): "
-                f"give every node its own name, number and address"
+                f"two processes at {peer.addresses[0]} claim to be {peer.name} (number {header.sender}): give every "
+                "node its own name, number and address"
             )
             self._conflict(("process", header.sender), sentence, now_ms)
         return frames.OLD_GENERATION
@@ -340,14 +340,14 @@ class Admission:
             configured = peer.addresses[link] if link < len(peer.addresses) else "nothing"
             where = f" on link {link + 1}" if len(peer.addresses) > 1 else ""
             sentence = (
-                f"packets of {peer.name} (number {header.sender}) come from {source}{where}, configured is "
-                f"{configured}: two nodes use this number, or the configurations differ"
+                f"packets of {peer.name} (number {header.sender}) come from {source}{where} instead of {configured}: "
+                "two nodes use this number, or the configurations differ"
             )
             self._conflict(("address", header.sender), sentence, now_ms)
         elif own and (now_ms - self._start_ms > _OWN_ECHO_MS or header.generation > self._generation):
             sentence = (
-                f"{source} also calls itself {self._me.name} (number {header.sender}): give every node its "
-                "own name and number"
+                f"{source} also claims to be {self._me.name} (number {header.sender}): give every node its own name "
+                "and number"
             )
             self._conflict(("own", header.sender), sentence, now_ms)
         return reason
@@ -378,4 +378,4 @@ class Admission:
             self._warned.clear()
         self._warned[source, reason] = now_ms
         if reason not in (frames.REPLAYED, frames.OLD_GENERATION):
-            self.warnings.append(f"dropped a datagram from {source}: {reason} (said once a minute)")
+            self.warnings.append(f"dropped a datagram from {source}: {reason} (logged once a minute)")

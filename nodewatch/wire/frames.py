@@ -56,14 +56,14 @@ WINDOW = 256
 
 # Why a datagram was dropped. These are the keys of `View.drops`.
 TOO_SHORT = "shorter than any frame"
-NOT_OURS = "not a node watch frame"
+NOT_OURS = "not a hactl-nodewatch frame"
 OTHER_FORMAT = "in a format that this release of hactl does not know"
 UNKNOWN_SENDER = "node number not in the configuration"
-WRONG_KEY = "wrong cluster key or not our cluster"
+WRONG_KEY = "wrong cluster key, or from another cluster"
 WRONG_SOURCE = "not from the address configured for that node"
 REPLAYED = "replayed or duplicated"
-OLD_GENERATION = "of an earlier generation of its sender"
-OWN_NUMBER = "with our own node number"
+OLD_GENERATION = "from an earlier process of its sender"
+OWN_NUMBER = "sent with this node's own number"
 MALFORMED = "authentic, but not understood"
 TOO_LONG = "longer than any frame"
 

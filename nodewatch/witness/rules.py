@@ -244,13 +244,13 @@ class Arbitration:
             self._half_since_ms = now.now_ms
         if self.phase != Phase.IDLE:
             return None
-        self.waits_for = now.hindrance or ("" if now.first else "another node of this side races")
+        self.waits_for = now.hindrance or ("" if now.first else "another node on this side is claiming it")
         due = self._due_ms(now)
         if self.waits_for or due is None or now.now_ms < due:
             return None
         expected = self.expected()
         if len(expected) * 2 <= len(self.wwids):
-            self.waits_for = "nothing is known of most of its LUNs since this node last heard a majority of nodes"
+            self.waits_for = "the state of most of its LUNs is unknown since this node last reached a majority of nodes"
             return None
         self._clear = max(self._expect(place)[1] for place in range(len(self.wwids)))
         return self._call(expected, now.now_ms, forced=False)

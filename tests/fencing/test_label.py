@@ -176,7 +176,7 @@ def test_a_sealed_label_without_a_field_is_damage(label: MakeLabel) -> None:
 
 def test_a_label_that_does_not_fit_is_refused_before_it_is_written(label: MakeLabel) -> None:
     many = tuple(f"10.0.{high}.{low}/32" for high in range(2) for low in range(256))
-    with pytest.raises(LabelError, match="at most") as caught:
+    with pytest.raises(LabelError, match="but only") as caught:
         encode(replace(label("naa.1"), clients=many))
     assert caught.value.problem == LabelProblem.TOO_LONG
 

@@ -36,5 +36,5 @@ def test_a_tool_is_killed_when_its_progress_ends() -> None:
     looks = count()
     with pytest.raises(NotConfirmed, match="sleep 600 made no progress"):
         run("v1", "sleep", "600", within_s=0.02, progress=lambda: min(next(looks), 5))
-    with pytest.raises(NotConfirmed, match="did not end within"):
+    with pytest.raises(NotConfirmed, match="did not finish within"):
         run("v1", "sleep", "600", within_s=0.02)

@@ -33,4 +33,4 @@ def test_node_watch_runs_on_corosync_and_reports_its_loss(lab: Lab) -> None:
     lab.hosts["n3"].sh("systemctl stop corosync; sleep 2; systemctl start corosync", timeout_s=90)
     serve(lab, print)
     lines = lab.hosts["n3"].sh(JOURNAL)
-    assert "corosync is lost" in lines and "corosync is there again" in lines
+    assert "lost the connection to corosync" in lines and "corosync is available again" in lines

@@ -177,7 +177,7 @@ def await_down(lab: Lab) -> Host:
 def test_a_lun_that_does_not_fit_is_refused_untouched(lab: Lab) -> None:
     serve(lab, print)
     node, old = lab.hosts["n1"], lab.disks["v1a"].wwid
-    for sector_bytes, size_mb, why in ((4096, 2048, "sectors have 4096 bytes"), (512, 256, "too small")):
+    for sector_bytes, size_mb, why in ((4096, 2048, "sector size is 4096 bytes"), (512, 256, "too small")):
         new = extra_lun(lab, sector_bytes, size_mb)
         assert why in hactl(node, f"replace-lun v1 {old} {new}", refused=True)
         assert "generation=0x0," in node.sh(f"sg_persist -n -k /dev/disk/by-id/wwn-0x{new[4:]}")

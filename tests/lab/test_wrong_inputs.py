@@ -213,8 +213,8 @@ def serve_good(bench: Bench) -> None:
 
 
 WRONG = {
-    "newer": [f"format {FORMAT + 1}, this hactl knows up to {FORMAT}", "use the newer hactl"],
-    "shrunk": [f"it has {SHRUNK_MB * MIB} bytes", f"it had {48 * MIB}: it shrank"],
+    "newer": [f"format {FORMAT + 1}, but this hactl supports only formats up to {FORMAT}", "upgrade hactl"],
+    "shrunk": [f"it shrank to {SHRUNK_MB * MIB} bytes", f"it had {48 * MIB} when"],
     "claimed": ["belong to different volumes", 'cluster "demo"', 'cluster "theirs"'],
     "moved": ["the label of volume moved", f"is {MOVED}", "got another identity"],
 }

@@ -45,15 +45,15 @@ def test_what_fits_becomes_the_value() -> None:
     [
         ({"parts": [{"number": 1}, {"number": "2"}]}, ("parts", "2", "number"), "'2' is not of type int"),
         ({"parts": [{"number": True}]}, ("parts", "1", "number"), "True is not of type int"),
-        ({"parts": [{"number": -1}]}, ("parts", "1", "number"), "-1 is below zero"),
+        ({"parts": [{"number": -1}]}, ("parts", "1", "number"), "-1 is negative"),
         ({"parts": [{}]}, ("parts", "1", "number"), "is missing"),
         ({"parts": {"number": 1}}, ("parts",), "{'number': 1} is not of type list"),
         ({"named": {"a": {"number": 1, "size": 1}}}, ("named", "a", "size"), "unknown key"),
         ({"named": [1]}, ("named",), "[1] is not of type dict"),
         ({"words": "text"}, ("words",), "'text' is not of type list"),
         ({"on": 1}, ("on",), "1 is not of type bool"),
-        ({"colour": "blue"}, ("colour",), "'blue' is none of red"),
-        ({"way": ["in"]}, ("way",), "['in'] is none of in, out"),
+        ({"colour": "blue"}, ("colour",), "'blue' is not one of red"),
+        ({"way": ["in"]}, ("way",), "['in'] is not one of in, out"),
     ],
 )
 def test_what_does_not_fit_is_named_with_its_place(change: dict[str, Any], path: tuple[str, ...], problem: str) -> None:

@@ -241,7 +241,7 @@ def test_sigterm_shuts_the_gates_and_says_goodbye(play: Callable[[Story], None])
         assert kernel.seen[-1] == CLOSE
         assert leaving.process is not None and leaving.process.returncode == 0
         await cluster.until("safe", lambda: chief.view.nodes[leaving.name].safe_in_ms == 0)
-        assert any("said goodbye" in view.nodes[leaving.name].why for view in chief.views)
+        assert any("shut down cleanly" in view.nodes[leaving.name].why for view in chief.views)
 
     play(story)
 
@@ -334,7 +334,7 @@ def test_garbage_and_wrong_keys_are_counted_and_change_nothing(play: Callable[[S
                 return target.view.conflict
 
             await cluster.until("conflict", claimed)
-        assert "127.0.77.99, configured is 127.0.77.2" in target.view.conflict[0]
+        assert "127.0.77.99 instead of 127.0.77.2" in target.view.conflict[0]
         assert target.view.drops[WRONG_SOURCE] > 10
         assert target.log.count(WRONG_SOURCE) == 1
         assert target.view.term == term
@@ -418,7 +418,7 @@ def test_an_observer_sees_but_may_not_command(play: Callable[[Story], None]) -> 
             with contextlib.suppress(OSError):
                 while observer.recv(65536):
                     pass
-        await cluster.until("hung up on", lambda: "hung up" in chief.log)
+        await cluster.until("hung up on", lambda: "closed the connection" in chief.log)
         assert "did not say hello" in chief.log
         assert not chief.view.yielded
 

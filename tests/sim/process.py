@@ -460,7 +460,7 @@ class SimClient:
     def lost(self) -> None:
         self._link = None
         if self._first is not None and not self._first.done():
-            self._first.set_exception(ConnectionError("node watch hung up"))
+            self._first.set_exception(ConnectionError("hactl-nodewatch closed the connection"))
             return
         self.on_lost()
 

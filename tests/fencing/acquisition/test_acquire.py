@@ -132,7 +132,7 @@ def test_a_device_that_forgot_its_reservations_is_fenced_again(new_cluster) -> N
     cluster.units[0].power_loss()
     verdict = verify(first)
     assert isinstance(verdict, Lost) and "my key is not registered any more" in verdict.reason
-    assert "forgot everything" in verdict.reason
+    assert "lost its reservations" in verdict.reason
     assert cluster.nodes[1].acquire().epoch == 2
 
 
@@ -207,7 +207,7 @@ def test_an_owner_that_came_too_late_finds_it_in_the_label(cluster, label) -> No
             seed_label(cluster.units[0], label("naa.0", epoch=1))
         return Fault.NONE
 
-    with pytest.raises(LostRace, match="label has epoch 1 already"):
+    with pytest.raises(LostRace, match="label already has epoch 1"):
         node.acquire(meanwhile)
 
 
@@ -269,7 +269,7 @@ def test_a_registration_that_somebody_removed_does_not_come_back(cluster) -> Non
             winner.luns[0].port.clear(winner.key.value)
         return Fault.NONE
 
-    with pytest.raises(LostRace, match="my registration was removed"):
+    with pytest.raises(LostRace, match="this node's registration was removed"):
         node.acquire(meanwhile)
     assert len(registers) == 2, "whether the owner's key is on this nexus, and the own one"
     assert unit.state().registrants == ()

@@ -25,7 +25,7 @@ def test_verify_sees_a_reservation_that_is_gone(cluster) -> None:
     handle = cluster.nodes[0].acquire()
     cluster.units[0].holder = cluster.units[0].type = None
     verdict = verify(handle)
-    assert isinstance(verdict, Lost) and "does not hold" in verdict.reason
+    assert isinstance(verdict, Lost) and "no longer holds" in verdict.reason
 
 
 def test_a_silent_device_is_neither_good_nor_lost(new_cluster) -> None:

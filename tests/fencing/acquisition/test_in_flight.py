@@ -129,7 +129,7 @@ def test_a_set_waits_once_whatever_the_number_of_its_devices(new_cluster) -> Non
 def test_without_a_wait_nothing_is_written_and_the_next_taker_has_the_same_duty(cluster, unit, late) -> None:
     blocks = dict(unit.blocks)
     device = RemovesTheKeyFirst(unit, late, Fault.UNANSWERED)
-    with pytest.raises(OutcomeUnknown, match="nothing shows"):
+    with pytest.raises(OutcomeUnknown, match="cannot tell"):
         cluster.nodes[1].acquire(device, settle=None)
     assert unit.blocks == blocks
     cluster.nodes[1].acquire(settle=device.settle)

@@ -107,7 +107,7 @@ def test_a_device_that_forgot_everything_is_a_loss_and_is_fenced_with_a_new_epoc
     owner = take(namespace_lun(unit, HOST), 1)
     unit.power_loss()
     verdict = verify(owner)
-    assert isinstance(verdict, Lost) and "forgot" in verdict.reason
+    assert isinstance(verdict, Lost) and "lost its reservations" in verdict.reason
     write = unit.write(OTHER, 9, b"late")
     write.arrive()
     assert unit.in_flight == [write], "until somebody fences it again, the device is open"

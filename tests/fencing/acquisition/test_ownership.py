@@ -59,12 +59,12 @@ def device(*keys: int, holder: int | None = None, type: PrType = OUR_TYPE) -> Re
         # own registrations of an earlier life go like anybody's
         (device(key(2, 5), MINE, holder=key(2, 5)), True, Preempt(victim=key(2, 5))),
         # a newer right wins, whoever was first
-        (device(OLD, NEWER, holder=OLD), False, Lost(rival=NEWER, reason="epoch 9 of node 3 is newer")),
+        (device(OLD, NEWER, holder=OLD), False, Lost(rival=NEWER, reason="node 3 has the newer epoch 9")),
         (device(OLD, NEWER, MINE, holder=OLD), True, Unregister()),
         (
             device(NEWER, MINE, holder=MINE),
             True,
-            Lost(rival=NEWER, reason="epoch 9 of node 3 is newer"),
+            Lost(rival=NEWER, reason="node 3 has the newer epoch 9"),
         ),
         # between equal rights the device decides
         (device(OLD, EQUAL, MINE, holder=OLD), True, Preempt(victim=OLD)),
@@ -74,16 +74,16 @@ def device(*keys: int, holder: int | None = None, type: PrType = OUR_TYPE) -> Re
         (
             device(EQUAL, holder=EQUAL),
             True,
-            Lost(rival=EQUAL, reason="node 3 was first with the same epoch"),
+            Lost(rival=EQUAL, reason="node 3 acquired it first, with the same epoch"),
         ),
         # a key that was removed does not come back
-        (device(), True, Lost(rival=None, reason="my registration was removed")),
-        (device(OLD, holder=OLD), True, Lost(rival=None, reason="my registration was removed")),
+        (device(), True, Lost(rival=None, reason="this node's registration was removed")),
+        (device(OLD, holder=OLD), True, Lost(rival=None, reason="this node's registration was removed")),
         # what is not ours is left alone
         (
             device(FOREIGN, holder=FOREIGN),
             False,
-            Foreign(keys=(FOREIGN,), reason="keys that this cluster did not make"),
+            Foreign(keys=(FOREIGN,), reason="keys that this cluster did not create"),
         ),
         (device(FOREIGN, OLD, MINE, holder=OLD), True, Unregister()),
         (
@@ -107,7 +107,7 @@ def test_plan_takes_the_next_step_from_what_is_observed(observed: ReservationSta
             device(FOREIGN, MINE, holder=FOREIGN, type=PrType.WRITE_EXCLUSIVE_ALL_REGISTRANTS),
             Preempt(victim=ALL_OTHERS),
         ),
-        (device(NEWER, holder=NEWER), Lost(rival=NEWER, reason="epoch 9 of node 3 is newer")),
+        (device(NEWER, holder=NEWER), Lost(rival=NEWER, reason="node 3 has the newer epoch 9")),
     ],
 )
 def test_force_drops_foreign_keys_and_still_respects_newer_rights(observed: ReservationState, step: Step) -> None:

@@ -160,7 +160,7 @@ def test_a_holder_that_lost_stays_registered_so_that_the_disk_stays_closed(new_c
     cluster.units[0].connect(b"n3").register(0, newer)
     while not contender.ended:
         contender = contender.step(cluster.units)
-    assert isinstance(contender.error, LostRace) and "epoch 50 of node 3 is newer" in str(contender.error)
+    assert isinstance(contender.error, LostRace) and "node 3 has the newer epoch 50" in str(contender.error)
     assert cluster.units[0].holder == b"n2"
     own(cluster.units[0], b"n3", newer)
     assert cluster.nodes[0].acquire().epoch == 51

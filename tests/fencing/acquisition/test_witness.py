@@ -110,9 +110,9 @@ def test_a_claim_of_which_only_the_reservation_was_done_counts_as_a_claim(witnes
 def test_what_is_no_witness_of_this_cluster_is_refused(witness, new_cluster, label) -> None:
     n1 = witness.nodes[0]
     volume = new_cluster()
-    with pytest.raises(LabelError, match="it is volume v1"):
+    with pytest.raises(LabelError, match="it belongs to volume v1"):
         survey(volume.nodes[0].luns()[0], n1.identity, NUMBERS)
-    with pytest.raises(LabelError, match="n9, which is not configured"):
+    with pytest.raises(LabelError, match="n9, which is not in the configuration"):
         seed_label(witness.units[0], witness_label(label, epoch=9, owner="n9"))
         survey(n1.luns()[0], n1.identity, NUMBERS)
     other = n1.identity.__class__(cluster_uuid="0" * 8 + n1.identity.cluster_uuid[8:], node=1, node_name="n1")

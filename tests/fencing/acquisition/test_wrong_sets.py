@@ -66,9 +66,9 @@ WRONG: dict[str, tuple[Callable[[FakeLogicalUnit], object], str]] = {
     "a copy of another member": (lambda unit: rewrite(unit, member=0), "a copy"),
     "another identity": (
         lambda unit: rewrite(unit, wwids=("naa.0", "naa.1", "naa.7"), member=2),
-        "written for naa.7, but is naa.2",
+        "written for naa.7, but its WWID is naa.2",
     ),
-    "blank": (lambda unit: blocks(unit, bytes(BLOCK_BYTES)), "no label"),
+    "blank": (lambda unit: blocks(unit, bytes(BLOCK_BYTES)), "no hactl label"),
     "garbage": (lambda unit: blocks(unit, bytes(range(256)) * 16), "damaged"),
 }
 
@@ -98,7 +98,7 @@ def test_a_set_without_one_of_its_luns_is_refused_and_nothing_is_written(trio, a
 def test_a_set_with_a_lun_twice_is_refused(trio) -> None:
     node = trio.nodes[1]
     node.units = (*trio.units, trio.units[0])
-    with pytest.raises(ValueError, match="only once"):
+    with pytest.raises(ValueError, match="listed twice"):
         node.acquire()
 
 

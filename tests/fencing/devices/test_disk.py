@@ -81,14 +81,14 @@ def test_a_disk_is_quiet_when_udev_is_done_and_nothing_is_on_its_way(
 def test_a_label_on_a_disk_that_became_another_is_not_touched(disk: Path, label: Callable[..., Label]) -> None:
     labels = DiskLabels(str(disk), "naa.2")
     for act in (labels.read, lambda: labels.write(label("naa.2"), 0)):
-        with pytest.raises(NotDelivered, match=r"naa\.1 now"):
+        with pytest.raises(NotDelivered, match=r"now refers to disk naa\.1"):
             act()
     assert not any(disk.read_bytes())
 
 
 def test_a_label_that_is_too_long_is_not_written(disk: Path, label: Callable[..., Label]) -> None:
     labels = DiskLabels(str(disk), "naa.1")
-    with pytest.raises(LabelError, match="at most"):
+    with pytest.raises(LabelError, match="but only"):
         labels.write(replace(label("naa.1"), clients=("10.0.0.0/8",) * 1000), 0)
     assert not any(disk.read_bytes())
 

@@ -224,7 +224,7 @@ def test_paths_that_never_stop_changing_are_an_error() -> None:
         return Fault.NONE
 
     group.members[0].fault = another
-    with pytest.raises(NotDelivered, match="change all the time"):
+    with pytest.raises(NotDelivered, match="keep changing"):
         port.enter(K1)
 
 
@@ -466,7 +466,7 @@ def test_an_owner_that_cannot_drop_a_stray_registration_says_so() -> None:
     owner = take(lun_of(unit, "b")[0], 2)
     unit.connect(b"a/0").register(0, K1 & ~0xFFFFFFFF)
     unit.ignores_preempt = True
-    with pytest.raises(NoEffect, match="may write beside the owner"):
+    with pytest.raises(NoEffect, match="can write in addition to the owner"):
         expel(owner)
 
 

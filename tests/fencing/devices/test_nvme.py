@@ -147,7 +147,7 @@ def test_capabilities_tell_persistence_and_types() -> None:
 
 @pytest.mark.parametrize("bytes_", [b"", bytes(31), identify(0), identify(0x80), identify(0x01)])
 def test_a_namespace_without_reservations_is_named(bytes_: bytes) -> None:
-    with pytest.raises(ValueError, match=r"no reservations|description"):
+    with pytest.raises(ValueError, match=r"does not support reservations|description"):
         nvme.parse_capabilities(bytes_, active=False)
 
 

@@ -195,7 +195,7 @@ def test_capabilities_are_asked_of_the_namespace(make: Make) -> None:
     port, kernel = make(report(), bytes(31) + b"\xfe" + bytes(4064))
     assert OUR_TYPE in port.capabilities().types
     assert kernel.requests == [NVME_IOCTL_IO_CMD, NVME_IOCTL_ADMIN_CMD]
-    with pytest.raises(InvalidResponse, match="no reservations"):
+    with pytest.raises(InvalidResponse, match="does not support reservations"):
         make(report(), bytes(4096))[0].capabilities()
 
 

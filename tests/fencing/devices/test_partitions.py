@@ -92,8 +92,8 @@ def test_a_lun_of_equal_size_gets_a_partition_as_large_as_a_grown_one(host: Host
 @pytest.mark.parametrize(
     ("stack", "own", "size", "sector", "why"),
     [
-        *((stack, 512, 2 * LARGE, 4096, "sectors have 4096") for stack in ("", "lvm", "md")),
-        *((stack, 4096, 2 * LARGE, 512, "sectors have 512") for stack in ("", "lvm")),
+        *((stack, 512, 2 * LARGE, 4096, "sector size is 4096") for stack in ("", "lvm", "md")),
+        *((stack, 4096, 2 * LARGE, 512, "sector size is 512") for stack in ("", "lvm")),
         *((stack, 512, LARGE - 8192, 512, "too small") for stack in ("", "lvm", "md")),
     ],
 )

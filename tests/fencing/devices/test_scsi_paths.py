@@ -138,7 +138,7 @@ def test_a_silent_path_is_passed_over_and_not_asked_again_before_it_answers(
     path = BlockPath("sda", WWID, carries_io=True)
     with pytest.raises(OutcomeUnknown, match="no answer"):
         path.register(0, KEY)
-    with pytest.raises(NotDelivered, match="still waits"):
+    with pytest.raises(NotDelivered, match="still pending"):
         path.read()
     answers.set()
     path._worker.submit(lambda: None).result(30)
@@ -208,7 +208,7 @@ def test_a_path_that_the_kernel_keeps_is_not_retired(
     sysfs.disk("sda", "3:0:0:7")
     monkeypatch.setattr(_scsi_paths, "_delete", lambda name: None)
     monkeypatch.setattr(_scsi_paths, "RETIRE_S", 0.01)
-    with pytest.raises(NotDelivered, match="cannot be taken out of use"):
+    with pytest.raises(NotDelivered, match="neither registered nor disabled"):
         retire("sda", WWID)
 
 
@@ -280,7 +280,7 @@ def test_the_gate_keeps_a_path_out_that_cannot_be_registered(
     note_key(WWID, KEY)
     assert _pathgate.main(["sdb"]) == 1
     assert deleted == ["sdb"]
-    assert "kept out" in capsys.readouterr().err
+    assert "withheld from multipathd" in capsys.readouterr().err
 
 
 def test_the_gate_keeps_a_path_out_when_the_note_is_damaged(

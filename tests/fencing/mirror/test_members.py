@@ -32,7 +32,7 @@ def carried_out(label: Label, current: str) -> Label:
 @pytest.mark.parametrize(
     ("seen", "why"),
     [
-        ("aw", "the newest data are on b alone"),
+        ("aw", "the newest data is only on b"),
         ("b", "its mirror has no majority without a, w"),
         ("ab", ""),
         ("bw", ""),

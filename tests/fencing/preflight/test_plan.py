@@ -202,7 +202,7 @@ def test_a_device_that_does_not_drain_lets_late_writes_land() -> None:
     bench = Bench(units=good_unit(drains=False))
     findings = bench.preflight()
     assert broken(findings) == {StoragePromise.LATE_WRITES}
-    assert "landed after n2 had fenced it" in findings[StoragePromise.LATE_WRITES].found[0]
+    assert "reached the disk after n2 had fenced it" in findings[StoragePromise.LATE_WRITES].found[0]
     assert findings[StoragePromise.LATE_WRITES].to_do and named(findings.values(), Verdict.BROKEN) == "late-writes"
     bench.assert_left_as_it_was()
 
@@ -245,7 +245,7 @@ def test_a_device_that_cannot_be_asked_is_not_said_to_be_in_use() -> None:
             raise Refused("invalid command operation code", device="fake", operation="read")
 
     findings = with_ports(NoReservations).preflight()
-    assert "whether the device is free is not known (n1: fake: read" in findings[StoragePromise.FENCE].found[0]
+    assert "cannot tell whether the device is unused (n1: fake: read" in findings[StoragePromise.FENCE].found[0]
 
 
 def test_a_target_that_reports_persistence_and_forgets_is_found_out_by_the_restart_alone() -> None:
@@ -320,7 +320,7 @@ def test_a_write_that_is_refused_and_lands_all_the_same_is_found_by_reading() ->
     bench.testers["n3"].disk = Liar(bench.units["n3"], {path: f"n3-{path}".encode() for path in PATHS})
     findings = bench.preflight()
     assert StoragePromise.CONFLICT in broken(findings)
-    assert "landed all the same" in findings[StoragePromise.CONFLICT].found[0]
+    assert "still reached the disk" in findings[StoragePromise.CONFLICT].found[0]
 
 
 def test_a_read_only_mapping_is_no_working_fence() -> None:
@@ -414,7 +414,7 @@ def test_a_limit_of_registrants_below_the_number_of_paths_is_found() -> None:
 
     findings = with_ports(Full).preflight()
     assert StoragePromise.ROOM in broken(findings)
-    assert "n3 sdb could not be registered beside others" in findings[StoragePromise.ROOM].found[0]
+    assert "n3 sdb could not be registered together with the others" in findings[StoragePromise.ROOM].found[0]
 
 
 def test_a_registration_that_is_forgotten_beside_others_is_found() -> None:
@@ -479,14 +479,14 @@ def test_two_nodes_behind_one_initiator_port_are_found_whatever_they_call_themse
     bench.disks["n2"] = bench.testers["n2"].disk = shared
     finding = bench.preflight()[StoragePromise.NAMES]
     assert finding.verdict is Verdict.BROKEN
-    assert finding.found == ("n2 sdb: the storage takes n2 and n1 for one initiator",)
+    assert finding.found == ("n2 sdb: the storage sees n2 and n1 as one initiator",)
 
 
 def test_a_node_that_did_not_answer_leaves_everything_untested_and_the_rest_is_tried() -> None:
     bench = Bench(silent={"n3": "not heard"})
     findings = bench.preflight()
     assert {each.verdict for each in findings.values()} == {Verdict.NOT_TESTED}
-    assert any("none landed later" in line for line in findings[StoragePromise.LATE_WRITES].found)
+    assert any("no write arrived late" in line for line in findings[StoragePromise.LATE_WRITES].found)
     assert worst(findings.values()) is Verdict.NOT_TESTED
 
 
@@ -535,7 +535,7 @@ def test_an_owned_device_is_only_looked_at(epoch: int) -> None:
     findings = bench.preflight()
     assert bench.units["n1"].fingerprint() == before
     assert {step.act for step in bench.acts} == {"capabilities", "probe", "read", "claim"}
-    assert "not free to be tried" in findings[StoragePromise.LATE_WRITES].found[0]
+    assert "not free for testing" in findings[StoragePromise.LATE_WRITES].found[0]
     assert worst(findings.values()) is Verdict.NOT_TESTED
 
 
@@ -544,7 +544,7 @@ def test_a_device_in_use_or_not_empty_on_any_node_is_only_looked_at() -> None:
     bench.disks["n2"].hinders = "mounted on /srv"
     before = bench.units["n1"].fingerprint()
     finding = bench.preflight()[StoragePromise.OPERATIONS]
-    assert finding.found == ("the device is not free to be tried (n2: mounted on /srv)",)
+    assert finding.found == ("the device is not free for testing (n2: mounted on /srv)",)
     assert bench.units["n1"].fingerprint() == before
 
 

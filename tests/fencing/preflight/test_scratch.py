@@ -190,8 +190,8 @@ def test_the_process_answers_each_line_and_ends_with_its_input() -> None:
     assert facts["ident"] == "a" and facts["ok"]["devices"] == {}  # type: ignore[index]
     assert facts["ok"]["names"]["host name"] == [os.uname().nodename]  # type: ignore[index]
     assert no_disk["ident"] == "b" and "no disk with the WWID naa.none" in str(no_disk["error"])
-    assert "not understood" in str(garbage["error"])
-    assert short["ident"] == "c" and "not understood" in str(short["error"])
+    assert "invalid request" in str(garbage["error"])
+    assert short["ident"] == "c" and "invalid request" in str(short["error"])
 
 
 # -- sysfs ------------------------------------------------------------------------------------------------------

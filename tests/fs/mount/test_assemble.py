@@ -161,7 +161,7 @@ def test_data_move_to_another_lun_step_by_step(monkeypatch: pytest.MonkeyPatch) 
     parts = (*PARTS, "/dev/sdd2")
     moving = replace(stack("lvm"), members=parts, joining=parts[2:], leaving=parts[1:2])
     said = [Assembly(moving).settle() for _ in range(4)]
-    assert said == ["begins to copy", "50 % copied", "100 % copied", ""]
+    assert said == ["started copying", "50 % copied", "100 % copied", ""]
     assert tools.bytes == {"/dev/sdb2": 5, "/dev/sdd2": 5}
     assert tools.ran.count("vgextend") == 1 and tools.ran[-1] == "vgreduce"
     assert Assembly(moving).settle() == ""
@@ -185,7 +185,7 @@ def test_a_mirror_copies_to_another_lun_before_it_gives_one_up(monkeypatch: pyte
         monkeypatch.setattr(_assemble, "_states", lambda device, seen=seen: seen)
         tools.ran.append("")
         said.append(moving.settle())
-    assert said == ["begins to copy", "begins to copy", "40 % copied", "", ""]
+    assert said == ["started copying", "started copying", "40 % copied", "", ""]
     assert len([command for command in tools.ran if command]) == 3, "one to add, one to replace, one to remove"
 
 

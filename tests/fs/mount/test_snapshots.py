@@ -148,7 +148,7 @@ def test_what_somebody_else_mounted_there_does_not_keep_the_volume(node: Node) -
 
 def test_a_volume_that_left_the_node_gets_none(node: Node) -> None:
     node.mounts.clear()
-    with pytest.raises(NotPossible, match="not mounted"):
+    with pytest.raises(NotPossible, match="no longer mounted"):
         node.snapshots.make(NEW, keep=1)
     assert node.ran == []
 
@@ -172,10 +172,10 @@ def test_a_volume_without_snapshots_runs_no_program(monkeypatch: pytest.MonkeyPa
     node = Node(monkeypatch, tmp_path, kind="md")
     assert node.snapshots.watch() == (0, "") and node.snapshots.release(0) == ""
     node.snapshots.refuse_growth()
-    with pytest.raises(NotPossible, match="only a volume on LVM"):
+    with pytest.raises(NotPossible, match="snapshots need LVM"):
         node.snapshots.refuse_growth(kept_percent=20)
     assert node.ran == []
-    with pytest.raises(NotPossible, match="only a volume on LVM"):
+    with pytest.raises(NotPossible, match="snapshots need LVM"):
         node.snapshots.make(NEW, keep=1)
 
 

@@ -47,7 +47,7 @@ def test_times_that_hold_are_left_alone() -> None:
     [
         (
             (60, 10),
-            "grace_s = 10 < lease_s = 60: an idle client learns of a takeover up to 2/3 * lease_s = 40 s",
+            "grace_s = 10 < lease_s = 60: an idle client notices a failover up to 2/3 * lease_s = 40 s",
             (60, 60),
         ),
         ((5, 5), "lease_s = 5 is outside 10 to 3600", (10, 10)),

@@ -32,10 +32,10 @@ def keytab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_a_node_that_cannot_serve_clients_with_kerberos_says_why(keytab: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert require("v1", CLIENTS)
     keytab.write_bytes(KEYS.replace(b"nfs", b"ftp"))
-    with pytest.raises(NotPossible, match="no key of a principal nfs/NAME"):
+    with pytest.raises(NotPossible, match="no key for a principal nfs/NAME"):
         require("v1", CLIENTS)
     keytab.unlink()
-    with pytest.raises(NotPossible, match="no key of a principal nfs/NAME"):
+    with pytest.raises(NotPossible, match="no key for a principal nfs/NAME"):
         require("v1", CLIENTS)
     monkeypatch.setattr(_tools, "installed", lambda tool: False)
     with pytest.raises(NotPossible, match="gssproxy is not installed"):

@@ -31,17 +31,17 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_a_node_that_cannot_serve_clients_with_tls_says_why(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert require("v1", CLIENTS) and not require("v1", CLIENTS[:1])
     config.with_name("key").unlink()
-    with pytest.raises(NotPossible, match=r"no certificate for servers: .*/key"):
+    with pytest.raises(NotPossible, match=r"no server certificate for this node: .*/key"):
         require("v1", CLIENTS)
     for wrong in ("[authenticate.server]\n", "[debug]\n", "nonsense"):
         config.write_text(wrong)
-        with pytest.raises(NotPossible, match="no certificate for servers"):
+        with pytest.raises(NotPossible, match="no server certificate for this node"):
             require("v1", CLIENTS)
     monkeypatch.setattr(_tools, "installed", lambda tool: False)
     with pytest.raises(NotPossible, match="tlshd is not installed"):
         require("v1", CLIENTS)
     monkeypatch.setattr(_tls, "_kernel_has_handshakes", lambda: False)
-    with pytest.raises(NotPossible, match="this kernel has none"):
+    with pytest.raises(NotPossible, match="does not support NFS over TLS"):
         require("v1", CLIENTS)
 
 

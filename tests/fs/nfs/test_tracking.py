@@ -81,7 +81,7 @@ def test_a_process_that_cannot_begin_is_reported_with_its_log(tmp_path: Path, ro
     made.prepare()
     made.secure = lambda: Path(room.partitions[0]).unlink()  # type: ignore[method-assign]
     made.start()
-    with pytest.raises(FsError, match=r"hactl-recorder ended at once.*hactl-recorder\.log"):
+    with pytest.raises(FsError, match=r"hactl-recorder exited immediately.*hactl-recorder\.log"):
         made.wait_ready()
 
 

@@ -33,7 +33,7 @@ def test_init_names_the_luns_of_the_witness_and_refuses_two(tmp_path: Path) -> N
     assert parse_config((tmp_path / "hactl.toml").read_text()).witness == ("naa.6001",)
     result = run(*INIT, "--witness", "naa.1", "--witness", "naa.2", "--dir", str(tmp_path / "other"))
     assert result.exit_code == 2
-    assert "each may get half" in result.output
+    assert "could each claim half" in result.output
     assert not (tmp_path / "other").exists()
 
 

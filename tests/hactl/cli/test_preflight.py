@@ -83,7 +83,7 @@ def test_one_reason_for_several_promises_is_told_once(command: Any) -> None:
     own(cluster.units["naa.1"], b"n2", 0x77)
     output = command(cluster).output
     # and once more for persistence, which has more lines
-    assert output.count("the device is not free to be tried") == output.count("Do: repair or free") == 2
+    assert output.count("the device is not free for testing") == output.count("Do: repair or free") == 2
     assert output.count("as above") == output.count("NOT TESTED") - 2 == 4
 
 

@@ -304,7 +304,7 @@ def test_a_change_that_is_not_understood_changes_nothing(sim: ShippedSimulation,
     host.hactld.take(
         "n1", messages.ChangeDetails(change=garbage, digest="", secret="zz", chosen=True), host.watch.view(0)
     )
-    assert host.cluster.version == 1 and "not a change" in host.hactld.trouble
+    assert host.cluster.version == 1 and "invalid change" in host.hactld.trouble
 
 
 def test_the_problems_name_what_is_under_way_and_who_is_behind(sim: ShippedSimulation) -> None:

@@ -95,13 +95,13 @@ def test_a_node_behind_the_owners_port_is_not_ready_also_after_the_owner_was_fen
     """When a third node took over, nothing on the disk shows any more that a late write of n1 would pass as n2's."""
     first, twin, third = Node(unit, 1, tmp_path), Node(unit, 2, tmp_path, port=b"n1"), Node(unit, 3, tmp_path)
     first.disk.acquire()
-    with pytest.raises(SharedNexus, match="takes this node and node 1 for one initiator"):
+    with pytest.raises(SharedNexus, match="sees this node and node 1 as one initiator"):
         twin.disk.check()
     assert first.disk.check().volume == third.disk.check().volume == "v1"
     first.disk.verify()
     third.disk.acquire()
     for attempt in (twin.disk.check, twin.disk.acquire):
-        with pytest.raises(SharedNexus, match="takes this node and node 1 for one initiator"):
+        with pytest.raises(SharedNexus, match="sees this node and node 1 as one initiator"):
             attempt()
     third.disk.verify()
 

@@ -376,7 +376,7 @@ def test_a_disk_that_another_node_uses_meanwhile_is_not_lost(
         storage.units["naa.2"] = lost
         take(storage, 2, tmp_path, monkeypatch)
 
-    with pytest.raises(FormatRefused, match="a node has taken volume v1 meanwhile"):
+    with pytest.raises(FormatRefused, match="a node has acquired volume v1 in the meantime"):
         _lost_luns.replace_lost(
             ["/dev/naa.1"], "naa.2", f"/dev/{NEW}", by.disk.identity, floor=10, intent=return_and_serve
         )

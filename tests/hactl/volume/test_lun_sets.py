@@ -55,7 +55,7 @@ def test_a_set_of_which_a_disk_is_not_seen_is_known_and_says_which() -> None:
     ("odd", "words"),
     [
         (seen("/dev/sdb", "naa.2", label("naa.1", "naa.2").on("naa.1")), "a copy"),
-        (seen("/dev/sdb", "naa.9", label("naa.1", "naa.2").on("naa.2")), "written for naa.2, but is naa.9"),
+        (seen("/dev/sdb", "naa.9", label("naa.1", "naa.2").on("naa.2")), "written for naa.2, but its WWID is naa.9"),
         (seen("/dev/sdb", "naa.2", label("naa.1", "naa.2").on("naa.2"), SIZE - 1), "shrank"),
         (seen("/dev/sdb", "naa.2", label("naa.2", "naa.3").on("naa.2")), "of /dev/sdb and /dev/sda disagree"),
         (

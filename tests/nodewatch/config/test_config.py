@@ -30,7 +30,7 @@ def test_all_sections_are_read() -> None:
 def test_this_node_is_the_one_named_like_the_host_or_like_this() -> None:
     assert parse_config(GOOD).me("n2.example.org").number == 2
     assert parse_config(GOOD.replace('name = "demo"', 'name = "demo"\nthis = "n3"')).me("n2").number == 7
-    with pytest.raises(ConfigError, match="this host is called 'other'"):
+    with pytest.raises(ConfigError, match="this host's name, 'other'"):
         parse_config(GOOD).me("other")
 
 
@@ -167,5 +167,5 @@ def test_the_engine_is_one_line_and_an_unknown_one_is_refused() -> None:
 def test_corosync_and_witness_luns_exclude_each_other() -> None:
     text = GOOD.replace("[cluster]\n", '[cluster]\nengine = "corosync"\n')
     text += '[witness]\nwwids = ["naa.60014055fa1c0de00000000000000000"]\n'
-    with pytest.raises(ConfigError, match="knows nothing of witness LUNs"):
+    with pytest.raises(ConfigError, match="does not support a quorum witness"):
         parse_config(text)

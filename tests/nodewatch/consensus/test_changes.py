@@ -63,7 +63,7 @@ def test_a_change_that_does_not_fit_is_refused(wrong: Change) -> None:
 
 def test_the_last_node_stays() -> None:
     alone = cluster(1)
-    with pytest.raises(ChangeRefused, match="last node"):
+    with pytest.raises(ChangeRefused, match="last voting node"):
         change(alone, remove=1).applied(alone)
 
 
@@ -186,7 +186,7 @@ def test_another_change_is_not_accepted_in_the_same_term_nor_an_older_one_after_
 
 
 def test_a_change_that_makes_something_else_here_is_not_accepted() -> None:
-    with pytest.raises(ChangeRefused, match="was meant"):
+    with pytest.raises(ChangeRefused, match="was expected"):
         Membership(V1, 1, None).accept(5, change(V1, add=N4), OTHER_V2.digest().hex())
 
 
@@ -205,17 +205,17 @@ def leads(
 def test_a_leader_proposes_only_with_a_majority_at_its_version_and_in_its_term() -> None:
     books = Membership(V1, 1, None)
     assert leads(books, {2: of(V1)}) == ""
-    assert "needed nodes" in leads(books, {2: of(V1, durable_term=4)})
-    assert "needed nodes" in leads(books, {2: of(V1, term=4, durable_term=4)})
-    assert "needed nodes" in leads(books, {2: of(V1)}, durable_term=4)
-    assert "chosen already" in leads(books, {2: of(V1), 3: of(OTHER_V2)})
-    assert "revoked" in leads(books, {2: of(V1)}, settled=False)
+    assert "required nodes" in leads(books, {2: of(V1, durable_term=4)})
+    assert "required nodes" in leads(books, {2: of(V1, term=4, durable_term=4)})
+    assert "required nodes" in leads(books, {2: of(V1)}, durable_term=4)
+    assert "already chosen" in leads(books, {2: of(V1), 3: of(OTHER_V2)})
+    assert "revocation of a node" in leads(books, {2: of(V1)}, settled=False)
 
 
 def test_what_an_earlier_leader_began_comes_first() -> None:
     books = Membership(V1, 1, None)
     begun = {2: of(V1, accepted_term=3, accepted=OTHER_V2.digest()), 3: of(V1, accepted_term=2, accepted=V2.digest())}
-    assert "comes first" in leads(books, begun)
+    assert "must finish first" in leads(books, begun)
     assert books.must_take == (2, OTHER_V2.digest())
     assert books.may_propose(OTHER_V2.digest().hex()) == ""
 
@@ -224,7 +224,7 @@ def test_a_change_is_chosen_by_a_majority_of_the_old_configuration_and_made_guar
     books = Membership(V1, 1, None)
     assert leads(books, {2: of(V1)}) == ""
     books.accept(5, change(V1, add=N4), V2.digest().hex())
-    assert "under way" in leads(books, {2: of(V1, accepted_term=4, accepted=V2.digest())}, now=10)
+    assert "in progress" in leads(books, {2: of(V1, accepted_term=4, accepted=V2.digest())}, now=10)
     assert books.safe_in_ms(10) is None
     leads(books, {2: of(V1, accepted_term=5, accepted=V2.digest())}, now=1000)
     assert books.accepted_by == (1, 2)

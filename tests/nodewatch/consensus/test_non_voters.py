@@ -125,8 +125,8 @@ def test_the_largest_cluster_has_seven_votes_and_who_votes_is_in_the_digest() ->
         (text(NODES_MAX + 1, 7), "at most 64"),
         (text(17, 17), "17 nodes vote"),
         (text(3, 0), "0 nodes vote"),
-        (text(4, 3) + "votes_only = true\n", "does not go with votes_only"),
-        (text(3, 2) + '[witness]\nwwids = ["naa.1"]\n', "does not go with .witness"),
+        (text(4, 3) + "votes_only = true\n", "cannot be combined with votes_only"),
+        (text(3, 2) + '[witness]\nwwids = ["naa.1"]\n', "cannot be combined with .witness"),
     ],
     ids=lambda each: each[:20],
 )

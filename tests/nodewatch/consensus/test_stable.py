@@ -35,11 +35,11 @@ def test_the_stable_file_is_kept_and_locked(tmp_path: Path) -> None:
     assert file.load() == Stable()
     file.save(Stable(generation=3))
     assert file.load().generation == 3
-    with pytest.raises(StartError, match="another node watch"):
+    with pytest.raises(StartError, match="another hactl-nodewatch"):
         StableFile(str(tmp_path))
 
 
 def test_a_damaged_stable_file_stops_the_start_with_advice(tmp_path: Path) -> None:
     (tmp_path / FILE).write_text("garbage")
-    with pytest.raises(StartError, match=r"Move the file away.*once it heard every other node"):
+    with pytest.raises(StartError, match=r"Move the file away.*once it has reached every other node"):
         StableFile(str(tmp_path)).load()

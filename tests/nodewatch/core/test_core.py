@@ -88,7 +88,7 @@ def test_a_node_that_says_goodbye_is_barred_and_safe_at_once() -> None:
     sim.run_until(sim.now + 900)
     seen = view(leader(sim)).nodes["n3"]
     assert (seen.state, seen.confirmed, seen.safe_in_ms, seen.gave_up) == ("overdue", True, 0, True)
-    assert "said goodbye" in seen.why
+    assert "shut down cleanly" in seen.why
 
 
 def test_a_goodbye_of_the_leader_makes_another_lead_at_once() -> None:
@@ -269,7 +269,7 @@ def test_a_node_that_was_never_heard_is_barred_only_after_a_while() -> None:
     sim.run_until(UNHEARD_PATIENCE_MS * 1.1 + 1500)
     seen = view(leader(sim)).nodes["n3"]
     assert (seen.state, seen.revoked, seen.confirmed) == ("unheard", True, True)
-    assert "not heard since this process began" in seen.why
+    assert "no heartbeat since hactl-nodewatch started" in seen.why
 
 
 def test_a_node_that_only_the_leader_does_not_hear_is_not_barred_for_good() -> None:

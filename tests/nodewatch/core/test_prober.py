@@ -231,7 +231,7 @@ def test_a_node_that_only_one_does_not_hear_is_shown_as_reachable_through_the_ot
     sim.run_until(sim.now + 1500)
     seen = sim.nodes[1].watch.view(sim.nodes[1].clock()).nodes["n3"]
     assert (seen.state, seen.reachable_from, seen.confirmed) == ("overdue", ("n2",), False)
-    assert "n2 says that it hears it" in seen.why
+    assert "it is reachable from n2" in seen.why
 
 
 def test_hearsay_changes_neither_who_is_overdue_nor_a_lease() -> None:

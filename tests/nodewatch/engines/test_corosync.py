@@ -156,7 +156,7 @@ class Rig:
     def open(self, group: str) -> FakeRing:
         assert group == f"hactl-{CONFIG.uuid[:8]}"
         if self.away:
-            raise EngineUnreachable("not there")
+            raise EngineUnreachable("not available")
         self.rings.append(FakeRing(self.facts, self.take))
         return self.rings[-1]
 
@@ -214,7 +214,7 @@ def test_membership_and_quorum_are_told_together(rig: Rig) -> None:
 def test_a_message_that_is_not_taken_is_counted_as_lost(rig: Rig) -> None:
     rig.takes = False
     [why] = rig.engine.send((2, 3), b"x")
-    assert "no messages now" in why
+    assert "not accepting messages" in why
 
 
 def test_without_corosync_nobody_is_there_and_it_is_found_again(rig: Rig) -> None:
@@ -229,10 +229,10 @@ def test_without_corosync_nobody_is_there_and_it_is_found_again(rig: Rig) -> Non
     assert rig.rings[0].closed
     assert len(rig.engine.send((2, 3), b"x")) == 1
     [still] = rig.wait()
-    assert isinstance(still, Log) and "not there" in still.text
+    assert isinstance(still, Log) and "not available" in still.text
     rig.away = False
     found = rig.wait()
-    assert any(isinstance(each, Log) and "there again" in each.text for each in found)
+    assert any(isinstance(each, Log) and "available again" in each.text for each in found)
     rig.rings[1].give(MembersChanged(nodes=frozenset({1, 2})))
     assert rig.wait()[-1] == GroupChanged(now_ms=0, present=frozenset({1, 2}), quorate=False)
     rig.engine.close()
@@ -251,9 +251,9 @@ def test_a_corosync_that_comes_back_with_other_values_is_not_used(rig: Rig) -> N
 
 def test_a_corosync_that_never_comes_is_an_error_with_a_remedy() -> None:
     def away(group: str) -> FakeRing:
-        raise EngineUnreachable("does corosync run here?")
+        raise EngineUnreachable("check that corosync is running")
 
-    with pytest.raises(EngineUnreachable, match="no corosync after 0 s: does corosync run here"):
+    with pytest.raises(EngineUnreachable, match="no corosync after 0 s: check that corosync is running"):
         CorosyncEngine(CONFIG, ME, patience_s=0, opened=away)
 
 

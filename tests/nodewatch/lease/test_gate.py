@@ -118,7 +118,7 @@ def test_what_is_not_one_whole_message_is_refused(message: bytes) -> None:
 
 
 def test_what_is_no_socket_is_refused() -> None:
-    with pytest.raises(BadGate, match="no socket"):
+    with pytest.raises(BadGate, match="not a socket"):
         Gate(os.open("/dev/null", os.O_RDONLY), *MESSAGES)
 
 

@@ -23,8 +23,8 @@ def test_default_timing_breaks_no_promise() -> None:
             "lease_ms = 1500 < gate_lifetime_s * 1000 + gate_slack_ms + 1.5 * heartbeat_ms = 1000 + 300 + 300 = 1600",
         ),
         ({"heartbeat_ms": 400, "overdue_ms": 1200, "lease_ms": 9000}, "1000 < 3 * heartbeat_ms = 1200"),
-        ({"drift_percent": 21}, "drift_percent = 21 must lie between 0 and 20"),
-        ({"heartbeat_ms": 0}, "heartbeat_ms = 0 must lie between 20 and 5000"),
+        ({"drift_percent": 21}, "drift_percent = 21 must be between 0 and 20"),
+        ({"heartbeat_ms": 0}, "heartbeat_ms = 0 must be between 20 and 5000"),
     ],
 )
 def test_a_broken_promise_is_named_with_its_arithmetic(change: dict[str, int], arithmetic: str) -> None:

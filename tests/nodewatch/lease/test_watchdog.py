@@ -62,8 +62,8 @@ def test_a_node_that_serves_or_did_stop_is_patted(seen: Condition) -> None:
         (STOPPED._replace(daemon=DaemonStatus.HUNG, held=1), "hactld is hung with 1 volume"),
         (STOPPED._replace(daemon=DaemonStatus.ABSENT, held=1), "hactld is absent with 1 volume"),
         (STOPPED._replace(daemon=DaemonStatus.GONE, lost=1), "hactld is gone with 1 volume"),
-        (STOPPED._replace(lost=1), "cannot let go of 1 volume"),
-        (WELL._replace(held=0, lost=1), "cannot let go of 1 volume"),
+        (STOPPED._replace(lost=1), "cannot release 1 volume"),
+        (WELL._replace(held=0, lost=1), "cannot release 1 volume"),
     ],
 )
 def test_a_node_that_should_have_stopped_and_did_not_is_not_patted(seen: Condition, why: str) -> None:
@@ -83,7 +83,7 @@ def test_it_is_patted_once_a_second_and_says_when_it_will_reset() -> None:
     assert [now for now in range(0, 3001, 100) if dog.due(WELL, now)] == [1000, 2000, 3000]
     assert dog.words(3000) == ""
     assert not dog.due(STOPPED._replace(lost=1), 9000)
-    assert dog.words(9000).endswith("this host is reset in 8.0 s unless that ends")
+    assert dog.words(9000).endswith("the watchdog will reset this host in 8.0 s unless this is resolved")
     assert dog.due(STOPPED, 9100)
 
 
@@ -135,7 +135,9 @@ def test_a_serving_node_is_patted_and_one_whose_daemon_hangs_is_not() -> None:
     kennel.node.daemon_hung = True
     kennel.pats(3000)
     assert kennel.pats(5000) == 0
-    assert "hactld is hung with 1 volume(s) in hand: this host is reset in" in (kennel.view().watchdog or "")
+    assert "hactld is hung with 1 volume(s) held: the watchdog will reset this host in" in (
+        kennel.view().watchdog or ""
+    )
     kennel.node.daemon_hung = False
     assert kennel.pats(5000) > 0
 
@@ -154,8 +156,8 @@ def test_a_node_that_is_cut_off_and_shut_its_address_is_patted() -> None:
 def test_where_the_watchdog_fences_a_node_without_a_lease_is_patted_only_with_nothing_in_hand() -> None:
     fences = STOPPED._replace(fences=True)
     assert objection(fences) == "" and objection(WELL._replace(fences=True)) == ""
-    assert "the watchdog is to fence this node" in objection(fences._replace(held=1))
-    assert "the watchdog is to fence this node" in objection(fences._replace(lost=1))
+    assert "watchdog fencing is enabled" in objection(fences._replace(held=1))
+    assert "watchdog fencing is enabled" in objection(fences._replace(lost=1))
 
 
 class Reloads:
@@ -329,7 +331,7 @@ def test_a_device_that_cannot_wait_so_long_is_refused_and_disarmed(
 
 
 def test_what_is_no_watchdog_is_refused(device: Path) -> None:
-    with pytest.raises(WatchdogUnusable, match="does not take a timeout"):
+    with pytest.raises(WatchdogUnusable, match="does not accept a timeout"):
         WatchdogDevice(str(device), 14)
     with pytest.raises(WatchdogUnusable, match="is its driver loaded"):
         WatchdogDevice(str(device) + "9", 14)

@@ -232,4 +232,4 @@ def test_a_node_without_any_link_says_that_it_is_cut_off_and_stops_only_when_its
     assert one.gate_open()
     sim.run_until(sim.now + 3000)
     assert not one.gate_open()
-    assert "no link of its own works" in view(one).nodes["n2"].why
+    assert "none of its heartbeat links works" in view(one).nodes["n2"].why

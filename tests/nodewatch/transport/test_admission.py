@@ -88,7 +88,7 @@ def test_two_live_processes_of_one_node_are_a_conflict() -> None:
     knock(entrance, frame(1, generation=8))
     assert knock(entrance, frame(9, generation=7, names=(MY_GENERATION, MY_SEQ + 5)), my_seq=MY_SEQ + 5) is None
     [sentence] = entrance.conflicts(10_000)
-    assert "two processes at 10.0.0.2 call themselves n2" in sentence
+    assert "two processes at 10.0.0.2 claim to be n2" in sentence
 
 
 def test_a_known_number_from_another_address_is_a_conflict() -> None:
@@ -96,7 +96,7 @@ def test_a_known_number_from_another_address_is_a_conflict() -> None:
     assert knock(entrance, frame(1), source="10.0.0.99") is None
     assert entrance.drops == {frames.WRONG_SOURCE: 1}
     [sentence] = entrance.conflicts(10_000)
-    assert "come from 10.0.0.99, configured is 10.0.0.2" in sentence
+    assert "come from 10.0.0.99 instead of 10.0.0.2" in sentence
     assert not entrance.conflicts(10_000 + CONFLICT_SHOWN_MS), "it was mended"
 
 
@@ -106,7 +106,7 @@ def test_our_own_number_from_elsewhere_is_a_conflict_but_our_own_echo_is_not() -
     assert not entrance.conflicts(10_000)
     assert knock(entrance, frame(1, sender=1, generation=MY_GENERATION + 1)) is None
     [sentence] = entrance.conflicts(10_000)
-    assert "also calls itself n1" in sentence
+    assert "also claims to be n1" in sentence
 
 
 def test_a_wrong_key_is_counted_and_logged_once_a_minute_per_source() -> None:
@@ -195,7 +195,9 @@ def test_garbage_changes_nothing_but_the_counters(data: bytes, source: str, dres
     assert sum(after.drops.values()) == sum(before.drops.values()) + 1
     assert (after.term, after.role, after.nodes) == (before.term, before.role, before.nodes)
     # What comes from a node's own address and cannot be opened may be sealed with another key: people are told.
-    assert all("a key that does not count here" in told for told in set(after.conflict) - set(before.conflict))
+    assert all(
+        "a cluster key that this node does not accept" in told for told in set(after.conflict) - set(before.conflict)
+    )
     assert not any(isinstance(effect, ev.Persist | ev.Deliver | ev.CloseGates) for effect in effects)
 
 
@@ -272,4 +274,4 @@ def test_a_node_of_a_release_too_old_or_too_new_is_named(form: int, age: str, mo
     told = f"n2 runs a release of hactl that is too {age} for the one on this node"
     assert view.nodes["n2"].why.startswith(told) and view.conflict[0].startswith(told)
     assert view.drops == {frames.OTHER_FORMAT: 1}
-    assert "not heard" in watch.view(5 + CONFLICT_SHOWN_MS).nodes["n2"].why
+    assert "no heartbeat since" in watch.view(5 + CONFLICT_SHOWN_MS).nodes["n2"].why

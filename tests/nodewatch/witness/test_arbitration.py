@@ -92,7 +92,7 @@ def test_the_words_of_one_who_uses_it_are_expected_by_nobody() -> None:
     mine = told()
     mine.heard(2, uses=True, claims=(LunClaim(5, 2),), now_ms=16_000)
     assert mine.consider(HALF) is None
-    assert "nothing is known" in mine.waits_for
+    assert "most of its LUNs is unknown" in mine.waits_for
     mine.heard(2, uses=False, claims=(LunClaim(5, 2),), now_ms=17_000)
     assert mine.consider(replace(HALF, now_ms=20_001)) == RaceCall(id=1, expected={"a": 5})
 
@@ -210,12 +210,12 @@ def test_a_witness_is_one_vote_more_and_must_be_the_same_everywhere() -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        (with_witness('["naa.1", "naa.2"]'), "each may get half"),
-        (with_witness("[]"), "must be a list of unique names"),
+        (with_witness('["naa.1", "naa.2"]'), "could each claim half"),
+        (with_witness("[]"), "must be a list of distinct WWIDs"),
         (with_witness(str([f"naa.{n}" for n in range(7)])), "use 1, 3 or 5"),
-        (with_witness('["naa.1", "naa.1", "naa.2"]'), "each once"),
+        (with_witness('["naa.1", "naa.1", "naa.2"]'), "distinct WWIDs"),
         (with_witness('"naa.1"'), "is not valid"),
-        (with_witness('["naa.1"]', nodes=1), "only one node"),
+        (with_witness('["naa.1"]', nodes=1), "a cluster of one node"),
         (with_witness('["naa.1"]', more='name = "w"'), "unknown key"),
         (with_witness('["naa.1"]', more="[timing]\nhead_start_ms = 200"), "head_start_ms = 200 < 1.125 * heartbeat_ms"),
         (with_witness('["naa.1"]', more="[timing]\nhead_start_ms = 884"), "= 1884 > 1883"),
@@ -231,7 +231,7 @@ def test_a_wrong_witness_is_refused(text: str, says: str) -> None:
 
 def test_an_odd_number_of_nodes_with_a_witness_is_warned_of() -> None:
     (warning,) = parse_config(with_witness('["naa.1"]', nodes=3)).warnings()
-    assert "4 votes, a majority of them is 3" in warning
+    assert "4 votes and need 3 for a majority" in warning
 
 
 def test_the_default_head_start_breaks_no_promise() -> None:
