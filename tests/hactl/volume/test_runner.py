@@ -537,6 +537,6 @@ def test_the_history_of_the_taker_itself_accepts_its_takeover(tmp_path: Path) ->
         rig.assign(1)
         await rig.until(lambda: bool(rig.takeovers))
         history.add(history.make("takeover", rig.takeovers[0].as_json(), 0))
-        assert [entry["verdict"] for entry in await history.read()] == ["serving"]
+        assert [entry.verdict for entry in await history.read()] == ["serving"]
 
     asyncio.run(go())
