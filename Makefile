@@ -12,7 +12,7 @@ TOPOLOGY ?=
 LABS ?= 1
 LAB_TESTS ?= lab and not long
 
-.PHONY: help drill test test-more test-all check deb sim soak lab-tests lab-tests-long lab-soak bench bench-fence setup setup-dev image down clean
+.PHONY: help drill test test-more test-all check reference deb sim soak lab-tests lab-tests-long lab-soak bench bench-fence setup setup-dev image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
@@ -22,6 +22,7 @@ help:
 	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
 	@echo "make check    run the linter, type and import checks, and unit tests; does not need root"
+	@echo "make reference   regenerate docs/reference/, hactl.toml(5) and the example from the code"
 	@echo "make deb      build the Debian package in build/deb/"
 	@echo "make sim [SEEDS=N]     simulate random faults with N seeds (default 1000)"
 	@echo "make soak [HOURS=N]    simulate with new seeds for N hours (default 1)"
@@ -54,8 +55,12 @@ bench-fence: setup
 check: setup-dev
 	$(PY) -m ruff check .
 	$(PY) -m mypy
+	$(PY) -m mypy -p deploy.reference
 	$(dir $(PY))lint-imports --no-cache
 	$(PY) -m pytest -m "not lab and not sim" -n 4
+
+reference: setup-dev
+	$(PY) -m deploy.reference
 
 sim: setup-dev
 	$(PY) -m pytest -m sim -vv -n 2

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import os
 import re
 import shutil
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from hactl.volume.executor import FINISH_S, UNITS_S
+from nodewatch.config.parser import parse_config
 
 TOP = Path(__file__).parent.parent
 PROMETHEUS = TOP / "deploy/prometheus"
@@ -39,6 +41,13 @@ def test_the_runbook_of_every_alert_is_where_its_mail_points(package: Path) -> N
 def test_the_monitoring_files_are_not_compressed(package: Path) -> None:
     installed = package / "usr/share/doc/hactl/prometheus"
     assert {path.name for path in installed.iterdir()} == {path.name for path in PROMETHEUS.iterdir()}
+
+
+def test_the_man_page_and_the_example_of_the_configuration_are_installed(package: Path) -> None:
+    page = gzip.decompress((package / "usr/share/man/man5/hactl.toml.5.gz").read_bytes()).decode()
+    named = re.findall(r"^\.I /(usr/share/doc/\S+)$", page, re.MULTILINE)
+    assert named and [name for name in named if not (package / name).is_file()] == []
+    assert parse_config((package / "usr/share/doc/hactl/examples/hactl.toml").read_text()).nodes
 
 
 def drain_timeout_s(text: str) -> float:

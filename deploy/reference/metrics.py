@@ -1,0 +1,106 @@
+"""The metrics, collected from the real exporters with made-up input in which every optional part is present."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import is_dataclass
+from pathlib import Path
+from types import UnionType
+from typing import Any, get_args, get_origin, get_type_hints
+from unittest import mock
+
+from prometheus_client import Metric
+
+from deploy.reference.text import document, require_described, sentence, table, wrap
+from fs.health.faults import ServiceFault
+from hactl.api import exporter
+from hactl.api.metrics import CAUSES, RESULTS, TakeoverCounts
+from hactl.cluster.messages import DELAYED
+from hactl.monitor import probe
+from hactl.monitor._client import OPERATIONS
+from hactl.protocol.history import HistoryEntry
+from hactl.protocol.metrics import NodeMetrics
+
+NODES = """A node serves metrics if [`listen`](configuration.md#listen) is set. The scrape fails if `hactld` does not
+answer. Every metric also has the label `cluster`, and shows the view of the node that is scraped. A gauge that states a
+condition is 1 if the condition holds, and 0 otherwise. A metric is absent where it does not apply: for example, only
+the primary reports the size of a volume. Counters and histograms restart at 0 with `hactld`. Every node counts the
+takeovers of all nodes."""
+PROBE = f"""[`hactl-probe`](cli.md#hactl-probe) serves these metrics, by default on port {probe.PORT}. They show what an
+NFS client experiences."""
+
+
+def _one_of(values: Iterable[str]) -> str:
+    return ", ".join(f"`{value}`" for value in values)
+
+
+LABELS = {
+    "cause": f"""For takeovers: {_one_of(CAUSES)}. For faults and repairs, a cause from the
+        [health checks](../manual/service-health.md): {_one_of([*ServiceFault, DELAYED])}.""",
+    "kind": "The kind of exercise: `reads` or `swaps`.",
+    "node": "The name of a node.",
+    "operation": f"The operation on the probe's file: {_one_of(OPERATIONS)}.",
+    "process": "`hactld`, `hactl-nodewatch` or `hactl-metrics`.",
+    "result": f"The outcome of a takeover: {_one_of(RESULTS)}.",
+    "state": "`good` or `lost`. A disk of a mirror also counts as lost while it is out of date.",
+    "step": "A step of a takeover, as `hactl history show` lists them.",
+    "version": "The version of hactl.",
+    "volume": "The name of a volume.",
+}
+
+
+def page() -> str:
+    nodes, probes = _of_nodes(), _of_probe()
+    require_described("metrics.py, LABELS", {label for metric in nodes + probes for label in _labels(metric)}, LABELS)
+    blocks = [
+        wrap("""[Monitoring](../manual/monitoring.md) explains how to set up Prometheus, and [Alerts](alerts.md) lists
+            the rules that use these metrics. A takeover is a failover, a planned move or the start of a volume."""),
+        *("## Metrics of a node", wrap(NODES), _table(nodes)),
+        *("## Metrics of the probe", wrap(PROBE), _table(probes)),
+        *("## Labels", table(["Label", "Values"], [(f"`{name}`", text) for name, text in LABELS.items()])),
+    ]
+    return document("Metrics", blocks)
+
+
+def _table(metrics: Iterable[Metric]) -> str:
+    rows = [
+        (
+            f"`{metric.name}{'_total' if metric.type == 'counter' else ''}`",
+            metric.type,
+            _one_of(_labels(metric)),
+            sentence(metric.documentation),
+        )
+        for metric in metrics
+    ]
+    return table(["Metric", "Type", "Labels", "Meaning"], sorted(rows))
+
+
+def _labels(metric: Metric) -> list[str]:
+    return [label for label in metric.samples[0].labels if label not in ("cluster", "le")]
+
+
+def _of_nodes() -> list[Metric]:
+    counts = TakeoverCounts()
+    counts.add(_filled(HistoryEntry))
+    answer = _filled(NodeMetrics, takeovers=counts.families(), pids={"hactld": os.getpid()})
+    with mock.patch.multiple(exporter, ask=lambda: answer, KEY=Path(__file__)):
+        return exporter.NodeCollector(answer.listen).collect()
+
+
+def _of_probe() -> list[Metric]:
+    metrics = probe.ProbeMetrics()
+    probe.ProbedVolume(probe.Source("v1", "192.0.2.50:/"), metrics)
+    return list(metrics.registry.collect())
+
+
+def _filled(kind: Any, **given: object) -> Any:
+    """Returns a value of the type `kind` in which nothing is empty, zero or None."""
+    origin, args = get_origin(kind), get_args(kind)
+    if isinstance(kind, type) and is_dataclass(kind):
+        return kind(**{name: _filled(hint) for name, hint in get_type_hints(kind).items() if name not in given} | given)
+    if origin is UnionType:
+        return _filled(args[0])
+    if origin is tuple:
+        return tuple(_filled(arg) for arg in args if arg is not ...)
+    return {"1": _filled(args[1])} if origin in (Mapping, dict) else kind(1)
