@@ -169,19 +169,27 @@ class Timing:
         """As `violations`, for a cluster with a witness: the head start must decide the race, and cost nothing."""
         found = []
         beat, spent = self.heartbeat_ms, self.overdue_ms + self.head_start_ms + 2 * STAGGER_MS
-        if self.head_start_ms < beat + beat // 8:
+        least_ms = beat + beat // 8
+        if self.head_start_ms < least_ms:
             found.append(
-                f"head_start_ms = {self.head_start_ms} < 1.125 * heartbeat_ms = {beat + beat // 8}: the side without "
+                f"head_start_ms = {self.head_start_ms} < 1.125 * heartbeat_ms = {least_ms}: the side without "
                 "volumes can detect a split that much earlier, and win the race for the quorum witness; set "
-                f"head_start_ms to at least {beat + beat // 8}"
+                f"head_start_ms to at least {least_ms}"
             )
         if spent > self.guard_ms:
+            most_ms = self.head_start_ms - spent + self.guard_ms
             found.append(
-                f"head_start_ms = {self.head_start_ms} makes failovers slower: overdue_ms + head_start_ms + "
+                f"lease_ms = {self.lease_ms} is too short for a quorum witness: overdue_ms + head_start_ms + "
                 f"{2 * STAGGER_MS} (claim, vote, revocation) = {spent} > {self.guard_ms}, when the failed node's "
-                f"lease must have ended; set head_start_ms to at most {self.head_start_ms - spent + self.guard_ms}"
+                f"lease must have ended; set lease_ms to at least {self._shortest_lease_ms(spent)}"
+                + (f" or head_start_ms to at most {most_ms}" if most_ms >= least_ms else "")
             )
         return found
+
+    def _shortest_lease_ms(self, guard_ms: int) -> int:
+        """The smallest `lease_ms` whose guard time is at least `guard_ms`."""
+        drift = self.drift_percent
+        return (guard_ms - ROUNDING_MS - 1) * (100 - drift) // (100 + drift) + 1
 
     def fencing_table(self) -> list[TimingRow]:
         """More rows, for a cluster that has the watchdog as a level of fencing."""

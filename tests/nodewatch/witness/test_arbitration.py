@@ -229,6 +229,22 @@ def test_a_wrong_witness_is_refused(text: str, says: str) -> None:
     assert error.line
 
 
+@pytest.mark.parametrize("drift_percent", [0, 5, 10])
+@pytest.mark.parametrize("overdue_ms", [2000, 2001, 2004, 60_000])
+def test_a_long_overdue_time_is_answered_with_the_shortest_lease_that_fits(overdue_ms: int, drift_percent: int) -> None:
+    timing = Timing(overdue_ms=overdue_ms, drift_percent=drift_percent)
+    (violation,) = timing.witness_violations()
+    lease_ms = int(violation.rpartition("; set lease_ms to at least ")[2])
+    assert replace(timing, lease_ms=lease_ms).witness_violations() == []
+    assert replace(timing, lease_ms=lease_ms - 1).witness_violations() != []
+
+
+def test_a_shorter_head_start_is_advised_only_if_it_would_be_accepted() -> None:
+    assert Timing(overdue_ms=1458).witness_violations()[0].endswith(" or head_start_ms to at most 225")
+    assert Timing(overdue_ms=1458, head_start_ms=225).witness_violations() == []
+    assert "head_start_ms to" not in Timing(overdue_ms=1459).witness_violations()[0]
+
+
 def test_an_odd_number_of_nodes_with_a_witness_is_warned_of() -> None:
     (warning,) = parse_config(with_witness('["naa.1"]', nodes=3)).warnings()
     assert "4 votes and need 3 for a majority" in warning
