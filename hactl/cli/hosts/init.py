@@ -27,7 +27,8 @@ EVEN = (
     "Warning: {} nodes have no majority when half of them fail, and then stop serving. Add a quorum witness "
     "(--witness) or a node that only votes: docs/manual/two-nodes.md"
 )
-NEXT = "Next: list the shared disks with `hactl doctor`, then create a volume with `hactl volume add`."
+ADD_VOLUME = "list the shared disks with `hactl doctor`, then create a volume with `hactl volume add`."
+INVITE = "`hactl invite`, once for each additional node."
 _token = click.IntRange(corosync.TOKEN_MIN_MS, 60_000)
 _directory = partial(
     click.option, "--dir", "directory", type=click.Path(path_type=Path), show_default=True, help="Output directory."
@@ -122,7 +123,9 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
             over_ssh.wait_until_complete(remotes[0])
         except HaError as wrong:
             fail(str(wrong), Exit.UNKNOWN)
-        click.echo(NEXT if ssh else "Next: `hactl invite`, once for each additional node.")
+        if witness:
+            _advise_witness_add("Next", witness)
+        click.echo(f"{'Then' if witness else 'Next'}: {ADD_VOLUME if ssh else INVITE}")
         return
     for path in (config, key):
         if path.exists():
@@ -134,7 +137,13 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         click.echo("  hactl corosync-conf && systemctl enable corosync && systemctl restart corosync")
     click.echo("  systemctl enable --now hactl-nodewatch hactld")
     if witness:
-        click.echo("Then, on one node, for each LUN of the quorum witness: hactl witness add DEVICE")
+        _advise_witness_add("Then", witness)
+
+
+def _advise_witness_add(when: str, wwids: tuple[str, ...]) -> None:
+    click.echo(f"{when}: initialize the quorum witness, on one node only. It has no vote until you run:")
+    for wwid in wwids:
+        click.echo(f"  hactl witness add {wwid}")
 
 
 def _node(text: str) -> NodeConfig:

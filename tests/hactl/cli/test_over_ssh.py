@@ -5,8 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from hactl.cli.hosts import over_ssh
+from hactl.cli.hosts.init import init
 from hactl.cli.hosts.over_ssh import Found, Remote
 from hactl.errors import HaError
 
@@ -69,3 +71,17 @@ def test_a_first_node_without_a_default_route_is_told_to_name_its_address(
     here = Remote(os.uname().nodename)
     with pytest.raises(HaError, match=r"--node .*=1,ADDRESS"):
         over_ssh.look_at([here], None)
+
+
+@pytest.mark.parametrize("wwids", [[], ["naa.1"], ["naa.1", "naa.2", "naa.3"]])
+@pytest.mark.parametrize("hosts", ["--ssh n1 n2", "--node n1=1,192.0.2.11 --node n2=2,192.0.2.12"])
+def test_init_names_the_command_that_initializes_each_witness_lun(
+    hosts: str, wwids: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(over_ssh, "start", lambda remotes, files: None)
+    monkeypatch.setattr(over_ssh, "wait_until_complete", lambda remote: None)
+    options = [f"--witness={wwid}" for wwid in wwids]
+    result = CliRunner().invoke(init, ["demo", *hosts.split(), "--dir", str(tmp_path), *options])
+    assert result.exit_code == 0, result.output
+    advised = [line.strip() for line in result.stdout.splitlines() if "witness add" in line]
+    assert advised == [f"hactl witness add {wwid}" for wwid in wwids]
