@@ -9,6 +9,7 @@ import json
 import os
 import shutil
 import subprocess
+import tempfile
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict
 from pathlib import Path
@@ -94,14 +95,14 @@ def _networks() -> tuple[str, ...]:
 
 def _state_directory() -> tuple[int, str]:
     """Megabytes left, and why it takes no writes."""
-    probe = STATE / f".doctor-{os.getpid()}"
+    # systemd creates the directory when a daemon first starts. Until then, its parent must be writable.
+    directory = STATE if os.path.lexists(STATE) else STATE.parent
     try:
-        probe.write_bytes(bytes(4096))
-        return shutil.disk_usage(STATE).free >> 20, ""
+        with tempfile.TemporaryFile(buffering=0, prefix=".doctor-", dir=directory) as probe:
+            probe.write(bytes(4096))
+        return shutil.disk_usage(directory).free >> 20, ""
     except OSError as wrong:
         return 0, wrong.strerror or str(wrong)
-    finally:
-        probe.unlink(missing_ok=True)
 
 
 def _names() -> dict[str, tuple[str, ...]]:

@@ -109,4 +109,4 @@ def _text(found: list[HostFinding], disks: list[SharedDiskRow], hosts: int) -> s
     lines += ["", render.table("wwid gib contents seen_by", rows)] if rows else []
     wrong = sum(each.weight is not Weight.NOTE for each in found)
     end = f"{wrong} {'problem' if wrong == 1 else 'problems'} found" if wrong else "nothing is wrong"
-    return "\n".join([*lines, "", f"{hosts} hosts checked: {end}."])
+    return "\n".join([*lines, "", f"{hosts} {'host' if hosts == 1 else 'hosts'} checked: {end}."])

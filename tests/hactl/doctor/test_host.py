@@ -1,9 +1,11 @@
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from hactl.cli.hosts import doctor
 from hactl.doctor import _host
 
 
@@ -12,3 +14,20 @@ def test_only_links_that_are_silent_for_long_or_were_never_heard_are_reported(mo
     nodes = [SimpleNamespace(name=name, seen_from="n1", links=links) for name in ("n1", "n2")]
     monkeypatch.setattr(_host, "call", lambda *_: nodes)
     assert _host._unheard() == [("n2", "3000"), ("n2", "None")]
+
+
+def test_a_new_host_needs_no_state_directory_yet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_host, "STATE", tmp_path / "hactl")
+    left_mb, problem = _host._state_directory()
+    assert left_mb > 0 and not problem
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_state_directory_that_takes_no_file_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "hactl").touch()
+    monkeypatch.setattr(_host, "STATE", tmp_path / "hactl")
+    assert _host._state_directory() == (0, "Not a directory")
+
+
+def test_one_host_is_counted_in_the_singular() -> None:
+    assert doctor._text([], [], 1).strip() == "1 host checked: nothing is wrong."
