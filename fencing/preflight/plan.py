@@ -65,13 +65,13 @@ def run_preflight(
     if not device.paths:
         return evidence.findings()
     hindrance = READ_ONLY if options.read_only else _claim(device)
-    if not hindrance:
+    if hindrance:
+        _run(StoragePromise.CAPABILITIES, [_capabilities], device, options)
+        _run(StoragePromise.PATHS, [_long_reads], device, options)
+    else:
         # an interrupted preflight may have left keys, and the probe needs a device without any
-        _run(StoragePromise.CAPABILITIES, lambda device, options: device.clear(), device, options)
-    _run(StoragePromise.CAPABILITIES, _capabilities, device, options)
-    _run(StoragePromise.PATHS, _long_reads, device, options)
-    if not hindrance:
-        _run(StoragePromise.PATHS, _free_writes, device, options)
+        _run(StoragePromise.CAPABILITIES, [lambda device, options: device.clear(), _capabilities], device, options)
+        _run(StoragePromise.PATHS, [_long_reads, _free_writes], device, options)
     skipped = "run it without --read-only" if options.read_only else FREE_IT
     for promise, stage, nodes_min in (
         (StoragePromise.OPERATIONS, _operations, 1),
@@ -88,20 +88,21 @@ def run_preflight(
         elif promise is StoragePromise.PERSISTENCE and not options.restart_s:
             evidence.skipped(promise, "no restart of the target was requested", RESTART)
         else:
-            _run(promise, stage, device, options)
+            _run(promise, [stage], device, options)
     if not hindrance:
         _clean_up(device)
     return evidence.findings()
 
 
-def _run(promise: StoragePromise, stage: Stage, device: SharedDevice, options: PreflightOptions) -> None:
+def _run(promise: StoragePromise, stages: list[Stage], device: SharedDevice, options: PreflightOptions) -> None:
     device.cluster.say(f"{device.wwid}: trying {promise.value}")
-    try:
-        stage(device, options)
-    except Unprepared as why:
-        device.evidence.skipped(promise, str(why))
-    except (KeyError, TypeError, ValueError, IndexError) as error:
-        device.evidence.skipped(promise, f"a node sent an invalid answer ({error!r})")
+    for stage in stages:
+        try:
+            stage(device, options)
+        except Unprepared as why:
+            device.evidence.skipped(promise, str(why))
+        except (KeyError, TypeError, ValueError, IndexError) as error:
+            device.evidence.skipped(promise, f"a node sent an invalid answer ({error!r})")
 
 
 # -- without changing anything ----------------------------------------------------------------------------------

@@ -184,7 +184,7 @@ def test_what_is_being_tried_is_said_as_it_goes() -> None:
     bench = Bench(on_say=said.append)
     bench.preflight()
     assert [line.split()[-1] for line in said] == [
-        "capabilities", "capabilities", "paths", "paths", "operations", "room", "conflict", "fence", "late-writes",
+        "capabilities", "paths", "operations", "room", "conflict", "fence", "late-writes",
     ]  # fmt: skip
 
 
