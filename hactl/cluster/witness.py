@@ -192,7 +192,8 @@ class Witness:
         try:
             result = await each.run(self.devices().get(each.wwid), work)
         except Exception as wrong:
-            each.why = str(wrong) or "it does not answer"
+            # Every message that quotes the reason names the LUN itself.
+            each.why = str(wrong).removeprefix(f"{each.wwid}: ") or "it does not answer"
             return None
         each.why = ""
         return result

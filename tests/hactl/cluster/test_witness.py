@@ -183,6 +183,13 @@ def test_reads_tell_epochs_and_owners_and_name_what_is_wrong(bench: Callable[[in
     assert "used by n1" in render.witness(shown)
 
 
+def test_a_lun_without_a_label_is_named_once(bench: Callable[[int], Bench]) -> None:
+    here = bench(1)
+    here.units["naa.1"] = FakeLogicalUnit(name="naa.1")
+    asyncio.run(here.nodes["n1"]._read())
+    assert here.told["n1"][-1]["problem"].startswith("witness LUN naa.1: it has no hactl label;")
+
+
 def test_a_full_state_directory_does_not_end_the_checks_of_the_witness(
     bench: Callable[[int], Bench], monkeypatch: pytest.MonkeyPatch
 ) -> None:
