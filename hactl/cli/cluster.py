@@ -51,7 +51,7 @@ def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
     if POWER in cluster.fencing.levels:
         further += cluster.timing.power_table(max(agent.timeout_s for agent in cluster.fencing.agents))
     if cluster.engine != COROSYNC:
-        return cluster.timing.table() + further
+        return cluster.timing.table(patient=bool(cluster.witness)) + further
     try:
         totem = read_facts().totem
     except EngineUnreachable as away:

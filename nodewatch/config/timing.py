@@ -211,26 +211,28 @@ class Timing:
         )
         return [TimingRow("its power is read back as off", self.overdue_ms - self.heartbeat_ms, worst, because)]
 
-    def table(self) -> list[TimingRow]:
+    def table(self, *, patient: bool = False) -> list[TimingRow]:
         """Best and worst case of each phase of a takeover, from the values that run. A network delay of 0 is assumed.
-        The best case is that of quick nodes, if these values allow any."""
+        The best case is that of quick nodes, if these values allow any and the cluster is not always `patient`."""
         beat, guard, revoked = self.heartbeat_ms, self.guard_ms, self.overdue_ms + 2 * STAGGER_MS
         quick = (self.quick_heartbeat_ms, self.quick_overdue_ms, self.quick_lease_ms)
-        least_beat, least_overdue, least_lease = quick if self.can_be_quick else (beat, self.overdue_ms, self.lease_ms)
+        patient = patient or not self.can_be_quick
+        least_beat, least_overdue, least_lease = (beat, self.overdue_ms, self.lease_ms) if patient else quick
         best, least_guard = least_overdue - least_beat, self._elsewhere_ms(least_lease)
         least_gate = max(0, min(self.shut_ms, least_lease) - 2 * least_beat)
         silence = (
             f"overdue_ms = {self.overdue_ms} without heartbeats, the last up to heartbeat_ms = {beat} before the "
-            f"fault; quick nodes: {least_overdue} and {least_beat}"
+            "fault"
         )
         ended = (
             f"lease_ms * (1 + d) / (1 - d) + {ROUNDING_MS} = {guard} after its last heartbeat, d = "
-            f"{self.drift_percent} %; quick nodes: {least_lease} * (1 + d) / (1 - d) + {ROUNDING_MS} = {least_guard}"
+            f"{self.drift_percent} %"
         )
-        cut = (
-            f"{self.shut_ms} = overdue_ms + heartbeat_ms after the last acknowledged heartbeat was sent; quick nodes: "
-            f"{least_lease}"
-        )
+        cut = f"{self.shut_ms} = overdue_ms + heartbeat_ms after the last acknowledged heartbeat was sent"
+        if not patient:
+            silence += f"; quick nodes: {least_overdue} and {least_beat}"
+            ended += f"; quick nodes: {least_lease} * (1 + d) / (1 - d) + {ROUNDING_MS} = {least_guard}"
+            cut += f"; quick nodes: {least_lease}"
         gate = f"as above, by the kernel; without the BPF filter, up to lease_ms = {self.lease_ms}"
         reset = (
             f"guard_ms + daemon_hang_ms + daemon_restart_ms = {guard} + {self.daemon_hang_ms} + "

@@ -16,6 +16,7 @@ from fencing.port import Lun
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from hactl.background import Background
 from hactl.cli import render
+from hactl.cli.cluster import timing_rows
 from hactl.cluster import witness as module
 from hactl.cluster.witness import RECORD, Witness
 from hactl.config.settings import Config
@@ -213,3 +214,9 @@ def test_a_full_state_directory_does_not_end_the_checks_of_the_witness(
 
     asyncio.run(watch())
     assert "No space left" in node.background.problems()[0]
+
+
+def test_the_timing_table_promises_no_quick_mode_with_a_witness() -> None:
+    rows = {row.phase: row for row in timing_rows(config("n1", 1).cluster)}
+    assert (rows["detect"].best_ms, rows["its lease must have ended"].best_ms) == (600, 1683)
+    assert not any("quick" in row.because for row in rows.values())
