@@ -205,7 +205,13 @@ class Executor:
         service, was_open = self._service, self._gate.is_open(self._volume)
         if service is None:
             return ServiceCheck()
-        check = await asyncio.get_running_loop().run_in_executor(self._health_thread, service.check, served)
+        try:
+            check = await asyncio.get_running_loop().run_in_executor(self._health_thread, service.check, served)
+        except Exception:
+            if service is self._service:
+                raise
+            # New settings replaced the service, which closed the sockets that the check was using.
+            return await self.check_service(served)
         if not served or (was_open and self._gate.is_open(self._volume)):
             return check
         # Without BPF, node watch closes the gate by removing the floating IP.
@@ -234,8 +240,8 @@ class Executor:
         """A service with the newest settings. Only while nothing of the volume is mounted here."""
         with self._making:
             if self._service is not None and self._made_with != self._settings():
-                self._service.close()
-                self._service = None
+                outdated, self._service = self._service, None
+                outdated.close()
         return self._made()
 
     async def silence(self) -> None:

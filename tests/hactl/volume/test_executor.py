@@ -5,6 +5,7 @@ import threading
 from types import SimpleNamespace
 from typing import Any
 
+from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.volume.executor import Executor
 from hactl.volume.state_machine import RunStep, StepDone, VolumeStep
 from hactl.volume.timeline import HostClock, Timeline
@@ -70,3 +71,39 @@ def test_a_check_of_the_handle_does_not_wait_for_a_write_to_the_volume() -> None
             assert await saving
 
     assert isinstance(asyncio.run(play()), StepDone)
+
+
+def test_a_health_check_is_repeated_if_new_settings_close_its_service() -> None:
+    settings, checking, closed = ["old"], threading.Event(), threading.Event()
+    of_the_new = ServiceCheck(faults={ServiceFault.NETWORK: "no carrier"})
+
+    def check_until_closed(served: bool) -> ServiceCheck:
+        checking.set()
+        assert closed.wait(30)
+        raise ValueError("file descriptor cannot be a negative integer (-1)")
+
+    services: dict[str, Any] = {
+        "old": SimpleNamespace(prepare=lambda: None, check=check_until_closed, close=closed.set),
+        "new": SimpleNamespace(prepare=lambda: None, check=lambda served: of_the_new),
+    }
+    disk: Any = SimpleNamespace(volume="v1")
+    gate: Any = SimpleNamespace(is_open=lambda volume: False)
+    executor = Executor(
+        disk=disk,
+        make_service=lambda: services[settings[0]],
+        settings=lambda: settings[0],
+        records_apart=lambda: True,
+        gate=gate,
+        timeline=Timeline(node="n1", clock=CLOCK),
+    )
+
+    async def play() -> ServiceCheck:
+        await executor.prepare()
+        check = asyncio.ensure_future(executor.check_service(served=False))
+        assert await asyncio.to_thread(checking.wait, 30)
+        settings[0] = "new"
+        await executor.prepare()
+        return await check
+
+    # The repeated check may run before the new service exists, and then has nothing to check.
+    assert asyncio.run(play()) in (of_the_new, ServiceCheck())
