@@ -199,7 +199,7 @@ class Handlers:
         for name, volume in sorted(self.node.volumes.seen.items()):
             if request.volume in ("", name):
                 for lun, state in await self._registrations(name, volume):
-                    rows += key_rows(name, lun.port.device, lun.wwid, state, config, volume.label.epoch)
+                    rows += key_rows(name, lun.port.device, lun.wwid, state, config, volume.epoch)
         for used in self.witness.luns if not request.volume else ():
             if used.state is not None:
                 epoch = used.standing.epoch if used.standing is not None else 0

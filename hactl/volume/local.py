@@ -91,6 +91,12 @@ class LocalVolume:
     def served(self) -> bool:
         return self.runtime.machine.phase in SERVED
 
+    @property
+    def epoch(self) -> int:
+        """The newest known epoch. An acquisition writes the labels on the disks before `label` is read again."""
+        handle = self.storage.disk.handle
+        return max(self.label.epoch, handle.epoch if handle else 0)
+
     def relabel(self, label: Label) -> None:
         if label.volume == self.label.volume:
             self.label = label
@@ -151,7 +157,7 @@ class LocalVolume:
             why=why,
             order=machine.order,
             failed=machine.failed,
-            epoch=max(label.epoch, handle.epoch if handle else 0),
+            epoch=self.epoch,
             owner=self.node.config.me if handle else label.owner,
             wanted=label.wanted,
             nodes=label.nodes,

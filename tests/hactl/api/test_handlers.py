@@ -41,6 +41,7 @@ from hactl.protocol.volumes import (
     SetVolume,
     WriteStop,
 )
+from hactl.volume.local import LocalVolume
 from tests.hactl.api.examples import VIEW, typed_status, unstarted_hactld
 from tests.hactl.cluster.examples import SERVED, node, volume
 
@@ -57,22 +58,31 @@ def answer(hactld: Hactld, request: DaemonRequest[Any], other_node: Any = None) 
         return asyncio.run(hactld.handlers.verbs()[kind](kind.from_args(request.to_args())))
 
 
-def keys_of_volume(hactld: Hactld, read: Callable[[], object]) -> Any:
+def keys_of_volume(hactld: Hactld, read: Callable[[], object], handle: object = None) -> Any:
     """As hactld answers, with `read` in place of the command to the disk."""
     thread = ThreadPoolExecutor(1)
 
     async def on_disk(call: Callable[[], object]) -> object:
         return await asyncio.get_running_loop().run_in_executor(thread, call)
 
-    each = SimpleNamespace(
-        runtime=SimpleNamespace(executor=SimpleNamespace(on_disk=on_disk)),
-        storage=SimpleNamespace(
-            disk=SimpleNamespace(luns=lambda: [SimpleNamespace(port=SimpleNamespace(read=read))]),
-            luns=SimpleNamespace(describe=lambda: "/dev/sdq"),
-        ),
+    lun = SimpleNamespace(wwid="naa.1", port=SimpleNamespace(read=read, device="/dev/sdq"))
+    each: Any = object.__new__(LocalVolume)
+    each.label = SimpleNamespace(epoch=2)
+    each.runtime = SimpleNamespace(executor=SimpleNamespace(on_disk=on_disk))
+    each.storage = SimpleNamespace(
+        disk=SimpleNamespace(luns=lambda: [lun], handle=handle), luns=SimpleNamespace(describe=lambda: "/dev/sdq")
     )
     hactld.node.volumes.seen["v1"] = each
     return answer(hactld, GetKeys(volume="v1"))
+
+
+def test_the_key_of_a_new_primary_is_current_before_it_reads_the_label_again(hactld: Hactld) -> None:
+    registrant = SimpleNamespace(key=hactld.node.config.identity.key(3).value, holder=True)
+    state = SimpleNamespace(generation=1, registrants=[registrant])
+    (row,) = keys_of_volume(hactld, lambda: state, SimpleNamespace(epoch=3))
+    assert row.meaning.endswith("epoch 3: the current key")
+    (row,) = keys_of_volume(hactld, lambda: state)
+    assert "epoch 3: newer than the label" in row.meaning
 
 
 def test_hactld_waits_only_so_long_for_the_keys_of_a_volume(hactld: Hactld, monkeypatch: pytest.MonkeyPatch) -> None:
