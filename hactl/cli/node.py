@@ -242,7 +242,8 @@ def key_rotate(timeout_s: float, json_wanted: bool) -> None:
     The new key is sent encrypted with the current one. If an attacker who can read the network traffic knows the
     current key, stop the cluster and copy a new key file to each node instead.
     """
-    _show(change_members(RotateKey(), timeout_s), json_wanted)
+    # The result's `what` describes only the first of the three changes, in which the old key still encrypts.
+    _show(change_members(RotateKey(), timeout_s), json_wanted, title="replace the cluster key")
 
 
 def prepared(config: Path, request: AddNode) -> str:
@@ -283,6 +284,6 @@ def _progress(state: ConfigProgress) -> str:
     return f"version {state.version} is in effect{late}"
 
 
-def _show(result: ConfigChanged, json_wanted: bool) -> None:
-    text = f"{result.what}: done, version {result.version} of the configuration, after {result.seconds:g} s"
+def _show(result: ConfigChanged, json_wanted: bool, *, title: str | None = None) -> None:
+    text = f"{title or result.what}: done, version {result.version} of the configuration, after {result.seconds:g} s"
     render.show(result, text, json_wanted)

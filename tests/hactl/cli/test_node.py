@@ -129,7 +129,9 @@ def test_a_new_key_is_done_when_only_it_counts(daemon: dict[str, Any]) -> None:
     daemon["status"]["result"]["config"] = {**between, "keys": ["b"], "behind": ["n3"]}
     assert run("key", "rotate", "--timeout", "0").exit_code == 3
     daemon["status"]["result"]["config"] = {**between, "keys": ["b"]}
-    assert run("key", "rotate", "--timeout", "0").exit_code == 0
+    done = run("key", "rotate", "--timeout", "0")
+    assert done.exit_code == 0
+    assert done.stdout.startswith("replace the cluster key: done, version 4 ")
 
 
 def test_wrong_input_for_a_new_node_is_a_usage_error(config: Path) -> None:
