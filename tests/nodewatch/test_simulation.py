@@ -16,6 +16,8 @@ from nodewatch.core.watch import NodeWatch
 from tests.nodewatch import broken_cores as broken
 from tests.nodewatch.cluster_sim import Simulation, Violation, run_links_seed, run_seed
 
+pytestmark = pytest.mark.sim
+
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "24"))
 
 

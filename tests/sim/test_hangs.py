@@ -19,6 +19,8 @@ from .disk import Command
 from .host import Host
 from .world import World
 
+pytestmark = pytest.mark.sim
+
 BOUND_MS = 15_000
 
 

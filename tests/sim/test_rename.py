@@ -12,6 +12,8 @@ from .cluster import Cluster, seams
 from .host import Host
 from .world import World
 
+pytestmark = pytest.mark.sim
+
 SETTLED_MS = 8000
 
 

@@ -21,6 +21,8 @@ from .run import draw_setup, run_many, run_seed
 from .scale import watch_cost
 from .shrink import shrink
 
+pytestmark = pytest.mark.sim
+
 SEEDS = int(os.environ.get("SIM_SEEDS", "8"))
 
 
@@ -31,7 +33,6 @@ def test_no_promise_is_broken_and_every_client_is_served_again(seed: int) -> Non
     assert outcome.acks > 10 and outcome.reads > 10, "the clients got nothing done"
 
 
-@pytest.mark.sim
 @pytest.mark.parametrize("kind", sorted(KINDS))
 def test_no_promise_is_broken_when_one_kind_of_fault_strikes_often(kind: str) -> None:
     outcome = run_seed(1, often=kind)
@@ -77,7 +78,6 @@ def test_seeds_without_an_end_are_run_one_after_the_other() -> None:
     assert next(outcomes).seed == 0
 
 
-@pytest.mark.sim
 def test_the_largest_cluster_sends_less_than_sixteen_voters_and_revokes_as_soon() -> None:
     largest, sixteen = watch_cost(NODES_MAX, VOTERS), watch_cost(16, 16)
     assert max(largest.kilobytes) < min(sixteen.kilobytes)

@@ -14,6 +14,8 @@ from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
 from tests.nodewatch.cluster_sim import SimNode, Simulation, Violation, run_lost_state_seed
 
+pytestmark = pytest.mark.sim
+
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "18"))
 
 

@@ -10,6 +10,8 @@ from nodewatch import events as ev
 from tests.nodewatch.cluster_sim import misfortune
 from tests.nodewatch.engines.ring_sim import RingSimulation
 
+pytestmark = pytest.mark.sim
+
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "12"))
 
 

@@ -19,6 +19,8 @@ from tests.nodewatch.broken_cores import Altered
 from tests.nodewatch.cluster_sim import Simulation, Violation, run_witness_seed
 from tests.nodewatch.witness.sim_witness import WitnessAgent
 
+pytestmark = pytest.mark.sim
+
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "16"))
 
 
