@@ -24,6 +24,7 @@ from fencing.acquisition.timing import Stopwatch
 from fencing.acquisition.witness import WITNESS_FS
 from fencing.devices._disk import LABEL_AREA_END, MIB, DiskLabels, label_on, open_lun, size_bytes
 from fencing.devices._partitions import (
+    blank,
     bytes_for,
     contents,
     data_bytes,
@@ -247,7 +248,7 @@ def remove_volume(handle: Handle, devices: Sequence[str], *, with_data: bool) ->
         erase_labels(lun)
     if with_data:
         for device in devices:
-            wipe(device)
+            blank(device)
 
 
 @contextmanager
