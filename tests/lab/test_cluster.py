@@ -20,6 +20,7 @@ from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import Completed, in_parallel
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import SCRIPTS, run_script
+from tests.lab import runbooks
 from tests.lab.labs import WritingClient, assert_valid, served_lab
 
 pytestmark = pytest.mark.lab
@@ -85,6 +86,16 @@ def well(nodes: Sequence[Host]) -> bool:
         and all(node["ready"] for node in each["nodes"])
         for each in seen
     )
+
+
+def test_every_command_of_the_runbooks_works_or_is_refused_as_expected(lab: Lab, nodes: list[Host]) -> None:
+    """This test comes first, because some commands search the journal for faults, which the later tests cause."""
+    before, commands = volume(nodes), runbooks.commands()
+    assert {"hactl status", *runbooks.REFUSALS} <= set(commands)
+    surprises = [runbooks.surprise(command, lab.hosts[before["server"]], lab.hosts["c1"]) for command in commands]
+    assert not any(surprises), "\n\n".join(filter(None, surprises))
+    after = volume(nodes)
+    assert (after["state"], after["server"], after["epoch"]) == ("serving", before["server"], before["epoch"])
 
 
 @pytest.mark.parametrize("name", DRILLS)
