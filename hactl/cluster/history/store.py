@@ -296,6 +296,8 @@ class History:
                     cause = "fenced by an administrator"
                 elif node.daemon != "ok":
                     cause = f"its hactld is {node.daemon}"
+                elif name == view.me:
+                    cause = "its node lease was revoked"
             if state != before:
                 yield NODE, {"node": name, "state": state, "cause": cause}
 

@@ -141,6 +141,8 @@ def test_each_change_of_a_nodes_state_is_an_entry_once(tmp_path: Path) -> None:
     assert step({"revoked": True, "daemon": "hung"}, node(revoked=True)) == ["n2 revoked: its hactld is hung"]
     assert step({}, node()) == ["n2 back: it may serve again"]
     assert step({"revoked": True}, node(revoked=True), ("n2",)) == ["n2 revoked: fenced by an administrator"]
+    own = replace(VIEW, nodes={"n1": replace(ME, revoked=True)})
+    assert [change["cause"] for _, change in kept.changes(own, facts(n1=node()), ())] == ["its node lease was revoked"]
 
 
 class Clocks:
