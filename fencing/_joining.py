@@ -1,11 +1,12 @@
-"""Checks that a LUN fits the volume that it is to join. Only the kernel is asked: no disk is read or written."""
+"""Checks that a LUN fits the volume that it is to join. No data is read from a disk or written to it."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 from fencing.devices._disk import MIB, size_bytes
-from fencing.devices._partitions import data_bytes, known_data_bytes, room_bytes, sector_bytes
+from fencing.devices._partitions import ask_for_size, data_bytes, known_data_bytes, room_bytes, sector_bytes
 from fencing.errors import FormatRefused
 from fencing.label import MIRROR, Label
 
@@ -31,6 +32,10 @@ def refuse_misfit(device: str, label: Label, present: Mapping[str, str], old: st
             next_action=f"use a LUN with a sector size of {wanted} bytes",
         )
     needed, room = _needed_bytes(label, settled, model, old), room_bytes(device)
+    if room < needed:  # The LUN may have been enlarged since the kernel last read its size.
+        with suppress(OSError):
+            ask_for_size(device)
+        room = room_bytes(device)
     if room < needed:
         disk_bytes = size_bytes(device) + needed - room
         raise FormatRefused(

@@ -63,6 +63,7 @@ class Host:
 def host(monkeypatch: pytest.MonkeyPatch) -> Host:
     host = Host()
     monkeypatch.setattr(_partitions, "ask_for_size", lambda device: host.sizes.update(host.enlarged))
+    monkeypatch.setattr(_joining, "ask_for_size", _partitions.ask_for_size)
     monkeypatch.setattr(_partitions, "run_tool", host.run_tool)
     monkeypatch.setattr(_partitions, "RawDisk", host.raw_disk)
     monkeypatch.setattr(_partitions, "wwid", str)
@@ -103,6 +104,13 @@ def test_a_lun_that_does_not_fit_is_refused(host: Host, stack: str, own: int, si
     with pytest.raises(FormatRefused, match=why):
         refuse_misfit(B, replace(label_for("naa.1"), stack=stack), {"naa.1": A}, "naa.1")
     assert host.tools == []
+
+
+def test_a_lun_fits_once_it_was_enlarged_on_the_storage(host):
+    host.attach(A, LARGE, TO_THE_END)
+    host.attach(B, SMALL)
+    host.enlarged[B] = LARGE
+    assert refuse_misfit(B, replace(label_for("naa.1"), stack="md"), {"naa.1": A}, "naa.1") == TO_THE_END
 
 
 def test_md_needs_no_more_than_the_lost_member_had(host: Host) -> None:
