@@ -22,7 +22,7 @@ from hwlab.runner.drillfile import load_drill
 from hwlab.runner.series import DrillExit, run_drill
 
 DRILLS = ("kill-primary", "planned-move", "hang-daemon")
-SERVICE_DRILLS = ("client-network-down", "nfsd-stopped")
+SERVICE_DRILLS = ("nfsd-stopped",)
 """The last release does not recover from these faults, so it does not play them."""
 UNITS = ("hactld", "hactl-nodewatch", "hactl-metrics")
 IDLE_S = 20

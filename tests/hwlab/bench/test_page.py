@@ -27,3 +27,8 @@ def test_a_record_replaces_the_tables_and_keeps_the_text_around_them(tmp_path, m
     assert "| `kill-primary` | 700 (600 to 800) | 1400 (1300 to 1500) | 0.50 | 2 of 3 and 3 of 3 |" in lines
     assert "| `nfsd-stopped` | 400 (400 to 400) | - | - | 1 of 1 |" in lines
     assert "| Memory of all hactl processes (PSS), MB | 110 (100 to 120) | 100 (100 to 100) | 1.10 |" in lines
+
+
+def test_the_page_shows_the_newest_record():
+    text = page.PAGE.read_text()
+    assert text == page.with_tables(text, page.newest())
