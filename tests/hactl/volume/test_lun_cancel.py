@@ -165,7 +165,7 @@ def test_the_lun_that_was_replacing_a_lost_one_takes_its_place(
     storage.data.remove("naa.1")
     open_as(by := Node(storage, 50, tmp_path, storage.sets()), monkeypatch)
     lost = partial(_lost_luns.replace_lost, [f"/dev/{NEW}", "/dev/naa.2"], "naa.1", floor=0, intent=lambda _: None)
-    with pytest.raises(FormatRefused, match=f"{NEW} is replacing naa.1 already"):
+    with pytest.raises(FormatRefused, match=f"{NEW} is already replacing naa.1"):
         lost("/dev/naa.3", by.disk.identity)
     lost(f"/dev/{NEW}", by.disk.identity)
     node = carry_on(storage, take(storage, 20, tmp_path, monkeypatch), tmp_path, monkeypatch)
