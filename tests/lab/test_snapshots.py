@@ -155,7 +155,7 @@ def test_a_volume_that_grows_leaves_as_much_space_for_snapshots_as_it_is_to(lab:
     for row in listed(node):
         hactl(node, "volume", "snapshot", "remove", "v1", row["name"])
     writer = WritingClient(lab.hosts["c1"])
-    assert "had" in hactl(node, "volume", "grow", "v1", "--snapshot-space", "10"), "it had left 30 percent"
+    assert "grew from" in hactl(node, "volume", "grow", "v1", "--snapshot-space", "10"), "it had left 30 percent"
     assert "its LUNs did not grow" in hactl(node, "volume", "grow", "v1")
     hactl(node, "volume", "snapshot", "create", "v1")
     writer.end()
