@@ -27,7 +27,7 @@ help:
 	@echo "make sim [SEEDS=N]     simulate random faults with N seeds (default 1000)"
 	@echo "make soak [HOURS=N]    simulate with new seeds for N hours (default 1)"
 	@echo "make lab-soak [HOURS=N] [SEED=S] [TOPOLOGY=NAME]   inject random faults on real kernels for N hours (default 1), or until a check fails"
-	@echo "make bench    compare client pauses, CPU and memory with the last release; updates docs/measurements.md"
+	@echo "make bench    run all parts of the benchmark; updates docs/measurements.md"
 	@echo "make bench-fence   measure how long fencing 1, 8 and 100 LUNs takes"
 	@echo "make down     remove the lab with its processes, networks and disks"
 

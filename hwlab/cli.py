@@ -212,15 +212,20 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
 
 
 @cli.command()
+@click.option("--only", multiple=True, metavar="PART", help="Run only this part; repeatable.")
 @click.option("--runs", default=9, show_default=True, type=click.IntRange(min=1), help="Number of runs of each drill.")
 @_out_option("build/bench")
 @click.pass_obj
-def bench(context: Context, runs: int, out: Path) -> None:
-    """Measure client pauses and idle resource use. The results are compared with the last release."""
-    from hwlab.bench import takeover
+def bench(context: Context, only: tuple[str, ...], runs: int, out: Path) -> None:
+    """Run the benchmark and update docs/measurements.md. That page describes its parts."""
+    from hwlab.bench import parts
 
-    figures = takeover.compare(open_lab(context.lab), out, context.log, runs=runs)
-    context.show_figures(out / "bench.json", figures, takeover.PROMISED)
+    records = parts.run(only, context.lab, out, context.log, runs=runs)
+    figures = {row: values for record in records for row, values in record.values.items()}
+    invalid = sum(count - len(record.of(row)) for record in records for row, count in record.attempts.items())
+    context.show_figures(out / "bench.json", figures, f"Runs that were not valid and are left out: {invalid}")
+    if failed := [f"the part {record.part} ended early: {record.error}" for record in records if record.error]:
+        raise LabError("; ".join(failed))
 
 
 @cli.command("bench-engines")

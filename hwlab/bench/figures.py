@@ -83,3 +83,9 @@ def spread(values: Sequence[float]) -> str:
     median = statistics.median(values)
     digits = 0 if median >= 100 else 2
     return f"{median:.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
+
+
+def ratio(values: Sequence[float], reference: Sequence[float]) -> str:
+    """Divides the medians."""
+    divisor = statistics.median(reference) if reference else 0
+    return f"{statistics.median(values) / divisor:.2f}" if values and divisor else "-"

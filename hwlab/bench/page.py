@@ -1,67 +1,44 @@
-"""Writes the tables of docs/measurements.md from the newest line of the benchmark's record."""
+"""Keeps the benchmark's records, and writes the table of each part to docs/measurements.md."""
 
 import json
-import re
-import statistics
-from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Callable
+from dataclasses import asdict, fields
 
-from hwlab.bench.figures import Figures, medians, spread
+from hwlab.bench.figures import medians
+from hwlab.bench.measurement import BenchRecord
+from hwlab.errors import LabError
 from hwlab.paths import PROJECT_DIR
 
 RECORD = PROJECT_DIR / "records" / "bench.jsonl"
 PAGE = PROJECT_DIR / "docs" / "measurements.md"
-BEGIN, END = "<!-- written by `make bench` -->\n", "<!-- end of what `make bench` writes -->\n"
-THIS_BUILD, LAST_RELEASE = "this build", "last release"
-IDLE = {
-    "resident, MB": "Memory of all hactl processes (PSS), MB",
-    "whole host, %": "CPU of the whole guest, as the host counts it, % of a core",
-    "CPU, %": "CPU of all hactl processes, as the guest counts it, % of a core",
-}
+END = "<!-- end of what `make bench` writes -->\n"
+
+TableFunction = Callable[[BenchRecord], list[str]]
+"""Returns the lines of Markdown that show a record, which may be incomplete."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BenchRecord:
-    date: str
-    commit: str
-    machine: str
-    values: Figures
+def begin(part: str) -> str:
+    return f"<!-- written by `hwlab bench --only {part}` -->\n"
 
 
-def publish(record: BenchRecord) -> None:
+def publish(record: BenchRecord, table: TableFunction) -> None:
     with RECORD.open("a") as file:
         print(json.dumps({**asdict(record), "medians": medians(record.values)}), file=file)
-    PAGE.write_text(with_tables(PAGE.read_text(), record))
+    PAGE.write_text(with_table(PAGE.read_text(), record, table))
 
 
-def newest() -> BenchRecord:
-    line = json.loads(RECORD.read_text().splitlines()[-1])
-    return BenchRecord(date=line["date"], commit=line["commit"], machine=line["machine"], values=line["values"])
+def newest(part: str) -> BenchRecord | None:
+    """Lines without a part are older than the division into parts, and are ignored."""
+    for line in map(json.loads, reversed(RECORD.read_text().splitlines())):
+        if line.get("part") == part:
+            return BenchRecord(**{field.name: line[field.name] for field in fields(BenchRecord) if field.name in line})
+    return None
 
 
-def with_tables(page: str, record: BenchRecord) -> str:
-    head, _, rest = page.partition(BEGIN)
-    return head + BEGIN + tables(record) + END + rest.partition(END)[2]
-
-
-def tables(record: BenchRecord) -> str:
-    drills: dict[str, dict[str, tuple[str, Sequence[float]]]] = {}
-    for name, row in record.values.items():
-        if found := re.fullmatch(r"(.+), (\d+ of \d+) runs valid: (.+)", name):
-            drills.setdefault(found[1], {})[found[3]] = found[2], row["stall, ms"]
-    lines = [f"Commit {record.commit} was measured on {record.date}.", f"The machine has {record.machine}.", ""]
-    lines += ["| Client pause, ms | This build | Last release | Ratio | Valid runs |", "|---|---|---|---|---|"]
-    for drill, builds in drills.items():
-        pauses = (builds.get(build, ("", ()))[1] for build in (THIS_BUILD, LAST_RELEASE))
-        valid = " and ".join(builds[build][0] for build in (THIS_BUILD, LAST_RELEASE) if build in builds)
-        lines.append(f"| `{drill}` | {_compared(*pauses)} | {valid} |")
-    lines += ["", "| Idle node | This build | Last release | Ratio |", "|---|---|---|---|"]
-    for quantity, title in IDLE.items():
-        costs = (record.values[f"idle node: {build}"].get(quantity, ()) for build in (THIS_BUILD, LAST_RELEASE))
-        lines.append(f"| {title} | {_compared(*costs)} |")
-    return "\n".join(lines) + "\n"
-
-
-def _compared(now: Sequence[float], before: Sequence[float]) -> str:
-    ratio = f"{statistics.median(now) / statistics.median(before):.2f}" if now and before else "-"
-    return f"{spread(now)} | {spread(before)} | {ratio}"
+def with_table(page: str, record: BenchRecord, table: TableFunction) -> str:
+    head, marker, rest = page.partition(begin(record.part))
+    if END not in rest:
+        raise LabError(f"{PAGE} has no place for the part {record.part}: add {begin(record.part)!r} and {END!r}")
+    lines = [f"Commit {record.commit} was measured on {record.date}.", f"The machine has {record.machine}."]
+    lines += ["The measurement ended early because of an error."] if record.error else []
+    return head + marker + "\n".join([*lines, "", *table(record), END]) + rest.partition(END)[2]

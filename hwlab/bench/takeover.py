@@ -1,80 +1,105 @@
-"""The numbers that hactl promises, measured: stalls of a takeover and of a move, and what its daemons cost idle."""
+"""The parts of the benchmark that play drills: the comparison with the last release, and two nodes with a witness."""
 
 import contextlib
 import json
-import os
-import re
 import sys
 from collections.abc import Sequence
-from datetime import date
-from pathlib import Path
 
-from hwlab.bench import page
-from hwlab.bench.figures import Figures, meter, whole_hosts
+from hwlab.bench.figures import meter, ratio, spread, whole_hosts
+from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
 from hwlab.image.package import ensure_previous
+from hwlab.machines.open import open_lab
 from hwlab.machines.protocols import Lab, Stage
 from hwlab.machines.topology import HostRole
-from hwlab.paths import LogFunction
-from hwlab.report.ledger import commit
 from hwlab.runner.drillfile import load_drill
 from hwlab.runner.series import DrillExit, run_drill
 
-DRILLS = ("kill-primary", "planned-move", "hang-daemon")
+KILL = "kill-primary"
+DRILLS = (KILL, "planned-move", "hang-daemon")
 SERVICE_DRILLS = ("nfsd-stopped",)
 """The last release does not recover from these faults, so it does not play them."""
 UNITS = ("hactld", "hactl-nodewatch", "hactl-metrics")
 IDLE_S = 20
-PROMISED = "goals: stalls of 1000, 250 and 1500 ms; an idle node 110 MB and 3 %"
+THIS_BUILD, LAST_RELEASE = BUILDS = "this build", "last release"
+IDLE = {
+    "resident, MB": "Memory of all hactl processes (PSS), MB",
+    "whole host, %": "CPU of the whole guest, as the host counts it, % of a core",
+    "CPU, %": "CPU of all hactl processes, as the guest counts it, % of a core",
+}
+WITH_WITNESS = f"{KILL}: with a witness"
 
 
-def compare(lab: Lab, out_dir: Path, log: LogFunction, *, runs: int) -> Figures:
-    """Measures this build, then the last release on the same hosts, and updates the record and the page."""
-    stage, made = LabStage(lab), commit()
-    now = run(lab, stage, out_dir, log, runs=runs) | pauses(SERVICE_DRILLS, stage, out_dir, runs=min(runs, 3))
-    before = run(lab, LabStage(lab, ensure_previous), out_dir / "previous", log, runs=runs)
-    figures = {f"{name}: {page.THIS_BUILD}": row for name, row in now.items()}
-    figures |= {f"{name}: {page.LAST_RELEASE}": row for name, row in before.items()}
-    page.publish(page.BenchRecord(date=str(date.today()), commit=made, machine=_machine(), values=figures))
-    return dict(sorted(figures.items()))
+def measure_witness(measurement: Measurement) -> None:
+    with measurement.new_lab("two") as lab:
+        play(measurement, WITH_WITNESS, KILL, LabStage(lab), runs=measurement.runs)
 
 
-def _machine() -> str:
-    model = re.search(r"^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    return f"{len(os.sched_getaffinity(0))} cores ({model[1] if model else 'unknown model'})"
+def witness_table(record: BenchRecord) -> list[str]:
+    return [
+        "| Two nodes and a quorum witness | Client pause, ms | Valid runs |",
+        "|---|---|---|",
+        f"| `{KILL}` | {spread(record.of(WITH_WITNESS))} | {record.valid_runs(WITH_WITNESS)} |",
+    ]
 
 
-def run(lab: Lab, stage: Stage, out_dir: Path, log: LogFunction, *, runs: int) -> dict[str, dict[str, list[float]]]:
-    stage.heal(log)
-    figures = idle(stage, log)
-    figures["idle node"] |= whole_hosts(lab.with_role(HostRole.NODE), IDLE_S)
-    return figures | pauses(DRILLS, stage, out_dir, runs=runs)
+def measure_release(measurement: Measurement) -> None:
+    """Measures this build, and then the last release on the same hosts. It uses the lab of `--lab` if that exists."""
+    given = open_lab(measurement.lab_name)
+    with contextlib.nullcontext(given) if given.exists() else measurement.new_lab("default") as lab:
+        _measure_build(measurement, THIS_BUILD, lab, LabStage(lab))
+        for drill in SERVICE_DRILLS:
+            play(measurement, f"{drill}: {THIS_BUILD}", drill, LabStage(lab), runs=min(measurement.runs, 3))
+        _measure_build(measurement, LAST_RELEASE, lab, LabStage(lab, ensure_previous))
 
 
-def pauses(drills: Sequence[str], stage: Stage, out_dir: Path, *, runs: int) -> dict[str, dict[str, list[float]]]:
-    """Only valid runs count. Each run's timeline goes to stderr, and its report below `out_dir`."""
-    figures = {}
-    for name in drills:
+def release_table(record: BenchRecord) -> list[str]:
+    lines = ["| Client pause, ms | This build | Last release | Ratio | Valid runs |", "|---|---|---|---|---|"]
+    for drill in (*DRILLS, *SERVICE_DRILLS):
+        rows = [f"{drill}: {build}" for build in BUILDS]
+        if valid := " and ".join(record.valid_runs(row) for row in rows if row in record.attempts):
+            lines.append(f"| `{drill}` | {_compared(*map(record.of, rows))} | {valid} |")
+    lines += ["", "| Idle node | This build | Last release | Ratio |", "|---|---|---|---|"]
+    for quantity, title in IDLE.items():
+        lines.append(f"| {title} | {_compared(*(record.of(f'idle node: {build}', quantity) for build in BUILDS))} |")
+    return lines
+
+
+def _compared(now: Sequence[float], before: Sequence[float]) -> str:
+    return f"{spread(now)} | {spread(before)} | {ratio(now, before)}"
+
+
+def _measure_build(measurement: Measurement, build: str, lab: Lab, stage: Stage) -> None:
+    stage.heal(measurement.log)
+    _measure_idle(measurement, build, stage)
+    for quantity, values in whole_hosts(lab.with_role(HostRole.NODE), IDLE_S).items():
+        measurement.add(f"idle node: {build}", quantity, *values)
+    for drill in DRILLS:
+        play(measurement, f"{drill}: {build}", drill, stage, runs=measurement.runs)
+
+
+def play(measurement: Measurement, row: str, drill: str, stage: Stage, *, runs: int) -> None:
+    """Adds the pauses of a drill to a row. Each run's timeline goes to stderr, and its report below `out_dir`."""
+    out_dir = measurement.out_dir / row.replace(": ", "/").replace(" ", "-")
+    report = out_dir / "latest/report.json"
+    report.unlink(missing_ok=True)
+    try:
         with contextlib.redirect_stdout(sys.stderr):
-            done = run_drill(load_drill(name), runs=runs, stage=stage, out_dir=out_dir / name)
-        if done is DrillExit.PRECONDITION:
-            raise LabError(f"{name} could not begin")
-        played = json.loads((out_dir / name / "latest/report.json").read_text())["runs"]
-        valid = [each["stall_ms"] for each in played if each["verdict"] == "valid"]
-        figures[f"{name}, {len(valid)} of {runs} runs valid"] = {"stall, ms": valid}
-    return figures
+            if run_drill(load_drill(drill), runs=runs, stage=stage, out_dir=out_dir) is DrillExit.PRECONDITION:
+                raise LabError(f"{drill} could not begin")
+    finally:
+        for run in json.loads(report.read_text())["runs"] if report.exists() else ():
+            measurement.add_run(row, run["stall_ms"] if run["verdict"] == "valid" else None)
 
 
-def idle(stage: Stage, log: LogFunction) -> dict[str, dict[str, list[float]]]:
+def _measure_idle(measurement: Measurement, build: str, stage: Stage) -> None:
     """One node after another: measuring costs CPU itself, and the lab's machine is shared."""
-    figures: dict[str, dict[str, list[float]]] = {unit: {} for unit in (*UNITS, "idle node")}
     for node in stage.nodes.values():
-        log(f"{node}: idle cost of the daemons, {IDLE_S} s")
+        measurement.log(f"{node}: idle cost of the daemons, {IDLE_S} s")
         done = stage.exec(node, meter("lan", IDLE_S, *UNITS), timeout_s=IDLE_S + 60)
         rows = json.loads(done.stdout)
         rows["idle node"] = {name: sum(row[name] for row in rows.values()) for name in ("CPU, %", "resident, MB")}
         for unit, row in rows.items():
             for quantity, value in row.items():
-                figures[unit].setdefault(quantity, []).append(value)
-    return figures
+                measurement.add(f"{unit}: {build}", quantity, value)

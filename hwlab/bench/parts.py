@@ -1,0 +1,67 @@
+"""The parts of `hwlab bench`. A new part needs an entry in PARTS, and its two markers in docs/measurements.md."""
+
+import os
+import re
+import traceback
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
+
+from hwlab.bench import page, takeover
+from hwlab.bench.measurement import BenchRecord, Measurement
+from hwlab.errors import LabError
+from hwlab.paths import LogFunction
+from hwlab.report.ledger import commit
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BenchPart:
+    measure: Callable[[Measurement], None]
+    table: page.TableFunction
+
+
+PARTS = {
+    "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
+    "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),
+}
+
+
+def run(only: Collection[str], lab_name: str, out_dir: Path, log: LogFunction, *, runs: int) -> list[BenchRecord]:
+    """Measures the named parts, or all. A part that fails keeps the values it has, and the next part still runs."""
+    if unknown := sorted(set(only) - set(PARTS)):
+        raise LabError(f"the benchmark has no part {unknown[0]!r}: choose one of {', '.join(PARTS)}")
+    measured_commit = commit()  # Publishing the first part modifies the checkout.
+    records = []
+    for name in (name for name in PARTS if name in only or not only):
+        measurement = Measurement(lab_name=lab_name, out_dir=out_dir / name, log=log, runs=runs)
+        error: str | None = "interrupted"
+        try:
+            PARTS[name].measure(measurement)
+            error = None
+        except Exception as failure:
+            error = f"{type(failure).__name__}: {failure}"
+            log(f"{name}: {failure if isinstance(failure, LabError) else traceback.format_exc()}")
+        finally:
+            records.append(_record(name, measured_commit, measurement, error))
+            if measurement.values:
+                page.publish(records[-1], PARTS[name].table)
+    return records
+
+
+def _record(part: str, measured_commit: str, measurement: Measurement, error: str | None) -> BenchRecord:
+    return BenchRecord(
+        part=part,
+        date=str(date.today()),
+        commit=measured_commit,
+        machine=_machine(),
+        values=measurement.values,
+        attempts=measurement.attempts,
+        details=measurement.details,
+        error=error,
+    )
+
+
+def _machine() -> str:
+    model = re.search(r"^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return f"{len(os.sched_getaffinity(0))} cores ({model[1] if model else 'unknown model'})"
