@@ -65,9 +65,7 @@ def replacements(history: RunHistory) -> Iterator[tuple[float, float]]:
             if before.holder is None or before.holder == after.holder:
                 continue
             server = history.nodes.get(key_node(before.holder), "")
-            # No later command lets a server that was killed end cleanly.
-            kills = (m for m in history.marks if m.what == f"kill {server}" and since_ms < m.at_ms <= after.at_ms)
-            cause = cause_of(history, server, since_ms, after.at_ms) or next(kills, None)
+            cause = cause_of(history, server, since_ms, after.at_ms)
             since_ms = after.at_ms
             if cause is not None:
                 killed = cause.what.startswith("kill ") and not takes_the_disk(history, cause)
@@ -107,7 +105,10 @@ def takes_the_disk(history: RunHistory, mark: Mark) -> bool:
 
 
 def cause_of(history: RunHistory, server: str, since_ms: float, until_ms: float) -> Mark | None:
-    """The fault that took the server from its clients; None if the last thing done before lets it end in order."""
+    """The fault that took the server from its clients; None if the last thing done before lets it end in order.
+
+    No later command lets a killed server end in order, unless it has served again since.
+    """
     done = [
         mark
         for mark in history.marks
@@ -119,4 +120,15 @@ def cause_of(history: RunHistory, server: str, since_ms: float, until_ms: float)
         )
     ]
     last = max(done, key=lambda mark: mark.at_ms, default=None)
-    return last if last is not None and last.what.partition(" ")[0] in LOST_BY else None
+    if last is not None and last.what.partition(" ")[0] in LOST_BY:
+        return last
+    kills = (mark for mark in done if mark.what == f"kill {server}")
+    return next((kill for kill in kills if not served_again(history, kill, until_ms)), None)
+
+
+def served_again(history: RunHistory, kill: Mark, until_ms: float) -> bool:
+    """Did the killed node get its power back, and answer for the floating IP before `until_ms`?"""
+    starts = (mark.at_ms for mark in history.marks if mark.what == f"power-on {kill.node}" and mark.at_ms > kill.at_ms)
+    since_ms, replies = min(starts, default=until_ms), history.answers.answers if history.answers else ()
+    names = named(history, replies)
+    return any(names.get(reply.mac) == kill.node and since_ms < reply.at_ms < until_ms for reply in replies)

@@ -167,3 +167,12 @@ def test_a_load_on_names_that_was_not_seen_to_work_proves_nothing(history: Histo
         judgement = judge(history(names=found))
         assert judgement.verdict is RunVerdict.UNKNOWN
         assert "on names" in judgement.reasons[0].what
+
+
+@pytest.mark.parametrize(("killed_ms", "wrong"), [(FAULT_MS + 900, 0), (FAULT_MS - 5000, 1)])
+def test_a_kill_excuses_a_restart_despite_later_commands_unless_the_server_has_served_since(history, killed_ms, wrong):
+    killed = Mark(at_ms=killed_ms, until_ms=killed_ms + 20, what="kill n1", kind="fault", node="n1")
+    started = Mark(at_ms=killed_ms + 50, what="power-on n1", kind="fault", node="n1")
+    command = Mark(at_ms=FAULT_MS + 1000, what="hactl volume stop v1", kind="command", node="n2")
+    run = replace(cut_and_back(history), marks=(killed, started, command))
+    assert len(list(judge_names(run, Judgement()))) == wrong
