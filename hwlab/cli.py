@@ -153,9 +153,11 @@ def fault(context: Context, kind: str, host: str) -> None:
 @click.argument("name")
 @click.option("--runs", default=1, show_default=True, type=click.IntRange(min=1), help="Number of runs.")
 @click.option("--duration", "duration_s", type=click.FloatRange(min=1), help="Duration in seconds, for timed drills.")
+@click.option("--rounds", default=100, show_default=True, type=click.IntRange(min=1), help="Faults, for `sleepers`.")
+@click.option("--seed", default=1, show_default=True, help="Random seed of the first run, for `sleepers`.")
 @_out_option("build/drills")
 @click.pass_obj
-def drill(context: Context, name: str, runs: int, duration_s: float | None, out: Path) -> None:
+def drill(context: Context, name: str, runs: int, duration_s: float | None, rounds: int, seed: int, out: Path) -> None:
     """Run a drill and check its result. This starts the lab if necessary.
 
     Exit codes: 0 valid, 1 invalid, 2 could not start, 3 unknown.
@@ -165,7 +167,13 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, out:
     from hwlab.runner import scripted
     from hwlab.runner.drillfile import load_drill
     from hwlab.runner.series import run_drill, say
+    from hwlab.runner.sleepers import drill as sleepers
 
+    if name == sleepers.NAME:
+        stage = LabStage(open_lab(context.lab))
+        verdict, report = sleepers.play(stage, say, out, runs=runs, rounds=rounds, seed=seed)
+        context.show(report, f"{name}: {verdict.name.lower()}")
+        sys.exit(verdict)
     if name == lun_race.NAME:
         code, played = lun_race.play(open_lab(context.lab), context.log, out, runs=runs)
         context.show([lun_race.as_dict(each) for each in played], "\n".join(map(lun_race.as_text, played)))
@@ -289,8 +297,9 @@ def list_(context: Context) -> None:
     from hwlab.bench import lun_race
     from hwlab.runner.drillfile import names
     from hwlab.runner.scripted import SCRIPTED
+    from hwlab.runner.sleepers import drill as sleepers
 
-    drills = sorted([lun_race.NAME, *SCRIPTED, *names()])
+    drills = sorted([lun_race.NAME, sleepers.NAME, *SCRIPTED, *names()])
     value = {
         "labs": all_labs(),
         "drills": drills,

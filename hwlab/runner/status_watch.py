@@ -18,7 +18,7 @@ ANSWER_S = 5.0
 
 
 class StatusWatch:
-    """One process on each node (probes/status_check.py), and one thread for each that asks it."""
+    """One process on each node (probes/commands.py), and one thread for each that asks it."""
 
     def __init__(self, stage: Stage, stalled_ms: Callable[[], float]) -> None:
         """Starts the processes without waiting for them. `stalled_ms` returns how long the client has been waiting."""
@@ -31,13 +31,13 @@ class StatusWatch:
         self._feeds = {node: self._start(node) for node in stage.nodes.values()}
 
     def _start(self, node: str) -> Feed:
-        return run_script(partial(self._stage.stream, node), PROBES / "status_check.py", modules=MODULES_DIR)
+        return run_script(partial(self._stage.stream, node), PROBES / "commands.py", modules=MODULES_DIR)
 
     def begin(self, deadline_s: float) -> None:
         """Wait for the processes, and watch from now on. LabError if one does not start."""
         for node, feed in self._feeds.items():
             if feed.next("started", deadline_s) is None:
-                raise LabError(f"status_check on {node} did not start: {feed.complaint or 'no answer'}")
+                raise LabError(f"the command probe on {node} did not start: {feed.complaint or 'no answer'}")
         for node in self._feeds:
             threading.Thread(target=self._watch, args=(node,), daemon=True).start()
 
@@ -63,7 +63,7 @@ class StatusWatch:
             feed = self._feeds[node]
             if feed.next("started", ANSWER_S):
                 submit_ms = clocks.now_ms()
-                answer = feed.ask("check", "checked", ANSWER_S)
+                answer = feed.ask("status --check", "checked", ANSWER_S)
                 if answer is None:
                     self._outdated.add(node)  # A late answer must not be taken for that of the next request.
         except LabError:

@@ -1,4 +1,4 @@
-"""Runs `hactl status --check` for each line on stdin, and reports its exit code and output.
+"""Runs `hactl` with the arguments in each line on stdin, and reports its exit code and output.
 
 Runs on a node. It calls the entry point of the installed command within this process, because starting Python takes a
 second in a guest and would delay a failover that is in progress.
@@ -34,8 +34,8 @@ def main(modules: str) -> None:
     sys.path.insert(0, modules)
     run("status", "--help")  # Imports the modules of the command.
     report("started")
-    for _ in sys.stdin:
-        status, output = run("status", "--check")
+    for line in sys.stdin:
+        status, output = run(*line.split())
         report("checked", status=status, output=output)
 
 
