@@ -9,12 +9,14 @@ CLONE_NEWUTS, CLONE_NEWNET = 0x04000000, 0x40000000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_SYNCHRONOUS, MS_REMOUNT = 1, 2, 4, 8, 16, 32
 MS_NOSYMFOLLOW, MS_NOATIME, MS_BIND = 256, 1024, 4096
 MNT_DETACH = 2
+_WAIT_BEFORE_WRITE_WAIT_AFTER = 7
 _READ_BYTES = 16 << 10
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
 _libc.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
 _libc.setns.argtypes = [ctypes.c_int, ctypes.c_int]
+_libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
 _libc.unshare.argtypes = [ctypes.c_int]
 
 
@@ -44,6 +46,11 @@ def unshare(flags: int) -> None:
 
 def syncfs(fd: int) -> None:
     _check(_libc.syncfs(fd))
+
+
+def write_back(fd: int) -> None:
+    """Writes the dirty pages of a file and waits for them, but does not flush the disk's cache."""
+    _check(_libc.sync_file_range(fd, 0, 0, _WAIT_BEFORE_WRITE_WAIT_AFTER))
 
 
 def read_text(path: str | os.PathLike[str]) -> str:

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from fs import _libc
 from fs.durability import _flusher, policy
+from fs.durability._journal import journal_of
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.health._ext4_errors import CONTINUE, Ext4Errors
 from fs.model import Mounted, Usage, VolumeSpec
@@ -30,7 +31,6 @@ _BLKFLSBUF = 0x1261
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
 _GOINGDOWN = 0x8004587D
 _GOINGFLAGS_NOLOGFLUSH = 2
-_CHECKPOINT = 0x4004662B  # EXT4_IOC_CHECKPOINT, since Linux 5.14
 
 
 class MountPoint:
@@ -42,6 +42,7 @@ class MountPoint:
         self.export = self.path / "export"
         self._errors = Ext4Errors(spec.device, run)
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
+        self._journal = journal_of(spec.name, spec.fstype, spec.device, self.path)
 
     def mounted(self) -> Mounted:
         found = self._find()
@@ -91,6 +92,7 @@ class MountPoint:
                 # a remount of the file system itself would block until all dirty data is written.
                 _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | FLAGS)
                 self._start_flusher()
+                self._journal.start()
                 self._make_directories()
                 return "was mounted"
             case Mounted.FOREIGN:
@@ -104,6 +106,7 @@ class MountPoint:
         found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
         flags = FLAGS | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
+        self._journal.prepare()
         try:
             _libc.mount(self.spec.device, str(self.path), self.spec.fstype, flags, kind.options)
         except OSError as error:
@@ -111,6 +114,7 @@ class MountPoint:
         if self._errors.note_mount():
             _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | flags, CONTINUE)
         self._start_flusher()
+        self._journal.start()
         note = found.describe(_device.bytes_read(self.spec.device) - before)
         self._make_directories()
         return note
@@ -187,10 +191,9 @@ class MountPoint:
             )
 
     def flush(self) -> None:
-        """Also empties ext4's journal: the unmount would flush the disk's cache twice for each transaction in it."""
         if self.mounted() is Mounted.OURS:
             self._sync()
-            _device.try_ioctl(self.path, _CHECKPOINT, bytes(4))
+            self._journal.empty()
 
     def unmount(self, force: bool) -> None:
         """Afterwards nothing on this node uses the device.
@@ -204,6 +207,7 @@ class MountPoint:
             # fails, and umount follows all the same.
             _device.try_ioctl(self.path, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
         _flusher.stop(self.spec.name)
+        self._journal.stop()
         while self.mounted() is not Mounted.NO:
             users = self._unmount_once(force) or users
         self._prove_free(force, users)
