@@ -66,6 +66,7 @@ sim: setup-dev
 	$(PY) -m pytest -m sim -vv -n 2
 	$(PY) -m tests.sim --seeds $(SEEDS)
 	$(PY) -m tests.sim.mirror $(SEEDS)
+	$(PY) -m tests.sim.dormancy $(SEEDS)
 
 soak: setup-dev
 	$(PY) -m tests.sim --soak $(HOURS)

@@ -209,7 +209,7 @@ class Label(VolumeSettings):
 
 def format_of(address: str, clients: Sequence[str]) -> int:
     """The lowest version whose readers know what these mean."""
-    if any("async_holes" in each.split(",") for each in clients):
+    if any({"async_holes", "no_dormancy"} & set(each.split(",")) for each in clients):
         return 7
     networks = {ip_interface(each).network for each in address.split(",") if each}
     if len(networks) > 1 or any("xprtsec=" in each for each in clients):

@@ -10,6 +10,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Collection
+from dataclasses import replace
 from functools import partial
 
 from fs._background import BackgroundThread
@@ -40,11 +41,11 @@ from fs.nfs._kerberos import Kerberos
 from fs.nfs._nfsd import Server
 from fs.nfs._requests import Requests
 from fs.nfs._tls import Tls
-from fs.nfs._tracking import Tracker
-from fs.nfs.access import MANAGE_GIDS
+from fs.nfs.access import MANAGE_GIDS, NO_DORMANCY
 from fs.nfs.clients import Client
 from fs.nfs.export import Export
-from fs.nfs.recorded import NOBODY, with_returned
+from fs.nfs.tracking._tracker import Tracker
+from fs.nfs.tracking.recorded import NOBODY, with_returned
 from fs.stack import Stack
 
 # Besides the first time, at once: a lost frame costs the client seconds of TCP backoff, a repeated one nothing.
@@ -77,7 +78,7 @@ class VolumeService:
         self._notices = Notices(spec.name, self._background, self._export.admits)
         self._groups = GroupResponder(spec.name)
         for_peers, for_clients = spec.room.split(_PEERS_ROOM_BYTES)
-        self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients)
+        self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients, self._export.path)
         self._peer_file = PeerFile(Record(for_peers))
         self.clients = ClientRoster(self._namespace, self._server, self._tracker, spec.grace_s)
         self._kerberos = Kerberos(spec.name, spec.clients)
@@ -201,6 +202,9 @@ class VolumeService:
         if not self.spec.clients:
             return
         self._namespace.enter()
+        if self._tracker.outdated():
+            self._tracker.stop()
+        self._tracker.allow_dormancy(not any(NO_DORMANCY in each.options for each in self.spec.access))
         self._tracker.start()
         if self._server.threads():
             self._tracker.wait_ready(Tracking.ATTACHED)
@@ -332,7 +336,7 @@ class VolumeService:
                 self.clients.previous = self.clients.previous or before.clients  # hactld was restarted
             self._peer_file.save(Seen(peers, known))
             self._peers, self._peers_before = peers, self._peers
-        return self._status(in_grace, found)
+        return replace(self._status(in_grace, found), delaying=self.clients.delaying(self._notices.hosts()))
 
     def clients_of(self, served: Collection[Interface]) -> tuple[str, ...]:
         """Who is connected to some of the volume's addresses."""
@@ -390,6 +394,7 @@ class VolumeService:
     def stop_tracking(self) -> None:
         self._namespace.enter()
         self._tracker.stop()
+        _exportd.flush()  # The recorder may have written an entry since nfsd stopped.
 
     def unmount(self, force: bool = False) -> None:
         """Afterwards nothing on this node uses the partitions."""
@@ -408,5 +413,6 @@ class VolumeService:
         self._inspector.close()
         self._server.close_listener()
         self._tracker.dismiss_helper()
+        self._tracker.allow_dormancy(False)  # The next hactld may be of a release that opens all barriers.
         self._address.close()
         self._namespace.leave()

@@ -69,7 +69,7 @@ class Mounted(Enum):
 
 
 class Tracking(Enum):
-    """The process that records which clients may reclaim (`fs/nfs/_tracking.py`)."""
+    """The process that records which clients may reclaim (`fs/nfs/tracking/_tracker.py`)."""
 
     ABSENT = "absent"
     # It runs, but does not look for the kernel's pipe yet: nfsd started now would record nothing.
@@ -124,7 +124,7 @@ class GraceStatus:
     `states` counts what all clients have open or locked, `states_before` what the known ones had when the previous
     server last looked (0 = not recorded). All other counts are 0 while the tracking database cannot be read. `awaited`
     names those that are not back. `all_done`: nobody is awaited any more, since the others were evicted; the kernel
-    does not know that.
+    does not know that. `delaying` describes the clients for which the next grace period would wait.
     """
 
     active: bool | None
@@ -136,3 +136,4 @@ class GraceStatus:
     states_before: int = 0
     awaited: tuple[str, ...] = ()
     all_done: bool = False
+    delaying: tuple[str, ...] = ()

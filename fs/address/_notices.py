@@ -48,6 +48,10 @@ class Notices:
             listener.setsockopt(socket.IPPROTO_TCP, option, _KEEP_ALIVE_S)
         self._background.watch(listener.fileno(), lambda: self._accept(listener))
 
+    def hosts(self) -> frozenset[str]:
+        """The addresses of the connected clerks. May be called by any thread."""
+        return frozenset(self._clerks.copy().values())
+
     def tell(self, *, in_grace: bool) -> None:
         line = b"reclaiming\n" if in_grace else b"serving\n"
         if line != self._line:

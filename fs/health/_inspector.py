@@ -13,7 +13,7 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import Mounted, VolumeSpec
 from fs.mount._mount import MountPoint
 from fs.nfs._nfsd import Server
-from fs.nfs._tracking import Tracker
+from fs.nfs.tracking._tracker import Tracker
 
 _FILE_SYSTEM_EVERY = 2
 """The file system is checked at every second call: no repair depends on it."""

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from fs.address import peers
 from fs.address.peers import Seen
-from fs.nfs.recorded import HASH_BYTES_MAX, NAME_BYTES_MAX
+from fs.nfs.tracking.recorded import HASH_BYTES_MAX, NAME_BYTES_MAX
 
 _DIRECTORY = ".ha"
 _DATABASE = "main.sqlite"

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from fs.address._namespace import Namespace
 from fs.address.peers import NfsClient
 from fs.model import GraceStatus
 from fs.nfs import clients
 from fs.nfs._nfsd import Server
-from fs.nfs._tracking import Tracker
 from fs.nfs.clients import Client, ClientRow
 from fs.nfs.grace import QUIET_S
+from fs.nfs.tracking._tracker import Tracker
 
 _REST_FACTOR = 20
 """A count is reused for this multiple of the time that it took."""
@@ -65,7 +65,12 @@ class ClientRoster:
         self._namespace.enter()
         in_grace = bool(self._server.in_grace())
         recorded = self._tracker.read() if in_grace else None
-        return clients.rows(in_grace, recorded, self.count(in_grace), self.previous)
+        dormant = self._tracker.idle_clients().dormant
+        return clients.rows(in_grace, recorded, self.count(in_grace), self.previous, dormant)
+
+    def delaying(self, clerks: Collection[str]) -> tuple[str, ...]:
+        """Describes the clients of the last count for which the next grace period would wait."""
+        return clients.delaying(self._tracker.idle_clients(), self._counted, clerks, time.monotonic())
 
     def evict(self, name: bytes, silent_s: float) -> bool:
         """Frees the open files and locks of a dead client, and stops waiting for it.

@@ -69,7 +69,7 @@ class ExportResponder:
 
 def flush() -> None:
     """Drops all entries. Each one keeps the file system busy, so this comes before umount."""
-    for cache in ("auth.unix.gid", *reversed(export.CACHES)):
+    for cache in ("auth.unix.gid", "nfsd.fh", *reversed(export.CACHES)):
         with contextlib.suppress(FileNotFoundError), FileIO(f"{_RPC}/{cache}/flush", "w") as file:  # nfsd is not loaded
             # Drops what was written before this time: far in the future, or entries of this second would stay.
             file.write(f"{export.NEVER}\n".encode())

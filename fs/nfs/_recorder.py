@@ -1,7 +1,8 @@
 """Records for nfsd which clients may reclaim, beside the volume's label: a process of its own for each volume.
 
-It is started long before a takeover, since Python takes its time, and begins when it reads a line. It survives restarts
-of hactld. Every node has one for each volume, so it loads little: 6 MB of its own.
+It also answers the cache `nfsd.fh`, so that one process decides what is on the record and who may take a lock
+(`tracking/dormancy.py`). It is started long before a takeover, since Python takes its time, and begins when it reads a
+line. It survives restarts of hactld. Every node has one for each volume, so it loads little: 6 MB of its own.
 """
 
 from __future__ import annotations
@@ -17,8 +18,10 @@ from contextlib import suppress
 
 from fs.mount._record import Record
 from fs.mount.record import Room
-from fs.nfs import recorded as clients
-from fs.nfs.recorded import Recorded
+from fs.nfs.tracking import recorded
+from fs.nfs.tracking._kernel import KernelNfsd
+from fs.nfs.tracking.keeper import Keeper, RecordUnwritable
+from fs.nfs.tracking.registry import Registry
 
 NAME = "hactl-recorder"
 """As the kernel shows it, once it has begun."""
@@ -26,46 +29,58 @@ _POLL_S = 0.005
 _BUSY_S = 1.0
 _DEAF_S = 0.2
 """Without dnotify: how often it looks whether nfsd has stopped. One that starts waits for a second."""
-DEFER_S = 0.1
+EXPORT_OPTION = "--export="
 
 
 def main() -> None:
-    pipefs, offset, size, *partitions = sys.argv[1:]
+    arguments = sys.argv[1:]
+    export = arguments.pop().removeprefix(EXPORT_OPTION) if arguments[-1].startswith(EXPORT_OPTION) else ""
+    pipefs, offset, size, *partitions = arguments
     record = Record(Room(tuple(partitions), int(offset), int(size)))
     if not sys.stdin.readline():
         return
     with open("/proc/self/comm", "w") as name:
         name.write(NAME)
     _hold(record)
-    registry = Registry(record)
-    folder = Folder(f"{pipefs}/nfsd")
+    run = os.path.dirname(pipefs)
+    nfsd = KernelNfsd(run, export)
+    keeper = Keeper(Registry(record, _warn), nfsd, _warn)
+    folder = Folder(run, f"{pipefs}/nfsd")
     while True:
         try:
             pipe = os.open(f"{pipefs}/nfsd/cld", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         except FileNotFoundError:
             folder.wait(_POLL_S)
             continue
-        serve(pipe, folder, registry)
+        try:
+            serve(pipe, folder, keeper, nfsd)
+        except RecordUnwritable:
+            sys.exit("dormant clients cannot be served, because their record cannot be written")
         os.close(pipe)
 
 
-class Folder:
-    """Where the kernel makes its pipe. When it removes the pipe it wakes nobody who waits there (`rpc_close_pipes`), so
-    the next nfsd is noticed only here."""
+def _warn(text: str) -> None:
+    print(text, file=sys.stderr)
 
-    def __init__(self, path: str) -> None:
+
+class Folder:
+    """Watches where the kernel makes its pipe, and where hactld allows dormancy. When the kernel removes the pipe it
+    wakes nobody who waits there (`rpc_close_pipes`), so the next nfsd is noticed only here."""
+
+    def __init__(self, *paths: str) -> None:
         self._changed, signalled = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.signal(signal.SIGIO, lambda number, frame: None)
         signal.set_wakeup_fd(signalled)
-        self._idle_s: float | None = _DEAF_S
-        descriptor = os.open(path, os.O_RDONLY)
+        self._longest_s = _DEAF_S
+        descriptors = [os.open(path, os.O_RDONLY) for path in paths]
         with suppress(OSError):  # a kernel without dnotify
-            fcntl.fcntl(descriptor, fcntl.F_NOTIFY, fcntl.DN_CREATE | fcntl.DN_MULTISHOT)
-            self._idle_s = None
+            for descriptor in descriptors:
+                fcntl.fcntl(descriptor, fcntl.F_NOTIFY, fcntl.DN_CREATE | fcntl.DN_DELETE | fcntl.DN_MULTISHOT)
+            self._longest_s = float("inf")
 
-    def wait(self, within_s: float | None, *pipes: int) -> None:
-        """Until there may be a new pipe, or one of these has requests."""
-        ready, _, _ = select.select([self._changed, *pipes], [], [], self._idle_s if within_s is None else within_s)
+    def wait(self, within_s: float, *pipes: int) -> None:
+        """Until a directory may have changed, or one of these has requests."""
+        ready, _, _ = select.select([self._changed, *pipes], [], [], min(within_s, self._longest_s))
         if self._changed in ready:
             os.read(self._changed, select.PIPE_BUF)
 
@@ -82,63 +97,27 @@ def _hold(record: Record) -> None:
         time.sleep(_POLL_S)
 
 
-def serve(pipe: int, folder: Folder, registry: Registry) -> None:
+def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd) -> None:
     """Until nfsd stops. SIGTERM waits for what is not written or not answered: without its reply a thread of nfsd
     would wait for ever."""
+    published = None
     while True:
-        wait_s = registry.wait_s(time.monotonic())
-        if wait_s is None:
+        if not keeper.unwritten:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-        folder.wait(wait_s, pipe)
+        folder.wait(keeper.wait_s(), pipe, *nfsd.channels)
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         try:
-            requests = list(iter(lambda: os.read(pipe, clients.BYTES_MAX), b""))
+            questions = list(iter(lambda: os.read(pipe, recorded.BYTES_MAX), b""))
         except OSError:  # EPIPE: the pipe is no more
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
             return
-        for reply in registry.answer(requests, time.monotonic()):
+        for reply in keeper.answer(questions):
             with suppress(OSError):  # nfsd stopped meanwhile
                 os.write(pipe, reply)
-
-
-class Registry:
-    """The record as nfsd knows it. The disk may be behind by `DEFER_S`, in what `recorded.can_wait` allows."""
-
-    def __init__(self, record: Record) -> None:
-        self._record = record
-        self._recorded = clients.decode(record.read())
-        self._due_s: float | None = None
-        self._unsure = False
-        """A write failed, and may have reached the disk all the same."""
-
-    def wait_s(self, now_s: float) -> float | None:
-        """After that time `answer` is to be called, even without requests."""
-        return None if self._due_s is None else max(0.0, self._due_s - now_s)
-
-    def answer(self, requests: list[bytes], now_s: float) -> list[bytes]:
-        """At most one write for all that nfsd's threads ask at the same time."""
-        after, replies = self._recorded, []
-        for request in requests:
-            after, more = clients.answer(after, request)
-            replies += more
-        if after != self._recorded:
-            if self._unsure or not clients.can_wait(self._recorded, after):
-                self._due_s = now_s
-            elif self._due_s is None:
-                self._due_s = now_s + DEFER_S
-        if self.wait_s(now_s) == 0 and not self._write(after):
-            return [clients.reply(request, -errno.EREMOTEIO) for request in requests]
-        self._recorded = after
-        return replies
-
-    def _write(self, recorded: Recorded) -> bool:
-        self._due_s, self._unsure = None, False
-        try:
-            self._record.write(clients.encode(recorded))
-        except OSError as error:
-            print(f"cannot record clients, so they will lose their locks in a failover: {error}", file=sys.stderr)
-            self._unsure = True
-        return not self._unsure
+        keeper.tend(nfsd.requests())
+        if (idle := keeper.idle_clients) != published:
+            nfsd.publish(idle.encode())
+            published = idle
 
 
 if __name__ == "__main__":

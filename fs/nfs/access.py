@@ -23,6 +23,10 @@ MANAGE_GIDS = "manage_gids"
 ASYNC_HOLES = "async_holes"
 """A crash may undo the edges of a hole that was just punched (`fs/durability/policy.py`). It takes effect only if every
 network that may write has it."""
+NO_DORMANCY = "no_dormancy"
+"""Idle clients stay on the record (`tracking/dormancy.py`). It counts for all clients of the volume."""
+_PLAIN = (*FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES, NO_DORMANCY)
+"""Options that a label has just as the administrator writes them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,15 +38,10 @@ class Access:
     def parse(cls, text: str) -> Access:
         """From a label. ValueError if it is none."""
         network, *options = text.split(",")
-        unknown = set(options) - {*FLAGS, *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES}
+        unknown = set(options) - {*FLAGS, *_PLAIN}
         if unknown:
             raise ValueError(f"unknown option {min(unknown)!r}")
         return cls(ipaddress.ip_network(network, strict=False), tuple(options))
-
-    @property
-    def domain(self) -> str:
-        """The kernel's name for all clients with these rights."""
-        return "-".join(["clients", *self.options])
 
     @property
     def flags(self) -> int:
@@ -60,10 +59,10 @@ class Access:
 def chosen(text: str) -> str:
     """What an administrator writes, `NETWORK[,OPTION...]`, as a label has it. ValueError if it is wrong."""
     network, *options = text.split(",")
-    known = (READ_ONLY, f"no_{ROOT_SQUASH}", *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES)
+    known = (READ_ONLY, f"no_{ROOT_SQUASH}", *_PLAIN)
     unknown = set(options) - set(known)
     if unknown:
         raise ValueError(f"{text!r}: unknown option {min(unknown)!r}; valid options are {', '.join(known)}")
-    kept = [option for option in (READ_ONLY, *FLAVORS, TLS, MANAGE_GIDS, ASYNC_HOLES) if option in options]
+    kept = [option for option in (READ_ONLY, *_PLAIN) if option in options]
     squash = [] if f"no_{ROOT_SQUASH}" in options else [ROOT_SQUASH]
     return ",".join([str(ipaddress.ip_network(network)), *kept, *squash])

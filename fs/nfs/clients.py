@@ -13,10 +13,14 @@ from enum import StrEnum
 
 from fs.address.peers import NfsClient
 from fs.model import GraceStatus
-from fs.nfs.recorded import NOBODY, Recorded
+from fs.nfs.tracking.entries import parse_info
+from fs.nfs.tracking.keeper import IdleClients
+from fs.nfs.tracking.recorded import NOBODY, Recorded
 
 IDLE_S = 2
 """A client that sent nothing for longer counts as idle. One that only renews its lease does so every 2/3 of that."""
+_NAMED_AFTER_S = 3.0
+"""A client that holds a lock through shorter pauses is not reported as idle."""
 _LINUX = re.compile(r"Linux NFSv4\.\d (?P<host>[^/]+)(/.*)?")
 
 
@@ -52,26 +56,11 @@ class Client:
 
 def parse_client(entry: str, info: str, states: str) -> Client:
     """From `clients/ENTRY/info` and `clients/ENTRY/states`. Raises ValueError if `info` has no name."""
-    fields = {key.strip(): value.strip() for key, _, value in (line.partition(":") for line in info.splitlines())}
-    if "name" not in fields:
-        raise ValueError(f"a client's info has no name: {info!r}")
-    silent_s = fields.get("seconds from last renew", "")
     return Client(
-        entry=entry,
-        name=_unescape(fields["name"]),
-        address=fields.get("address", "").strip('"').rpartition(":")[0].strip("[]"),
-        status=fields.get("status", ""),
-        version=f"4.{fields.get('minor version', '?')}",
-        silent_s=int(silent_s) if silent_s.isdecimal() else None,
+        **parse_info(entry, info)._asdict(),
         opens=len(re.findall(r"^- \S+: \{ type: open[,\s]", states, re.MULTILINE)),
         locks=len(re.findall(r"^- \S+: \{ type: lock[,\s]", states, re.MULTILINE)),
     )
-
-
-def _unescape(quoted: str) -> bytes:
-    """nfsd writes quotes, backslashes and all bytes that are not printable ASCII as `\\xNN` (seq_quote_mem)."""
-    escaped = quoted.removeprefix('"').removesuffix('"').encode()
-    return re.sub(rb"\\x([0-9a-fA-F]{2})", lambda found: bytes([int(found[1], 16)]), escaped)
 
 
 def status(
@@ -95,6 +84,20 @@ def status(
         awaited=tuple(sorted(_called(name, before) for name in known - back)),
         all_done=bool(evicted) and recorded is not None and known <= recorded.done.keys(),
     )
+
+
+def delaying(idle: IdleClients, clients: Iterable[Client], clerks: Collection[str], now_s: float) -> tuple[str, ...]:
+    """Describes what would prolong the grace period if the volume moved now. `clerks` are the hosts with a clerk."""
+    found = {
+        f"{short_name(client.name)} ({client.address}) is {'idle' if client.confirmed else 'not answering'} and holds "
+        + ("a lock" if client.locks else "open files")
+        for client in clients
+        if idle.pinned.get(client.name, now_s) <= now_s - _NAMED_AFTER_S
+        and not (client.confirmed and client.address in clerks)
+    }
+    strays = [f"{each or 'a host'} sends requests of a client that mounted from elsewhere" for each in idle.strays]
+    broken = ["a dormant client took a lock from another client's address"] if idle.broken else []
+    return (*broken, *strays, *sorted(found))
 
 
 def _called(name: bytes, before: Mapping[bytes, NfsClient]) -> str:
@@ -125,10 +128,16 @@ class ClientRow:
     locks: int | None
     silent_s: int | None
     state: str
+    dormant: bool = False
+    """The next failover will not wait for it."""
 
 
 def rows(
-    in_grace: bool, recorded: Recorded | None, clients: Iterable[Client], before: Mapping[bytes, NfsClient]
+    in_grace: bool,
+    recorded: Recorded | None,
+    clients: Iterable[Client],
+    before: Mapping[bytes, NfsClient],
+    dormant: Collection[bytes] = (),
 ) -> list[ClientRow]:
     """By name. Those that are awaited as the previous server knew them."""
     present = [each for each in clients if each.status != "unconfirmed"]
@@ -143,6 +152,7 @@ def rows(
             locks=each.locks,
             silent_s=each.silent_s,
             state=_state(each, in_grace and each.name in recorded.may_reclaim and each.name not in recorded.done),
+            dormant=each.name in dormant,
         )
         for each in present
     ]

@@ -2,15 +2,14 @@
 
 nfsd keeps its export table in caches and asks user space through a `channel` file per cache: a line per request, a line
 per reply, words separated by blanks, special bytes written `\\ooo`. A volume has one export (fsid=0, the root of its
-server), and its clients are in one domain for each set of rights (`access.py`), so each reply follows from the volume's
-configuration:
+server), and each client address has a domain of its own, so each reply follows from the volume's configuration:
 
 - `auth.unix.ip`: "nfsd ADDRESS" -> which domain does this client belong to? (none: no access)
-- `nfsd.fh`: "DOMAIN FSIDTYPE FSID" -> which path has this file system id?
 - `nfsd.export`: "DOMAIN PATH" -> with which options is this path exported?
 
-`auth.unix.gid` is not among them: without a listener the kernel uses the groups that the client sends, which is the NFS
-default, and `_groups.py` answers where somebody chose that. Sources: Linux Documentation/filesystems/nfs/rpc-cache.rst,
+Only the recorder may answer `nfsd.fh`, which maps a file system id to its path (`tracking/dormancy.py`). Without a
+listener for `auth.unix.gid`, the kernel uses the groups that the client sends, which is the NFS default; `_groups.py`
+answers where somebody chose otherwise. Sources: Linux Documentation/filesystems/nfs/rpc-cache.rst,
 net/sunrpc/svcauth_unix.c and fs/nfsd/export.c of 6.1.
 """
 
@@ -27,10 +26,9 @@ from fs.nfs.access import TLS, Access
 # restarted would make a client wait.
 NEVER = 0x7FFFFFFF
 
-CACHES = ("auth.unix.ip", "nfsd.fh", "nfsd.export")
+CACHES = ("auth.unix.ip", "nfsd.export")
 
-_FSID_NUM = "1"
-_FSID_ZERO = "\\x00000000"
+_DOMAIN = "client@"
 _NO_SUBTREE_CHECK, _FSID = 0x0400, 0x2000
 _TLS = (0x0002, 0x0004)
 """NFSEXP_XPRTSEC_... of Linux: without and with a certificate of the client's host."""
@@ -48,28 +46,33 @@ class Export:
     def admits(self, text: str) -> Access | None:
         """The rights of the client at this address: those of the smallest network that it is in. Mapped IPv4 counts as
         IPv4."""
-        try:
-            address = ipaddress.ip_address(text)
-        except ValueError:
-            return None
-        if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
-            address = address.ipv4_mapped
-        fitting = [each for each in self.access if address in each.network]
+        address = _address(text)
+        fitting = [each for each in self.access if address is not None and address in each.network]
         return max(fitting, key=lambda each: each.network.prefixlen, default=None)
 
 
+def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return None
+    return address.ipv4_mapped or address if isinstance(address, ipaddress.IPv6Address) else address
+
+
+def domain(address: str) -> str:
+    """The kernel's name for the clients at one address. The address has the form that nfsd shows in `clients/`."""
+    return f"{_DOMAIN}{_address(address)}"
+
+
 def opening_lines(export: Export, addresses: Iterable[str]) -> list[tuple[str, bytes]]:
-    """(cache, line) to write before the threads start, so that no client waits for a reply.
+    """(cache, line) to write before the threads start, so that no known client waits for hactld.
 
     The addresses come first: they create the domain, without which the kernel rejects the rest (ENOENT).
     """
-    known = {address: access for address in addresses if (access := export.admits(address))}
-    peers = known or {str(export.access[0].network.network_address): export.access[0]}
-    domains = {access.domain: access for access in peers.values()}
+    peers = {address: access for address in addresses if (access := export.admits(address))}
     return [
-        *(("auth.unix.ip", _line("nfsd", peer, NEVER, access.domain)) for peer, access in peers.items()),
-        *(("nfsd.export", _export_line(export, access)) for access in domains.values()),
-        *(("nfsd.fh", _line(domain, _FSID_NUM, _FSID_ZERO, NEVER, export.path)) for domain in domains),
+        *(("auth.unix.ip", _line("nfsd", peer, NEVER, domain(peer))) for peer in peers),
+        *(("nfsd.export", _export_line(export, domain(peer), access)) for peer, access in peers.items()),
     ]
 
 
@@ -77,24 +80,20 @@ def answer(cache: str, question: bytes, export: Export) -> bytes:
     """The reply to a request: a negative one if it is about something that we don't have."""
     match cache, split(question):
         case "auth.unix.ip", [auth_class, address, *_]:
-            access = export.admits(address) if auth_class == "nfsd" else None
-            return _line(auth_class, address, NEVER, *([access.domain] if access else []))
-        case "nfsd.fh", [domain, "1", fsid, *_] if fsid.lower() == _FSID_ZERO:
-            return _line(domain, _FSID_NUM, fsid, NEVER, export.path)
-        case "nfsd.fh", [domain, kind, fsid, *_]:
-            return _line(domain, kind, fsid, NEVER)
-        case "nfsd.export", [domain, path, *_]:
-            rights = [each for each in export.access if each.domain == domain and path == export.path]
-            return _export_line(export, rights[0]) if rights else _line(domain, path, NEVER)
+            admitted = auth_class == "nfsd" and export.admits(address)
+            return _line(auth_class, address, NEVER, *([domain(address)] if admitted else []))
+        case "nfsd.export", [name, path, *_]:
+            access = export.admits(name.removeprefix(_DOMAIN)) if path == export.path else None
+            return _export_line(export, name, access) if access else _line(name, path, NEVER)
     raise ValueError(f"unknown request of {cache}: {question!r}")
 
 
-def _export_line(export: Export, access: Access) -> bytes:
+def _export_line(export: Export, name: str, access: Access) -> bytes:
     flags = _NO_SUBTREE_CHECK | _FSID | access.flags
     pairs = [number for flavor in access.flavors for number in (flavor, flags)]
     security = ["secinfo", len(access.flavors), *pairs] if pairs else []
     encrypted = ["xprtsec", len(_TLS), *_TLS] if TLS in access.options else []
-    return _line(access.domain, export.path, NEVER, flags, NOBODY, NOBODY, 0, *security, *encrypted)
+    return _line(name, export.path, NEVER, flags, NOBODY, NOBODY, 0, *security, *encrypted)
 
 
 def _line(*words: object) -> bytes:

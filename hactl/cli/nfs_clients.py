@@ -66,7 +66,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     asked_s, rows = time.monotonic(), _clients(volume)
     one = _chosen(name, rows)
     heard = "not seen since the failover" if one.silent_s is None else f"last seen {one.silent_s} s ago"
-    had = "" if one.opens is None else f", {one.opens} files open, {one.locks} locks"
+    had = "" if one.opens is None else f", open files: {one.opens}, locks: {one.locks}"
     click.echo(
         f"{one.name} ({one.address or 'address unknown'}): {one.state}, {heard}{had}\n"
         "If the client is still running, other clients get its locks while its applications still rely on them, and\n"

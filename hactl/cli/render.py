@@ -51,7 +51,7 @@ def status(state: ClusterStatus) -> str:
         f"cluster {state.cluster}   leader {plain(state.leader)} (term {state.term})   "
         f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me} "
         f"(watchdog {'off' if state.watchdog is None else 'on'})",
-        "\n".join([volumes(state.volumes), *reclaiming(state.volumes)]),
+        "\n".join([volumes(state.volumes), *reclaiming(state.volumes), *delaying(state.volumes)]),
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
         nodes(state),
         *([witness(state.witness)] if state.witness else []),
@@ -112,6 +112,15 @@ def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
                 names = ", ".join(nfs.awaited) + (", ..." if left > len(nfs.awaited) else "")
                 lines.append(f"  awaited: {names}. If one is dead: `hactl client evict {row.name} CLIENT`")
     return lines
+
+
+def delaying(rows: Sequence[VolumeStatus]) -> list[str]:
+    """Idle clients that would slow a failover. That is normal for some applications, so it is not a problem."""
+    return [
+        f"  {row.name}: a failover may take several seconds longer, because {reason}"
+        for row in rows
+        for reason in (row.nfs.delaying if row.nfs else ())
+    ]
 
 
 def nodes(state: ClusterStatus, details: bool = False) -> str:

@@ -55,6 +55,8 @@ class ClientCounts(FromAnyRelease):
     """What those who could reclaim had, as far as the previous server recorded it."""
     grace_left_s: int = 0
     """How long nobody may open files yet, unless those that are awaited come back sooner. 0 = everybody may."""
+    delaying: tuple[str, ...] = ()
+    """Describes the first of the idle clients for which the next grace period would wait."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
@@ -113,6 +113,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "hactl-volume@{what}.target UNIT`",
     },
     Weight.NOTE: {
+        "idle-client": "install hactl-clerk on that client, or evict it if it is switched off: docs/manual/clients.md",
         "disk-in-use": "nothing, if this is intended; `hactl volume add` refuses the disk",
         "volume-busy": "upgrade hactl on that node, or run `fuser -vm /srv/VOLUME` there",
     },
@@ -127,7 +128,7 @@ def _finding(weight: Weight, check: str, nodes: Iterable[str], says: str, what: 
 def findings(
     hosts: Hosts,
     silent: Mapping[str, str],
-    volumes: Iterable[VolumeStatus],
+    volumes: Collection[VolumeStatus],
     blockers: Mapping[str, Blockers | str] | None = None,
 ) -> list[HostFinding]:
     """The worst first. `silent`: nodes without facts, and why. `volumes`: as `hactl status` has them. `blockers` has
@@ -139,6 +140,7 @@ def findings(
     found += _twins(hosts)
     found += _links(hosts)
     found += _addresses(hosts, volumes)
+    found += _idle_clients(volumes)
     found += _disks(hosts)
     found += _busy_volumes(blockers or {})
     return sorted(found, key=lambda each: list(Weight).index(each.weight))
@@ -230,6 +232,13 @@ def _addresses(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[HostFi
         if lacking:
             says = f"no interface is in the network of {volume.address}, the floating IP of volume {volume.name}"
             yield _finding(Weight.ERROR, "address", lacking, says)
+
+
+def _idle_clients(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
+    for volume in volumes:
+        for reason in volume.nfs.delaying if volume.nfs else ():
+            says = f"after a failover of {volume.name}, all clients may wait several seconds, because {reason}"
+            yield _finding(Weight.NOTE, "idle-client", [volume.server or ""], says)
 
 
 def _disks(hosts: Hosts) -> Iterator[HostFinding]:

@@ -41,6 +41,7 @@ class NfsStatus(Payload):
     states: int
     states_before: int
     grace_left_s: int
+    delaying: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

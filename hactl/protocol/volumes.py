@@ -153,6 +153,7 @@ class VolumeClient(Payload):
     locks: int | None
     silent_s: int | None
     state: str
+    dormant: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

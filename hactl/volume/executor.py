@@ -331,7 +331,12 @@ class Executor:
         await self.on_service(lambda _: self.disk.tend_labels())
         status = await self.on_service(lambda service: service.save_peers())
         if status.active is False and self._reclaiming is None:
-            self.clients = ClientCounts(known=status.connected, back=status.connected, states=status.states)
+            self.clients = ClientCounts(
+                known=status.connected,
+                back=status.connected,
+                states=status.states,
+                delaying=status.delaying[:AWAITED_NAMED],
+            )
 
     async def inspect(self) -> tuple[str, int, Usage | None]:
         """Of a volume that is served: what is wrong with its services or snapshots, when the newest snapshot was made,

@@ -11,7 +11,7 @@ import pytest
 from fencing import label
 from fs.address import peers
 from fs.mount import record
-from fs.nfs import recorded
+from fs.nfs.tracking import recorded
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
 from hactl.protocol.codec import encode
@@ -44,7 +44,7 @@ def test_every_released_label_format_has_a_sample():
 def test_the_record_of_clients_opens():
     copy = record.decode((SECOND / "clients.bin").read_bytes())
     linux = {b"Linux NFSv4.2 c1": b""}
-    assert (copy.number, recorded.decode(copy.content)) == (7, (linux, linux | {b"c\xe4": b"hash"}))
+    assert (copy.number, recorded.decode(copy.content)) == (7, (linux, linux | {b"c\xe4": b"hash"}, {}))
 
 
 def test_the_lists_of_peers_open():

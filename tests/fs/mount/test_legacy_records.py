@@ -19,7 +19,7 @@ from fs.model import VolumeSpec
 from fs.mount import _legacy_records, _mount
 from fs.mount.record import Room
 from fs.nfs import _nfsd
-from fs.nfs.recorded import NOBODY, Recorded
+from fs.nfs.tracking.recorded import NOBODY, Recorded
 
 ROOM_BYTES = 1920 << 10
 TABLE = '"rec-0000000000000003"'

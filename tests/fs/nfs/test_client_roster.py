@@ -12,7 +12,7 @@ from fs.model import GraceStatus
 from fs.nfs import _clients
 from fs.nfs._clients import ClientRoster
 from fs.nfs.clients import Client, parse_client
-from fs.nfs.recorded import Recorded
+from fs.nfs.tracking.recorded import Recorded
 
 
 def roster_with_silent_client(silent_s: int, *, in_grace: bool) -> tuple[ClientRoster, list[Client]]:

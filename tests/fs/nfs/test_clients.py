@@ -6,7 +6,7 @@ from fs.address.peers import NfsClient
 from fs.model import GraceStatus
 from fs.nfs import clients
 from fs.nfs.clients import Client
-from fs.nfs.recorded import Recorded
+from fs.nfs.tracking.recorded import Recorded
 
 INFO = """clientid: 0x13bf10636b01d2d5
 address: "10.77.1.21:840"

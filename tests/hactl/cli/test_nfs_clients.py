@@ -50,7 +50,7 @@ def test_evict_says_what_happens_if_the_client_lives_and_asks(daemon: dict[str, 
     answers(daemon)
     asked = CliRunner().invoke(main, ["client", "evict", "v1", "10.77.1.21"], input="n\n")
     assert asked.exit_code == 1
-    assert "last seen 8 s ago, 5 files open, 2 locks" in asked.output and "files may be damaged" in asked.output
+    assert "last seen 8 s ago, open files: 5, locks: 2" in asked.output and "files may be damaged" in asked.output
     daemon["evict"] = {"ok": True, "result": []}
     assert run("client", "evict", "v1", "c1", "--yes").exit_code == 0
 

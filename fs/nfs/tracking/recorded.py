@@ -37,11 +37,12 @@ class Recorded(NamedTuple):
     """Names of clients, each with the hash of its Kerberos principal (b"" without).
 
     `done`: who is recorded by this server, in grace those that have reclaimed. `before`: in grace, who was recorded by
-    the previous one; None outside of it.
+    the previous one; None outside of it. `dormant`: who is taken out of `done` while it is idle (`dormancy.py`).
     """
 
     done: Mapping[bytes, bytes]
     before: Mapping[bytes, bytes] | None = None
+    dormant: Mapping[bytes, bytes] = {}
 
     @property
     def may_reclaim(self) -> Mapping[bytes, bytes]:
@@ -53,14 +54,14 @@ NOBODY = Recorded(done={})
 
 def answer(recorded: Recorded, request: bytes) -> tuple[Recorded, list[bytes]]:
     """What must be on stable storage before the replies are sent (but see `can_wait`), and those."""
-    done, replies = recorded.done, [reply(request)]
+    replies = [reply(request)]
     match _HEADER.unpack_from(request)[1]:
         case Question.CREATE:
             name, principal = _client(request)
-            recorded = recorded._replace(done={**done, name: principal})
+            recorded = Recorded({**recorded.done, name: principal}, recorded.before, _without(recorded.dormant, name))
         case Question.REMOVE:
             gone, _ = _client(request)
-            recorded = recorded._replace(done={name: done[name] for name in done if name != gone})
+            recorded = Recorded(_without(recorded.done, gone), recorded.before, _without(recorded.dormant, gone))
         case Question.GRACE_START:
             # If the last server ended in its grace, those of the one before may still reclaim.
             recorded = Recorded(done={}, before=recorded.may_reclaim)
@@ -73,6 +74,23 @@ def answer(recorded: Recorded, request: bytes) -> tuple[Recorded, list[bytes]]:
         case _:
             replies = [reply(request, -errno.EOPNOTSUPP)]
     return recorded, replies
+
+
+def _without(clients: Mapping[bytes, bytes], gone: bytes) -> Mapping[bytes, bytes]:
+    return {name: principal for name, principal in clients.items() if name != gone} if gone in clients else clients
+
+
+def begins_grace(request: bytes) -> bool:
+    return bool(_HEADER.unpack_from(request)[1] == Question.GRACE_START)
+
+
+def with_dormant(recorded: Recorded, names: Collection[bytes]) -> Recorded:
+    """Makes exactly these of the recorded clients dormant."""
+    known = {**recorded.done, **recorded.dormant}.items()
+    return recorded._replace(
+        done={name: principal for name, principal in known if name not in names},
+        dormant={name: principal for name, principal in known if name in names},
+    )
 
 
 def can_wait(old: Recorded, new: Recorded) -> bool:
@@ -109,9 +127,11 @@ def _entry(name: bytes, principal: bytes) -> bytes:
 
 
 def encode(recorded: Recorded) -> bytes:
-    """JSON, in which each byte is a character."""
-    lists = [None if each is None else _texts(each) for each in (recorded.done, recorded.before)]
-    return json.dumps(dict(zip(("done", "before"), lists, strict=True)), ensure_ascii=False).encode()
+    """JSON, in which each byte is a character. Waking a client never makes it longer, so that always fits."""
+    lists = {"done": _texts(recorded.done), "before": None if recorded.before is None else _texts(recorded.before)}
+    if recorded.dormant:
+        lists["dormant"] = _texts(recorded.dormant)
+    return json.dumps(lists, ensure_ascii=False).encode()
 
 
 def _texts(clients: Mapping[bytes, bytes]) -> dict[str, str]:
@@ -125,7 +145,7 @@ def decode(data: bytes) -> Recorded:
     """NOT_DECODED if it is none."""
     found = json.loads(data)
     done, before = (None if found[key] is None else _bytes(found[key]) for key in ("done", "before"))
-    return Recorded(done=done or {}, before=before)
+    return Recorded(done=done or {}, before=before, dormant=_bytes(found.get("dormant", {})))
 
 
 def _bytes(clients: dict[str, str]) -> dict[bytes, bytes]:

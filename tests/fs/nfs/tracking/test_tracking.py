@@ -12,15 +12,15 @@ import pytest
 from fs.errors import FsError
 from fs.model import Tracking
 from fs.mount.record import Room
-from fs.nfs._tracking import Tracker
-from fs.nfs.recorded import NOBODY, Recorded
+from fs.nfs.tracking._tracker import Tracker
+from fs.nfs.tracking.recorded import NOBODY, Recorded
 
 SOME = Recorded(done={b"a": b""}, before={b"b": b""})
 
 
 @pytest.fixture
 def room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Room:
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[3]))
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
     (tmp_path / "sda1").write_bytes(bytes(1 << 20))
     (tmp_path / "pipefs/nfsd").mkdir(parents=True)
     return Room((str(tmp_path / "sda1"),), 0, 1 << 20)
@@ -44,6 +44,15 @@ def test_the_next_hactld_finds_what_the_last_one_started(tmp_path: Path, room: R
     assert after.read() == SOME
     after.stop()
     assert first.state() is after.state() is Tracking.ABSENT
+
+
+def test_a_process_that_an_older_release_started_counts_as_outdated(tmp_path: Path, room: Room) -> None:
+    old, new = tracker(tmp_path, room), Tracker("v1", tmp_path / "pipefs", tmp_path / "run", room, "/srv/v1/export")
+    old.start()
+    old.wait_ready()
+    assert new.outdated() and not old.outdated()
+    new.stop()
+    assert not new.outdated()
 
 
 def test_a_helper_that_is_not_needed_ends(tmp_path: Path, room: Room) -> None:

@@ -26,8 +26,11 @@ from fs.model import Tracking
 from fs.mount._record import Record
 from fs.mount.record import COPIES, Room
 from fs.nfs import _recorder
-from fs.nfs import recorded as clients
-from fs.nfs.recorded import NOBODY, Recorded
+from fs.nfs.export import quote
+from fs.nfs.tracking import recorded as clients
+from fs.nfs.tracking._kernel import ALLOWED, IDLE_CLIENTS
+from fs.nfs.tracking.keeper import IdleClients
+from fs.nfs.tracking.recorded import NOBODY, Recorded
 
 _POLL_S = 0.004
 _READY_WITHIN_S = 10.0
@@ -43,11 +46,14 @@ class Tracker:
 
     name = _recorder.NAME
 
-    def __init__(self, volume: str, pipefs: Path, run: Path, room: Room) -> None:
+    def __init__(self, volume: str, pipefs: Path, run: Path, room: Room, export: str = "") -> None:
+        """`export` is the exported path, whose barriers the process keeps."""
         self.volume = volume
         self.pipefs = pipefs
         self.log = run / f"{self.name}.log"
         self._room = room
+        self._run = run
+        self._options = (f"{_recorder.EXPORT_OPTION}{quote(export)}",) if export else ()
         self._record = Record(room)
         self._helper: subprocess.Popen[bytes] | None = None
         self._child: subprocess.Popen[bytes] | None = None
@@ -128,9 +134,28 @@ class Tracker:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
 
-    def _is_ours(self, pid: int) -> bool:
+    def outdated(self) -> bool:
+        """Whether the running process was started by an older release, and so does not answer `nfsd.fh`."""
+        pid = self.pid()
+        return pid is not None and not self._is_ours(pid, *self._options)
+
+    def allow_dormancy(self, allowed: bool) -> None:
+        """Without it, the process puts all dormant clients back on the record. May be called by any thread."""
+        if allowed:
+            (self._run / ALLOWED).touch()
+        else:
+            (self._run / ALLOWED).unlink(missing_ok=True)
+
+    def idle_clients(self) -> IdleClients:
         try:
-            return str(self.pipefs).encode() in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+            return IdleClients.decode((self._run / IDLE_CLIENTS).read_bytes())
+        except (OSError, ValueError):
+            return IdleClients()
+
+    def _is_ours(self, pid: int, *options: str) -> bool:
+        wanted = {os.fsencode(word) for word in (str(self.pipefs), *options)}
+        try:
+            return wanted <= set(Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"))
         except OSError:
             return False
 
@@ -142,7 +167,7 @@ class Tracker:
         room = (str(self._room.offset), str(self._room.size), *self._room.partitions)
         with open(self.log, "ab") as log:
             self._helper = subprocess.Popen(
-                (sys.executable, "-m", _recorder.__name__, str(self.pipefs), *room),
+                (sys.executable, "-m", _recorder.__name__, str(self.pipefs), *room, *self._options),
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -199,6 +224,7 @@ class Tracker:
         if self._nfsdcld is not None and self._is_ours(self._nfsdcld):
             self._terminate(_NFSDCLD, self._nfsdcld)
         self._nfsdcld = None
+        (self._run / IDLE_CLIENTS).unlink(missing_ok=True)
 
     def _terminate(self, name: str, pid: int) -> None:
         if not any(_end(pid, number, _STOP_WITHIN_S) for number in (signal.SIGTERM, signal.SIGKILL)):

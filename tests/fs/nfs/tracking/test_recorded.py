@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from fs.nfs._recorder import DEFER_S, Registry
-from fs.nfs.recorded import BYTES_MAX, Question, Recorded, answer, decode, encode, with_returned
+from fs.nfs.tracking.recorded import BYTES_MAX, Question, Recorded, answer, decode, encode, with_returned
+from fs.nfs.tracking.registry import DEFER_S, Registry
 
 A, B = b"Linux NFSv4.2 a", b"Linux NFSv4.2 b\0\xff"
 HASH = bytes(range(32))
@@ -98,7 +98,7 @@ BOTH = {A: b"", B: b""}
 
 def registry_of(found: Recorded) -> tuple[Registry, Disk]:
     disk: Any = Disk(found)
-    return Registry(disk), disk
+    return Registry(disk, print), disk
 
 
 def test_nfsd_hears_that_a_client_is_recorded_when_the_disk_has_it() -> None:

@@ -1,0 +1,65 @@
+"""Reads the files `info` and `states` that nfsd has for each client in `clients/` (pure)."""
+
+from __future__ import annotations
+
+import re
+from enum import Enum
+from typing import NamedTuple
+
+_LINUX = b"Linux NFSv4."
+_STATE = re.compile(r"^- \S+: \{ type: (.*)", re.MULTILINE)
+_PLAIN_OPEN = re.compile(r"open, access: .., deny: --[,\s]")
+
+
+class ClientInfo(NamedTuple):
+    """`address` is the one from which the client first introduced itself. `status` is the kernel's word."""
+
+    entry: str
+    name: bytes
+    address: str
+    status: str
+    version: str
+    silent_s: int | None
+    """Whole seconds since the client last had no request running. None if the kernel does not tell."""
+
+    @property
+    def linux(self) -> bool:
+        return self.name.startswith(_LINUX)
+
+
+def parse_info(entry: str, info: str) -> ClientInfo:
+    """Raises ValueError if `info` has no name."""
+    fields = {key.strip(): value.strip() for key, _, value in (line.partition(":") for line in info.splitlines())}
+    if "name" not in fields:
+        raise ValueError(f"a client's info has no name: {info!r}")
+    silent_s = fields.get("seconds from last renew", "")
+    return ClientInfo(
+        entry=entry,
+        name=_unescape(fields["name"]),
+        address=fields.get("address", "").strip('"').rpartition(":")[0].strip("[]").partition("%")[0],
+        status=fields.get("status", ""),
+        version=f"4.{fields.get('minor version', '?')}",
+        silent_s=int(silent_s) if silent_s.isdecimal() else None,
+    )
+
+
+def _unescape(quoted: str) -> bytes:
+    """nfsd writes quotes, backslashes and all bytes that are not printable ASCII as `\\xNN` (seq_quote_mem)."""
+    escaped = quoted.removeprefix('"').removesuffix('"').encode()
+    return re.sub(rb"\\x([0-9a-fA-F]{2})", lambda found: bytes([int(found[1], 16)]), escaped)
+
+
+class Holding(Enum):
+    NOTHING = "nothing"
+    OPENS = "opens"
+    """Only open files that exclude nobody."""
+    LOCKS = "locks"
+    """A lock, a share reservation, a delegation, or state of an unknown kind."""
+
+
+def parse_holding(states: str) -> Holding:
+    """File names appear unescaped in `states`. They can add lines but cannot hide one, so they err towards LOCKS."""
+    found = _STATE.findall(states)
+    if not states.strip():
+        return Holding.NOTHING
+    return Holding.OPENS if found and all(map(_PLAIN_OPEN.match, found)) else Holding.LOCKS

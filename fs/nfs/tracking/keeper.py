@@ -1,0 +1,154 @@
+"""One round of the recorder: it answers nfsd's questions, opens barriers and lets clients become dormant (pure)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from typing import NamedTuple, Protocol
+
+from fs.nfs.tracking import recorded as clients
+from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, Dormancy, NfsdPort
+from fs.nfs.tracking.registry import Registry
+
+RETRY_S = 0.5
+GIVE_UP_S = 10.0
+"""If clients have waited this long for a write, the recorder exits, and hactld's health check reports that."""
+_REST_FACTOR = 50
+"""The pause between two looks is at least this multiple of the time that one takes."""
+_WAKES_PER_S = 20
+"""A site whose clients wake up more often always has one that is about to fall asleep, and gains nothing from the
+writes. No client becomes dormant while the allowance, which may be saved up for `AUDIT_S`, is used up."""
+
+
+class RecorderPort(NfsdPort, Protocol):
+    def dormancy_allowed(self) -> bool:
+        """False if the volume has `no_dormancy`, or if hactld was stopped: an older release could follow it."""
+
+    def open_barrier(self, request: bytes) -> None:
+        """Answers a request of the cache `nfsd.fh`."""
+
+    def close_all_barriers(self) -> None: ...
+
+    def forget_clients(self) -> None: ...
+
+
+class RecordUnwritable(Exception):
+    """Dormant clients cannot be served, because the disk does not take the record."""
+
+
+class IdleClients(NamedTuple):
+    """What the recorder tells hactld. See `dormancy.Survey`; the times are those of the monotonic clock."""
+
+    dormant: frozenset[bytes] = frozenset()
+    pinned: Mapping[bytes, float] = {}
+    strays: tuple[str, ...] = ()
+    broken: bool = False
+
+    def encode(self) -> bytes:
+        pinned = {name.hex(): since_s for name, since_s in self.pinned.items()}
+        return json.dumps([[name.hex() for name in self.dormant], pinned, self.strays, self.broken]).encode()
+
+    @staticmethod
+    def decode(data: bytes) -> IdleClients:
+        dormant, pinned, strays, broken = json.loads(data)
+        since = {bytes.fromhex(name): since_s for name, since_s in pinned.items()}
+        return IdleClients(frozenset(map(bytes.fromhex, dormant)), since, tuple(strays), broken)
+
+
+class Keeper:
+    def __init__(self, registry: Registry, nfsd: RecorderPort, warn: Callable[[str], None]) -> None:
+        self._registry = registry
+        self._nfsd = nfsd
+        self._warn = warn
+        nfsd.close_all_barriers()
+        self._dormancy = Dormancy(nfsd)
+        self._allowed = nfsd.dormancy_allowed()
+        self._held: list[bytes] = []
+        self._held_since_s = 0.0
+        self._rested_s = self._spent_until_s = nfsd.now_s()
+        self._look_s = self._rested_s + LOOK_S
+        self._surveyed = IdleClients()
+
+    @property
+    def idle_clients(self) -> IdleClients:
+        return self._surveyed._replace(dormant=frozenset(self._registry.recorded.dormant))
+
+    @property
+    def unwritten(self) -> bool:
+        """Whether nfsd was told something that the disk does not have yet."""
+        return self._registry.wait_s(0) is not None
+
+    def wait_s(self) -> float:
+        """The time until the next round is due, even without requests."""
+        now_s = self._nfsd.now_s()
+        times = (self._registry.wait_s(now_s), RETRY_S if self._held else None, max(self._look_s - now_s, 0))
+        return min(each for each in times if each is not None)
+
+    def answer(self, questions: list[bytes]) -> list[bytes]:
+        """Returns the replies to nfsd's questions about its clients. They must be sent before `tend` is called."""
+        if any(map(clients.begins_grace, questions)):
+            self._nfsd.forget_clients()
+            self._dormancy.forget_clients()
+            self._surveyed = IdleClients()
+        if questions:
+            self._look_soon()
+        return self._registry.answer(questions, self._nfsd.now_s())
+
+    def tend(self, requests: list[bytes]) -> None:
+        """Takes new requests of the cache `nfsd.fh`, and does what is due. May raise RecordUnwritable."""
+        if requests or self._held:
+            self._open(requests)
+        if (allowed := self._nfsd.dormancy_allowed()) != self._allowed:
+            self._allowed, self._look_s = allowed, 0
+            if allowed:  # An older hactld may have opened barriers meanwhile.
+                self._nfsd.close_all_barriers()
+                self._dormancy.all_closed()
+        if self._nfsd.now_s() >= self._look_s:
+            self._look()
+
+    def _open(self, requests: list[bytes]) -> None:
+        """Opens the barriers that need no write first, and the others after one write (Z1)."""
+        now_s = self._nfsd.now_s()
+        if not self._held:
+            self._held_since_s = now_s
+        dormant, waking = self._registry.recorded.dormant.keys(), set[bytes]()
+        pending, self._held = dict.fromkeys([*self._held, *requests]), []
+        for request in pending:
+            if behind := dormant & self._dormancy.opening(request.split()[0]):
+                waking |= behind
+                self._held.append(request)
+            else:
+                self._nfsd.open_barrier(request)
+        self._look_soon()
+        if not waking:
+            return
+        self._spent_until_s = min(max(self._spent_until_s, now_s - AUDIT_S) + 1 / _WAKES_PER_S, now_s + AUDIT_S)
+        if self._registry.set_dormant(dormant - waking):
+            while self._held:
+                self._nfsd.open_barrier(self._held.pop())
+        elif self._nfsd.now_s() > self._held_since_s + GIVE_UP_S:
+            raise RecordUnwritable
+
+    def _look_soon(self) -> None:
+        self._look_s = min(self._look_s, max(self._nfsd.now_s() + LOOK_S, self._rested_s))
+
+    def _look(self) -> None:
+        began_s, recorded = self._nfsd.now_s(), self._registry.recorded
+        idle, again_s = frozenset[bytes](), AUDIT_S
+        if self._held:  # Closing a barrier would release the request that waits at it.
+            self._look_s = began_s + LOOK_S
+            return
+        if self._allowed and recorded.before is None:
+            survey = self._dormancy.look(recorded.dormant)
+            idle, again_s = survey.idle, survey.again_s
+            broken = self._dormancy.broken_by is not None
+            if broken and not self._surveyed.broken:
+                self._warn(f"client {self._dormancy.broken_by!r} took a lock while it was dormant; dormancy is off")
+            self._surveyed = IdleClients(frozenset(), survey.pinned, survey.strays, broken)
+        now_s = self._nfsd.now_s()
+        self._rested_s = now_s + min((now_s - began_s) * _REST_FACTOR, AUDIT_S)
+        if now_s < self._spent_until_s:
+            idle, again_s = idle & recorded.dormant.keys(), LOOK_S
+        if not self._registry.set_dormant(idle):
+            again_s = RETRY_S
+        self._look_s = max(now_s + again_s, self._rested_s)

@@ -1,0 +1,74 @@
+"""The simulation of dormant clients keeps every lock, and notices if any rule of `dormancy.py` is broken."""
+
+from collections import Counter
+
+import pytest
+
+from fs.nfs.tracking import dormancy
+from fs.nfs.tracking.dormancy import Dormancy
+from fs.nfs.tracking.entries import ClientInfo, Holding
+from fs.nfs.tracking.keeper import Keeper
+from fs.nfs.tracking.registry import Registry
+
+from .dormancy import World, run_seed
+
+
+def test_no_lock_is_lost_while_clients_fall_dormant_and_wake_up():
+    total = sum(map(run_seed, range(20)), Counter())
+    assert min(total["fell dormant"], total["woke up"], total["locks"]) > 200
+
+
+def answer_before_the_write(patch):
+    real = Keeper._open
+
+    def hasty(self, requests):
+        for request in requests:
+            self._nfsd.open_barrier(request)
+        real(self, requests)
+
+    patch.setattr(Keeper, "_open", hasty)
+
+
+def take_a_failed_write_for_done(patch):
+    real = Registry._write
+    patch.setattr(Registry, "_write", lambda self, recorded: real(self, recorded) or True)
+
+
+def leave_barriers_open(patch):
+    patch.setattr(World, "close_barrier", lambda self, domain: True)
+
+
+def overlook_locks(patch):
+    real = World.holding
+    patch.setattr(World, "holding", lambda *args: Holding.NOTHING if real(*args) is Holding.NOTHING else Holding.OPENS)
+
+
+def ask_for_no_proof(patch):
+    patch.setattr(Dormancy, "_settled", lambda *_: True)
+
+
+def take_every_client_for_linux(patch):
+    patch.setattr(ClientInfo, "linux", True)
+
+
+def trust_the_first_address(patch):
+    patch.setattr(dormancy._Barrier, "suspects", property(lambda _: frozenset(), lambda *_: None), raising=False)
+
+
+@pytest.mark.parametrize(
+    "plant",
+    [
+        answer_before_the_write,
+        take_a_failed_write_for_done,
+        leave_barriers_open,
+        overlook_locks,
+        ask_for_no_proof,
+        take_every_client_for_linux,
+        trust_the_first_address,
+    ],
+)
+def test_a_planted_bug_loses_a_lock(plant, monkeypatch):
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match="would lose the state"):
+        for seed in range(100):
+            run_seed(seed)
