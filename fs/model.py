@@ -89,6 +89,8 @@ class Usage:
     files_free: int
     errors: int
     mirror: tuple[int, int]
+    replay_ms: float | None = None
+    """How long the replay of the journal would take after a crash at this moment."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

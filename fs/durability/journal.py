@@ -15,6 +15,9 @@ BACKLOG_MAX_BYTES = 4 << 20
 AGE_MAX_S = 5.0
 """The amount is estimated from the average transaction. This limit catches a few unusually large ones."""
 BUSY_POLL_S, IDLE_POLL_S = 0.1, 1.0
+_BYTES_PER_REQUEST = {"ext4": 64 << 10, "xfs": 4 << 10}
+"""How much of a journal is replayed in the time of one disk request, fitted to small files in the lab. ext4 reads its
+journal in sequence and writes each block once. XFS waits for the writes of each transaction before it goes on."""
 _BLOCK_BYTES = 4096
 _SECTOR_BYTES = 512
 
@@ -58,6 +61,11 @@ class Backlog:
 
     def is_due(self, now_s: float) -> bool:
         return self.since_s is not None and (self.size_bytes >= BACKLOG_MAX_BYTES or now_s - self.since_s >= AGE_MAX_S)
+
+
+def replay_ms(fstype: str, backlog_bytes: int, request_ms: float) -> float:
+    """Estimates the time that the backlog adds to a mount."""
+    return backlog_bytes / _BYTES_PER_REQUEST[fstype] * request_ms
 
 
 def xfs_log_bytes(geometry: bytes) -> int:

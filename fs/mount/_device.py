@@ -98,6 +98,11 @@ def bytes_read(device: str) -> int:
     return _io_stats.sectors_read(number) * _io_stats.SECTOR_BYTES if number else 0
 
 
+def request_ms(device: str) -> float | None:
+    number = device_number(device)
+    return _io_stats.request_ms(number) if number else None
+
+
 def enable_io_stats(volume: str, devices: Iterable[str]) -> None:
     """`io_done` and `bytes_read` need the kernel's I/O accounting. May wait for a disk that hangs."""
     changed = [setting for number in map(device_number, devices) if number for setting in _io_stats.enable(number)]

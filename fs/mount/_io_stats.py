@@ -27,7 +27,7 @@ SYS = Path("/sys")
 RECORDER_IO = Path("/run/hactl/recorder-io")
 """The recorder is a separate process. It publishes its own I/O here, in one file for each namespace."""
 SECTOR_BYTES = 512
-_SECTORS_READ, _SECTORS_WRITTEN = 2, 6
+_READS, _SECTORS_READ, _WRITES, _SECTORS_WRITTEN, _BUSY_MS = 0, 2, 4, 6, 9
 _PUBLISHED = struct.Struct("=QQ")
 
 
@@ -78,6 +78,18 @@ def sectors_read(number: str) -> int:
     device = _folder(number)
     namespace = _namespace(device)
     return _sectors(device)[0] if namespace is None else _namespace_sectors(namespace)[0] - _own[namespace.name].read
+
+
+def request_ms(number: str) -> float | None:
+    """The time that the device was busy, divided by its requests. Unlike their latency, this leaves out the time that
+    they spent in a queue. None if the kernel has counted nothing."""
+    device = _folder(number)
+    try:
+        counters = ((_namespace(device) or device) / "stat").read_bytes().split()
+    except OSError:
+        return None
+    requests = int(counters[_READS]) + int(counters[_WRITES])
+    return int(counters[_BUSY_MS]) / requests if requests else None
 
 
 @contextlib.contextmanager

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from fs import _libc
-from fs.durability import _flusher, policy
+from fs.durability import _flusher, journal, policy
 from fs.durability._journal import journal_of
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.health._ext4_errors import CONTINUE, Ext4Errors
@@ -66,7 +66,14 @@ class MountPoint:
             files_free=found.f_favail,
             errors=self._errors.count(),
             mirror=_device.mirror(self.spec.device),
+            replay_ms=self._replay_ms(),
         )
+
+    def _replay_ms(self) -> float | None:
+        backlog_bytes, request_ms = self._journal.backlog_bytes(), _device.request_ms(self.spec.device)
+        if backlog_bytes is None or request_ms is None:
+            return None
+        return journal.replay_ms(self.spec.fstype, backlog_bytes, request_ms)
 
     def damaged(self) -> bool:
         """Whether the mounted file system turned read-only or shut itself down after an error. No disk I/O."""

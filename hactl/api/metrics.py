@@ -93,6 +93,8 @@ def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> It
     yield each("hactl_volume_backup_ready", "1 if a backup node is ready for the volume", lambda v: v.next is not None)
     yield each("hactl_volume_epoch", "Epoch on the volume's label", lambda v: v.epoch)
     yield each("hactl_volume_snapshot_age_seconds", "Age of the volume's newest snapshot", lambda v: v.snapshot_age_s)
+    text = "Expected time that a failover would spend on replaying the journal"
+    yield each("hactl_volume_replay_seconds", text, lambda v: None if v.replay_ms is None else v.replay_ms / 1000)
     yield each("hactl_volume_problems", "Number of problems listed for the volume", lambda v: len(v.problems))
     copies = {volume.name: volume.copy for volume in volumes if volume.copy}
     text = "Bytes left to copy to a mirror leg that is resynchronizing"

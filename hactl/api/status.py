@@ -173,6 +173,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
         grace_s_max=grace.longest_s(label.grace_s),
         owner=label.owner or None,
         snapshot_age_s=_age_s(report, facts) if report is not None else None,
+        replay_ms=report.replay_ms if report is not None else None,
         nfs=_clients(report.nfs) if report is not None and report.nfs is not None else None,
         mirror=dict(report.mirror) if report is not None else {},
         copy=convert(CopyStatus, report.copy) if report is not None and report.copy is not None else None,

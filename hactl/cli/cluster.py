@@ -67,15 +67,19 @@ def client_rows(volumes: Sequence[VolumeStatus], takeovers: Sequence[HistoryEntr
     for volume in volumes:
         if (nfs := volume.nfs) is None or not nfs.known:
             continue
-        found = forecast(takeovers, volume.name, nfs.known, nfs.states)
+        found = forecast(takeovers, volume.name, nfs.known, nfs.states, volume.replay_ms)
         if found is not None:
+            journal = (
+                f". Worst: the journal is full ({found.full_journal_ms:.0f} ms), and"
+                if volume.replay_ms is None
+                else f", with {volume.replay_ms} ms for the journal. Worst:"
+            )
             yield TimingRow(
                 phase=f"clients of {volume.name} are back",
                 best_ms=round(found.back_ms),
                 worst_ms=round(found.back_ms + found.full_journal_ms + volume.lease_s * 1000 * 2 / 3),
                 because=f"{nfs.known} clients, {nfs.states} opens and locks; from {found.takeovers} failovers on "
-                f"record. Worst: the journal is full ({found.full_journal_ms:.0f} ms), and an idle client without "
-                "hactl-clerk renews its NFS lease after 2/3 of lease_s",
+                f"record{journal} an idle client without hactl-clerk renews its NFS lease after 2/3 of lease_s",
             )
 
 

@@ -105,6 +105,8 @@ class VolumeReport(FromAnyRelease):
     """What is under way with the set of LUNs; only the owner knows."""
     snapshot_unix_s: int = 0
     """When the newest snapshot was made that is of use; 0 = none, or another node serves the volume."""
+    replay_ms: int | None = None
+    """How long a failover is expected to spend on replaying the journal; only the owner knows."""
     shut_ms: int = 0
     """How long this node took, when it last left the volume, from shutting the address to the end: for the history."""
     left: str = ""

@@ -83,6 +83,7 @@ class VolumeStatus(Payload):
     grace_s_max: int = 0
     owner: str | None
     snapshot_age_s: int | None = None
+    replay_ms: int | None = None
     nfs: NfsStatus | None = None
     mirror: Mapping[str, str] = field(default_factory=dict)
     copy: CopyStatus | None = None

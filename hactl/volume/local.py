@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from fencing.label import MIRROR, Label, MemberState
 from fs.model import Usage
 from hactl.background import Background
+from hactl.cluster.history.forecast import RecentReplays
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
 from hactl.config.settings import Config
@@ -83,6 +84,7 @@ class LocalVolume:
     paths: PathCount = field(default_factory=PathCount)
     usage: Usage | None = None
     """Of its file system, when it was last served here."""
+    replay: RecentReplays = field(default_factory=RecentReplays)
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
     """The health checks and the upkeep of a mirror. They are cancelled when the volume is dropped."""
     dropped: bool = False
@@ -173,6 +175,7 @@ class LocalVolume:
             uuid=label.volume_uuid,
             seq=label.seq,
             snapshot_unix_s=self.snapshot_unix_s if machine.phase is VolumePhase.SERVING else 0,
+            replay_ms=self.replay.expected_ms if machine.phase is VolumePhase.SERVING else None,
             claims=self.claims,
             may_serve=self.runtime.may_serve,
             progress=self.runtime.progress(),

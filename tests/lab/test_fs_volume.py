@@ -294,6 +294,26 @@ def test_a_flush_leaves_the_unmount_an_empty_journal(fresh: Callable[[str], Star
     assert int(server.node.sh(start)) == 0
 
 
+@pytest.mark.parametrize("fstype", ["ext4", "xfs"])
+def test_the_journal_is_emptied_after_a_restart_and_a_freeze(fresh: Callable[[str], Start], fstype: str) -> None:
+    """Without hactl, ext4 would keep these transactions indefinitely, and XFS for 30 s."""
+    start = fresh(fstype)
+    first = start()
+    first.do("mount")
+    first.kill()
+    server = start()
+    assert server.do("mount") == "was mounted"
+    server.node.sh("cd /srv/v1 && touch before && sync before && fsfreeze -f . && fsfreeze -u .")
+    server.node.sh("cd /srv/v1 && dd if=/dev/zero of=log bs=4k count=300 oflag=dsync status=none")
+    if fstype == "xfs":
+        assert server.node.sh("cat /proc/sys/fs/xfs/xfssyncd_centisecs") == "100"
+    else:
+        first_block = f"dumpe2fs -h {DISK}2 2>/dev/null | sed -n 's/^Journal start://p'"
+        wait_until(lambda: int(server.node.sh(first_block)) == 0, "a checkpoint", 60)
+    assert server.do("usage")["replay_ms"] is not None
+    server.do("unmount")
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("fstype", ["ext4", "xfs"])
 def test_every_operation_that_changes_data_survives_a_crash(

@@ -2,8 +2,11 @@
 
 It has two parts. Until the address is open a takeover takes what the last ones took. Then the clients come back, which
 takes longer the more they are and the more they have open: `_effort`, in units that only compare two takeovers. The
-takeovers most like the one to come say what a unit takes on these hosts. Nobody knows how full the journal will be, so
-the time for a full one is given apart, at the speed of the largest replay on record.
+takeovers most like the one to come say what a unit takes on these hosts.
+
+The primary estimates how long the replay of its journal would take, and that replaces the replays on record. A primary
+of an older release neither limits nor measures its journal. The time for a full one is then given apart, at the speed
+of the largest replay on record.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import log2
-from statistics import median
+from statistics import fmean, median
 
 from hactl.cluster.messages import ClientCounts
 from hactl.protocol.history import HistoryEntry, TimedStep
@@ -22,6 +25,8 @@ ALIKE = 5
 _PER_CLIENT, _PER_STATE = 10, 1
 """Round trips: a client needs some ten for a new session, and one for each open or lock."""
 _AT_LEAST = 20
+_REPLAY_SAMPLES = 15
+_MOUNT_STEPS = ("replay", "mount")
 _DETAIL = re.compile(r"(?P<back>\d+) of (?P<known>\d+) clients, (?P<states>\d+) opens and locks")
 _JOURNAL = re.compile(r"\((?P<read>[1-9]\d*) of (?P<size>\d+) KiB\)")
 
@@ -32,9 +37,24 @@ class Forecast:
     back_ms: float
     """Until the last client is back, from the failure on."""
     full_journal_ms: float
-    """So much later if all of the journal has to be replayed; 0 = not known."""
+    """So much later if all of the journal has to be replayed; 0 = not known, or the primary limits it."""
     takeovers: int
     """On which it rests."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecentReplays:
+    """The primary's latest estimates. The journal fills and empties, and a crash may come at any point of the cycle."""
+
+    samples_ms: tuple[float, ...] = ()
+
+    def add(self, sample_ms: float | None) -> RecentReplays:
+        return RecentReplays(samples_ms=() if sample_ms is None else (*self.samples_ms, sample_ms)[-_REPLAY_SAMPLES:])
+
+    @property
+    def expected_ms(self) -> int | None:
+        """It is rounded, because every change is sent to all nodes."""
+        return round(fmean(self.samples_ms) / 10) * 10 if self.samples_ms else None
 
 
 def reclaimed(clients: ClientCounts) -> str:
@@ -43,10 +63,14 @@ def reclaimed(clients: ClientCounts) -> str:
     return f"{clients.back} of {clients.known} clients, {clients.states} opens and locks{missing}"
 
 
-def forecast(takeovers: Sequence[HistoryEntry], volume: str, clients: int, states: int) -> Forecast | None:
+def forecast(
+    takeovers: Sequence[HistoryEntry], volume: str, clients: int, states: int, replay_ms: int | None = None
+) -> Forecast | None:
     """Returns None if no failover of that volume is on record after which all clients came back."""
     wanted = _effort(clients, states)
     served = [each for each in takeovers if each.volume == volume and each.verdict == "serving"]
+    # The fastest mount on record is taken for one that had nothing to replay.
+    clean_mount_ms = min(filter(None, map(_mount_ms, served)), default=0)
     found = []
     for each in served:
         steps = {step.name: step for step in each.steps}
@@ -57,7 +81,8 @@ def forecast(takeovers: Sequence[HistoryEntry], volume: str, clients: int, state
             continue
         effort = _effort(int(detail["known"]), int(detail["states"]))
         took_ms = steps["reclaim"].end_unix_ms - steps["address"].end_unix_ms
-        found.append((abs(log2(effort / wanted)), each.stall_ms, took_ms / effort))
+        stall_ms = each.stall_ms + (0 if replay_ms is None else clean_mount_ms + replay_ms - _mount_ms(each))
+        found.append((abs(log2(effort / wanted)), stall_ms, took_ms / effort))
     if not found:
         return None
     nearest = min(found)[0]
@@ -66,9 +91,13 @@ def forecast(takeovers: Sequence[HistoryEntry], volume: str, clients: int, state
     return Forecast(
         opened_ms=opened_ms,
         back_ms=opened_ms + wanted * median(unit_ms for _, _, unit_ms in alike),
-        full_journal_ms=_full_journal_ms([step for each in served for step in each.steps]),
+        full_journal_ms=_full_journal_ms([step for each in served for step in each.steps]) if replay_ms is None else 0,
         takeovers=len(alike),
     )
+
+
+def _mount_ms(takeover: HistoryEntry) -> float:
+    return sum(step.end_unix_ms - step.start_unix_ms for step in takeover.steps if step.name in _MOUNT_STEPS)
 
 
 def _full_journal_ms(steps: Sequence[TimedStep]) -> float:

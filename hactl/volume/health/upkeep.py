@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from fencing.devices._disk import path_states
 from fencing.devices._scsi_paths import bring_back, retired
+from hactl.cluster.history.forecast import RecentReplays
 from hactl.errors import HaError
 from hactl.volume.local import READY_S, LocalVolume
 from hactl.volume.state_machine import VolumePhase
@@ -29,6 +30,7 @@ async def poll(volume: LocalVolume) -> None:
     while not volume.dropped:
         with node.background.attempt(f"checking volume {volume.label.volume}"):
             if volume.runtime.machine.phase is VolumePhase.STANDBY:
+                volume.replay = RecentReplays()
                 # The previous result expires if this check takes too long, and that must be reported.
                 expiry = asyncio.get_running_loop().call_later(READY_S - POLL_EVERY_S, node.changed)
                 try:
@@ -41,6 +43,7 @@ async def poll(volume: LocalVolume) -> None:
                     await executor.tend_clients()
                 if not executor.busy:
                     volume.services, volume.snapshot_unix_s, volume.usage = await executor.inspect()
+                    volume.replay = volume.replay.add(volume.usage.replay_ms if volume.usage else None)
                 node.background.start(_continue_lun_change(volume))
             elif volume.runtime.machine.phase in TAKING:
                 with suppress(Exception):  # The handle keeps what is found, and the state machine verifies it.

@@ -106,3 +106,8 @@ def test_the_log_worker_of_xfs_gets_its_shortest_interval(tmp_path: Path, monkey
     monkeypatch.setattr(_journal, "XFS_INTERVAL", setting)
     XfsLog("v1", "/dev/hactl-test2", tmp_path).prepare()
     assert setting.read_text() == "100"
+
+
+def test_the_replay_grows_with_the_backlog_and_with_the_time_of_a_request() -> None:
+    assert journal.replay_ms("ext4", 4 << 20, 1.0) == 64
+    assert journal.replay_ms("xfs", 1 << 20, 2.0) == 512

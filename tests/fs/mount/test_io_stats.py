@@ -164,3 +164,10 @@ def test_labels_and_client_records_are_noted_as_own_io(
     assert io_done([DATA]) == 0
     nvme.count(NAMESPACE, written=8)
     assert io_done([DATA]) == 8
+
+
+def test_the_time_of_a_request_leaves_out_the_queue(sysfs: Sysfs) -> None:
+    sysfs.add("block/sda/sda2", "8:2", partition=True)
+    assert _device.request_ms("8:2") is None
+    (sysfs.root / "block/sda/sda2/stat").write_text("100 0 800 900 300 0 2400 50000 0 600 50900\n")
+    assert _device.request_ms("8:2") == 1.5

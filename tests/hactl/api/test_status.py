@@ -43,6 +43,12 @@ def test_the_age_of_a_volumes_newest_snapshot_is_shown_and_measured() -> None:
     assert [measured(typed_status(**each)) for each in (SERVED, made)] == [[], [({"volume": "v1"}, 99)]]
 
 
+def test_the_primarys_expected_replay_is_a_metric() -> None:
+    answer = node_metrics(typed_status(**SERVED | {"n1": node(volume("serving", replay_ms=250))}))
+    (replay,) = (each for each in metrics.families(answer) if each.name == "hactl_volume_replay_seconds")
+    assert samples_of(replay) == [({"volume": "v1"}, 0.25)]
+
+
 def test_a_node_that_could_not_take_over_is_not_ready_and_says_why() -> None:
     state = typed_status(n1=SERVED["n1"], n2=node(volume(ready=False, why="no PR OUT")), n3=gone())
     ready = {each.name: each.ready for each in state.nodes}

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from fs.mount.superblock import SuperBlock
-from hactl.cluster.history.forecast import forecast, reclaimed
+from hactl.cluster.history.forecast import RecentReplays, forecast, reclaimed
 from hactl.cluster.messages import ClientCounts
 from hactl.protocol.history import HistoryEntry, TimedStep
 
@@ -57,3 +57,19 @@ def test_a_full_journal_is_replayed_at_the_speed_of_the_largest_replay() -> None
     ]
     found = forecast(known, "v1", 3, 5)
     assert found is not None and found.full_journal_ms == 800
+
+
+def test_the_primarys_estimate_replaces_the_replays_on_record() -> None:
+    one = takeover(3, 5, 30)
+    crashed = replace(one, steps=(*one.steps, step("replay", 0, 900, "journal replayed (4096 of 65536 KiB)")))
+    moved = replace(one, steps=(step("mount", 0, 40, "clean"),))
+    found = forecast([crashed, moved], "v1", 3, 5, replay_ms=100)
+    assert found is not None and (found.opened_ms, found.full_journal_ms) == (2000 - 900 + 40 + 100, 0)
+
+
+def test_the_expected_replay_follows_the_recent_load() -> None:
+    recent = RecentReplays().add(0).add(204)
+    assert (RecentReplays().expected_ms, recent.expected_ms, recent.add(None).expected_ms) == (None, 100, None)
+    for _ in range(15):
+        recent = recent.add(0)
+    assert recent.expected_ms == 0
