@@ -10,6 +10,7 @@ from pathlib import Path
 
 from hwlab.bench import page, takeover
 from hwlab.bench.measurement import BenchRecord, Measurement
+from hwlab.bench.site import cycles, results
 from hwlab.errors import LabError
 from hwlab.paths import LogFunction
 from hwlab.report.ledger import commit
@@ -22,6 +23,7 @@ class BenchPart:
 
 
 PARTS = {
+    "site": BenchPart(measure=cycles.measure, table=results.table),
     "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
     "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),
 }
