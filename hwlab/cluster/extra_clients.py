@@ -38,7 +38,7 @@ REMOVE = f"""
 for path in /run/netns/extra*; do
     [ -e $path ] || continue
     name=${{path##*/}}
-    ip -n $name link set $name up
+    tc -n $name qdisc delete dev $name root 2>/dev/null
     timeout -s KILL 10 umount -ci {MOUNTS}/$name || umount -cifl {MOUNTS}/$name
     ip -n $name link delete $name
     ip netns delete $name
@@ -86,13 +86,16 @@ def extra_clients(stage: Stage, count: int) -> Iterator[Sequence[ExtraClient]]:
 
 
 def switch_off(stage: Stage, client: ExtraClient) -> None:
-    """Silences a client. It neither unmounts nor closes its connection, as if it had lost power."""
-    _run(stage, 'ip -n "$1" link set "$1" down', client.name)
+    """Silences a client. It neither unmounts nor closes its connection, as if it had lost power.
+
+    Its packets are dropped. With its link down, a client in a network namespace would fail its requests instead of
+    repeating them (`fatal_neterrors` in nfs(5))."""
+    _run(stage, 'tc -n "$1" qdisc replace dev "$1" root netem loss 100%', client.name)
 
 
 def switch_on(stage: Stage, client: ExtraClient) -> None:
     """Reconnects a client, which then recovers its state at its next request."""
-    _run(stage, 'ip -n "$1" link set "$1" up', client.name)
+    _run(stage, 'tc -n "$1" qdisc replace dev "$1" root netem loss 0%', client.name)
 
 
 def _run(stage: Stage, script: str, *arguments: str) -> None:
