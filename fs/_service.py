@@ -88,6 +88,8 @@ class VolumeService:
         self._peers: frozenset[TcpPeer] = frozenset()
         self._peers_before: frozenset[TcpPeer] = frozenset()
         """One look earlier: the last one may have come after nfsd closed all connections."""
+        self._dormant: frozenset[bytes] = frozenset()
+        """The clients that were dormant on the previous server. They are woken last."""
         self._prepared_until_s = 0.0
 
     def prepare(self) -> None:
@@ -138,6 +140,7 @@ class VolumeService:
         seen = self._peer_file.load()
         self._peers = frozenset(peer for peer in seen.peers if not self.spec.clients or self._export.admits(peer.host))
         self.clients.previous = seen.clients
+        self._dormant = frozenset((self._tracker.read() or NOBODY).dormant)
 
     def import_legacy_records(self) -> str:
         """Copies the client records of release e040837 from the mounted file system to their place beside the label.
@@ -301,7 +304,7 @@ class VolumeService:
         self._address.announce()
         for delay_ms in _ANNOUNCE_AGAIN_MS:
             self._background.later(delay_ms, self._address.announce)
-        for at_ms, wave in peers.waves(self._peers | self._peers_before, self.clients.previous.values()):
+        for at_ms, wave in peers.waves(self._peers | self._peers_before, self.clients.previous, self._dormant):
             for again_ms in (0, *_TICKLE_AGAIN_MS):
                 self._background.later(at_ms + again_ms, partial(self._address.tickle, wave))
 

@@ -60,16 +60,22 @@ WAVES_WITHIN_MS = 3000
 """Waves become faster to keep this: the shortest grace is 10 s."""
 
 
-def waves(peers: Iterable[TcpPeer], clients: Iterable[NfsClient]) -> Iterator[tuple[int, frozenset[TcpPeer]]]:
-    """When to wake whom, in ms from now. Hosts with locks come first, then those with open files."""
-    rank = {each.address: (-each.locks, -each.opens) for each in clients}
+def waves(
+    peers: Iterable[TcpPeer], clients: Mapping[bytes, NfsClient], dormant: Collection[bytes] = ()
+) -> Iterator[tuple[int, frozenset[TcpPeer]]]:
+    """When to wake whom, in ms from now. Hosts with locks come first, then those with open files.
+
+    The grace period does not wait for dormant clients, so their hosts come last, in waves of their own."""
+    rank = {each.address: (-each.locks, -each.opens) for name, each in clients.items() if name not in dormant}
+    asleep = {each.address for each in clients.values()} - rank.keys()
     by_host: dict[str, list[TcpPeer]] = {}
     for peer in sorted(peers, key=lambda peer: (rank.get(peer.host, (0, 0)), peer)):
         by_host.setdefault(peer.host, []).append(peer)
-    hosts = list(by_host.values())
-    for first in range(0, len(hosts), WAVE_HOSTS):
-        at_ms = min(first // WAVE_HOSTS * WAVE_MS, WAVES_WITHIN_MS * first // len(hosts))
-        yield at_ms, frozenset(peer for host in hosts[first : first + WAVE_HOSTS] for peer in host)
+    kinds = [host for host in by_host if host not in asleep], [host for host in by_host if host in asleep]
+    groups = [hosts[first : first + WAVE_HOSTS] for hosts in kinds for first in range(0, len(hosts), WAVE_HOSTS)]
+    for number, hosts in enumerate(groups):
+        at_ms = min(number * WAVE_MS, WAVES_WITHIN_MS * number // len(groups))
+        yield at_ms, frozenset(peer for host in hosts for peer in by_host[host])
 
 
 def connected(table: str, addresses: Collection[str] = ()) -> frozenset[TcpPeer]:

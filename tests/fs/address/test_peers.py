@@ -130,9 +130,19 @@ def test_of_too_many_clients_those_with_the_most_locks_are_recorded() -> None:
 
 def test_hosts_are_woken_in_waves_and_those_with_locks_first() -> None:
     ends = [peers.TcpPeer(f"10.0.{host // 200}.{host % 200}", port) for host in range(2000) for port in (700, 701)]
-    found = list(peers.waves(ends, [peers.NfsClient("10.0.9.99", 1, 1), peers.NfsClient("10.0.9.98", 5, 0)]))
+    clients = {b"a": peers.NfsClient("10.0.9.99", 1, 1), b"b": peers.NfsClient("10.0.9.98", 5, 0)}
+    found = list(peers.waves(ends, clients))
     assert sorted(end for _, wave in found for end in wave) == sorted(ends)
     assert {len(wave) for _, wave in found} == {2 * peers.WAVE_HOSTS}
     assert found[0][0] == 0 and {"10.0.9.99", "10.0.9.98"} <= {end.host for end in found[0][1]}
     assert found[-1][0] < peers.WAVES_WITHIN_MS
-    assert [at_ms for at_ms, _ in peers.waves(ends[:80], [])] == [0, peers.WAVE_MS, 2 * peers.WAVE_MS]
+    assert [at_ms for at_ms, _ in peers.waves(ends[:80], {})] == [0, peers.WAVE_MS, 2 * peers.WAVE_MS]
+
+
+def test_the_first_wave_has_the_clients_that_grace_awaits_although_dormant_ones_have_more_open_files() -> None:
+    dormant = {b"idle%d" % host: peers.NfsClient(f"10.0.0.{host}", 2, 0) for host in range(1, 21)}
+    awake = {b"busy": peers.NfsClient("10.0.0.99", 0, 0), b"beside an idle one": peers.NfsClient("10.0.0.7", 0, 0)}
+    ends = {peers.TcpPeer(client.address, 700) for client in (dormant | awake).values()}
+    (at_ms, first), *later = peers.waves(ends, dormant | awake, dormant)
+    assert (at_ms, {end.host for end in first}) == (0, {"10.0.0.7", "10.0.0.99"})
+    assert sorted(end for _, wave in later for end in wave) == sorted(ends - first)
