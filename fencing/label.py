@@ -100,7 +100,7 @@ class VolumeSettings:
 
     `stack` is what joins several LUNs (`fs/stack.py`), "" for one. `risk` lists the promises that the storage was known
     to break when somebody accepted that. `weight` is the volume's share of a node's load, for its placement alone.
-    `threads` are those of its NFS server.
+    `threads` is the minimum size of its nfsd thread pool.
     """
 
     cluster_name: str

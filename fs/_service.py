@@ -39,11 +39,13 @@ from fs.nfs._exportd import ExportResponder
 from fs.nfs._groups import GroupResponder
 from fs.nfs._kerberos import Kerberos
 from fs.nfs._nfsd import Server
-from fs.nfs._requests import Requests
 from fs.nfs._tls import Tls
 from fs.nfs.access import MANAGE_GIDS, NO_DORMANCY
 from fs.nfs.clients import Client
 from fs.nfs.export import Export
+from fs.nfs.load._governor import Governor
+from fs.nfs.load._requests import Requests
+from fs.nfs.load.statistics import NfsLoad
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.tracking.recorded import NOBODY, with_returned
 from fs.stack import Stack
@@ -84,7 +86,8 @@ class VolumeService:
         self._kerberos = Kerberos(spec.name, spec.clients)
         self._tls = Tls(spec.name, spec.clients)
         self._units = Units(spec.name)
-        self._inspector = Inspector(spec, self._server, self._tracker, self._mount, self.io_done)
+        self._governor = Governor(self._server, self.io_done)
+        self._inspector = Inspector(spec, self._server, self._tracker, self._mount, self.io_done, self._governor)
         self._peers: frozenset[TcpPeer] = frozenset()
         self._peers_before: frozenset[TcpPeer] = frozenset()
         """One look earlier: the last one may have come after nfsd closed all connections."""
@@ -200,6 +203,10 @@ class VolumeService:
         """Of the mounted file system. No disk I/O."""
         return self._mount.usage()
 
+    def nfs_load(self) -> NfsLoad | None:
+        """None unless nfsd serves. No disk I/O. Any thread."""
+        return self._governor.load()
+
     def start_tracking(self) -> None:
         """Starts recording clients. Waits for that only if nfsd runs, since `start_nfsd` then does not check it."""
         if not self.spec.clients:
@@ -260,7 +267,8 @@ class VolumeService:
         if not running:
             self._start_threads()
         elif running < self.spec.threads:  # left by `finish_requests`
-            self._server.set_threads(self.spec.threads)
+            self._governor.start_threads(running)
+        self._governor.start(max(running, self.spec.threads))
         self._server.listen()
         self._notices.tell(in_grace=bool(self._server.in_grace()))
         self._notices.open(self._address.family)
@@ -268,12 +276,13 @@ class VolumeService:
     def _start_threads(self) -> None:
         """If the kernel does not find the tracker, it serves all the same, and records nothing: then starts nfsd again.
         That does no harm before the address is there."""
+        self._governor.stop()
         self.clients.begin_grace()
         for _ in range(_START_ATTEMPTS):
             self._server.configure()
             self._server.listen()
             with self._tracker.first_in_line():
-                self._server.set_threads(self.spec.threads)
+                self._governor.start_threads(0)
             if self._tracker.state() is Tracking.ATTACHED:
                 return
             self._server.set_threads(0)
@@ -375,6 +384,7 @@ class VolumeService:
         undoes it. FsError: some may not have left, and their clients repeat the requests."""
         self._namespace.enter()
         self._prepared_until_s = 0.0
+        self._governor.stop()
         if self._address.left_s() is not None and self._server.threads():
             self._requests.finish(within_s)
 
@@ -386,6 +396,7 @@ class VolumeService:
 
     def stop_nfsd(self) -> None:
         self._namespace.enter()
+        self._governor.stop()
         if self._server.threads() or self._server.listening():
             self._server.set_threads(0)
         self._server.close_listener()
@@ -409,6 +420,7 @@ class VolumeService:
 
     def close(self) -> None:
         """hactld ends: closes its descriptors; everything that serves stays. Any thread."""
+        self._governor.stop()
         self._responder.close()
         self._groups.close()
         self._notices.close()

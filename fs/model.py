@@ -25,7 +25,7 @@ class VolumeSpec:
     `device` is the data partition (`/dev/sda2`), `address_cidr` the served address with its prefix length. While
     clients change from one address to another there are both, of one family, with a comma between them.
     `clients`: who may mount, and how (`nfs/access.py`). `lease_s` and `grace_s` are NFSv4's,
-    `threads` those of nfsd.
+    `threads` is the minimum for nfsd.
     The kernel removes the address `gate_lifetime_s` after its last renewal.
     `stack` joins several LUNs to `device`; None where that is a partition.
     `room` is beside the label, for hactl's records of the clients.
@@ -102,7 +102,7 @@ class GateMessages:
     SCM_RIGHTS. The kernel answers each message by one NLMSG_ERROR, whose errno is 0 on success.
     `renew` adds the address for `gate_lifetime_s`, also if it had expired: only the holder of the lease may send it.
     `close` removes it at once; EADDRNOTAVAIL means that it was gone.
-    After `refuse` replies still leave, but no new request gets in until `admit` (see `fs/nfs/requests.py`).
+    After `refuse` replies still leave, but no new request gets in until `admit` (see `fs/nfs/load/requests.py`).
     Where the kernel takes programs, `renew` and `close` are not used: `attach` puts one that drops packets after a
     deadline on both directions of the link (each message ends with the place for its descriptor), and `stay` then adds
     the address without a lifetime.

@@ -14,6 +14,7 @@ from prometheus_client import Metric
 
 from deploy.reference.text import document, require_described, sentence, table, wrap
 from fs.health.faults import ServiceFault
+from fs.nfs.load import statistics
 from hactl.api import exporter
 from hactl.api.metrics import CAUSES, RESULTS, TakeoverCounts
 from hactl.cluster.messages import DELAYED
@@ -38,9 +39,11 @@ def _one_of(values: Iterable[str]) -> str:
 LABELS = {
     "cause": f"""For takeovers: {_one_of(CAUSES)}. For faults and repairs, a cause from the
         [health checks](../manual/service-health.md): {_one_of([*ServiceFault, DELAYED])}.""",
+    "direction": "`read` or `write`.",
     "kind": "The kind of exercise: `reads` or `swaps`.",
     "node": "The name of a node.",
-    "operation": f"The operation on the probe's file: {_one_of(OPERATIONS)}.",
+    "operation": f"""For the probe, the operation on its file: {_one_of(OPERATIONS)}. For a node, an NFSv4 operation:
+        {_one_of(statistics.OPERATIONS)}.""",
     "process": "`hactld`, `hactl-nodewatch` or `hactl-metrics`.",
     "result": f"The outcome of a takeover: {_one_of(RESULTS)}.",
     "state": "`good` or `lost`. A disk of a mirror also counts as lost while it is out of date.",

@@ -1,7 +1,8 @@
 """What the kernel drops on a volume's link: netlink messages for its traffic control.
 
-Two filters, in any order: one holds requests back (`fs/nfs/requests.py`), and one drops everything, in both directions,
-once the gate's deadline has passed. Node watch has the program of the second, and the only way to its deadline.
+Two filters, in any order: one holds requests back (`fs/nfs/load/requests.py`), and one drops everything, in both
+directions, once the gate's deadline has passed. Node watch has the program of the second, and the only way to its
+deadline.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from pyroute2.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, nla, nlmsg,
 from pyroute2.netlink.rtnl.tcmsg import tcmsg
 
 from fs.address._netlink import NetlinkSocket, encode
-from fs.nfs import requests
+from fs.nfs.load import requests
 
 _CLSACT_HANDLE = 0xFFFF0000
 INGRESS, EGRESS = 0xFFFFFFF2, 0xFFFFFFF3

@@ -13,6 +13,7 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import Mounted, VolumeSpec
 from fs.mount._mount import MountPoint
 from fs.nfs._nfsd import Server
+from fs.nfs.load._governor import Governor
 from fs.nfs.tracking._tracker import Tracker
 
 _FILE_SYSTEM_EVERY = 2
@@ -21,13 +22,20 @@ _FILE_SYSTEM_EVERY = 2
 
 class Inspector:
     def __init__(
-        self, spec: VolumeSpec, server: Server, tracker: Tracker, mount: MountPoint, io_done: Callable[[], int]
+        self,
+        spec: VolumeSpec,
+        server: Server,
+        tracker: Tracker,
+        mount: MountPoint,
+        io_done: Callable[[], int],
+        governor: Governor,
     ) -> None:
         self._spec = spec
         self._server = server
         self._tracker = tracker
         self._mount = mount
         self._io_done = io_done
+        self._governor = governor
         self._namespace = Namespace(spec.name, spec.first_name)
         self._nfs = NfsProbe(spec.interface.version)
         self._write = WriteProbe(mount.path)
@@ -59,7 +67,11 @@ class Inspector:
     def _server_faults(self) -> Iterator[Finding]:
         if not self._tracker.works():
             yield ServiceFault.TRACKER, f"the client-tracking daemon {self._tracker.name} is not running"
-        if self._nfs.answered():
+        wait_s = self._nfs.wait_s()
+        self._governor.probed(wait_s)
+        if wait_s is not None:
+            if self._governor.stuck:  # A grown pool answers the probe although the clients' requests hang.
+                yield ServiceFault.NO_REPLY, "nfsd does not reply"
             return
         # The control files are read only now: they wait for a mutex that all NFS servers of the host share.
         if self._server.threads() and self._server.listening():

@@ -5,16 +5,19 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import struct
+import time
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
 from fs.address.peers import NFS_PORT
-from fs.nfs.requests import NULL_CALL, NULL_REPLY_BYTES
+from fs.nfs.load.requests import NULL_CALL, NULL_REPLY_BYTES
 
 _WAIT_S = 0.05
 """A reply that takes longer is collected by the next call."""
 _CALLS_PER_CONNECTION = 4
 """A new connection also tests the listener, but costs more than a request."""
+_LAST_DATA_RECEIVED = struct.Struct("=52xI")  # tcpi_last_data_recv, in ms ago
 
 
 class NfsProbe:
@@ -28,13 +31,16 @@ class NfsProbe:
         self._connection: socket.socket | None = None
         self._calls = 0
         self._missing_bytes = 0
+        self._sent_s = 0.0
 
-    def answered(self) -> bool:
-        """Sends a request unless one is waiting, and returns whether its reply has arrived."""
+    def wait_s(self) -> float | None:
+        """Sends a request unless one is waiting. Returns how long its reply took, or None if that has not arrived."""
+        earlier = bool(self._missing_bytes)
         try:
             if self._connection is None:
                 self._connection = socket.create_connection(self._server, timeout=_WAIT_S)
             if not self._missing_bytes:
+                self._sent_s = time.monotonic()
                 self._connection.sendall(NULL_CALL)
                 self._missing_bytes, self._calls = NULL_REPLY_BYTES, self._calls + 1
             while self._missing_bytes:
@@ -42,14 +48,18 @@ class NfsProbe:
                 if not received:
                     raise ConnectionResetError
                 self._missing_bytes -= len(received)
+            wait_s = time.monotonic() - self._sent_s
+            if earlier:  # The reply may have been lying in the socket.
+                info = self._connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)
+                wait_s = max(_WAIT_S, wait_s - _LAST_DATA_RECEIVED.unpack(info)[0] / 1000)
         except TimeoutError:
-            return False
+            return None
         except OSError:
             self.close()
-            return False
+            return None
         if self._calls >= _CALLS_PER_CONNECTION:
             self.close()
-        return True
+        return wait_s
 
     def close(self) -> None:
         connection, self._connection = self._connection, None

@@ -93,6 +93,12 @@ def io_done(devices: Iterable[str]) -> int:
     return sum(_io_stats.sectors_done(number) for number in map(device_number, devices) if number)
 
 
+def io_times(device: str) -> dict[str, tuple[int, float]]:
+    """By direction, the number of completed requests and their total duration. No disk I/O. Any thread."""
+    number = device_number(device)
+    return _io_stats.times(number) if number else {}
+
+
 def bytes_read(device: str) -> int:
     number = device_number(device)
     return _io_stats.sectors_read(number) * _io_stats.SECTOR_BYTES if number else 0

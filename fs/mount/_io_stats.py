@@ -28,6 +28,7 @@ RECORDER_IO = Path("/run/hactl/recorder-io")
 """The recorder is a separate process. It publishes its own I/O here, in one file for each namespace."""
 SECTOR_BYTES = 512
 _READS, _SECTORS_READ, _WRITES, _SECTORS_WRITTEN, _BUSY_MS = 0, 2, 4, 6, 9
+_READ_MS, _WRITE_MS = 3, 7
 _PUBLISHED = struct.Struct("=QQ")
 
 
@@ -83,13 +84,24 @@ def sectors_read(number: str) -> int:
 def request_ms(number: str) -> float | None:
     """The time that the device was busy, divided by its requests. Unlike their latency, this leaves out the time that
     they spent in a queue. None if the kernel has counted nothing."""
+    counters = _counters(number)
+    requests = counters[_READS] + counters[_WRITES] if counters else 0
+    return counters[_BUSY_MS] / requests if requests else None
+
+
+def times(number: str) -> dict[str, tuple[int, float]]:
+    """For reads and for writes: how many have completed, and the seconds that they took together."""
+    counters = _counters(number)
+    fields = {"read": (_READS, _READ_MS), "write": (_WRITES, _WRITE_MS)} if counters else {}
+    return {direction: (counters[done], counters[ms] / 1000) for direction, (done, ms) in fields.items()}
+
+
+def _counters(number: str) -> list[int]:
     device = _folder(number)
     try:
-        counters = ((_namespace(device) or device) / "stat").read_bytes().split()
+        return [int(word) for word in ((_namespace(device) or device) / "stat").read_bytes().split()]
     except OSError:
-        return None
-    requests = int(counters[_READS]) + int(counters[_WRITES])
-    return int(counters[_BUSY_MS]) / requests if requests else None
+        return []
 
 
 @contextlib.contextmanager

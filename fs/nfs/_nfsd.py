@@ -56,6 +56,10 @@ class Server:
     def threads(self) -> int:
         return int(self._read("threads") or 0)
 
+    def block_bytes(self) -> int:
+        """The size of the largest READ or WRITE."""
+        return int(self._read("max_block_size") or 0)
+
     def listening(self) -> bool:
         return "tcp" in self._read("portlist")
 

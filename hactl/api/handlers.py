@@ -181,7 +181,7 @@ class Handlers:
             version=__version__,
             pids={"hactld": os.getpid(), "hactl-nodewatch": self.node.nodewatch.pid()},
             status=self.state(),
-            disks={name: volume.condition() for name, volume in sorted(self.node.volumes.seen.items())},
+            disks={name: await volume.condition() for name, volume in sorted(self.node.volumes.seen.items())},
             takeovers=self.takeovers.families(),
         )
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import product
+from itertools import accumulate, product
 from typing import TypeVar
 
 from prometheus_client import Counter, Histogram, Metric
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
+from fs.nfs.load.statistics import WAIT_BUCKETS_S, NfsLoad
 from hactl.cluster.messages import HANDED_OVER
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.metrics import NodeMetrics, PlainMetric, VolumeCondition
@@ -31,6 +32,7 @@ def families(answer: NodeMetrics) -> Iterator[Metric]:
     yield from _nodes(status.nodes)
     yield from _volumes(status.volumes, [each.name for each in status.missing_volumes], me)
     yield from _disks(answer.disks, me)
+    yield from _load({volume: disk.load for volume, disk in answer.disks.items() if disk.load})
     takeovers, steps = answer.takeovers
     yield _takeovers(takeovers, [volume.name for volume in status.volumes])
     yield _histogram(steps)
@@ -150,6 +152,39 @@ def _disks(disks: Mapping[str, VolumeCondition], me: str) -> Iterator[Metric]:
     yield _by_volume("hactl_volume_files_free", text, usages, lambda usage: usage.files_free)
     text = "Number of errors that ext4 has recorded since its last check"
     yield _by_volume("hactl_volume_file_system_errors", text, usages, lambda usage: usage.errors)
+
+
+def _load(loads: Mapping[str, NfsLoad]) -> Iterator[Metric]:
+    """Of the volumes that this node serves."""
+
+    def split(name: str, text: str, label: str, parts: Mapping[str, Mapping[str, float]]) -> Metric:
+        samples = [([volume, key], value) for volume, part in parts.items() for key, value in part.items()]
+        return counters(name, text, ["volume", label], samples)
+
+    yield _by_volume("hactl_volume_nfs_threads", "Number of nfsd threads", loads, lambda load: load.threads)
+    text = "Number of nfsd threads that are working on a request at the moment of the scrape"
+    yield _by_volume("hactl_volume_nfs_threads_busy", text, loads, lambda load: load.busy)
+    text = "Limit on the running requests of one connection; present only while the thread pool is too small"
+    yield _by_volume("hactl_volume_nfs_connection_limit", text, loads, lambda load: load.limit)
+    text = "Round trip of a local NULL request, sent twice a second: the wait for a free nfsd thread, without disk I/O"
+    waits = HistogramMetricFamily("hactl_volume_nfs_null_seconds", text, labels=["volume"])
+    for volume, load in loads.items():
+        bounds = [*map(str, WAIT_BUCKETS_S), "+Inf"]
+        waits.add_metric([volume], list(zip(bounds, accumulate(load.waits.counts), strict=False)), load.waits.total_s)
+    yield waits
+    counted = {volume: load.counters for volume, load in loads.items() if load.counters}
+    requests = [([volume], count.requests) for volume, count in counted.items()]
+    yield counters("hactl_volume_nfs_requests_total", "Number of NFS requests received", ["volume"], requests)
+    text = "Number of NFS operations of the main kinds; a request has several operations"
+    yield split("hactl_volume_nfs_operations_total", text, "operation", {v: c.operations for v, c in counted.items()})
+    text = "Bytes of file data that NFS clients read and wrote"
+    yield split("hactl_volume_nfs_bytes_total", text, "direction", {v: c.data_bytes for v, c in counted.items()})
+    done = {volume: {key: count for key, (count, _) in load.disk.items()} for volume, load in loads.items()}
+    text = "Number of requests that the file system's block device has completed"
+    yield split("hactl_volume_disk_requests_total", text, "direction", done)
+    took = {volume: {key: seconds for key, (_, seconds) in load.disk.items()} for volume, load in loads.items()}
+    text = "Total duration of the block device's completed requests, including their time in the kernel's queue"
+    yield split("hactl_volume_disk_request_seconds_total", text, "direction", took)
 
 
 class TakeoverCounts:

@@ -41,7 +41,9 @@ weight_option = click.option(
     type=click.IntRange(0, 1000),
     help="Relative load of the volume (initially 1). A failover prefers the node with the lowest total weight.",
 )
-threads_option = click.option("--threads", type=click.IntRange(1, 1024), help="Number of nfsd threads (initially 8).")
+threads_option = click.option(
+    "--threads", type=click.IntRange(1, 1024), help="Minimum number of nfsd threads (initially 8). Load adds more."
+)
 snapshot_space_option = click.option(
     "--snapshot-space",
     "snapshot_percent",

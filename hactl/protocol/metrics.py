@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from fs.model import Usage
+from fs.nfs.load.statistics import NfsLoad
 from hactl.protocol.codec import DaemonRequest, Payload
 from hactl.protocol.status import ClusterStatus
 
@@ -20,6 +21,8 @@ class VolumeCondition(Payload):
     usage: Usage | None
     """Only the primary knows it."""
     repairs: Mapping[str, int] = field(default_factory=dict)
+    load: NfsLoad | None = None
+    """Only the primary knows it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

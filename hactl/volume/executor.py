@@ -22,6 +22,7 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import Usage
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.nfs.grace import Reclaiming
+from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
 from hactl.volume.gate import GateKeeper
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
@@ -219,6 +220,10 @@ class Executor:
         faults = {fault: text for fault, text in check.faults.items() if fault not in gone}
         blocked = "hactl-nodewatch blocks the floating IP; see `journalctl -u hactl-nodewatch`"
         return replace(check, faults={**faults, ServiceFault.GATE: blocked})
+
+    async def nfs_load(self) -> NfsLoad | None:
+        """Does not queue behind the volume's threads, which may be waiting for the disk."""
+        return await asyncio.to_thread(self._service.nfs_load) if self._service else None
 
     async def _timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
         with self.timeline.time(name):

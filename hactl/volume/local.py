@@ -113,12 +113,13 @@ class LocalVolume:
         self.node.background.start(self.runtime.executor.on_disk(self.storage.disk.close))
         self.runtime.executor.close()
 
-    def condition(self) -> VolumeCondition:
+    async def condition(self) -> VolumeCondition:
+        load = await self.runtime.executor.nfs_load() if self.served else None
         usage = self.usage if self.served else None
         if usage and (states := self.storage.states()):
             usage = replace(usage, mirror=(len(states) - len(self.lacking), len(self.lacking)))
         repairs = {fault.value: self.monitor.repairs[fault] for fault in REPAIRABLE}
-        return VolumeCondition(paths=(self.paths.working, self.paths.lost), usage=usage, repairs=repairs)
+        return VolumeCondition(paths=(self.paths.working, self.paths.lost), usage=usage, repairs=repairs, load=load)
 
     @property
     def lacking(self) -> list[str]:

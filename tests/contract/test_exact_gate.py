@@ -17,7 +17,7 @@ from fs.address._namespace import Link, Namespace
 from fs.address._netlink import NetlinkSocket
 from fs.address._served import ServedAddress
 from fs.model import VolumeSpec
-from fs.nfs._requests import Requests
+from fs.nfs.load._requests import Requests
 from nodewatch._host import clock_ms
 from nodewatch.lease import _filter
 from nodewatch.lease._gate import BadGate, Gate, HeldGates

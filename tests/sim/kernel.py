@@ -333,6 +333,9 @@ class SimVolumeService:
     def failed_units(self) -> str:
         return ""
 
+    def nfs_load(self) -> None:
+        return None
+
     def usage(self) -> None:
         return None
 

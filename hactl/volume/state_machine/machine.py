@@ -12,7 +12,7 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      where otherwise another client could take their locks.
   4. After a lost handle, or when the volume is assigned to another node, this one leaves it: address first, then
      export, tracking, file system. Nothing is taken again before all of that is done. A node that may still serve first
-     answers the requests that it has, and takes no more (`fs/nfs/requests.py`).
+     answers the requests that it has, and takes no more (`fs/nfs/load/requests.py`).
   5. While an old primary's lease may still run, the disk is fenced only once nobody answers under the volume's address
      (`LISTENING`). The kernel of a hung primary goes on serving until its address expires: fenced before that, it would
      answer its clients with I/O errors. Where the network between the nodes is split, the question does not arrive: so

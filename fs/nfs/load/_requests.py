@@ -18,9 +18,9 @@ from fs.address._netlink import NetlinkSocket
 from fs.address.peers import NFS_PORT
 from fs.errors import FsError
 from fs.model import VolumeSpec
-from fs.nfs import requests
 from fs.nfs._nfsd import Server
-from fs.nfs.requests import Queues
+from fs.nfs.load import requests
+from fs.nfs.load.requests import Queues
 
 _log = logging.getLogger(__name__)
 

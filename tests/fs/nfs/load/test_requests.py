@@ -18,9 +18,9 @@ from fs.address._namespace import Link, Namespace
 from fs.address._netlink import NetlinkSocket
 from fs.address._served import ServedAddress
 from fs.model import GateMessages, VolumeSpec
-from fs.nfs import _requests, requests
-from fs.nfs._requests import Requests
-from fs.nfs.requests import Queues
+from fs.nfs.load import _requests, requests
+from fs.nfs.load._requests import Requests
+from fs.nfs.load.requests import Queues
 
 SO_ATTACH_FILTER = 26
 ETH_P_ALL = 0x0003

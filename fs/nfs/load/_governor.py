@@ -1,0 +1,160 @@
+"""Watches the threads of one NFS server, and carries out what `pool.py` decides.
+
+An idle volume is not watched. The health check sends a NULL request twice a second anyway, and a late reply to it wakes
+the governor.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+
+from fs import _libc
+from fs.mount._device import io_times
+from fs.nfs._nfsd import Server
+from fs.nfs.load import pool
+from fs.nfs.load._limit import HOST_LIMIT
+from fs.nfs.load._threads import PROC, NfsdThreads
+from fs.nfs.load.pool import PoolPlan, PoolSample
+from fs.nfs.load.statistics import NfsCounters, NfsLoad, NullWaits, parse_counters
+
+_log = logging.getLogger(__name__)
+
+LATE_S = 0.002
+"""A free thread answers sooner. If the delay had another cause, it costs one look at the threads."""
+_RETRY_S = 2.0
+
+
+class Governor:
+    """`start_threads`, `start` and `stop` belong to the volume's worker thread. Any thread may call the others."""
+
+    def __init__(self, server: Server, io_done: Callable[[], int]) -> None:
+        self._server = server
+        self._spec = server.spec
+        self._io_done = io_done
+        self._threads = NfsdThreads(server.run / "thread-ids")
+        self._changing = threading.Lock()
+        self._woken = threading.Event()
+        self._watcher: threading.Thread | None = None
+        self._plan: PoolPlan | None = None
+        """None while nfsd must be left alone."""
+        self._waits = NullWaits()
+        self._late = False
+
+    def start_threads(self, running: int) -> None:
+        """Brings nfsd up to its minimum. A failover starts no more threads than that."""
+        with self._changing, self._threads.starting(first=not running):
+            self._server.set_threads(self._spec.threads)
+
+    def start(self, threads: int) -> None:
+        """Must be called in the volume's namespaces, which the new thread inherits: the kernel takes the server's scope
+        from the host name of whoever writes to `threads`."""
+        self.stop()
+        with self._changing:
+            self._woken = woken = threading.Event()
+            self._set_limit(None)
+            self._watcher = threading.Thread(target=self._watch, args=(woken,), name="load", daemon=True)
+            self._watcher.start()
+            self._plan = PoolPlan.first(self._spec.threads, threads, time.monotonic())
+
+    def stop(self) -> None:
+        """When this returns, the governor changes nothing any more, and has withdrawn its limit."""
+        with self._changing:
+            plan, self._plan = self._plan, None
+            self._woken.set()
+            if plan is not None and plan.limit is not None:
+                self._set_limit(None)
+
+    def probed(self, wait_s: float | None) -> None:
+        """Takes the time until nfsd answered the health check, or None if it has not answered yet."""
+        if wait_s is not None:
+            self._waits = self._waits.added(wait_s)
+        self._late = wait_s is None or wait_s > LATE_S
+        if self._late:
+            self._woken.set()
+
+    @property
+    def stuck(self) -> bool:
+        return (plan := self._plan) is not None and plan.stuck
+
+    def load(self) -> NfsLoad | None:
+        """Waits neither for the disk nor for nfsd."""
+        if (plan := self._plan) is None:
+            return None
+        idle, *busy = self._threads.states()
+        return NfsLoad(
+            threads=plan.threads,
+            busy=sum(busy) if idle + sum(busy) >= min(plan.threads, plan.minimum) else None,
+            limit=plan.limit,
+            waits=self._waits,
+            counters=self._counters(),
+            disk=io_times(self._spec.device),
+        )
+
+    def _watch(self, woken: threading.Event) -> None:
+        look_in_s: float | None = pool.FIRST_LOOK_S
+        while True:
+            woken.wait(look_in_s)
+            woken.clear()
+            with self._changing:
+                if (plan := self._plan) is None or woken is not self._woken:
+                    return
+            try:
+                look_in_s = self._adjust(plan)
+            except OSError as error:
+                _log.warning("volume=%s the number of nfsd threads was not adjusted: %s", self._spec.name, error)
+                look_in_s = _RETRY_S
+
+    def _adjust(self, before: PoolPlan) -> float | None:
+        sample = self._sample()
+        if not sample.threads:  # Somebody stopped nfsd. Only a repair may start it again.
+            return None
+        plan = before.after(sample)
+        with self._changing:
+            if self._plan is not before:
+                return 0
+            if plan.threads > sample.threads and self._server.threads():
+                with self._threads.starting(first=False):
+                    self._server.set_threads(plan.threads)
+            elif plan.threads < sample.threads and self._server.threads():
+                self._server.set_threads(plan.threads)
+            if plan.limit != before.limit:
+                self._set_limit(plan.limit)
+            self._plan = plan
+        if plan.limit is not None and before.limit is None:
+            _log.warning(
+                "volume=%s its %d nfsd threads are busy; limiting the requests of each connection",
+                *(self._spec.name, plan.threads),
+            )
+        return plan.look_in_s
+
+    def _sample(self) -> PoolSample:
+        threads, counters = self._server.threads(), self._counters()
+        idle, blocked, running = self._threads.states()
+        # Threads that an earlier release started are unknown. A late reply suggests that none of them is free.
+        unknown = max(0, threads - idle - blocked - running) if self._late and not idle else 0
+        memory = {line.split(":")[0]: line.split()[1] for line in _libc.read_text(PROC / "meminfo").splitlines()}
+        total, available = int(memory["MemTotal"]) << 10, int(memory["MemAvailable"]) << 10
+        return PoolSample(
+            now_s=time.monotonic(),
+            threads=threads,
+            busy=blocked + running + unknown,
+            blocked=blocked + unknown,
+            progress=self._io_done() + (sum(counters.data_bytes.values()) if counters else 0),
+            ceiling=pool.ceiling(total, available, self._server.block_bytes()),
+        )
+
+    def _counters(self) -> NfsCounters | None:
+        assert self._watcher is not None
+        try:
+            return parse_counters(_libc.read_text(f"{PROC}/self/task/{self._watcher.native_id}/net/rpc/nfsd"))
+        except OSError:
+            return None
+
+    def _set_limit(self, limit: int | None) -> None:
+        try:
+            HOST_LIMIT.wish(self._spec.name, limit)
+        except OSError as error:
+            _log.warning("volume=%s the limit of requests per connection was not set: %s", self._spec.name, error)

@@ -1,0 +1,123 @@
+"""The governor and its helpers, with folders in the place of the kernel's files."""
+
+from __future__ import annotations
+
+import itertools
+import shutil
+import time
+
+import pytest
+
+from fs.model import VolumeSpec
+from fs.nfs._nfsd import Server
+from fs.nfs.load import _governor, _threads
+from fs.nfs.load._governor import Governor
+from fs.nfs.load._limit import ConnectionLimit
+from fs.nfs.load._threads import NfsdThreads
+from fs.nfs.load.statistics import NullWaits, parse_counters
+
+
+class Proc:
+    def __init__(self, path):
+        self.path = path
+        path.mkdir()
+        (path / "meminfo").write_text("MemTotal: 1048576 kB\nMemAvailable: 524288 kB\n")
+        self.spawn(100, "sh", "S")
+
+    def spawn(self, pid, name, state):
+        (self.path / str(pid)).mkdir()
+        (self.path / f"{pid}/stat").write_text(f"{pid} ({name}) {state} 2 0 0\n")
+        (self.path / "loadavg").write_text(f"0.00 0.00 0.00 1/70 {pid}\n")
+
+
+class BusyServer(Server):
+    """Each of its threads is blocked."""
+
+    def __init__(self, spec: VolumeSpec, proc: Proc) -> None:
+        super().__init__(spec)
+        self.run, self.proc, self.count, self.pids = proc.path.parent, proc, 0, itertools.count(101)
+
+    def threads(self):
+        return self.count
+
+    def block_bytes(self):
+        return 1 << 20
+
+    def set_threads(self, count):
+        for _ in range(count - self.count):
+            self.proc.spawn(next(self.pids), "nfsd", "D")
+        self.count = count
+
+
+@pytest.fixture
+def proc(tmp_path, monkeypatch):
+    for module in (_threads, _governor):
+        monkeypatch.setattr(module, "PROC", tmp_path / "proc")
+    return Proc(tmp_path / "proc")
+
+
+@pytest.fixture
+def parameter(tmp_path):
+    (tmp_path / "limit").write_text("0\n")
+    return tmp_path / "limit"
+
+
+def test_a_full_pool_grows_and_is_limited_until_the_governor_stops(spec, proc, parameter, monkeypatch):
+    monkeypatch.setattr(_governor, "HOST_LIMIT", ConnectionLimit(parameter, parameter.with_name("original")))
+    server = BusyServer(spec, proc)
+    governor = Governor(server, itertools.count().__next__)
+    governor.start_threads(0)
+    governor.start(server.count)
+    deadline = time.monotonic() + 30
+    while governor.load().limit != 4:
+        assert time.monotonic() < deadline
+        governor.probed(None)
+        time.sleep(0.01)
+    assert (server.count, governor.load().busy, parameter.read_text()) == (31, 31, "4\n")
+    governor.stop()
+    governor._watcher.join(30)
+    assert (governor._watcher.is_alive(), governor.load(), parameter.read_text()) == (False, None, "0\n")
+
+
+def test_only_the_servers_own_threads_count_also_after_a_restart(proc, tmp_path):
+    proc.spawn(101, "nfsd", "D")
+    with NfsdThreads(tmp_path / "ids").starting(first=True):
+        for pid, name, state in [(102, "nfsd", "I"), (103, "lockd", "D"), (104, "nfsd", "D"), (105, "nfsd", "S")]:
+            proc.spawn(pid, name, state)
+    threads = NfsdThreads(tmp_path / "ids")
+    assert threads.states() == (1, 1, 1)
+    shutil.rmtree(proc.path / "104")
+    assert threads.states() == (1, 0, 1)
+    proc.spawn(104, "nfsd", "D")  # Another server got the ID.
+    assert threads.states() == (1, 0, 1)
+
+
+def test_threads_are_found_when_process_ids_wrap_around(proc, tmp_path):
+    proc.spawn(32000, "nfsd", "D")
+    threads = NfsdThreads(tmp_path / "ids")
+    with threads.starting(first=True):
+        proc.spawn(32767, "nfsd", "S")
+        proc.spawn(300, "nfsd", "S")
+    assert threads.states() == (2, 0, 0)
+
+
+def test_the_lowest_limit_counts_and_the_administrators_value_returns(parameter):
+    parameter.write_text("20\n")
+    limit, seen = ConnectionLimit(parameter, parameter.with_name("original")), []
+    for volume, wish in [("v1", None), ("v1", 60), ("v2", 8), ("v1", 4), ("v1", None)]:
+        limit.wish(volume, wish)
+        seen.append(int(parameter.read_text()))
+    assert seen == [20, 20, 8, 4, 8]
+    ConnectionLimit(parameter, parameter.with_name("original")).wish("v1", None)  # hactld was killed.
+    assert (parameter.read_text(), parameter.with_name("original").exists()) == ("20\n", False)
+
+
+def test_the_kernels_counters_are_read_by_operation_number():
+    counters = parse_counters(f"io 5 7\nproc4 2 9 11\nproc4ops 76 {' '.join(map(str, range(76)))}\n")
+    assert (counters.requests, counters.data_bytes) == (11, {"read": 5, "write": 7})
+    assert (counters.operations["open"], counters.operations["read"]) == (18, 25 + 68)
+
+
+def test_a_wait_falls_into_the_first_bucket_that_holds_it():
+    waits = NullWaits().added(0.001).added(0.03).added(9.0)
+    assert (waits.counts, waits.total_s) == ((1, 0, 0, 1, 0, 0, 0, 1), pytest.approx(9.031))
