@@ -16,7 +16,7 @@ from hwlab.paths import PROJECT_DIR, LogFunction, cache_dir
 MODULES_DIR = "/usr/lib/hactl"
 """Where the package has its Python modules."""
 SOURCES = ("deploy", "docs", "fencing", "fs", "hactl", "nodewatch")
-KEPT = 3
+KEPT = 30
 INSTALL_S = 180.0
 """On a machine that has little time for the lab. It restarts the daemons."""
 PREVIOUS = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
