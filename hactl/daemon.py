@@ -70,8 +70,10 @@ from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 _log = logging.getLogger("hactl.daemon")  # `__name__` is "__main__" here
 
 BEAT_S = 0.5
+WATCHDOG_S = 30
+"""systemd kills a hactld that is silent for so long. Until its modules are imported, the unit's longer limit holds."""
 BEATS_PER_NOTICE = 6
-"""To systemd, which waits ten times as long (WatchdogSec)."""
+"""To systemd, which waits ten times as long (WATCHDOG_S)."""
 CHECK_AGENTS_S = 600.0
 EXCHANGE_S = 2.0
 COUNT_PATHS_S = 10.0
@@ -333,6 +335,7 @@ def main() -> None:
     for name in ("stable", "boot"):  # Options of release e040837.
         parser.add_argument(f"--{name}", type=Path, default=getattr(Paths, name), help=argparse.SUPPRESS)
     paths = Paths(**vars(parser.parse_args()))
+    notify_systemd(f"WATCHDOG_USEC={WATCHDOG_S * 1_000_000}")
     try:
         config = load(paths.config)
     except HaError as wrong:

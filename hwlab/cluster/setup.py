@@ -208,20 +208,12 @@ def start_corosync(nodes: Sequence[Host], log: LogFunction) -> None:
     in_parallel(lambda host: host.sh(script, timeout_s=START_S), nodes)
 
 
-SLOW_START = (
-    'if [ "$(systemd-detect-virt)" = qemu ] && mkdir /etc/systemd/system/hactld.service.d 2>/dev/null; then '
-    "printf '[Service]\\nWatchdogSec=120\\n' >/etc/systemd/system/hactld.service.d/emulated.conf; "
-    "sync; systemctl daemon-reload; fi"
-)
-"""On an emulated CPU, importing hactld's modules can take longer than the 30 s after which systemd kills it."""
-
-
 def start_daemons(host: Host) -> None:
     """Node watch and hactld; on a voter node watch alone."""
     units = NODEWATCH if host.role is HostRole.VOTER else f"{NODEWATCH} {DAEMON}"
     # SIGCONT after a drill that stopped them with a signal.
     script = f"systemctl --quiet enable {units}; systemctl start {units}; systemctl kill --signal=CONT {units}"
-    host.sh(script if host.role is HostRole.VOTER else f"{SLOW_START}; {script}", timeout_s=START_S)
+    host.sh(script, timeout_s=START_S)
 
 
 def wait_for_leader(nodes: Sequence[Host]) -> None:

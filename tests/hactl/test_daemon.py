@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
 import subprocess
@@ -134,3 +135,13 @@ daemon.main()
         "VOLUME": "v1",
     }
     assert (error["PRIORITY"], error["VOLUME"]) == ("3", "v2") and "ZeroDivisionError" in error["MESSAGE"]
+
+
+def test_a_daemon_that_has_loaded_shortens_the_watchdog_that_covered_its_start(tmp_path: Path) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(path := str(tmp_path / "notify"))
+        argv = [sys.executable, "-m", "hactl.daemon", "--config", str(tmp_path / "missing.toml")]
+        subprocess.run(argv, env={**os.environ, "NOTIFY_SOCKET": path}, timeout=120, check=False)
+        assert systemd.recv(100, socket.MSG_DONTWAIT) == b"WATCHDOG_USEC=30000000"
+    unit = (Path(__file__).parents[2] / "deploy" / "systemd" / "hactld.service").read_text()
+    assert "\nWatchdogSec=300\n" in unit
