@@ -171,7 +171,8 @@ class Node:
         # A volume that had this name before was stopped and removed: this one need not be left for that.
         other = assigned.uuid not in ("", self.volumes.seen[name].label.volume_uuid)
         if assigned.node or not other:
-            runtime.assigned(assigned, assigned.node == self.config.me)
+            source = self.view.nodes.get(assigned.source)
+            runtime.assigned(assigned, assigned.node == self.config.me, quick_source=bool(source and source.quick))
 
     def on_volume_found(self, name: str, runtime: VolumeRuntime) -> None:
         """A volume is new on this node, or has a new name."""

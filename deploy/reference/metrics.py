@@ -22,6 +22,7 @@ from hactl.monitor import probe
 from hactl.monitor._client import OPERATIONS
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.metrics import NodeMetrics
+from nodewatch.ipc.view import FALLBACK_REASONS
 
 NODES = """A node serves metrics if [`listen`](configuration.md#listen) is set. The scrape fails if `hactld` does not
 answer. Every metric also has the label `cluster`, and shows the view of the node that is scraped. A gauge that states a
@@ -45,6 +46,8 @@ LABELS = {
     "operation": f"""For the probe, the operation on its file: {_one_of(OPERATIONS)}. For a node, an NFSv4 operation:
         {_one_of(statistics.OPERATIONS)}.""",
     "process": "`hactld`, `hactl-nodewatch` or `hactl-metrics`.",
+    "reason": f"""Why a node [became patient](../manual/timing.md#quick-and-patient-mode):
+        {_one_of(FALLBACK_REASONS)}.""",
     "result": f"The outcome of a takeover: {_one_of(RESULTS)}.",
     "state": "`good` or `lost`. A disk of a mirror also counts as lost while it is out of date.",
     "step": "A step of a takeover, as `hactl history show` lists them.",

@@ -183,6 +183,8 @@ class Handlers:
             status=self.state(),
             disks={name: await volume.condition() for name, volume in sorted(self.node.volumes.seen.items())},
             takeovers=self.takeovers.families(),
+            quick={name: node.quick for name, node in self.node.view.nodes.items() if node.state == "alive"},
+            fallbacks=self.node.view.fallbacks,
         )
 
     async def history(self, request: GetHistory) -> list[HistoryEntry]:

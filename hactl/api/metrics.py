@@ -30,6 +30,7 @@ def families(answer: NodeMetrics) -> Iterator[Metric]:
     yield gauges("hactl_build_info", "Always 1", ["node", "version"], [([me, answer.version], 1)])
     yield from _cluster(status)
     yield from _nodes(status.nodes)
+    yield from _timing(answer)
     yield from _volumes(status.volumes, [each.name for each in status.missing_volumes], me)
     yield from _disks(answer.disks, me)
     yield from _load({volume: disk.load for volume, disk in answer.disks.items() if disk.load})
@@ -80,6 +81,17 @@ def _nodes(nodes: Sequence[MemberStatus]) -> Iterator[Metric]:
     yield each("hactl_node_alive", "1 if the node is reachable", lambda node: node.state == "alive")
     yield each("hactl_node_ready", "1 if the node could take any volume now", lambda node: node.ready)
     yield each("hactl_node_unfit", "1 if the node's state directory is not writable", lambda node: bool(node.unfit))
+
+
+def _timing(answer: NodeMetrics) -> Iterator[Metric]:
+    quick = [([name], value) for name, value in answer.quick.items()]
+    yield gauges("hactl_node_quick", "1 if the node is in quick mode, 0 if it is in patient mode", ["node"], quick)
+    if fallbacks := answer.fallbacks:
+        text = "Number of changes of this node from quick to patient mode since hactl-nodewatch started"
+        counts = [([reason], count) for reason, count in fallbacks.counts.items()]
+        yield counters("hactl_timing_fallbacks_total", text, ["reason"], counts)
+        text = "Time that this node spent in patient mode after those changes"
+        yield counters("hactl_timing_fallback_seconds_total", text, [], [([], fallbacks.total_ms / 1000)])
 
 
 def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> Iterator[Metric]:

@@ -95,10 +95,10 @@ def _daemon(node: NodeView) -> str:
 
 def _pace(node: NodeView) -> str:
     if node.quick:
-        return "quick: its node lease is short, so its volumes move as soon as it is overdue"
+        return "quick: its node lease is short, so its volumes move sooner if it fails"
     return (
         "patient: its node lease is long (it has just started, it recently missed heartbeats, its kernel refuses the "
-        "BPF filter, or the cluster uses a quorum witness or corosync)"
+        "BPF filter, or the quorum witness is in use)"
     )
 
 

@@ -18,11 +18,12 @@ from hactl.config.settings import read_cluster
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory, HistoryEntry
+from hactl.protocol.metrics import GetMetrics, NodeMetrics
 from hactl.protocol.placement import FenceNode, UnfenceNode
 from hactl.protocol.status import GetStatus, VolumeStatus
 from nodewatch.config.cluster import COROSYNC, ClusterConfig
 from nodewatch.config.options import LEVELS, POWER
-from nodewatch.config.timing import TimingRow
+from nodewatch.config.timing import Timing, TimingRow
 from nodewatch.engines import corosync
 from nodewatch.engines._cpg import read_facts
 from nodewatch.engines._interface import EngineUnreachable
@@ -35,11 +36,15 @@ def timing(config: Path, json_wanted: bool) -> None:
     """Show the best and worst case of each failover phase.
 
     The times are calculated from the configuration. If hactld is running, the table also estimates from past failovers
-    when the last client of each volume would have recovered.
+    when the last client of each volume would have recovered. It then also shows which nodes are in patient mode, and
+    how often this node fell back to it.
     """
-    rows = timing_rows(read_cluster(config))
+    cluster = read_cluster(config)
+    rows = timing_rows(cluster)
     with suppress(HaError):
         rows += client_rows(call(GetStatus(), 2.0).volumes, call(GetHistory(), 5.0))
+    with suppress(HaError):
+        rows += mode_rows(cluster.timing, call(GetMetrics(), 2.0))
     render.show(rows, render.table("phase best_ms worst_ms because", rows), json_wanted)
 
 
@@ -51,7 +56,7 @@ def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
     if POWER in cluster.fencing.levels:
         further += cluster.timing.power_table(max(agent.timeout_s for agent in cluster.fencing.agents))
     if cluster.engine != COROSYNC:
-        return cluster.timing.table(patient=bool(cluster.witness)) + further
+        return cluster.timing.table(witness=bool(cluster.witness)) + further
     try:
         totem = read_facts().totem
     except EngineUnreachable as away:
@@ -60,6 +65,19 @@ def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
     for broken in corosync.violations(cluster.timing, totem):
         click.echo(f"hactl-nodewatch will not run with these values: {broken}", err=True)
     return corosync.table(cluster.timing, totem) + further
+
+
+def mode_rows(timing: Timing, node: NodeMetrics) -> Iterator[TimingRow]:
+    """A row for the mode that the nodes are in now. An older release does not report it."""
+    if (fallbacks := node.fallbacks) is None:
+        return
+    patient = [name for name, quick in node.quick.items() if not quick]
+    because = f"patient: {', '.join(patient)}" if patient else "all nodes are quick"
+    because += f"; fallbacks of {node.status.me} to patient mode: {sum(fallbacks.counts.values())}"
+    if fallbacks.cause:
+        because += f", for {fallbacks.total_ms / 1000:.0f} s in all (the last one: {fallbacks.cause})"
+    best_ms = timing.guard_ms - timing.quick_saves_ms if len(patient) < len(node.quick) else timing.guard_ms
+    yield TimingRow("node lease ends, as of now", best_ms, timing.guard_ms if patient else best_ms, because)
 
 
 def client_rows(volumes: Sequence[VolumeStatus], takeovers: Sequence[HistoryEntry]) -> Iterator[TimingRow]:

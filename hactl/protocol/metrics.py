@@ -9,6 +9,7 @@ from fs.model import Usage
 from fs.nfs.load.statistics import NfsLoad
 from hactl.protocol.codec import DaemonRequest, Payload
 from hactl.protocol.status import ClusterStatus
+from nodewatch.ipc.view import FallbackView
 
 PlainMetric = tuple[str, str, str, list[tuple[dict[str, str], float, str]]]
 """The name, type, help text and samples of a metric. A sample has its labels, value and name suffix."""
@@ -34,6 +35,9 @@ class NodeMetrics(Payload):
     disks: Mapping[str, VolumeCondition]
     takeovers: tuple[PlainMetric, PlainMetric]
     """The counter of takeovers, and the histogram of their steps."""
+    quick: Mapping[str, bool] = field(default_factory=dict)
+    """For each node that is alive, whether it is in quick mode."""
+    fallbacks: FallbackView | None = None
 
 
 class GetMetrics(DaemonRequest[NodeMetrics]):

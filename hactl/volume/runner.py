@@ -118,8 +118,8 @@ class VolumeRuntime:
     def tick(self) -> None:
         self.feed(TimePassed(now_ms=self.now_ms()))
 
-    def assigned(self, assignment: Assignment, mine: bool) -> None:
-        """The leader's assignment, new or repeated."""
+    def assigned(self, assignment: Assignment, mine: bool, *, quick_source: bool = False) -> None:
+        """The leader's assignment, new or repeated. `quick_source`: the old primary was last heard in quick mode."""
         now_ms, holding = self.now_ms(), self.machine.holding
         if assignment.order > self.machine.order and mine and not holding:
             self.executor.timeline.begin(assignment)
@@ -135,6 +135,7 @@ class VolumeRuntime:
                 mine=mine,
                 stop=assignment.stop,
                 wait_until_ms=now_ms + assignment.wait_ms,
+                shuts_early=not quick_source,
                 epoch_above=assignment.epoch_above,
             )
         )

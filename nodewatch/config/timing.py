@@ -74,6 +74,11 @@ class Timing:
         return self.overdue_ms // 2
 
     @property
+    def quick_head_start_ms(self) -> int:
+        """It shrinks as the heartbeat interval does, so `witness_violations` holds for quick nodes too."""
+        return self.head_start_ms * self.quick_heartbeat_ms // self.heartbeat_ms
+
+    @property
     def quick_lease_ms(self) -> int:
         """As long as it can be and yet have ended, on any clock, when its node is overdue."""
         return (self.quick_overdue_ms - ROUNDING_MS) * (100 - self.drift_percent) // (100 + self.drift_percent)
@@ -211,12 +216,12 @@ class Timing:
         )
         return [TimingRow("its power is read back as off", self.overdue_ms - self.heartbeat_ms, worst, because)]
 
-    def table(self, *, patient: bool = False) -> list[TimingRow]:
+    def table(self, *, witness: bool = False) -> list[TimingRow]:
         """Best and worst case of each phase of a takeover, from the values that run. A network delay of 0 is assumed.
-        The best case is that of quick nodes, if these values allow any and the cluster is not always `patient`."""
+        The best case is that of quick nodes, if these values allow any. `witness`: the survivors need its vote."""
         beat, guard, revoked = self.heartbeat_ms, self.guard_ms, self.overdue_ms + 2 * STAGGER_MS
         quick = (self.quick_heartbeat_ms, self.quick_overdue_ms, self.quick_lease_ms)
-        patient = patient or not self.can_be_quick
+        patient = not self.can_be_quick
         least_beat, least_overdue, least_lease = (beat, self.overdue_ms, self.lease_ms) if patient else quick
         best, least_guard = least_overdue - least_beat, self._elsewhere_ms(least_lease)
         least_gate = max(0, min(self.shut_ms, least_lease) - 2 * least_beat)
@@ -242,13 +247,18 @@ class Timing:
             f"no keepalive for daemon_hang_ms = {self.daemon_hang_ms}, then at most {ANSWER_MS} to finish running "
             "requests"
         )
+        rows = [TimingRow("detect", best, self.overdue_ms, silence)]
+        if witness:
+            least_start = self.head_start_ms if patient else self.quick_head_start_ms
+            best, revoked = best + least_start, revoked + self.head_start_ms
+            claim = f"a node that serves nothing waits for head_start_ms = {self.head_start_ms}"
+            claim += "" if patient else f"; quick nodes: {least_start}"
+            rows.append(TimingRow("claim the quorum witness", best, self.overdue_ms + self.head_start_ms, claim))
         return [
-            TimingRow("detect", best, self.overdue_ms, silence),
-            TimingRow(
-                "elect, if it led", best, self.overdue_ms + STAGGER_MS, f"two rounds, one stagger of {STAGGER_MS}"
-            ),
+            *rows,
+            TimingRow("elect, if it led", best, revoked - STAGGER_MS, f"two rounds, one stagger of {STAGGER_MS}"),
             TimingRow("revocation confirmed", best, revoked, "a majority agreed: one round trip and one fsync"),
-            TimingRow("its lease must have ended", least_guard - least_beat, max(guard, revoked), ended),
+            TimingRow("its lease must have ended", max(best, least_guard - least_beat), max(guard, revoked), ended),
             TimingRow("gate of a cut-off node closes", least_gate, self.shut_ms, cut),
             TimingRow("gate of a stopped node watch closes", least_gate, self.lease_ms, gate),
             TimingRow(
@@ -266,3 +276,12 @@ class PatientTiming(Timing):
     @property
     def shut_ms(self) -> int:
         return self.lease_ms - self.gate_slack_ms
+
+    @property
+    def quick_lease_ms(self) -> int:
+        """It bridges every silence that `corosync.violations` lets `lease_ms` bridge, without the allowances that a
+        quick node does not need. An exact gate has no slack, and is renewed with each acknowledgement instead of up to
+        0.75 heartbeats before it. The two heartbeats that an acknowledgement takes are shorter. The node stops taking
+        requests ANSWER_MS / 2 before the end."""
+        spared_ms = self.heartbeat_ms * 3 // 4 + 2 * (self.heartbeat_ms - self.quick_heartbeat_ms)
+        return self.shut_ms - max(0, spared_ms - ANSWER_MS // 2)

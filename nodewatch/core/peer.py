@@ -24,6 +24,7 @@ SELDOM_MS = 5000
 """Between the heartbeats of two non-voters: they need each other only for the messages of their hactlds."""
 COUNTED = 64
 """Loss is the share of a peer's last so many heartbeats that did not come on a link."""
+_QUICK = HeartbeatFlag.QUICK | HeartbeatFlag.QUICK_ON_RING
 
 
 @dataclass(slots=True, eq=False)
@@ -152,7 +153,7 @@ class Peer:
     @property
     def quick(self) -> bool:
         """Its newest heartbeat promised R11."""
-        return self.status is not None and bool(self.status.flags & HeartbeatFlag.QUICK)
+        return self.status is not None and bool(self.status.flags & _QUICK)
 
     @property
     def gave_up(self) -> bool:

@@ -159,7 +159,7 @@ def _make_status(state: State, *, gave_up: bool, goodbye: bool) -> NodeStatus:
     flags |= HeartbeatFlag.SERVES if state.serving.gates.kept else 0
     flags |= HeartbeatFlag.USES_WITNESS if state.consensus.arbitration.may_use else 0
     flags |= 0 if has_state else HeartbeatFlag.WITHOUT_STATE
-    flags |= HeartbeatFlag.QUICK if state.liveness.quick else 0
+    flags |= pace.flag(state)
     # The last entry tells others that this node was restored, which they may have missed.
     own_entry = PeerEntry(state.me.number, 0, 0, 0, state.revocation.promises.restored.get(state.me.number, 0), 0, 0)
     return NodeStatus(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import cast
 
-from nodewatch.core import detector, joining, revocation, serving, vote
+from nodewatch.core import detector, joining, pace, revocation, serving, vote
 from nodewatch.core.peer import Peer
 from nodewatch.core.state import State
 from nodewatch.ipc.view import (
@@ -59,6 +59,7 @@ def show(state: State, *, quorum: bool) -> View:
         if state.consensus.rejoin is None
         else _names(state, state.consensus.rejoin.missing(joining.awaited(state))),
         restore_token=state.revocation.restore_token,
+        fallbacks=pace.fallbacks(state),
         made_ms=now,
     )
 

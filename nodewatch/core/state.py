@@ -7,6 +7,7 @@ All times are milliseconds of this node's clock.
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -59,8 +60,18 @@ class LivenessState:
     """Silence that makes a node overdue."""
     quick: bool = False
     """The newest heartbeat promised R11."""
+    said_quick_ms: int = -FAR_MS
+    """When a heartbeat last did."""
     calm_from_ms: int
-    """No heartbeat promises it before that."""
+    """No heartbeat promises R11 before that."""
+    fallbacks: Counter[str] = field(default_factory=Counter)
+    """How often this node changed from quick to patient after a disturbance, by the reason."""
+    fallback_cause: str = ""
+    """Of the newest one, for people."""
+    fell_back_ms: int | None = None
+    """When the fallback began that still lasts."""
+    fallen_back_ms: int = 0
+    """The total duration of the fallbacks that have ended."""
     excused_until_ms: int = 0
     """Nobody becomes overdue before that: this process did not run, and packets may wait in the socket."""
     present: frozenset[int] | None = None

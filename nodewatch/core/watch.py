@@ -133,6 +133,7 @@ class NodeWatch:
                     wwids=config.witness,
                     needed=needed,
                     head_start_ms=timing.head_start_ms,
+                    quick_head_start_ms=timing.quick_head_start_ms,
                     base=stored.witness,
                     start_ms=now_ms,
                 ),

@@ -191,11 +191,12 @@ def warnings(config: ClusterConfig, facts: Facts) -> list[str]:
 def table(timing: Timing, totem: Totem) -> list[TimingRow]:
     """`Timing.table` for this engine: what detects is another, what makes safe is the same."""
     best, lost, silent = totem.consensus, totem.blackout_ms, timing.lease_ms
-    guard, beat, worst = timing.guard_ms, timing.heartbeat_ms, max(totem.blackout_ms, timing.lease_ms)
+    guard, worst = timing.guard_ms, max(totem.blackout_ms, timing.lease_ms)
     why = f"token = {totem.token} missed, consensus = {totem.consensus} waited for, {REFORM_MS} for the new ring"
     hangs = f"or lease_ms = {silent} without heartbeats from a member whose corosync still runs"
     ended = f"lease_ms * (1 + d) / (1 - d) after its last heartbeat = {guard}, d = {timing.drift_percent} %"
-    shut = timing.shut_ms
+    shut, quick_beat, quick_guard = timing.shut_ms, timing.quick_heartbeat_ms, guard - timing.quick_saves_ms
+    ended += f"; quick nodes: {quick_guard}, for a lease of {timing.quick_lease_ms}"
     cut = f"{shut} = lease_ms - gate_slack_ms after the last acknowledged heartbeat was sent, closed actively"
     rows = [
         TimingRow("detect", best, worst, f"{why}; {hangs}"),
@@ -204,8 +205,8 @@ def table(timing: Timing, totem: Totem) -> list[TimingRow]:
         TimingRow(
             "revocation confirmed", best, worst + 2 * STAGGER_MS, "a majority agreed: one round trip and one fsync"
         ),
-        TimingRow("its lease must have ended", guard - beat, max(guard, worst + 2 * STAGGER_MS), ended),
-        TimingRow("gate of a cut-off node closes", max(0, shut - 2 * beat), shut, cut),
+        TimingRow("its lease must have ended", quick_guard - quick_beat, max(guard, worst + 2 * STAGGER_MS), ended),
+        TimingRow("gate of a cut-off node closes", max(0, timing.quick_lease_ms - 2 * quick_beat), shut, cut),
     ]
     known = {row.phase for row in rows}
     return rows + [row for row in timing.table() if row.phase not in known]

@@ -116,6 +116,21 @@ class NodeView(FromAnyRelease):
     """Its newest heartbeat promised a short lease: `core/pace.py`."""
 
 
+FALLBACK_REASONS = ("acknowledgement", "stall", "loss")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FallbackView(FromAnyRelease):
+    """How often this node changed from quick to patient mode since its node watch started: `core/pace.py`."""
+
+    counts: Mapping[str, int]
+    """By the reason, which is one of `FALLBACK_REASONS`."""
+    total_ms: int
+    """How long it was patient as a result."""
+    cause: str
+    """Of the newest fallback, for people."""
+
+
 class WitnessLunView(TypedDict):
     wwid: str
     epoch: int
@@ -168,6 +183,8 @@ class View(FromAnyRelease):
     leader vouches for it."""
     restore_token: str | None = None
     """Of the newest `restore` that was carried out or ignored. None: a node watch of an older release."""
+    fallbacks: FallbackView | None = None
+    """None: a node watch of an older release."""
     made_ms: int = 0
     """When it was made, on this host's clock since boot: a reader that was held up can tell how old it is."""
 

@@ -68,6 +68,9 @@ Non-voters. Every majority here is one of the voters. A non-voter acknowledges a
   the majority for its own lease (R3). The proof needs no more than that two majorities of voters share one that is
   not A, so it holds for both kinds of A.
 
+The quorum witness. It is one more voter, whose promise never names the greater age of R11. `witness/rules.py` shows
+  that it obeys R2 and R5, and why a failover of quick nodes still has no lease to wait for.
+
 Changes of the configuration. A majority is one of the configuration that the node made durable last. Those of two
   configurations that differ by one node meet, and a lease and a revocation never rest on configurations further apart:
   `membership.py` has the rules and the argument. There "the same configuration digest" in R2 becomes "the same, or
@@ -85,6 +88,11 @@ Rounding. Clocks are read in whole milliseconds, rounded down. That can make an 
 Engines. Nothing above says how heartbeats travel or who decides that a node is silent: a datagram may be late by any
   time, come twice, or never. So the proof holds for every engine (`engines/_interface.py`). What an engine changes is
   when a healthy node's lease may lapse for want of acknowledgements; `corosync.violations` bounds that.
+  R11 holds for any quick_lease_ms on which all nodes agree, so corosync's is as short as that bound allows. It cannot
+  be the builtin engine's. Corosync delivers nothing for token + consensus after it loses any node, so a shorter lease
+  would stop every healthy primary each time. Nor would a failover begin before that silence ends, because the promises
+  travel through corosync too. A heartbeat promises this lease with a flag of its own. A release that does not know the
+  flag names the plain age of R5, which is always safe.
 
 Outside the proof.
   What an exact gate let pass may still wait in the queue of a network card. It answers a client that asked before, and

@@ -68,6 +68,9 @@ class HeartbeatFlag:
     QUICK: Final = 64
     """I beat more often, and no lease or gate of mine lasts longer than `quick_lease_ms` (R11). The release before this
     one ignores it. (32 promised a longer lease in builds between the two, and must not be used again.)"""
+    QUICK_ON_RING: Final = 128
+    """QUICK for the corosync engine, whose quick lease is longer (`PatientTiming`). Release 8e4190b ignores this flag,
+    whereas it would take QUICK for a promise of the shorter lease."""
 
 
 class EntryFlag:

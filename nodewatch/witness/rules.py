@@ -23,10 +23,15 @@ and it votes once per term, whichever node speaks for it. For that:
       before a good check *began*; and other nodes' heartbeats that the claimant acknowledges and received before then.
   W4  The claimant's promise to revoke a node is W's promise, too. Its age counts from when the use of W before this one
       must have ended, as this node heard it: from the reports by W2. A forced claim (below): from when it was won.
+      R11 never adds to this age, whatever the node's last heartbeat said.
   W5  W votes only for the claimant, only in terms beyond every term that the claimant had heard of when it won.
   W6  A node races only if it is not revoked and holds every promise that it heard of and that was not restored. The
       expected epochs go to stable storage only when that is so and it obeys a leader that hears a majority of nodes;
       a new process goes on from there.
+  W7  A side that serves races after three quarters of the silence that makes a node overdue. A side that serves nothing
+      races a head start after the other side is overdue. The head start is the short one only if the newest heartbeat
+      of every silent node said `quick`, and a node that said so lately counts with the short silence. This rule only
+      favours the side that serves: the proof holds whoever wins.
 
 Claim. W obeys R2, R5 and E1 as a node would.
 Proof. Claims are totally ordered: two that won share a LUN, whose epochs grow. Let c' follow c, of K. By W2 the
@@ -40,6 +45,14 @@ Proof. Claims are totally ordered: two that won share a LUN, whose epochs grow. 
 A check makes the same safe against a claim that is *forced*: an operator says that the silent half is off, and W is
 taken over whatever its epochs. An acknowledgement rests on a check that began before it, so before the forced claim;
 the lease of the old owner ends lease_ms after that. The terms jump by FORCED_TERMS, for votes of W never heard of.
+
+Quick nodes. R11 lets a voter shorten the wait because it knows the newest heartbeat that it acknowledged. The claimant
+knows that of itself, but not of W: under an earlier claim, W acknowledged heartbeats that the claimant never received,
+and those were patient (`core/pace.py`). So the claimant's own promise follows R11, and W's promise waits the whole
+guard_ms (W4). The proof of `lease/own.py` takes each promise of a majority separately, so the two may differ. W's wait
+counts from the end of its last use and not from the failure. It has therefore passed long ago, unless W was used, or
+the claimant's process started, within the last guard_ms. Nothing here depends on how long a claim or a check takes, or
+on the release of the other side: a release that is never quick with a witness gets the long waits.
 
 What is lost is liveness, in corners: who lost a race, or finds W used by a node that has since died, waits until it
 hears the other half again (or for the operator).
@@ -92,6 +105,8 @@ class Situation:
     """Somebody on this side has a volume."""
     opposed: bool
     """The silent side may serve: it did not say that it gave up."""
+    quick: bool = False
+    """The newest heartbeat of every silent node said `quick`."""
     never_heard: bool
     """Some silent node was not heard since this process began, or has no state yet (`rejoin.py`)."""
     hindrance: str
@@ -119,6 +134,7 @@ class Arbitration:
         wwids: Sequence[str],
         needed: int,
         head_start_ms: int,
+        quick_head_start_ms: int,
         base: Mapping[str, int],
         start_ms: int,
     ) -> None:
@@ -128,7 +144,9 @@ class Arbitration:
         self.needed = needed
         """Votes that make a majority. When the nodes change, what a former one reported still holds; the LUNs cannot
         change."""
+        self._head_starts_ms = {False: head_start_ms, True: quick_head_start_ms}
         self._head_start_ms = head_start_ms
+        """The one that the silent half gets (W7)."""
         self._base = {wwid: (base[wwid], start_ms) for wwid in self.wwids if wwid in base}
         """By WWID the expected epoch, and since when this node knows that its use had ended."""
         self._start_ms = start_ms
@@ -183,8 +201,9 @@ class Arbitration:
         if uses:
             self._released.pop(peer, None)
         else:
-            _, since_ms = self._released.get(peer, (claims, now_ms))
-            self._released[peer] = claims, since_ms
+            known, since_ms = self._released.get(peer, (claims, now_ms))
+            # Another claim may have been used meanwhile, although no heartbeat that said so arrived here.
+            self._released[peer] = claims, since_ms if known == claims else now_ms
 
     def read(self, found: Mapping[str, LunClaim], problem: str) -> bool:
         """hactld read the LUNs. True if something is new."""
@@ -242,6 +261,7 @@ class Arbitration:
             return None
         if self._half_since_ms is None:
             self._half_since_ms = now.now_ms
+        self._head_start_ms = self._head_starts_ms[now.quick]
         if self.phase != Phase.IDLE:
             return None
         self.waits_for = now.hindrance or ("" if now.first else "another node on this side is claiming it")

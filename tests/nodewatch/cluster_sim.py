@@ -511,7 +511,7 @@ def misfortune(sim: Simulation, *, storms: int) -> float:
 
     Between storms the cluster may recover: most is to be learned when a serving node with an open gate is struck."""
     draw = sim.random
-    begin = 3000.0
+    begin = max(sim.now, 3000.0)
     for _ in range(storms):
         for _ in range(draw.choice((1, 2, 3, 4))):
             sim.at(begin + draw.uniform(0, 2500), lambda: _strike(sim))

@@ -46,6 +46,8 @@ class Assigned:
     mine: bool
     stop: bool = False
     wait_until_ms: int = 0
+    shuts_early: bool = True
+    """An old primary that runs shuts its address before its lease ends. A quick one uses all of its short lease."""
     epoch_above: int = 0
 
 

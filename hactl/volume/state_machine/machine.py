@@ -137,6 +137,8 @@ class Volume:
     open_failures: int = 0
     fence_early_ms: int = 0
     """So long before the end of the old lease a primary that runs has shut its address (`Timing.fence_early_ms`)."""
+    shuts_early: bool = True
+    """That holds for the old primary of the newest assignment."""
     suspended_ms: int = 0
     doubt_ms: int | None = None
     """Since when the disk was asked about the handle and has not confirmed it."""
@@ -206,6 +208,7 @@ class Volume:
             mine=event.mine,
             stop=event.stop and not event.mine,
             wait_until_ms=wait,
+            shuts_early=event.shuts_early,
             epoch_above=max(event.epoch_above, self.epoch_above),
         )
 
@@ -299,6 +302,10 @@ class Volume:
         """Since grace began, or clients were last served: their leases or the grace may be over."""
         return self.now_ms - self.suspended_ms >= REGRACE_MS
 
+    def _fence_from_ms(self) -> int:
+        """Rule 5."""
+        return self.wait_until_ms - (self.fence_early_ms if self.shuts_early else 0)
+
     def _again(self, after_ms: int) -> Volume:
         return replace(self, next_check_ms=self.now_ms + after_ms)
 
@@ -319,12 +326,10 @@ class Volume:
         if not self.mine:
             return self._proceed()
         match self.phase, event.step:
-            case (VolumePhase.LISTENING, _) if (
-                event.settled and self.now_ms >= self.wait_until_ms - self.fence_early_ms
-            ):
+            case (VolumePhase.LISTENING, _) if event.settled and self.now_ms >= self._fence_from_ms():
                 return self._run(VolumePhase.ACQUIRING, VolumeStep.ACQUIRE)
             case (VolumePhase.LISTENING, _) if event.settled:
-                again_ms = self.wait_until_ms - self.fence_early_ms - LISTEN_MS
+                again_ms = self._fence_from_ms() - LISTEN_MS
                 return replace(self, next_check_ms=max(self.now_ms, again_ms)), ()
             case (VolumePhase.LISTENING, _):
                 return self._again(LISTEN_EVERY_MS), ()

@@ -16,8 +16,10 @@ from hactl.api import exporter
 from hactl.api.metrics import TakeoverCounts, cause_of, families
 from hactl.cluster.messages import ClientCounts
 from hactl.monitor._server import Unavailable
+from hactl.protocol.codec import decode, encode
 from hactl.protocol.metrics import NodeMetrics
 from hactl.protocol.status import ClusterStatus
+from nodewatch.ipc.view import FallbackView
 from tests.hactl.api.examples import node_metrics, takeover, typed_status
 from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.test_alert_rules import PATH
@@ -46,6 +48,16 @@ def test_clients_are_counted_where_the_server_counts_them() -> None:
     assert 'hactl_volume_clients_back{cluster="demo",volume="v1"} 3.0' in lines
     assert 'hactl_volume_grace_left_seconds{cluster="demo",volume="v1"} 8.0' in lines
     assert "hactl_volume_clients_known{" not in text()
+
+
+def test_fallbacks_to_patient_mode_are_counted_unless_node_watch_is_too_old_to_report_them() -> None:
+    fallbacks = FallbackView(counts={"stall": 2, "loss": 0}, total_ms=41_500, cause="did not run for 450 ms")
+    reply = replace(answer(), quick={"n1": False}, fallbacks=fallbacks)
+    lines = render(families(decode(NodeMetrics, encode(reply))), "demo").decode().splitlines()
+    assert 'hactl_node_quick{cluster="demo",node="n1"} 0.0' in lines
+    assert 'hactl_timing_fallbacks_total{cluster="demo",reason="stall"} 2.0' in lines
+    assert 'hactl_timing_fallback_seconds_total{cluster="demo"} 41.5' in lines
+    assert "hactl_timing_fallback" not in text()
 
 
 def test_every_sample_says_of_which_cluster_it_is() -> None:

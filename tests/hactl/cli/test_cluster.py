@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,8 +12,12 @@ from click.testing import CliRunner
 
 from hactl.cli import cluster
 from hactl.cli.main import main
+from nodewatch.config.timing import Timing
 from nodewatch.engines._interface import EngineUnreachable
+from nodewatch.ipc.view import FallbackView
+from tests.hactl.api.examples import node_metrics, typed_status
 from tests.hactl.cli.examples import INIT, STATE, run
+from tests.hactl.cluster.examples import SERVED
 
 
 def test_fencing_shows_its_plan_and_asks_first(daemon: dict[str, Any]) -> None:
@@ -47,6 +52,19 @@ def test_timing_is_printed_from_the_configuration_alone(tmp_path: Path) -> None:
     result = run("timing", "--config", str(config))
     assert result.exit_code == 2
     assert "300" in result.output
+
+
+def test_timing_names_the_patient_nodes_and_the_fallbacks_of_this_one() -> None:
+    older, timing = node_metrics(typed_status(**SERVED)), Timing()
+    assert list(cluster.mode_rows(timing, older)) == []
+    fallbacks = FallbackView(counts={"stall": 2, "loss": 1}, total_ms=61_000, cause="did not run for 450 ms")
+    (row,) = cluster.mode_rows(timing, replace(older, quick={"n1": False, "n2": True}, fallbacks=fallbacks))
+    assert (row.best_ms, row.worst_ms) == (timing.quick_overdue_ms, timing.guard_ms)
+    assert row.because == (
+        "patient: n1; fallbacks of n1 to patient mode: 3, for 61 s in all (the last one: did not run for 450 ms)"
+    )
+    (row,) = cluster.mode_rows(timing, replace(older, quick={"n1": True, "n2": True}, fallbacks=fallbacks))
+    assert row.worst_ms == row.best_ms and row.because.startswith("all nodes are quick;")
 
 
 def test_timing_of_the_corosync_engine_has_its_own_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

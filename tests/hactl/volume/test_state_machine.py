@@ -276,6 +276,15 @@ def test_a_primary_that_still_answers_is_not_fenced_before_its_lease_is_over() -
     assert runs == [RunStep(step=Step.ACQUIRE)]
 
 
+def test_a_quick_primary_is_not_fenced_before_its_lease_ends() -> None:
+    """On corosync its lease still runs when the volume is assigned, and it serves until the end of that lease."""
+    assigned = replace(mine(wait_until_ms=1400), shuts_early=False)
+    volume, _ = feed(Volume(name="v1", fence_early_ms=442), LeaseChanged(held=True), TimePassed(now_ms=1000), assigned)
+    volume, runs = feed(volume, StepDone(step=Step.LISTEN))
+    assert (volume.phase, runs) == (Phase.LISTENING, [])
+    assert feed(volume, TimePassed(now_ms=1400))[1] == [RunStep(step=Step.ACQUIRE)]
+
+
 def test_silence_alone_does_not_fence_a_primary_whose_address_may_still_be_there() -> None:
     """In a split the question does not arrive: the old primary answers its clients, and nobody else."""
     early_ms = 5000 - 829

@@ -7,6 +7,7 @@ import pytest
 from nodewatch import events as ev
 from nodewatch.config.timing import Timing
 from nodewatch.core import pace
+from nodewatch.ipc.view import FALLBACK_REASONS, FallbackView
 from tests.nodewatch.cluster_sim import SimNode, Simulation, new_state
 
 TIMING = Timing()
@@ -76,6 +77,26 @@ def test_a_node_that_stood_still_is_patient_until_it_had_peace() -> None:
     sim.run_until(sim.now + pace.CALM_MS + 2000)
     assert quick(sim) == [True] * 3
     assert sim.takeovers == 0
+
+
+def test_a_fallback_is_counted_once_with_its_duration() -> None:
+    sim = settled()
+    node = sim.nodes[2]
+    assert node.watch.view(node.clock()).fallbacks == FallbackView(
+        counts=dict.fromkeys(FALLBACK_REASONS, 0), total_ms=0, cause=""
+    )
+    node.paused = True
+    sim.after(420, node.resume)
+    sim.run_until(sim.now + 5420)
+    assert 4500 < node.watch.view(node.clock()).fallbacks.total_ms < 5500
+    while not node.watch.state.liveness.quick:
+        sim.run_until(sim.now + 100)
+    ended = node.watch.view(node.clock()).fallbacks
+    sim.run_until(sim.now + 3000)
+    assert node.watch.view(node.clock()).fallbacks == ended
+    assert ended.counts == {"acknowledgement": 0, "stall": 1, "loss": 0}
+    assert ended.cause.startswith("did not run")
+    assert ended.total_ms > 5500
 
 
 def test_values_that_leave_no_room_for_a_lost_packet_are_never_quick() -> None:

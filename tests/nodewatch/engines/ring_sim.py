@@ -195,7 +195,7 @@ class RingSimulation(Simulation):
     """`Simulation` with the corosync engine in every node."""
 
     def __init__(self, seed: int, *, nodes: int = 3, core: type[NodeWatch] = NodeWatch, **more: Any) -> None:
-        super().__init__(seed, nodes=nodes, core=core, timing=TIMING)
+        super().__init__(seed, nodes=nodes, core=core, timing=TIMING, **more)
         self.config = replace(self.config, engine=COROSYNC)
         for node in self.nodes.values():
             node.cluster = self.config

@@ -7,8 +7,12 @@ import os
 import pytest
 
 from nodewatch import events as ev
-from tests.nodewatch.cluster_sim import misfortune
-from tests.nodewatch.engines.ring_sim import RingSimulation
+from nodewatch.config.timing import PatientTiming, Timing
+from nodewatch.core.watch import NodeWatch
+from nodewatch.wire.heartbeat import HeartbeatFlag
+from tests.nodewatch.broken_cores import Altered
+from tests.nodewatch.cluster_sim import Violation, misfortune
+from tests.nodewatch.engines.ring_sim import TIMING, RingSimulation
 
 pytestmark = pytest.mark.sim
 
@@ -48,6 +52,54 @@ def test_a_lost_node_costs_the_others_no_lease_while_corosync_forms_its_ring() -
             assert sim.nodes[3].gate_open(), "\n".join(sim.transcript[told:])
         assert sim.takeovers == 0
         assert any("left corosync's group" in line for line in sim.transcript[told:])
+
+
+@pytest.mark.parametrize("lost", [1, 2], ids=["leader", "follower"])
+def test_a_quick_primary_refuses_no_request_while_corosync_forms_its_ring(lost: int) -> None:
+    for later_ms in range(0, 120, 20):
+        sim = quick_ring(owner=3, later_ms=later_ms)
+        sim.nodes[lost].power_off()
+        for _ in range(500):
+            sim.run_until(sim.now + 5)
+            assert sim.nodes[3].gate_open() and not sim.nodes[3].refusing, "\n".join(sim.transcript[-20:])
+
+
+def quick_ring(*, owner: int, later_ms: int = 0, core: type[NodeWatch] = NodeWatch) -> RingSimulation:
+    sim = RingSimulation(1, core=core, exact_kernels=1.0)
+    sim.owner, sim.slow_writes, sim.daemon_notices = owner, 0.0, 0.0
+    sim.run_until(9000 + later_ms)
+    assert all(node.watch is not None and node.watch.state.liveness.quick for node in sim.nodes.values())
+    return sim
+
+
+def test_a_quick_primary_is_replaced_before_a_patient_lease_could_end() -> None:
+    sim = quick_ring(owner=3)
+    sim.nodes[3].power_off()
+    sim.run_until(sim.now + TIMING.lease_ms - TIMING.heartbeat_ms)
+    assert sim.takeovers == 1
+
+
+def test_no_heartbeat_on_corosync_has_the_flag_that_an_older_release_takes_for_the_shortest_lease() -> None:
+    peers = quick_ring(owner=3).nodes[1].watch.state.peers.values()
+    assert [(peer.quick, peer.status.flags & HeartbeatFlag.QUICK) for peer in peers] == [(True, 0)] * 2
+
+
+class CountsTheLeaseOfTheBuiltinEngine(Altered):
+    """R11 with another quick lease than the one that the peer has."""
+
+    instead = ((PatientTiming, "quick_saves_ms", Timing(lease_ms=TIMING.lease_ms).quick_saves_ms),)
+
+
+def test_a_node_that_counts_with_too_short_a_quick_lease_is_noticed() -> None:
+    def cut_off_primary(core: type[NodeWatch]) -> None:
+        sim = quick_ring(owner=3, core=core)
+        sim.network.cuts |= {(3, 1), (3, 2), (1, 3), (2, 3)}
+        sim.run_until(sim.now + 3000)
+        assert sim.takeovers == 1
+
+    cut_off_primary(NodeWatch)
+    with pytest.raises(Violation):
+        cut_off_primary(CountsTheLeaseOfTheBuiltinEngine)
 
 
 def test_silence_shorter_than_a_lease_makes_no_member_overdue() -> None:

@@ -40,9 +40,8 @@ WHOLE = replace(HALF, heard=2, nodes_suffice=True)
 
 
 def fresh(base: int = 0, wwids: tuple[str, ...] = ("a",)) -> Arbitration:
-    return Arbitration(
-        me=1, wwids=wwids, needed=2, head_start_ms=300, base=dict.fromkeys(wwids, base) if base else {}, start_ms=0
-    )
+    stored = dict.fromkeys(wwids, base) if base else {}
+    return Arbitration(me=1, wwids=wwids, needed=2, head_start_ms=300, quick_head_start_ms=157, base=stored, start_ms=0)
 
 
 def told(epoch: int = 4, owner: int = 2) -> Arbitration:
@@ -284,3 +283,10 @@ def test_messages_of_hactld_become_events() -> None:
     assert event_of({"t": "beat"}, 9) == ev.DaemonBeat(now_ms=9)
     with pytest.raises(ValueError, match="unknown kind"):
         event_of({"t": "race"}, 9)
+
+
+def test_the_wait_of_the_witness_counts_from_the_first_report_of_the_newest_claim() -> None:
+    """W4, when every heartbeat was lost that said that the claim was in use."""
+    mine = told(epoch=4)
+    mine.heard(2, uses=False, claims=(LunClaim(5, 2),), now_ms=19_000)
+    assert using(mine).clear_ms == 19_000

@@ -11,12 +11,14 @@ from typing import Any
 import pytest
 
 from nodewatch import events as ev
-from nodewatch.core import sender, vote
+from nodewatch.config.timing import Timing
+from nodewatch.core import revocation, sender, vote
+from nodewatch.core.state import State
 from nodewatch.core.watch import NodeWatch
 from nodewatch.wire.heartbeat import HeartbeatFlag, LunClaim
-from nodewatch.witness.rules import Arbitration
+from nodewatch.witness.rules import WITNESS, Arbitration
 from tests.nodewatch.broken_cores import Altered
-from tests.nodewatch.cluster_sim import Simulation, Violation, run_witness_seed
+from tests.nodewatch.cluster_sim import Simulation, Violation, run_misfortune, run_witness_seed
 from tests.nodewatch.witness.sim_witness import WitnessAgent
 
 pytestmark = pytest.mark.sim
@@ -32,6 +34,23 @@ saying that it might use it."""
 @pytest.mark.parametrize("seed", [*range(SEEDS), *FOUND])
 def test_no_promise_is_broken_and_an_even_cluster_recovers(seed: int) -> None:
     run_witness_seed(seed)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS // 2))
+def test_no_promise_is_broken_when_faults_strike_quick_nodes(seed: int) -> None:
+    """Each storm waits until all nodes are quick again, which those of the other seeds seldom are after the first."""
+    sim = Simulation(seed, nodes=2 if seed % 3 else 4, witness=1 if seed % 2 else 3, exact_kernels=1.0)
+    for _ in range(2):
+        until_quick(sim)
+        run_misfortune(sim, storms=1)
+
+
+def until_quick(sim: Simulation) -> None:
+    limit = sim.now + 60_000
+    while not all(node.watch is not None and node.watch.state.liveness.quick for node in sim.nodes.values()):
+        assert sim.now < limit
+        sim.run_until(sim.now + 100)
+    sim.run_until(sim.now + 500)
 
 
 def test_a_seed_with_a_witness_replays_exactly() -> None:
@@ -98,6 +117,27 @@ class IgnoresThatItIsUsed(RacesThoughRevoked):
     instead = (*RacesThoughRevoked.instead, (Arbitration, "heard", _hear_no_use))
 
 
+_count = revocation._count
+
+
+def _count_witness_as_quick(state: State, number: int, by: int, mark: int, end_ms: int) -> None:
+    saved_ms = state.timing.quick_saves_ms if by == WITNESS and state.peers[number].quick else 0
+    _count(state, number, by, mark, end_ms - saved_ms)
+
+
+class ShortensTheWaitOfTheWitness(Altered):
+    """W4 with the greater age of R11."""
+
+    instead = ((revocation, "_count", _count_witness_as_quick),)
+
+
+class PromptDisks(WitnessAgent):
+    """Each way to the disk and back takes 10 ms."""
+
+    def _later(self, action: Any) -> None:
+        self.node.sim.after(10, action)
+
+
 # Scenes. n1 leads and serves (of four: n2 serves); its clock is slow, the judges' are fast.
 
 
@@ -112,6 +152,26 @@ def scene(
         node.rate = 0.95 if number == owner else 1.05
     sim.run_until(6000)
     assert sim.settled() is None, sim.settled()
+    return sim
+
+
+def quick_scene(
+    core: type[NodeWatch] = NodeWatch,
+    agent: type[WitnessAgent] = PromptDisks,
+    *,
+    owner: int = 1,
+    later_ms: int = 0,
+    patient: int = 0,
+) -> Simulation:
+    """Two nodes, of which n1 leads. The node `patient` is never quick, like release 8e4190b with a witness."""
+    sim = Simulation(1, nodes=2, core=core, witness=1, agent=agent, exact_kernels=1.0)
+    sim.owner = owner
+    sim.daemon_notices = sim.slow_writes = 0.0
+    for number, node in sim.nodes.items():
+        node.rate, node.exact = 0.95 if number == owner else 1.05, number != patient
+    sim.nodes[1].start()
+    sim.run_until(8000 + later_ms)
+    assert (sim.settled(), leader(sim)) == (None, 1)
     return sim
 
 
@@ -165,6 +225,55 @@ def test_of_two_nodes_the_backup_takes_over_when_the_primary_dies_no_later_than_
         assert sim.now - died <= sim.config.timing.guard_ms + 200
     sim.run_until(sim.now + 500)
     assert sim.nodes[2].gate_open()
+
+
+def failover_ms(sim: Simulation) -> float:
+    """From the loss of the primary's power until the gate of the other node is open."""
+    sim.nodes[sim.owner].power_off()
+    died = sim.now
+    while not any(node.gate_open() for node in sim.nodes.values()):
+        assert sim.now - died < 10_000
+        sim.run_until(sim.now + 5)
+    return sim.now - died
+
+
+@pytest.mark.parametrize("owner", [1, 2], ids=["leader", "follower"])
+def test_of_two_quick_nodes_the_backup_serves_before_a_patient_primary_would_be_overdue(owner: int) -> None:
+    for later_ms in range(0, 120, 30):
+        assert failover_ms(quick_scene(owner=owner, later_ms=later_ms)) < Timing().overdue_ms
+
+
+@pytest.mark.parametrize("owner", [1, 2], ids=["leader", "follower"])
+def test_of_two_quick_nodes_cut_apart_the_one_that_serves_wins_and_is_patient_from_then_on(owner: int) -> None:
+    for later_ms in range(0, 120, 30):
+        sim = quick_scene(owner=owner, later_ms=later_ms)
+        split(sim, 1)
+        assert shut_for_ms(sim, owner, 2000) <= BLINK_MS
+        assert (phase(sim, owner), phase(sim, 3 - owner), sim.takeovers) == ("using", "lost", 0)
+    assert shut_for_ms(sim, owner, 30_000) == 0
+    assert not sim.nodes[owner].watch.state.liveness.quick
+
+
+@pytest.mark.parametrize("patient", [1, 2])
+@pytest.mark.parametrize("owner", [1, 2])
+def test_beside_a_node_that_is_never_quick_the_one_that_serves_still_wins(owner: int, patient: int) -> None:
+    sim = quick_scene(owner=owner, patient=patient)
+    split(sim, 1)
+    sim.run_until(sim.now + 3000)
+    assert (phase(sim, owner), sim.takeovers, sim.nodes[owner].gate_open()) == ("using", 0, True)
+
+
+def test_the_lease_of_a_primary_that_is_never_quick_is_waited_for() -> None:
+    timing = Timing()
+    assert failover_ms(quick_scene(owner=1, patient=1)) > timing.lease_ms - timing.heartbeat_ms
+
+
+def test_a_quick_primary_that_cannot_reach_the_witness_has_stopped_when_the_backup_serves() -> None:
+    sim = quick_scene()
+    sim.nodes[1].witness.cut = True
+    split(sim, 1)
+    sim.run_until(sim.now + Timing().overdue_ms + 100)
+    assert [node.gate_open() for node in sim.nodes.values()] == [False, True]
 
 
 def test_a_primary_that_comes_back_alone_does_not_claim_what_the_other_won_meanwhile() -> None:
@@ -269,6 +378,17 @@ def half_heard(core: type[NodeWatch], agent: type[WitnessAgent]) -> None:
     sim.run_until(sim.now + 6000)
 
 
+def forced_after_a_quick_heartbeat(core: type[NodeWatch], agent: type[WitnessAgent]) -> None:
+    """n2 last heard n1 promise a short lease. Since then n1 has had long leases from the witness."""
+    sim = quick_scene(core, agent)
+    split(sim, 1)
+    sim.run_until(sim.now + 4000)
+    sim.nodes[1].paused = True
+    sim.nodes[2].feed(ev.WitnessForced(now_ms=sim.nodes[2].clock()))
+    sim.run_until(sim.now + 4000)
+    assert sim.takeovers == 1
+
+
 def forced_among_four(core: type[NodeWatch], agent: type[WitnessAgent]) -> None:
     forced_between_check_and_answer(core, agent, nodes=4)
 
@@ -277,6 +397,7 @@ STORIES = [
     (stolen, (NodeWatch, WitnessAgent), (NodeWatch, ClaimsWithoutCompare)),
     (forced_between_check_and_answer, (NodeWatch, SlowChecks), (CountsChecksFromTheirEnd, SlowChecks)),
     (forced_among_four, (NodeWatch, SlowChecks), (DoublesWhateverItReceived, SlowChecks)),
+    (forced_after_a_quick_heartbeat, (NodeWatch, PromptDisks), (ShortensTheWaitOfTheWitness, PromptDisks)),
     (half_heard, (RacesThoughRevoked, WitnessAgent), (IgnoresThatItIsUsed, WitnessAgent)),
 ]
 
