@@ -74,11 +74,6 @@ class Timing:
         return self.overdue_ms // 2
 
     @property
-    def quick_head_start_ms(self) -> int:
-        """It shrinks as the heartbeat interval does, so `witness_violations` holds for quick nodes too."""
-        return self.head_start_ms * self.quick_heartbeat_ms // self.heartbeat_ms
-
-    @property
     def quick_lease_ms(self) -> int:
         """As long as it can be and yet have ended, on any clock, when its node is overdue."""
         return (self.quick_overdue_ms - ROUNDING_MS) * (100 - self.drift_percent) // (100 + self.drift_percent)
@@ -249,10 +244,8 @@ class Timing:
         )
         rows = [TimingRow("detect", best, self.overdue_ms, silence)]
         if witness:
-            least_start = self.head_start_ms if patient else self.quick_head_start_ms
-            best, revoked = best + least_start, revoked + self.head_start_ms
+            best, revoked = best + self.head_start_ms, revoked + self.head_start_ms
             claim = f"a node that serves nothing waits for head_start_ms = {self.head_start_ms}"
-            claim += "" if patient else f"; quick nodes: {least_start}"
             rows.append(TimingRow("claim the quorum witness", best, self.overdue_ms + self.head_start_ms, claim))
         return [
             *rows,

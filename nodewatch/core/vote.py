@@ -93,7 +93,7 @@ def _fading(state: State) -> list[Peer]:
 
 
 def _fading_ms(state: State) -> int:
-    """W7: the other side may have heard `quick` last, and then gives this one only the short head start."""
+    """W7: the other side may have heard `quick` last, and then finds this one overdue sooner."""
     timing = state.timing
     quick = state.now_ms - state.liveness.said_quick_ms < timing.overdue_ms
     return (timing.quick_overdue_ms if quick else timing.overdue_ms) * 3 // 4
@@ -155,7 +155,6 @@ def _situation(state: State, heard: list[Peer]) -> Situation:
         first=all(my_rank < _rank_of(peer) for peer in heard),
         serves=_side_serves(state, heard),
         opposed=not all(peer.gave_up for peer in silent),
-        quick=all(peer.quick for peer in silent),
         never_heard=any(peer.condition == "unheard" or peer.stateless_ms is not None for peer in silent),
         hindrance=_hindrance(state, state.daemon.status, forbidden),
         nodes_suffice=state.serving.lease.acknowledged(state.now_ms - 2 * state.timing.heartbeat_ms, witness=False),

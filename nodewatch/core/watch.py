@@ -133,7 +133,6 @@ class NodeWatch:
                     wwids=config.witness,
                     needed=needed,
                     head_start_ms=timing.head_start_ms,
-                    quick_head_start_ms=timing.quick_head_start_ms,
                     base=stored.witness,
                     start_ms=now_ms,
                 ),

@@ -29,9 +29,9 @@ and it votes once per term, whichever node speaks for it. For that:
       expected epochs go to stable storage only when that is so and it obeys a leader that hears a majority of nodes;
       a new process goes on from there.
   W7  A side that serves races after three quarters of the silence that makes a node overdue. A side that serves nothing
-      races a head start after the other side is overdue. The head start is the short one only if the newest heartbeat
-      of every silent node said `quick`, and a node that said so lately counts with the short silence. This rule only
-      favours the side that serves: the proof holds whoever wins.
+      races head_start_ms after the other side is overdue. A node that said `quick` lately counts with the short
+      silence, because the other side may do so. This rule only favours the side that serves: the proof holds whoever
+      wins. The head start is the same for quick nodes, since it covers disk I/O, which is no faster for them.
 
 Claim. W obeys R2, R5 and E1 as a node would.
 Proof. Claims are totally ordered: two that won share a LUN, whose epochs grow. Let c' follow c, of K. By W2 the
@@ -105,8 +105,6 @@ class Situation:
     """Somebody on this side has a volume."""
     opposed: bool
     """The silent side may serve: it did not say that it gave up."""
-    quick: bool = False
-    """The newest heartbeat of every silent node said `quick`."""
     never_heard: bool
     """Some silent node was not heard since this process began, or has no state yet (`rejoin.py`)."""
     hindrance: str
@@ -134,7 +132,6 @@ class Arbitration:
         wwids: Sequence[str],
         needed: int,
         head_start_ms: int,
-        quick_head_start_ms: int,
         base: Mapping[str, int],
         start_ms: int,
     ) -> None:
@@ -144,9 +141,7 @@ class Arbitration:
         self.needed = needed
         """Votes that make a majority. When the nodes change, what a former one reported still holds; the LUNs cannot
         change."""
-        self._head_starts_ms = {False: head_start_ms, True: quick_head_start_ms}
         self._head_start_ms = head_start_ms
-        """The one that the silent half gets (W7)."""
         self._base = {wwid: (base[wwid], start_ms) for wwid in self.wwids if wwid in base}
         """By WWID the expected epoch, and since when this node knows that its use had ended."""
         self._start_ms = start_ms
@@ -261,7 +256,6 @@ class Arbitration:
             return None
         if self._half_since_ms is None:
             self._half_since_ms = now.now_ms
-        self._head_start_ms = self._head_starts_ms[now.quick]
         if self.phase != Phase.IDLE:
             return None
         self.waits_for = now.hindrance or ("" if now.first else "another node on this side is claiming it")

@@ -41,7 +41,7 @@ WHOLE = replace(HALF, heard=2, nodes_suffice=True)
 
 def fresh(base: int = 0, wwids: tuple[str, ...] = ("a",)) -> Arbitration:
     stored = dict.fromkeys(wwids, base) if base else {}
-    return Arbitration(me=1, wwids=wwids, needed=2, head_start_ms=300, quick_head_start_ms=157, base=stored, start_ms=0)
+    return Arbitration(me=1, wwids=wwids, needed=2, head_start_ms=300, base=stored, start_ms=0)
 
 
 def told(epoch: int = 4, owner: int = 2) -> Arbitration:

@@ -238,9 +238,11 @@ def failover_ms(sim: Simulation) -> float:
 
 
 @pytest.mark.parametrize("owner", [1, 2], ids=["leader", "follower"])
-def test_of_two_quick_nodes_the_backup_serves_before_a_patient_primary_would_be_overdue(owner: int) -> None:
+def test_of_two_quick_nodes_the_backup_serves_before_a_patient_one_could_claim(owner: int) -> None:
+    timing = Timing()
+    earliest_claim_ms = timing.overdue_ms - timing.heartbeat_ms + timing.head_start_ms
     for later_ms in range(0, 120, 30):
-        assert failover_ms(quick_scene(owner=owner, later_ms=later_ms)) < Timing().overdue_ms
+        assert failover_ms(quick_scene(owner=owner, later_ms=later_ms)) < earliest_claim_ms
 
 
 @pytest.mark.parametrize("owner", [1, 2], ids=["leader", "follower"])
@@ -252,6 +254,18 @@ def test_of_two_quick_nodes_cut_apart_the_one_that_serves_wins_and_is_patient_fr
         assert (phase(sim, owner), phase(sim, 3 - owner), sim.takeovers) == ("using", "lost", 0)
     assert shut_for_ms(sim, owner, 30_000) == 0
     assert not sim.nodes[owner].watch.state.liveness.quick
+
+
+def test_a_quick_primary_wins_although_its_claim_is_slower() -> None:
+    """By the head start, less the one heartbeat by which the other node may notice the split sooner."""
+    slower_ms = Timing().head_start_ms - Timing().quick_heartbeat_ms
+    sim = quick_scene(owner=2)
+    agent = sim.nodes[2].witness
+    race = agent.race
+    agent.race = lambda call: sim.after(slower_ms, lambda: race(call))  # type: ignore[method-assign]
+    split(sim, 1)
+    sim.run_until(sim.now + 3000)
+    assert (phase(sim, 2), sim.takeovers) == ("using", 0)
 
 
 @pytest.mark.parametrize("patient", [1, 2])
@@ -272,7 +286,7 @@ def test_a_quick_primary_that_cannot_reach_the_witness_has_stopped_when_the_back
     sim = quick_scene()
     sim.nodes[1].witness.cut = True
     split(sim, 1)
-    sim.run_until(sim.now + Timing().overdue_ms + 100)
+    sim.run_until(sim.now + Timing().overdue_ms + Timing().head_start_ms)
     assert [node.gate_open() for node in sim.nodes.values()] == [False, True]
 
 
