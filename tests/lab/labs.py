@@ -26,6 +26,7 @@ from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
 from hwlab.runner.drillfile import load_drill
 from hwlab.runner.series import DrillExit, run_drill
+from hwlab.runner.sleepers import drill as sleepers
 
 HERE = Path(__file__).parent
 GROWTH_BYTES = 256 << 20
@@ -231,3 +232,13 @@ def assert_valid(lab: Lab, drill: str, duration_s: float | None = None, runs: in
     # Where not a single run could begin there is no report of it: the output shows why.
     assert code is not DrillExit.PRECONDITION
     assert code is DrillExit.VALID, json.loads((out / "latest/report.json").read_text())["runs"][-1]
+
+
+def assert_sleepers_valid(lab: Lab, rounds: int) -> None:
+    """The same for the drill `sleepers`."""
+    out = Path("build/drills", os.environ.get("PYTEST_XDIST_WORKER", ""))
+    for _ in range(TRIES):
+        code, report = sleepers.play(LabStage(lab), print, out, rounds=rounds)
+        if code is not DrillExit.UNKNOWN:
+            break
+    assert code is DrillExit.VALID, report["runs"][-1]["reasons"]

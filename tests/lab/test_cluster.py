@@ -21,7 +21,7 @@ from hwlab.machines.ssh import Completed, in_parallel
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import SCRIPTS, run_script
 from tests.lab import runbooks
-from tests.lab.labs import WritingClient, assert_valid, served_lab
+from tests.lab.labs import WritingClient, assert_sleepers_valid, assert_valid, served_lab
 
 pytestmark = pytest.mark.lab
 
@@ -96,6 +96,11 @@ def test_every_command_of_the_runbooks_works_or_is_refused_as_expected(lab: Lab,
     assert not any(surprises), "\n\n".join(filter(None, surprises))
     after = volume(nodes)
     assert (after["state"], after["server"], after["epoch"]) == ("serving", before["server"], before["epoch"])
+
+
+def test_dormant_clients_keep_the_locks_that_they_take_around_a_kill_and_a_move(lab: Lab) -> None:
+    """The next drill waits for the killed node."""
+    assert_sleepers_valid(lab, rounds=2)
 
 
 @pytest.mark.parametrize("name", DRILLS)
