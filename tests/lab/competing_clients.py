@@ -92,6 +92,7 @@ def client(number: int, name: str) -> None:
     folder = POINT / f"{name}-{os.getpid()}"
     folder.mkdir()
     result = opener(folder, *OPENERS[name]) if name in OPENERS else {"holder": holder, "writer": writer}[name](folder)
+    done.wait()
     subprocess.run(["umount", POINT], check=True)
     results.put((name, result))
 
@@ -102,9 +103,15 @@ def begin() -> None:
     os.read(commands, 1)
 
 
+def end() -> None:
+    """Nobody unmounts before the next line, because the test would take that for an expired lease."""
+    os.read(commands, 1)
+
+
 POINT.mkdir(exist_ok=True)
 names, commands = ["writer", "holder", *OPENERS], os.dup(0)
 ready, results = multiprocessing.Barrier(len(names), begin, timeout=120), multiprocessing.Queue()  # type: ignore[var-annotated]
+done = multiprocessing.Barrier(len(names), end, timeout=120)
 for numbered in enumerate(names):
     multiprocessing.Process(target=client, args=numbered).start()
 print(json.dumps(dict(results.get(timeout=SECONDS + 150) for _ in names)))

@@ -22,6 +22,8 @@ from hwlab.machines.topology import LAN
 from hwlab.runner.feed import program
 from tests.lab.labs import HERE, server
 
+GOAL_MS = 50.0
+"""Two and a half writes of the slow disk. An open that waits for a busy thread takes many times as long."""
 WATCH_LEASES = """import glob, re, sys, time
 longest, end = 0, time.monotonic() + int(sys.argv[1])
 while time.monotonic() < end:
@@ -79,7 +81,7 @@ def compete(lab: Lab, seconds: int, writers: int, connections: int, write_bytes:
             silence = primary.command.run(["python3", "-c", WATCH_LEASES, str(seconds)], timeout_s=seconds + 60).text
         finally:
             inject("fast-storage", primary)
-        output, errors = clients.communicate(timeout=180)
+        output, errors = clients.communicate(b"\n", timeout=180)
     assert clients.returncode == 0, errors
     results = json.loads(output)
     openers = {name: result for name, result in results.items() if "ms" in result}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import statistics
 from collections.abc import Iterator
 
 import pytest
@@ -12,6 +13,7 @@ from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import WritingClient, assert_all_there, locks, served_lab, server
+from tests.lab.slow_disk import GOAL_MS, compete, load_metrics
 
 pytestmark = pytest.mark.lab
 
@@ -59,6 +61,31 @@ def test_faults_are_repaired_in_place_and_the_lock_survives_the_next_move(lab, f
     settle(lab)
     assert locks(server(lab)) == 1
     assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
+
+
+def test_a_client_that_saturates_a_slow_disk_does_not_delay_the_opens_of_others(lab):
+    """There are more writers than the node's memory allows threads, so both growth and the limit are needed."""
+    settle(lab)
+    primary = server(lab)
+    before = load_metrics(primary)
+    result = compete(lab, seconds=20, writers=256, connections=16, write_bytes=4096)
+    print(result)
+    assert result.p95_ms("active") <= GOAL_MS
+    assert statistics.median(result.opens_ms["rare"]) <= GOAL_MS  # Its first open waits for the record of clients.
+    assert result.silence_s < lab.topology.volume.lease_s
+
+    after = load_metrics(primary)
+    grown = {name: value - before.get(name, 0) for name, value in after.items()}
+    assert after["nfs_threads"] > 64
+    assert grown["nfs_operations_total open"] >= sum(map(len, result.opens_ms.values()))
+    assert grown["nfs_bytes_total write"] >= result.writes_per_s * 20 * 4096
+    assert grown["disk_request_seconds_total write"] / grown["disk_requests_total write"] > 0.010
+    assert grown["nfs_null_seconds_count"] > 0
+
+    primary.sh("hactl volume move v1")
+    settle(lab)
+    assert primary.sh("cat /sys/module/sunrpc/parameters/svc_rpc_per_connection_limit").strip() == "0"
+    assert primary.sh("cat /run/hactl/nfs/v1/nfsd/threads").strip() == "0"
 
 
 def test_a_frozen_volume_can_be_stopped(lab):

@@ -18,6 +18,9 @@ _REST_FACTOR = 50
 _WAKES_PER_S = 20
 """A site whose clients wake up more often always has one that is about to fall asleep, and gains nothing from the
 writes. No client becomes dormant while the allowance, which may be saved up for `AUDIT_S`, is used up."""
+SLOW_WAKE_S, SPARED_S, SPARED_MAX_S = 0.025, 5.0, 120.0
+"""A client that waited this long for the record stays on it until it pauses for `SPARED_S`. Otherwise each of its
+occasional requests would queue for a saturated disk. After `SPARED_MAX_S` the disk is tried again."""
 
 
 class RecorderPort(NfsdPort, Protocol):
@@ -65,6 +68,8 @@ class Keeper:
         self._allowed = nfsd.dormancy_allowed()
         self._held: list[bytes] = []
         self._held_since_s = 0.0
+        self._spared: dict[bytes, tuple[float, float]] = {}
+        """When each client had its slow wake, and when it last came to a barrier."""
         self._rested_s = self._spent_until_s = nfsd.now_s()
         self._look_s = self._rested_s + LOOK_S
         self._surveyed = IdleClients()
@@ -114,7 +119,9 @@ class Keeper:
         dormant, waking = self._registry.recorded.dormant.keys(), set[bytes]()
         pending, self._held = dict.fromkeys([*self._held, *requests]), []
         for request in pending:
-            if behind := dormant & self._dormancy.opening(request.split()[0]):
+            names = self._dormancy.opening(request.split()[0])
+            self._spared |= {name: (self._spared[name][0], now_s) for name in self._spared.keys() & names}
+            if behind := dormant & names:
                 waking |= behind
                 self._held.append(request)
             else:
@@ -126,6 +133,8 @@ class Keeper:
         if self._registry.set_dormant(dormant - waking):
             while self._held:
                 self._nfsd.open_barrier(self._held.pop())
+            if self._nfsd.now_s() > self._held_since_s + SLOW_WAKE_S:
+                self._spared |= dict.fromkeys(waking, (now_s, now_s))
         elif self._nfsd.now_s() > self._held_since_s + GIVE_UP_S:
             raise RecordUnwritable
 
@@ -149,6 +158,13 @@ class Keeper:
         self._rested_s = now_s + min((now_s - began_s) * _REST_FACTOR, AUDIT_S)
         if now_s < self._spent_until_s:
             idle, again_s = idle & recorded.dormant.keys(), LOOK_S
+        self._spared = {
+            name: (woke_s, seen_s)
+            for name, (woke_s, seen_s) in self._spared.items()
+            if now_s < min(woke_s + SPARED_MAX_S, seen_s + SPARED_S)
+        }
+        if idle & self._spared.keys():
+            idle, again_s = idle.difference(self._spared), LOOK_S
         if not self._registry.set_dormant(idle):
             again_s = RETRY_S
         self._look_s = max(now_s + again_s, self._rested_s)

@@ -6,7 +6,7 @@ from fs.nfs import clients, export
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking.dormancy import AUDIT_S
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding
-from fs.nfs.tracking.keeper import GIVE_UP_S, IdleClients, Keeper, RecordUnwritable
+from fs.nfs.tracking.keeper import GIVE_UP_S, SPARED_MAX_S, SPARED_S, IdleClients, Keeper, RecordUnwritable
 from fs.nfs.tracking.recorded import Question, Recorded
 from fs.nfs.tracking.registry import Registry
 from tests.sim.dormancy import question
@@ -17,6 +17,8 @@ ADDRESSES = {A: "10.0.0.1", B: "10.0.0.2", OTHER: "2001:db8::3"}
 
 class Server:
     """An nfsd whose clients do only what a test says, and the recorder's disk."""
+
+    write_s = 0.0
 
     def __init__(self, holdings):
         self.holdings, self.time_s, self.allowed, self.fails = holdings, 100.0, True, False
@@ -48,6 +50,7 @@ class Server:
     def write(self, content):
         if self.fails:
             raise OSError("no path")
+        self.time_s += self.write_s
         self.disk, self.writes = recorded.decode(content), self.writes + 1
 
     def now_s(self):
@@ -86,6 +89,19 @@ def test_an_idle_client_leaves_the_record_and_is_back_before_its_next_request():
     server.wait(2, busy=[B])
     assert (set(server.disk.may_reclaim), server.keeper.idle_clients.dormant, server.writes) == ({B}, {A}, 1)
     assert server.request(A) and set(server.disk.may_reclaim) == {A, B}
+
+
+@pytest.mark.parametrize(("write_s", "waits"), [(0.001, 100), (0.1, 2)])
+def test_an_occasional_client_seldom_waits_for_a_slow_disk(write_s, waits):
+    server = Server({A: Holding.NOTHING, B: Holding.NOTHING})
+    server.write_s, dormant = write_s, 0
+    for _ in range(100):
+        server.wait(SPARED_MAX_S / 60)
+        dormant += A not in server.disk.may_reclaim
+        assert server.request(A) and B not in server.disk.may_reclaim
+    assert dormant == waits
+    server.wait(SPARED_S + 1)
+    assert not server.disk.may_reclaim
 
 
 def test_busy_clients_cause_no_writes_and_dormant_ones_no_work():

@@ -1,0 +1,43 @@
+"""The health check's NULL request, against a server on the loopback interface."""
+
+from __future__ import annotations
+
+import socket
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from fs.health import _probes
+from fs.health._inspector import Inspector
+from fs.health._probes import NfsProbe
+from fs.health.faults import ServiceFault
+from fs.nfs.load.requests import NULL_REPLY_BYTES
+
+
+@pytest.fixture
+def listener(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        monkeypatch.setattr(_probes, "NFS_PORT", listening.getsockname()[1])
+        yield listening
+
+
+def test_the_time_that_a_late_reply_lies_in_the_socket_is_not_latency(listener):
+    probe, began_s = NfsProbe(4), time.monotonic()
+    assert probe.wait_s() is None
+    with listener.accept()[0] as connection:
+        connection.sendall(bytes(NULL_REPLY_BYTES))
+        replied_s = time.monotonic() - began_s
+        time.sleep(0.5)  # The next check is that much later.
+        assert 0 < probe.wait_s() < replied_s + 0.25
+    probe.close()
+
+
+@pytest.mark.parametrize("stuck", [False, True])
+def test_hanging_threads_are_a_fault_although_a_free_one_answers(spec, tmp_path, monkeypatch, stuck):
+    monkeypatch.setattr(NfsProbe, "wait_s", lambda self: 0.0004)
+    waits = []
+    governor, tracker = SimpleNamespace(stuck=stuck, probed=waits.append), SimpleNamespace(works=lambda: True)
+    inspector = Inspector(spec, None, tracker, SimpleNamespace(path=tmp_path), lambda: 0, governor)
+    assert [fault for fault, _ in inspector._server_faults()] == [ServiceFault.NO_REPLY] * stuck
+    assert waits == [0.0004]
