@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from collections.abc import Iterator
 
 import pytest
 
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import serve, wait_until
+from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.image.package import ensure_package
 from hwlab.machines.protocols import Lab
-from tests.lab.labs import fail_over, served_lab, server
+from hwlab.machines.topology import HostRole
+from tests.lab.labs import fail_over, locks, served_lab, server
 
 pytestmark = pytest.mark.lab
 
@@ -36,13 +38,17 @@ def await_hook(lab: Lab, phase: str) -> None:
     wait_until(lambda: lab.hosts["c1"].sh("tail -n 1 /run/phases").strip() == wanted, f"the hook to get {wanted}")
 
 
-def test_nobody_waits_for_an_idle_client(lab: Lab) -> None:
+def test_nobody_waits_for_an_idle_client_that_holds_a_lock(lab: Lab) -> None:
     """With this lease it would notice the takeover by itself after 80 s."""
     server(lab).sh("hactl volume set v1 --lease-s 120 --grace-s 120", timeout_s=120)
+    holder = lab.hosts["c1"].command.start(["flock", "/mnt/v1/held", "sh", "-c", "echo; cat"], stdin=subprocess.PIPE)
+    assert holder.stdout.readline()
     wait_until(lambda: json.loads(server(lab).sh("hactl client list --json"))[0]["state"] == "idle", "an idle client")
     reclaim = fail_over(lab).steps["reclaim"]
     print("grace took", took_ms := reclaim["end_unix_ms"] - reclaim["start_unix_ms"], "ms")
-    assert took_ms < 10_000
+    assert took_ms < 10_000 and locks(server(lab)) == 1
+    assert status(lab.with_role(HostRole.NODE))["volumes"][0]["nfs"]["delaying"] == []
+    holder.communicate(timeout=60)
     server(lab).sh("hactl volume set v1 --lease-s 10", timeout_s=120)
     lab.hosts["c1"].sh("hactl-clerk wait /mnt/v1")
 
