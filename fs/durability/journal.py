@@ -11,7 +11,7 @@ import re
 import struct
 from dataclasses import dataclass
 
-BACKLOG_MAX_BYTES = 4 << 20
+BACKLOG_MAX_BYTES = 8 << 20
 AGE_MAX_S = 5.0
 """The amount is estimated from the average transaction. This limit catches a few unusually large ones."""
 BUSY_POLL_S, IDLE_POLL_S = 0.1, 1.0
