@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 
-from hwlab.bench import page, takeover
+from hwlab.bench import page, takeover, throughput
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.site import cycles, results
 from hwlab.errors import LabError
@@ -24,6 +24,7 @@ class BenchPart:
 
 PARTS = {
     "site": BenchPart(measure=cycles.measure, table=results.table),
+    "throughput": BenchPart(measure=throughput.measure, table=throughput.table),
     "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
     "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),
 }

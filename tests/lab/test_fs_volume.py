@@ -304,7 +304,7 @@ def test_the_journal_is_emptied_after_a_restart_and_a_freeze(fresh: Callable[[st
     server = start()
     assert server.do("mount") == "was mounted"
     server.node.sh("cd /srv/v1 && touch before && sync before && fsfreeze -f . && fsfreeze -u .")
-    server.node.sh("cd /srv/v1 && dd if=/dev/zero of=log bs=4k count=300 oflag=dsync status=none")
+    server.node.sh("cd /srv/v1 && dd if=/dev/zero of=log bs=4k count=600 oflag=dsync status=none")
     if fstype == "xfs":
         assert server.node.sh("cat /proc/sys/fs/xfs/xfssyncd_centisecs") == "100"
     else:
