@@ -198,13 +198,15 @@ def test_a_dormant_client_keeps_a_lock_beside_another_one_at_its_address(
 def test_a_dormant_client_keeps_a_lock_that_it_takes_from_a_new_address(
     lab: Lab, client: ExtraClient, holder: Holder
 ) -> None:
-    """The client keeps its old address too, so that it learns that its connection was reset."""
+    """Writing the server's address to sysfs makes the client reconnect, and the new route gives it another source."""
     new, floating = client.address.ip + 50, LabStage(lab).share.source.partition(":")[0]
     ip = f"ip -n {client.name}"
     lab.hosts["c1"].sh(
         f"{ip} addr add {new}/32 dev {client.name}; {ip} route add {floating} dev {client.name} src {new}"
     )
     primary = server(lab)
-    primary.sh(f"ip netns exec hactl-v1 ss --kill dst {client.address.ip}")
+    reconnect = f"for file in /sys/kernel/sunrpc/xprt-switches/*/xprt-*/dstaddr; do echo {floating} >$file; done"
+    lab.hosts["c1"].command.run(["ip", "netns", "exec", client.name, "sh", "-ec", reconnect])
     wait_until(lambda: str(new) in primary.sh("ip netns exec hactl-v1 ss -tn"), "a connection from the new address")
+    await_dormant(lab, client)
     assert_keeps_a_new_lock(lab, holder)
