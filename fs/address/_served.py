@@ -205,14 +205,23 @@ class ServedAddress:
 
     def announce(self) -> None:
         """Tells everybody on each link which MAC has the address now."""
-        assert self._packets is not None
         for link in self.namespace.links:
             for address in (each.ip for each in link.interfaces):
                 if isinstance(address, ipaddress.IPv4Address):
                     for frame in frames.gratuitous_arp(link.mac, address):
-                        self._packets.sendto(frame, (link.name, 0))
+                        self._send_frame(frame, link)
                 else:
-                    self._packets.sendto(frames.neighbour_advertisement(link.mac, address), (link.name, 0))
+                    self._send_frame(frames.neighbour_advertisement(link.mac, address), link)
+
+    def _send_frame(self, frame: bytes, link: Link) -> None:
+        """The kernel reports ENOBUFS if a full queue or a filter of this host drops the frame. That is no worse than a
+        loss on the wire, and must not make the volume leave this node."""
+        assert self._packets is not None
+        try:
+            self._packets.sendto(frame, (link.name, 0))
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
 
     def tickle(self, clients: frozenset[TcpPeer]) -> None:
         """Makes the previous server's clients reconnect. Those that cannot be reached find out by themselves. Of two
