@@ -20,11 +20,11 @@ from hwlab.bench.site import results
 from hwlab.bench.site.results import SiteEvent, SiteRun
 from hwlab.checker.gather import Row
 from hwlab.cluster import setup
-from hwlab.cluster.client import read_history, read_status
+from hwlab.cluster.client import read_history
 from hwlab.cluster.extra_clients import ExtraClient, extra_clients, switch_off, switch_on
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
-from hwlab.machines.protocols import Lab, PowerState
+from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import Feed, run_script
 
@@ -90,6 +90,7 @@ class OrdinarySite:
         self._application = self._start(stack, APPLICATION, directory=f"{self._stage.share.mount_point}/{APPLICATION}")
         self._small_files = self._start(stack, SMALL_FILES, directory=f"{busy.mount_point}/{SMALL_FILES}")
         self._verified = {APPLICATION: 0, SMALL_FILES: 0}
+        self._last_primary: str | None = None
         self._busy_since_s = self._idle_since_s = time.monotonic()
 
     def play_cycle(self) -> None:
@@ -99,7 +100,7 @@ class OrdinarySite:
             self._wait_for_all_nodes()
             failover = self._play(SiteEvent.FAILOVER, not_before_s=self._busy_since_s + BUSY_S)
             move = self._play(SiteEvent.MOVE, not_before_s=0)
-            primary = self._primary()
+            primary, _ = self._primary_and_epoch()
             self._lab.hosts[failover.old_primary].power.on()
             for run in (failover, move):
                 self._record(run, self._verify(run, primary))
@@ -115,14 +116,15 @@ class OrdinarySite:
 
     def _wait_for_all_nodes(self) -> None:
         _sleep_until(self._busy_since_s + BOOT_S)
+        for host in self._running_nodes():
+            host.command.wait_reachable(ANSWER_S)
         assert self._lab.topology.volume is not None
-        setup.wait_until_serving(self._lab.topology.volume, self._lab.with_role(HostRole.NODE))
+        setup.wait_until_serving(self._lab.topology.volume, self._running_nodes())
 
     def _play(self, event: SiteEvent, *, not_before_s: float) -> SiteRun:
         stage, volume, victim = self._stage, self._stage.share.volume, self._victims[event]
-        primary = self._primary()
-        backups = [node for node in self._running_nodes() if node != primary]
-        epoch = max(entry["epoch"] for entry in read_history(stage, [primary]))
+        primary, epoch = self._primary_and_epoch()
+        backups = [host.name for host in self._running_nodes() if host.name != primary]
         for node in backups:
             self._lab.hosts[node].sh('blockdev --flushbufs "$1" "$1-part2"', self._lab.disks[volume].device)
         # The random delay keeps the event from following the clients' renewals at a fixed distance.
@@ -134,6 +136,7 @@ class OrdinarySite:
             stage.fault("kill", primary)
         else:
             self._lab.hosts[primary].command.run(["hactl", "volume", "move", volume, backups[0]], timeout_s=ANSWER_S)
+            self._last_primary = backups[0]
         self._busy_since_s = time.monotonic()
         application = self._ask(self._application, "check", "checked")
         awake = [client for client in self._idle_clients if event is SiteEvent.MOVE or client != victim]
@@ -145,7 +148,7 @@ class OrdinarySite:
             application=application,
             small_files=self._ask(self._small_files, "check", "checked"),
             idle=self._use_idle_clients(awake),
-            takeovers=self._takeovers_after(epoch, backups),
+            takeovers=self._takeovers_after(epoch, backups if event is SiteEvent.FAILOVER else [primary, *backups]),
         )
 
     def _takeovers_after(self, epoch: int, nodes: Sequence[str]) -> list[Row]:
@@ -194,18 +197,22 @@ class OrdinarySite:
         with (measurement.out_dir / "runs.jsonl").open("a") as file:
             print(json.dumps({"row": row, "problems": problems, **asdict(run)}), file=file)
 
-    def _running_nodes(self) -> list[str]:
-        return [host.name for host in self._lab.with_role(HostRole.NODE) if host.power.state() is PowerState.ON]
+    def _running_nodes(self) -> list[Host]:
+        """The last known primary comes last, because a command starts slowly there and would slow down the load."""
+        nodes = [host for host in self._lab.with_role(HostRole.NODE) if host.power.state() is PowerState.ON]
+        return sorted(nodes, key=lambda host: host.name == self._last_primary)
 
-    def _primary(self) -> str:
-        found: list[str] = []
+    def _primary_and_epoch(self) -> tuple[str, int]:
+        found: list[Row] = []
 
         def served() -> bool:
-            found[:] = [read_status(self._stage, self._running_nodes()).server]
-            return bool(found[0])
+            volumes = setup.status(self._running_nodes()).get("volumes", ())
+            found[:] = [volume for volume in volumes if volume["state"] == "serving"]
+            return bool(found)
 
         setup.wait_until(served, "a node to serve the volume", every_s=1)
-        return found[0]
+        self._last_primary = found[0]["server"]
+        return found[0]["server"], found[0]["epoch"]
 
     def _start(self, stack: ExitStack, role: str, **settings: Any) -> Feed:
         feed = run_script(partial(self._stage.stream, self._stage.client), WORKLOAD, role=role, **settings)

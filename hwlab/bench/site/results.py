@@ -73,6 +73,7 @@ def details(file_system: str, run: SiteRun, found: Sequence[str]) -> Mapping[str
         "row": row_of(file_system, run.event),
         "pause_ms": round(run.application["longest_ms"]),
         "calls_ms": run.application["calls_ms"],
+        "not_dormant": [client["address"] for client in run.known_clients if not client.get("dormant")],
         "steps_ms": [steps_ms(takeover) for takeover in run.takeovers],
         "problems": list(found),
     }
