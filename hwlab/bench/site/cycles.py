@@ -31,8 +31,9 @@ from hwlab.runner.feed import Feed, run_script
 WORKLOAD = Path(__file__).with_name("workload.py")
 IDLE_CLIENTS, WITH_OPEN_FILES = 20, 10
 BUSY_S = 60.0
-IDLE_S = 11.0
-"""A client counts as idle once it has sent no request for longer than its NFS lease of 10 s."""
+IDLE_S = 15.0
+"""The idle clients send no request for so long before an event. One with open files becomes dormant only after a
+renewal of its NFS lease, which can take more than 11 s."""
 BOOT_S = 30.0
 """A node needs about this long to rejoin. Polling its status earlier would slow down the load."""
 ANSWER_S = 120.0
