@@ -176,7 +176,7 @@ def _load(loads: Mapping[str, NfsLoad]) -> Iterator[Metric]:
     yield _by_volume("hactl_volume_nfs_threads", "Number of nfsd threads", loads, lambda load: load.threads)
     text = "Number of nfsd threads that are working on a request at the moment of the scrape"
     yield _by_volume("hactl_volume_nfs_threads_busy", text, loads, lambda load: load.busy)
-    text = "Limit on the running requests of one connection; present only while the thread pool is too small"
+    text = "Limit on the running requests of one connection; present only while nfsd is overloaded"
     yield _by_volume("hactl_volume_nfs_connection_limit", text, loads, lambda load: load.limit)
     text = "Round trip of a local NULL request, sent twice a second: the wait for a free nfsd thread, without disk I/O"
     waits = HistogramMetricFamily("hactl_volume_nfs_null_seconds", text, labels=["volume"])

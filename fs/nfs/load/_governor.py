@@ -125,8 +125,8 @@ class Governor:
             self._plan = plan
         if plan.limit is not None and before.limit is None:
             _log.warning(
-                "volume=%s its %d nfsd threads are busy; limiting the requests of each connection",
-                *(self._spec.name, plan.threads),
+                "volume=%s nfsd is overloaded (%d of %d threads are busy); limiting the requests of each connection",
+                *(self._spec.name, sample.busy, plan.threads),
             )
         return plan.look_in_s
 

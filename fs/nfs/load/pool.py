@@ -5,7 +5,8 @@ or a reclaim, is therefore quick exactly if a thread is free. The rules keep som
 
 - When three quarters of the threads are busy, the pool doubles, up to a ceiling that depends on the host's memory.
 - If it cannot grow, the number of requests that nfsd takes from one connection is halved until threads are free. Other
-  requests of that connection wait in its socket, and TCP slows the sender down.
+  requests of that connection wait in its socket, and TCP slows the sender down. The limit rises again while
+  there is room, and ends `ALERT_S` after it was last needed.
 - After each `SHRINK_AFTER_S` in which less than half was busy, the pool shrinks by at most half, down to its minimum.
 
 Sources: Linux net/sunrpc/svc_xprt.c (`svc_xprt_slots_in_range`) and fs/nfsd/nfssvc.c.
@@ -79,6 +80,7 @@ class PoolPlan:
     def after(self, sample: PoolSample) -> PoolPlan:
         now_s, moved = sample.now_s, sample.progress != self.progress
         crowded = 4 * sample.busy >= 3 * sample.threads
+        limited = self.limit is not None and sample.busy >= self.limit
         flowing_s = now_s if moved or sample.blocked < self.minimum else self.flowing_s
         plan = replace(
             self,
@@ -87,7 +89,7 @@ class PoolPlan:
             progress=sample.progress,
             flowing_s=flowing_s,
             stuck=now_s - flowing_s >= STUCK_AFTER_S,
-            alert_until_s=now_s + ALERT_S if crowded else self.alert_until_s,
+            alert_until_s=now_s + ALERT_S if crowded or limited else self.alert_until_s,
         )
         if crowded and sample.threads < sample.ceiling:
             threads = min(2 * sample.threads, sample.ceiling)
@@ -105,8 +107,9 @@ class PoolPlan:
             return max(LIMIT_MIN, (self.limit or sample.threads) // 2)
         if self.limit is None or 2 * sample.busy >= sample.threads:
             return self.limit
-        raised = self.limit * 3 // 2
-        return raised if sample.busy >= self.limit and raised < sample.threads else None
+        if sample.busy >= self.limit:
+            return self.limit * 3 // 2
+        return self.limit if sample.now_s < self.alert_until_s else None
 
     def _shrunk(self, sample: PoolSample, moved: bool) -> int:
         """The kernel waits for a thread that it stops, and holds a mutex of all the host's NFS servers meanwhile. So no

@@ -66,7 +66,13 @@ def test_at_the_ceiling_a_limit_keeps_threads_free_until_the_load_ends(connectio
     for _ in range(100):
         assert nfsd.run(1, connections).threads == 128
         assert 128 // 3 <= nfsd.busy < 128
-    assert nfsd.run(5, []).limit is None
+    assert nfsd.run(pool.ALERT_S + 3, []).limit is None
+
+
+def test_a_limit_outlasts_the_gaps_between_bursts():
+    nfsd = Nfsd()
+    nfsd.run(2, [1000])
+    assert all(nfsd.run(3, load).limit for load in ([], [1000]) * 10)
 
 
 def test_a_minimum_above_the_ceiling_is_kept():
