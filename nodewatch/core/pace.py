@@ -84,8 +84,16 @@ def look(state: State, stall_ms: int) -> None:
     """Was this node nearly cut off? `stall_ms`: for so long it did not run itself."""
     if stall_ms >= state.timing.overdue_ms // 2:
         _disturb(state, "stall", f"did not run for {stall_ms} ms")
-    elif state.serving.lease.end_ms and state.now_ms >= late_ms(state) + state.timing.quick_heartbeat_ms // 4:
+    elif state.serving.lease.end_ms and state.now_ms >= _nearly_cut_off_ms(state):
         _disturb(state, "acknowledgement", "an acknowledgement is missing")
+
+
+def _nearly_cut_off_ms(state: State) -> int:
+    """Corosync delays messages more often, and its quick lease is long enough to ignore that until half of it is up."""
+    at_ms = late_ms(state) + state.timing.quick_heartbeat_ms // 4
+    if state.membership.config.engine == BUILTIN:
+        return at_ms
+    return max(at_ms, state.serving.lease.proven_ms + state.timing.quick_lease_ms // 2)
 
 
 def _disturb(state: State, reason: str, why: str) -> None:

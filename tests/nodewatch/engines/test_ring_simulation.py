@@ -72,6 +72,13 @@ def quick_ring(*, owner: int, later_ms: int = 0, core: type[NodeWatch] = NodeWat
     return sim
 
 
+def test_a_short_delay_of_the_ring_makes_no_node_patient() -> None:
+    sim = quick_ring(owner=3)
+    sim.totem._last_ms = sim.now + 300
+    sim.run_until(sim.now + 2000)
+    assert [node.watch.state.liveness.quick for node in sim.nodes.values()] == [True] * 3
+
+
 def test_a_quick_primary_is_replaced_before_a_patient_lease_could_end() -> None:
     sim = quick_ring(owner=3)
     sim.nodes[3].power_off()
