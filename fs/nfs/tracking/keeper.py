@@ -165,6 +165,8 @@ class Keeper:
         }
         if idle & self._spared.keys():
             idle, again_s = idle.difference(self._spared), LOOK_S
+        if recorded.dormant:  # A starting nfsd has no clients yet, and must not await those of the previous server.
+            idle |= recorded.dormant.keys() - {client.name for client in self._nfsd.clients()}
         if not self._registry.set_dormant(idle):
             again_s = RETRY_S
         self._look_s = max(now_s + again_s, self._rested_s)

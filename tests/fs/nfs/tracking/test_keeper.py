@@ -202,6 +202,15 @@ def test_nobody_becomes_dormant_during_a_grace_period():
     assert server.disk == Recorded(done={A: b""}, before={A: b""})
 
 
+def test_dormant_clients_of_the_previous_server_stay_dormant_if_nfsd_is_slow_to_start():
+    server = Server({})
+    server.disk = Recorded(done={A: b""}, dormant={B: b""})
+    server.keeper = Keeper(Registry(server, print), server, print)
+    server.wait(2)
+    server.keeper.answer([question(Question.GRACE_START)])
+    assert set(server.disk.may_reclaim) == {A}
+
+
 def test_the_next_server_does_not_await_a_dormant_client():
     after, replies = recorded.answer(Recorded(done={A: b""}, dormant={B: b""}), question(Question.GRACE_START))
     assert (after, len(replies)) == (Recorded(done={}, before={A: b""}), 2)
