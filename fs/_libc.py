@@ -10,6 +10,9 @@ MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_SYNCHRONOUS, MS_REMOUNT = 1, 2, 4,
 MS_NOSYMFOLLOW, MS_NOATIME, MS_BIND = 256, 1024, 4096
 MNT_DETACH = 2
 _WAIT_BEFORE_WRITE_WAIT_AFTER = 7
+_FSOPEN, _FSCONFIG = 430, 431  # These system calls have the same numbers on all architectures.
+_FSOPEN_CLOEXEC = 1
+_SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
 _READ_BYTES = 16 << 10
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -42,6 +45,24 @@ def setns(fd: int, kind: int) -> None:
 def unshare(flags: int) -> None:
     """Gives the calling *thread* new namespaces."""
     _check(_libc.unshare(flags))
+
+
+def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:
+    """Mounts a file system without attaching it anywhere, and returns when it is unmounted again."""
+
+    def call(*arguments: int | bytes | None) -> int:
+        result = int(_libc.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
+        _check(min(result, 0))
+        return result
+
+    context = call(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)
+    try:
+        call(_FSCONFIG, context, _SET_STRING, b"source", os.fsencode(source), 0)
+        for flag in flags:
+            call(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
+        call(_FSCONFIG, context, _CREATE, None, None, 0)
+    finally:
+        os.close(context)
 
 
 def syncfs(fd: int) -> None:

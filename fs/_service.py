@@ -105,6 +105,7 @@ class VolumeService:
         idle = self._address.left_s() is None
         self._requests.prepare(idle=idle)
         self._server.prepare()
+        self._mount.stand_by()
         self._address.open_sockets()
         self._tracker.prepare()
         self._kerberos.prepare()

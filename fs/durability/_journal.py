@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from fs import _libc
-from fs.durability import journal
+from fs.durability import _xfs_replay, journal
 from fs.durability.journal import Backlog, Commits
 
 JBD2 = Path("/proc/fs/jbd2")
@@ -27,8 +27,12 @@ _log = logging.getLogger(__name__)
 
 
 class Journal(Protocol):
-    def prepare(self) -> None:
-        """Is called before the mount."""
+    def stand_by(self) -> None:
+        """Is called repeatedly on every node that could mount the volume. No disk I/O."""
+
+    def prepare(self, options: str) -> bool | None:
+        """Is called before the mount, with its options. Returns whether it replayed the log, or None if it did not
+        look at it."""
 
     def start(self) -> None:
         """Is called after the mount, and when a mount is adopted. It may be repeated."""
@@ -56,8 +60,22 @@ class XfsLog:
         self._device = device
         self._mount_point = mount_point
         self._log_bytes = 0
+        self._stands_by = False
 
-    def prepare(self) -> None:
+    def stand_by(self) -> None:
+        if not self._stands_by:
+            self._stands_by = True
+            _xfs_replay.prepare()
+
+    def prepare(self, options: str) -> bool | None:
+        self._shorten_interval()
+        try:
+            return _xfs_replay.replay(self._device, options)
+        except OSError as error:
+            _log.warning("volume=%s the fast replay failed, so the mount replays the log: %s", self._volume, error)
+            return None
+
+    def _shorten_interval(self) -> None:
         """The mount schedules the worker's first run with the interval that it finds."""
         try:
             if _libc.read_text(XFS_INTERVAL).strip() != _XFS_INTERVAL_MIN:
@@ -69,7 +87,7 @@ class XfsLog:
             _log.warning("volume=%s cannot limit the replay of its log: %s", self._volume, error)
 
     def start(self) -> None:
-        self.prepare()
+        self._shorten_interval()
         with contextlib.suppress(OSError):  # The file system may have shut itself down.
             self._log_bytes = journal.xfs_log_bytes(_ioctl(self._mount_point, _XFS_GEOMETRY, bytes(256)))
 
@@ -98,8 +116,11 @@ class Ext4Journal:
         self._device = device
         self._mount_point = mount_point
 
-    def prepare(self) -> None:
+    def stand_by(self) -> None:
         pass
+
+    def prepare(self, options: str) -> bool | None:
+        return None
 
     def start(self) -> None:
         if self._volume not in _running:

@@ -11,6 +11,7 @@ import stat
 import struct
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from fs import _libc
@@ -91,6 +92,9 @@ class MountPoint:
     def _find(self) -> mountinfo.Mount | None:
         return mountinfo.at(_device.mounts(), str(self.path))
 
+    def stand_by(self) -> None:
+        self._journal.stand_by()
+
     def mount(self) -> str:
         """Replays the journal; returns a note. The caller has fenced everybody else."""
         match self.mounted():
@@ -113,9 +117,11 @@ class MountPoint:
         found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
         flags = FLAGS | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
-        self._journal.prepare()
+        if (replayed := self._journal.prepare(kind.options)) is not None:
+            found = replace(found, dirty=replayed)
         try:
-            _libc.mount(self.spec.device, str(self.path), self.spec.fstype, flags, kind.options)
+            # The kernel may release the loop device of that replay a little later.
+            _device.retry_busy(lambda: _libc.mount(self.spec.device, str(self.path), found.fstype, flags, kind.options))
         except OSError as error:
             raise self._mount_failed(error) from error
         if self._errors.note_mount():

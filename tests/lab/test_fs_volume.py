@@ -6,6 +6,7 @@ No cluster here: the test is the controller, and fences by sg_persist where a fe
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -171,6 +172,9 @@ def test_a_volume_moves_and_survives_power_loss_under_a_writing_client(
     wait_until(lambda: locks(second.node) == 1, "the client's lock to be reclaimed", 10)
     acknowledged = load.end()["acknowledged"]
     assert int(second.node.sh("wc -c < /srv/v1/export/records")) == 100 * acknowledged
+    if fstype == "xfs":  # Only the dirty log went through a loop device, which is gone again.
+        assert re.findall(r"XFS \((\D+)\d+\): Starting recovery", second.node.sh("dmesg")) == ["loop"]
+        assert second.node.sh("dmesg | grep -c 'XFS (loop.*Mounting'; losetup --all") == "1"
 
 
 def test_a_restarted_daemon_adopts_and_interrupts_nothing(lab: Lab, fresh: Callable[[str], Start]) -> None:
