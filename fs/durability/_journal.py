@@ -7,6 +7,7 @@ import errno
 import fcntl
 import logging
 import os
+import struct
 import threading
 import time
 from pathlib import Path
@@ -20,6 +21,8 @@ JBD2 = Path("/proc/fs/jbd2")
 XFS = Path("/sys/fs/xfs")
 XFS_INTERVAL = Path("/proc/sys/fs/xfs/xfssyncd_centisecs")
 _XFS_INTERVAL_MIN = "100"
+_XFS_WORKER_WITHIN_S, _XFS_POLL_S = 1.5, 0.01
+_XFS_SHORT_BYTES = 128 << 10
 _CHECKPOINT = 0x4004662B  # EXT4_IOC_CHECKPOINT, since Linux 5.13
 _XFS_GEOMETRY = 0x8100587E  # XFS_IOC_FSGEOMETRY
 
@@ -65,13 +68,13 @@ class XfsLog:
     def stand_by(self) -> None:
         if not self._stands_by:
             self._stands_by = True
-            _xfs_replay.prepare()
+            _xfs_replay.prepare(self._volume)
 
     def prepare(self, options: str) -> bool | None:
         self._shorten_interval()
         try:
             return _xfs_replay.replay(self._device, options)
-        except OSError as error:
+        except (OSError, struct.error, IndexError) as error:  # The latter two mean a damaged superblock.
             _log.warning("volume=%s the fast replay failed, so the mount replays the log: %s", self._volume, error)
             return None
 
@@ -95,7 +98,13 @@ class XfsLog:
         self._log_bytes = 0
 
     def empty(self) -> None:
-        pass
+        """Waits, while clients are still served, until the log worker has just run."""
+        deadline_s, largest = time.monotonic() + _XFS_WORKER_WITHIN_S, 0
+        while time.monotonic() < deadline_s and (backlog := self.backlog_bytes()) is not None:
+            largest = max(largest, backlog)
+            if backlog <= max(_XFS_SHORT_BYTES, largest // 2):
+                return
+            time.sleep(_XFS_POLL_S)
 
     def backlog_bytes(self) -> int | None:
         log = XFS / _kernel_name(self._device) / "log"

@@ -16,7 +16,9 @@ import struct
 from contextlib import ExitStack, suppress
 
 from fs import _libc
+from fs._tools import load_modules
 from fs.durability import xfs_log
+from fs.errors import FsError
 
 _CONTROL = "/dev/loop-control"
 _GET_FREE, _CONFIGURE = 0x4C82, 0x4C0A  # LOOP_CONFIGURE exists since Linux 5.8.
@@ -25,9 +27,10 @@ _LOOP_CONFIG = struct.Struct("=II52xI240x")
 """struct loop_config: the backing file, the block size and `lo_flags`."""
 
 
-def prepare() -> None:
+def prepare(volume: str) -> None:
     """Loads the loop module and creates a free device, which would take too long during a failover."""
-    with suppress(OSError):
+    with suppress(OSError, FsError):
+        load_modules(volume, ["loop"])
         _free_loop_device()
 
 
@@ -38,13 +41,14 @@ def _free_loop_device() -> str:
 
 def replay(device: str, options: str) -> bool:
     """Returns whether the log needed a replay. After an OSError, a plain mount can still replay it."""
-    with ExitStack() as stack:
-        disk = stack.enter_context(open(os.open(device, os.O_RDWR | os.O_EXCL), "r+b", buffering=0)).fileno()
-        os.posix_fadvise(disk, 0, 0, os.POSIX_FADV_RANDOM)
-        size = xfs_log.SECTOR_BYTES
-        if xfs_log.ends_cleanly(lambda first, count: os.pread(disk, count * size, first * size)):
+    size = xfs_log.SECTOR_BYTES
+    with open(device, "rb", buffering=0) as log:  # udev probes a disk that was open for writing.
+        os.posix_fadvise(log.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
+        if xfs_log.ends_cleanly(lambda first, count: os.pread(log.fileno(), count * size, first * size)):
             return False
-        os.posix_fadvise(disk, 0, 0, os.POSIX_FADV_NORMAL)
+    with ExitStack() as stack:
+        disk = os.open(device, os.O_RDWR | os.O_EXCL)
+        stack.callback(os.close, disk)
         loop = stack.enter_context(open(_free_loop_device(), "r+b", buffering=0))
         fcntl.flock(loop, fcntl.LOCK_EX)  # udev leaves a locked device alone.
         fcntl.ioctl(loop, _CONFIGURE, _LOOP_CONFIG.pack(disk, size, _AUTOCLEAR))
