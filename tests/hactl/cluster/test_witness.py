@@ -216,7 +216,7 @@ def test_a_full_state_directory_does_not_end_the_checks_of_the_witness(
     assert "No space left" in node.background.problems()[0]
 
 
-def test_the_timing_table_promises_no_quick_mode_with_a_witness() -> None:
+def test_the_timing_table_adds_the_head_start_to_quick_mode_with_a_witness() -> None:
     rows = {row.phase: row for row in timing_rows(config("n1", 1).cluster)}
-    assert (rows["detect"].best_ms, rows["its lease must have ended"].best_ms) == (600, 1683)
-    assert not any("quick" in row.because for row in rows.values())
+    assert (rows["detect"].best_ms, rows["its lease must have ended"].best_ms) == (295, 595)
+    assert rows["claim the quorum witness"].best_ms == 295 + 300
