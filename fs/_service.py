@@ -421,6 +421,7 @@ class VolumeService:
 
     def close(self) -> None:
         """hactld ends: closes its descriptors; everything that serves stays. Any thread."""
+        self._tracker.allow_dormancy(False)  # The next hactld may be of a release that opens all barriers.
         self._governor.stop()
         self._responder.close()
         self._groups.close()
@@ -429,6 +430,5 @@ class VolumeService:
         self._inspector.close()
         self._server.close_listener()
         self._tracker.dismiss_helper()
-        self._tracker.allow_dormancy(False)  # The next hactld may be of a release that opens all barriers.
         self._address.close()
         self._namespace.leave()
