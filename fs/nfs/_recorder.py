@@ -2,7 +2,7 @@
 
 It also answers the cache `nfsd.fh`, so that one process decides what is on the record and who may take a lock
 (`tracking/dormancy.py`). It is started long before a takeover, since Python takes its time, and begins when it reads a
-line. It survives restarts of hactld. Every node has one for each volume, so it loads little: 6 MB of its own.
+line. It survives restarts of hactld. Every node has one for each volume, so it imports little.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ class Governor:
 
     def start(self, threads: int) -> None:
         """Must be called in the volume's namespaces, which the new thread inherits: the kernel takes the server's scope
-        from the host name of whoever writes to `threads`."""
+        from the host name of the thread that writes to `threads`."""
         self.stop()
         with self._changing:
             self._woken = woken = threading.Event()
@@ -109,7 +109,7 @@ class Governor:
 
     def _adjust(self, before: PoolPlan) -> float | None:
         sample = self._sample()
-        if not sample.threads:  # Somebody stopped nfsd. Only a repair may start it again.
+        if not sample.threads:  # Another process stopped nfsd. Only a repair may start it again.
             return None
         plan = before.after(sample)
         with self._changing:

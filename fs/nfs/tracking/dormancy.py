@@ -40,7 +40,7 @@ _EXPIRED = ("courtesy", "expirable")
 
 
 class NfsdPort(Protocol):
-    """What the recorder may do with nfsd. The kernel goes on working between any two calls."""
+    """What the recorder may do with nfsd. The kernel continues to work between any two calls."""
 
     def now_s(self) -> float: ...
 
@@ -112,7 +112,7 @@ class Dormancy:
             barrier.open, barrier.since_s = False, self._began_s
 
     def forget_clients(self) -> None:
-        """Must be called when nfsd starts, because it numbers its clients anew."""
+        """Must be called when nfsd starts, because it reuses the numbers of its clients."""
         self._readings.clear()
         for barrier in self._barriers.values():
             barrier.suspects = frozenset()

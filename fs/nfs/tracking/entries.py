@@ -52,7 +52,7 @@ def _unescape(quoted: str) -> bytes:
 class Holding(Enum):
     NOTHING = "nothing"
     OPENS = "opens"
-    """Only open files that exclude nobody."""
+    """Only open files without a share reservation."""
     LOCKS = "locks"
     """A lock, a share reservation, a delegation, or state of an unknown kind."""
 

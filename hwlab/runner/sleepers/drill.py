@@ -192,8 +192,8 @@ class SleepersRun:
         self._commands.close()
 
 
-def run_once(stage: Stage, log: LogFunction, folder: Path, *, rounds: int, seed: int) -> dict[str, Any]:
-    """Returns the run's entry of the report. Unless the run is valid, `folder` keeps the evidence."""
+def run_once(stage: Stage, log: LogFunction, directory: Path, *, rounds: int, seed: int) -> dict[str, Any]:
+    """Returns the run's entry of the report. Unless the run is valid, `directory` keeps the evidence."""
     stage.heal(log)
     with extra_clients(stage, SLEEPERS) as clients, closing(SleepersRun(stage, clients, seed)) as run:
         reasons: list[Reason] = []
@@ -205,8 +205,8 @@ def run_once(stage: Stage, log: LogFunction, folder: Path, *, rounds: int, seed:
         reasons = [*rules.violations(history)] or [*reasons, *rules.judge_sleepers(history)]
         verdict = worst(reason.verdict for reason in reasons)
         if verdict is not RunVerdict.VALID:
-            collect(stage, None, folder, log)
-            (folder / "history.json").write_text(json.dumps(asdict(history)))
+            collect(stage, None, directory, log)
+            (directory / "history.json").write_text(json.dumps(asdict(history)))
     return {
         "verdict": verdict,
         "seed": seed,
