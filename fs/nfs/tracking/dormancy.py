@@ -111,6 +111,13 @@ class Dormancy:
         for barrier in self._barriers.values():
             barrier.open, barrier.since_s = False, self._began_s
 
+    def close_for(self, names: Collection[bytes]) -> None:
+        """Makes the next request of these clients wait for the recorder."""
+        addresses = {client.address for client in self._nfsd.clients() if client.name in names}
+        for domain, barrier in self._barriers.items():
+            if barrier.open and address_of(domain) in addresses and self._nfsd.close_barrier(domain):
+                barrier.open, barrier.since_s = False, self._nfsd.now_s()
+
     def forget_clients(self) -> None:
         """Must be called when nfsd starts, because it reuses the numbers of its clients."""
         self._readings.clear()

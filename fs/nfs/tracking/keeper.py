@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol
 
 from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, Dormancy, NfsdPort
+from fs.nfs.tracking.finishers import Finishers
 from fs.nfs.tracking.registry import Registry
 
 RETRY_S = 0.5
@@ -65,6 +66,7 @@ class Keeper:
         self._warn = warn
         nfsd.close_all_barriers()
         self._dormancy = Dormancy(nfsd)
+        self._finishers = Finishers()
         self._allowed = nfsd.dormancy_allowed()
         self._held: list[bytes] = []
         self._held_since_s = 0.0
@@ -80,13 +82,14 @@ class Keeper:
 
     @property
     def unwritten(self) -> bool:
-        """Whether nfsd was told something that the disk does not have yet."""
-        return self._registry.wait_s(0) is not None
+        """Whether nfsd was told something that the disk does not have yet, or still waits for a reply."""
+        return self._registry.wait_s(0) is not None or self._finishers.wait_s(0) is not None
 
     def wait_s(self) -> float:
         """The time until the next round is due, even without requests."""
         now_s = self._nfsd.now_s()
-        times = (self._registry.wait_s(now_s), RETRY_S if self._held else None, max(self._look_s - now_s, 0))
+        retry_s = RETRY_S if self._held else None
+        times = (self._registry.wait_s(now_s), self._finishers.wait_s(now_s), retry_s, max(self._look_s - now_s, 0))
         return min(each for each in times if each is not None)
 
     def answer(self, questions: list[bytes]) -> list[bytes]:
@@ -94,10 +97,15 @@ class Keeper:
         if any(map(clients.begins_grace, questions)):
             self._nfsd.forget_clients()
             self._dormancy.forget_clients()
-            self._surveyed = IdleClients()
+            self._surveyed, self._finishers = IdleClients(), Finishers()
         if questions:
             self._look_soon()
-        return self._registry.answer(questions, self._nfsd.now_s())
+        old, now_s = self._registry.recorded, self._nfsd.now_s()
+        replies = self._registry.answer(questions, now_s)
+        replies, together = self._finishers.pass_on(replies, old, self._registry.recorded, now_s)
+        if together:  # The grace period ends only after one more write. Their next requests wait for that here.
+            self._dormancy.close_for(together)
+        return replies
 
     def tend(self, requests: list[bytes]) -> None:
         """Takes new requests of the cache `nfsd.fh`, and does what is due. May raise RecordUnwritable."""

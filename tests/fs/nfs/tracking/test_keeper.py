@@ -6,6 +6,7 @@ from fs.nfs import clients, export
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking.dormancy import AUDIT_S
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding
+from fs.nfs.tracking.finishers import GROUP_MAX, WAIT_S
 from fs.nfs.tracking.keeper import GIVE_UP_S, SPARED_MAX_S, SPARED_S, IdleClients, Keeper, RecordUnwritable
 from fs.nfs.tracking.recorded import Question, Recorded
 from fs.nfs.tracking.registry import Registry
@@ -200,6 +201,36 @@ def test_nobody_becomes_dormant_during_a_grace_period():
     server.keeper.answer([question(Question.GRACE_START), question(Question.CREATE, A)])
     server.wait(5)
     assert server.disk == Recorded(done={A: b""}, before={A: b""})
+
+
+def test_the_last_clients_finish_together_and_their_next_requests_wait_for_the_recorder():
+    server = Server({A: Holding.OPENS, B: Holding.OPENS})
+    server.keeper.answer([question(Question.GRACE_START)])
+    assert server.keeper.answer([question(Question.CREATE, A)]) == []
+    assert server.keeper.unwritten and server.open
+    replies = server.keeper.answer([question(Question.CREATE, B)])
+    assert replies == [recorded.reply(question(Question.CREATE, name)) for name in (A, B)]
+    assert not server.open and server.request(A)
+
+
+def test_a_missing_client_delays_the_others_only_once():
+    server = Server(dict.fromkeys((A, B, OTHER), Holding.OPENS))
+    server.keeper.answer([question(Question.GRACE_START)])
+    assert server.keeper.answer([question(Question.CREATE, A)]) == []
+    assert server.keeper.wait_s() == pytest.approx(WAIT_S)
+    server.time_s += WAIT_S
+    assert len(server.keeper.answer([])) == len(server.keeper.answer([question(Question.CREATE, B)])) == 1
+    assert len(server.open) == 3
+
+
+def test_no_client_is_held_while_many_need_threads_to_reclaim_and_a_new_client_never_is():
+    server = Server({})
+    names = [b"%d" % number for number in range(GROUP_MAX + 1)]
+    server.disk = Recorded(done=dict.fromkeys(names, b""))
+    server.keeper = Keeper(Registry(server, print), server, print)
+    server.keeper.answer([question(Question.GRACE_START)])
+    replies = [len(server.keeper.answer([question(Question.CREATE, name)])) for name in (*names[:2], A)]
+    assert replies == [1, 0, 2]
 
 
 def test_dormant_clients_of_the_previous_server_stay_dormant_if_nfsd_is_slow_to_start():
