@@ -72,7 +72,8 @@ class Governor:
         if wait_s is not None:
             self._waits = self._waits.added(wait_s)
         self._late = wait_s is None or wait_s > LATE_S
-        if self._late:
+        # A look reads every thread. On a busy CPU each reply is late, so a watched pool keeps its own pace.
+        if wait_s is None or (self._late and (plan := self._plan) is not None and plan.look_in_s is None):
             self._woken.set()
 
     @property

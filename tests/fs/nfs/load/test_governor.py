@@ -14,6 +14,7 @@ from fs.nfs.load import _governor, _threads
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._limit import ConnectionLimit
 from fs.nfs.load._threads import NfsdThreads
+from fs.nfs.load.pool import PoolPlan
 from fs.nfs.load.statistics import NullWaits, parse_counters
 
 
@@ -77,6 +78,14 @@ def test_a_full_pool_grows_and_is_limited_until_the_governor_stops(spec, proc, p
     governor.stop()
     governor._watcher.join(30)
     assert (governor._watcher.is_alive(), governor.load(), parameter.read_text()) == (False, None, "0\n")
+
+
+@pytest.mark.parametrize(("look_in_s", "wait_s", "woken"), [(None, 0.01, True), (2.0, 0.01, False), (2.0, None, True)])
+def test_a_late_reply_wakes_only_a_governor_that_is_not_watching(spec, proc, look_in_s, wait_s, woken):
+    governor = Governor(BusyServer(spec, proc), int)
+    governor._plan = PoolPlan(minimum=8, threads=8, look_in_s=look_in_s, alert_until_s=0, window_s=0, flowing_s=0)
+    governor.probed(wait_s)
+    assert governor._woken.is_set() is woken
 
 
 def test_only_the_servers_own_threads_count_also_after_a_restart(proc, tmp_path):
