@@ -20,8 +20,8 @@ from hwlab.machines.topology import HostRole, LabVolume
 
 TOPOLOGIES = {"ext4": "throughput", "XFS": "throughputxfs"}
 HACTL, PLAIN = "hactl", "plain"
-RUNS_MAX = 7
-"""Keeps the part below five minutes."""
+RUNS_FACTOR = 2
+"""Two runs of one server differ by up to a third in the lab, so this part makes more runs than the others."""
 
 # Runs on the client. The read finds the file in the server's cache, so that a slow disk cannot hide the network path.
 LOADS = """
@@ -146,9 +146,9 @@ def compare(measurement: Measurement, file_system: str, pair: ServerPair) -> Non
         for load, rate in rates.items():
             measurement.add(f"{file_system}: {server}", load, rate)
 
-    pair.run_loads()  # The first run would pay for the memory that the guests touch for the first time.
-    for server, runs in groupby(order(min(measurement.runs, RUNS_MAX))):
+    for server, runs in groupby(order(RUNS_FACTOR * measurement.runs)):
         with pair.plain_server() if server == PLAIN else nullcontext():
+            pair.run_loads()  # A server's first run pays for its threads, and competes with the end of the switch.
             for _ in runs:
                 run(server)
 
