@@ -204,6 +204,15 @@ def assert_all_there(client: Host, count: int) -> None:
     assert numbers[:count] == list(range(count)) and len(numbers) <= count + 1
 
 
+def wait_until_dormant(lab: Lab) -> None:
+    """Waits until the volume has clients, and all of them are dormant."""
+
+    def dormant() -> bool:
+        return {row["dormant"] for row in json.loads(server(lab).sh("hactl client list v1 --json"))} == {True}
+
+    wait_until(dormant, "the client to become dormant", 60)
+
+
 class WritingClient:
     """Writes numbered records to a file of a mounted volume, with fsync, until `end`."""
 

@@ -10,7 +10,7 @@ import pytest
 from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import served_lab, server
+from tests.lab.labs import served_lab, server, wait_until_dormant
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -39,9 +39,6 @@ class Site:
     def dormant(self):
         return [row["dormant"] for row in json.loads(server(self.lab).sh("hactl client list v1 --json"))] == [True]
 
-    def wait_until_dormant(self):
-        wait_until(self.dormant, "the client to become dormant", 60)
-
     def move(self, to=None):
         old = server(self.lab)
         to = to or next(node for node in self.nodes if node is not old)
@@ -69,7 +66,7 @@ def test_a_move_does_not_wait_for_a_dormant_client_which_loses_nothing(site):
     client = site.lab.hosts["c1"]
     server(site.lab).sh("hactl volume set v1 --grace-s 600 2>&1", timeout_s=120)
     site.do("os.write(file, b'unwritten')")
-    site.wait_until_dormant()
+    wait_until_dormant(site.lab)
     client.sh("ip route add blackhole 10.77.1.50")
     site.move()
     assert status(site.nodes)["volumes"][0]["state"] == "serving"
@@ -90,7 +87,7 @@ def test_an_idle_client_that_holds_a_lock_is_named(site):
 
 @pytest.mark.parametrize("restart", ["systemctl restart hactld", "pkill -KILL hactl-recorder"])
 def test_a_client_that_was_dormant_during_a_restart_keeps_its_next_lock(site, restart):
-    site.wait_until_dormant()
+    wait_until_dormant(site.lab)
     server(site.lab).sh(restart)
     wait_until_serving(site.lab.topology.volume, site.nodes)
     site.lock_survives_a_move()
@@ -107,7 +104,7 @@ def test_hactld_of_the_previous_release_and_of_this_one_replace_each_other_under
     old_recorder = node.sh("pgrep hactl-recorder")
     node.sh(swap)
     wait_until_serving(site.lab.topology.volume, site.nodes)
-    site.wait_until_dormant()
+    wait_until_dormant(site.lab)
     assert server(site.lab) is node and node.sh("pgrep hactl-recorder") != old_recorder
     node.sh(swap)
     wait_until_serving(site.lab.topology.volume, site.nodes)
@@ -118,7 +115,7 @@ def test_hactld_of_the_previous_release_and_of_this_one_replace_each_other_under
 
 
 def test_no_client_is_dormant_with_the_export_option(site):
-    site.wait_until_dormant()
+    wait_until_dormant(site.lab)
     server(site.lab).sh("hactl volume set v1 --clients 10.77.1.0/24,no_root_squash,no_dormancy 2>&1", timeout_s=120)
     site.do("os.fstatvfs(file)")
     node = server(site.lab)

@@ -10,7 +10,7 @@ from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, install, power_cycle, served_lab
+from tests.lab.labs import WritingClient, install, power_cycle, served_lab, wait_until_dormant
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -101,6 +101,7 @@ def test_a_user_goes_on_with_the_same_ticket_when_the_primary_is_killed(lab: Lab
     client.sh(MOUNT.format("krb5p"))
     serving(lab).sh("install --directory --owner=anna /srv/v1/export/anna")
     as_anna(client, "cd /mnt/v1/anna; touch book; chgrp authors book; test $(stat --format=%G book) = authors")
+    wait_until_dormant(lab)
     writer = WritingClient(client, "/mnt/v1/anna/records", "anna")
     kdc.sh("pkill krb5kdc")  # a takeover must not need it
     power_cycle(serving(lab))

@@ -12,7 +12,7 @@ from hwlab.image.archive import Archive
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, install, power_cycle, served_lab
+from tests.lab.labs import WritingClient, install, power_cycle, served_lab, wait_until_dormant
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -89,6 +89,7 @@ def test_a_client_with_tls_goes_on_when_the_primary_is_killed(lab: Lab) -> None:
     refused = client.command.run(["sh", "-c", MOUNT.format("none")], check=False, timeout_s=60)
     assert refused.status != 0 and b"not permitted" in refused.stderr, refused
     client.sh(MOUNT.format("tls"), timeout_s=60)
+    wait_until_dormant(lab)
     writer = WritingClient(client)
     assert lab.topology.volume is not None
     for _ in range(3):
