@@ -378,6 +378,8 @@ class VolumeService:
 
     def flush(self) -> None:
         """While clients are still served, so that the unmount has little left to write."""
+        if not self._assembly.stack.kind:
+            self._mount.drop_names()
         self._mount.flush()
 
     def finish_requests(self, within_s: float) -> None:
@@ -410,6 +412,11 @@ class VolumeService:
         self._namespace.enter()
         self._tracker.stop()
         _exportd.flush()  # The recorder may have written an entry since nfsd stopped.
+
+    def seal(self) -> bool:
+        """Returns whether another node may mount the volume before the unmount here. LVM and md have metadata of
+        their own, which is settled only when they are taken apart."""
+        return not self._assembly.stack.kind and self._mount.seal()
 
     def unmount(self, force: bool = False) -> None:
         """Afterwards nothing on this node uses the partitions."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import logging
 import os
 import shutil
 import stat
@@ -32,6 +33,8 @@ _BLKFLSBUF = 0x1261
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
 _GOINGDOWN = 0x8004587D
 _GOINGFLAGS_NOLOGFLUSH = 2
+
+_log = logging.getLogger(__name__)
 
 
 class MountPoint:
@@ -207,6 +210,44 @@ class MountPoint:
         if self.mounted() is Mounted.OURS:
             self._sync()
             self._journal.empty()
+
+    def drop_names(self) -> None:
+        """Empties the cache of file names while clients are served. Every remount does that, and so would `seal`."""
+        if self.mounted() is Mounted.OURS and not self.damaged():
+            self._remount(0)
+
+    def _remount(self, flags: int) -> None:
+        found = self._find()
+        kept = FLAGS | (_libc.MS_SYNCHRONOUS if found is not None and "sync" in found.options else 0)
+        _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | kept | flags)
+
+    def seal(self) -> bool:
+        """Leaves the disk as an unmount would, but frees no cached file, which takes seconds on a large server.
+
+        Returns whether the file system is clean and shut down. If not, the unmount does the rest or names the obstacle.
+        The shutdown is needed because XFS writes to its log even when it unmounts a read-only file system."""
+        if self.mounted() is not Mounted.OURS or self.damaged():
+            return False
+        _flusher.stop(self.spec.name)
+        self._journal.stop()
+        try:
+            if not self._unused():
+                return False
+            self._remount(_libc.MS_RDONLY)
+            with self._root() as top:
+                fcntl.ioctl(top, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
+        except OSError as error:
+            _log.info("volume=%s the move waits for the unmount: %s", self.spec.name, error)
+            return False
+        return True
+
+    def _unused(self) -> bool:
+        """umount(2) with MNT_EXPIRE only marks an unused mount, and fails with EBUSY if a process uses it."""
+        try:
+            _libc.umount(str(self.path), _libc.MNT_EXPIRE)
+        except OSError as error:
+            return error.errno == errno.EAGAIN
+        return False
 
     def unmount(self, force: bool) -> None:
         """Afterwards nothing on this node uses the device.

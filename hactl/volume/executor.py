@@ -154,6 +154,10 @@ class Executor:
                 await self._timed(run.step, lambda service: service.stop_nfsd())
             case VolumeStep.UNTRACK:
                 await self._timed(run.step, lambda service: service.stop_tracking())
+            case VolumeStep.SEAL:
+                await self._finish_long_calls()
+                with self.timeline.time(run.step):
+                    return not self.disk.assembles and await self.on_service(lambda service: service.seal())
             case VolumeStep.UNMOUNT:
                 await self._finish_long_calls()
                 await self._timed(run.step, lambda service: service.unmount(force=run.forced or service.damaged()))
@@ -171,7 +175,7 @@ class Executor:
         as long as there is to read and write, and the services get `UNITS_S` to stop."""
         if running is VolumeStep.ACQUIRE:
             return self.disk.answers
-        if running in (VolumeStep.MOUNT, VolumeStep.UNMOUNT) and self._service is not None:
+        if running in (VolumeStep.MOUNT, VolumeStep.SEAL, VolumeStep.UNMOUNT) and self._service is not None:
             return self._service.io_done()
         if running is VolumeStep.SHUT:
             waited_for = self._service.io_done() if self._long_calls and self._service is not None else 0

@@ -203,7 +203,7 @@ class LocalVolume:
             return "", ""
         if verdict.fault is not None:
             return verdict.fault.value, verdict.text
-        if not self.runtime.overdue:
+        if not self.runtime.overdue or (machine.phase is VolumePhase.LEAVING and not machine.holding):
             return "", ""
         if machine.phase is VolumePhase.RECLAIMING:
             return DELAYED, f"new opens wait for clients to reclaim their state; see `hactl client list {machine.name}`"

@@ -23,6 +23,7 @@ from hactl.volume.state_machine import (
     DOUBT_MS,
     Assigned,
     RunStep,
+    StepDone,
     StepFailed,
     TimePassed,
     Volume,
@@ -168,7 +169,13 @@ class VolumeRuntime:
             why = await self.forbid(self.name, run.step)
         except Exception as failed:
             why = f"cannot check whether this step is allowed: {type(failed).__name__}: {failed}"
-        answer = StepFailed(step=run.step, text=why) if why else await self.executor.run(run)
+        answer: VolumeEvent
+        if why:
+            answer = StepFailed(step=run.step, text=why)
+        elif run.step is VolumeStep.SEAL and self._unrecorded:  # A restarted hactld could mount the volume again.
+            answer = StepDone(step=run.step, settled=False)
+        else:
+            answer = await self.executor.run(run)
         self.tick()
         self.feed(answer)
         if run.step is VolumeStep.WATCH_GRACE:
@@ -192,6 +199,9 @@ class VolumeRuntime:
         broken = state_machine.check(after)
         if broken:
             self._observe(lambda: _log.critical("volume=%s INVARIANT BROKEN: %s", self.name, "; ".join(broken)))
+        if before.holding and not after.holding and after.phase is VolumePhase.LEAVING:
+            self._observe(self.executor.timeline.note_leaving)
+            self._observe(self.changed)
         if (after.phase, after.failure, after.order) == (before.phase, before.failure, before.order):
             return
         if after.phase is not before.phase:

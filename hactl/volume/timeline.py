@@ -85,9 +85,7 @@ class Timeline:
         if after is VolumePhase.LEAVING and before not in (VolumePhase.LEAVING, VolumePhase.STUCK):
             self._leaving_from = len(self.steps)
         if before is VolumePhase.LEAVING and after is VolumePhase.STANDBY:
-            shut = [step for step in self.steps[self._leaving_from :] if step.name in ("requests", "shut")]
-            self.shut_ms = round(self.steps[-1].end_unix_ms - shut[0].start_unix_ms) if shut else 0
-            self.left = self._left()
+            self.note_leaving()
         if self.assignment is None:
             return
         now_s = self.clock.monotonic_s()
@@ -100,10 +98,14 @@ class Timeline:
         if after is VolumePhase.SERVING and self._opened_s is not None:
             self.add("reclaim", self._opened_s, reclaimed(clients) if clients else "")
 
-    def _left(self) -> str:
-        return ", ".join(
+    def note_leaving(self) -> None:
+        """Sums up the steps of leaving so far, for the report on which the next node is chosen."""
+        steps = self.steps[self._leaving_from :]
+        shut = [step for step in steps if step.name in ("requests", "shut")]
+        self.shut_ms = round(steps[-1].end_unix_ms - shut[0].start_unix_ms) if shut else 0
+        self.left = ", ".join(
             f"{step.name} {step.end_unix_ms - step.start_unix_ms:.0f} ms" + (f" ({step.detail})" if step.detail else "")
-            for step in self.steps[self._leaving_from :]
+            for step in steps
         )
 
     def finish(self, volume: str, *, key: int, epoch: int, verdict: str, cause: str) -> Takeover:

@@ -299,6 +299,27 @@ def test_a_flush_leaves_the_unmount_an_empty_journal(fresh: Callable[[str], Star
 
 
 @pytest.mark.parametrize("fstype", ["ext4", "xfs"])
+def test_a_sealed_file_system_is_clean_and_its_unmount_writes_nothing(lab, fresh, fstype):
+    start = fresh(fstype)
+    old, new = start(), start(lab.hosts["n2"])
+    old.do("mount")
+    argv = ["sh", "-c", "cd /srv/v1/export && echo kept > file && echo ready && read -r _"]
+    user = old.node.command.start(argv, stdin=subprocess.PIPE)
+    assert user.stdout.readline() == b"ready\n"
+    old.do("flush")
+    assert old.do("seal") is False
+    user.communicate(b"\n")
+    old.node.sh("echo last >> /srv/v1/export/file")
+    assert old.do("seal") is True
+    written = "xargs < /sys/class/block/sda2/stat | cut -d ' ' -f 7"
+    before = old.node.sh(written)
+    assert "replay" not in new.do("mount")
+    assert new.node.sh("cat /srv/v1/export/file").split() == ["kept", "last"]
+    old.do("unmount", **{"with": {"force": True}})
+    assert old.node.sh(written) == before != "0"
+
+
+@pytest.mark.parametrize("fstype", ["ext4", "xfs"])
 def test_the_journal_is_emptied_after_a_restart_and_a_freeze(fresh: Callable[[str], Start], fstype: str) -> None:
     """Without hactl, ext4 would keep these transactions indefinitely, and XFS for 30 s."""
     start = fresh(fstype)

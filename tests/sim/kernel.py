@@ -366,6 +366,14 @@ class SimVolumeService:
     def stop_tracking(self) -> None:
         self._kernel.tracked.discard(self._name)
 
+    def seal(self) -> bool:
+        """Sometimes it fails, as it always does for LVM and mirrors."""
+        mount = self._kernel.mounts.get(self._name)
+        if mount is None or mount.queued or mount.broken or self._host.world.random.random() < 0.3:
+            return False
+        mount.broken = True
+        return True
+
     def unmount(self, force: bool = False) -> None:
         kernel = self._kernel
         mount = kernel.mounts.get(self._name)
@@ -379,7 +387,7 @@ class SimVolumeService:
                 raise Busy(self._name, "writes still wait", "try again")
             pause(self._host.world.current, 50)
             waited += 50
-        self._work(1, 5)
+        self._work(1, 80 if force else 5)  # After a seal, the next primary may be faster than this.
         self._let_go(mount)
 
     def _let_go(self, mount: Mount) -> None:

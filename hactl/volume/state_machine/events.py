@@ -31,6 +31,8 @@ class VolumeStep(StrEnum):
     SHUT = "shut"
     UNEXPORT = "unexport"
     UNTRACK = "untrack"
+    SEAL = "seal"
+    """Leave the file system clean on the disk, and shut it down. Settled: this node can write nothing more."""
     UNMOUNT = "unmount"
     RELEASE = "release"
     """Write `wanted=stopped` into the label."""

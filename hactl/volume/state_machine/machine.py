@@ -12,7 +12,8 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      where otherwise another client could take their locks.
   4. After a lost handle, or when the volume is assigned to another node, this one leaves it: address first, then
      export, tracking, file system. Nothing is taken again before all of that is done. A node that may still serve first
-     answers the requests that it has, and takes no more (`fs/nfs/load/requests.py`).
+     answers the requests that it has, and takes no more (`fs/nfs/load/requests.py`). The next node need not wait for
+     the unmount of a sealed file system, which only frees memory.
   5. While an old primary's lease may still run, the disk is fenced only once nobody answers under the volume's address
      (`LISTENING`). The kernel of a hung primary goes on serving until its address expires: fenced before that, it would
      answer its clients with I/O errors. Where the network between the nodes is split, the question does not arrive: so
@@ -128,6 +129,7 @@ class Volume:
     stale: bool = False
     """The lease was lost since then, so a verification may have looked too early."""
     lost: bool = False
+    """The handle was lost, or was given up by sealing the file system."""
     exposed: bool = False
     """The address may be open: OPEN was begun, and no SHUT was done after it."""
     stuck: bool = False
@@ -320,7 +322,7 @@ class Volume:
 
     def _go_on(self, event: StepDone) -> tuple[Volume, tuple[RunStep, ...]]:
         if self.phase is VolumePhase.LEAVING:
-            return self._left(event.step)
+            return self._left(event)
         if self.phase in DOUBTED_PHASES and self.doubt_ms is not None:
             return replace(self, doubt_ms=None, failure="", failed=ORDER_NONE)._go_on(event)  # the handle is good
         if not self.mine:
@@ -365,7 +367,12 @@ class Volume:
             case _:
                 return self._proceed()
 
-    def _left(self, step: VolumeStep) -> tuple[Volume, tuple[RunStep, ...]]:
+    def _left(self, event: StepDone) -> tuple[Volume, tuple[RunStep, ...]]:
+        step = event.step
+        if step is VolumeStep.UNTRACK and not (self.mine or self.stop or self.lost):
+            return self._run(VolumePhase.LEAVING, VolumeStep.SEAL)
+        if step is VolumeStep.SEAL:
+            return replace(self, lost=event.settled)._run(VolumePhase.LEAVING, VolumeStep.UNMOUNT, forced=event.settled)
         if step in _LEAVE[:-1]:
             following = _LEAVE[_LEAVE.index(step) + 1]
             shut = replace(self, exposed=False)

@@ -200,6 +200,11 @@ class FencedDisk:
             with self._writing_labels, suppress(FencingError):  # `verify` reports a lost handle or a silent LUN
                 next_round(handle, in_turn)
 
+    @property
+    def assembles(self) -> bool:
+        """Whether `assemble` and `disassemble` do anything."""
+        return False
+
     def assemble(self) -> None:
         """Before the mount, on its thread. Only a mirror is joined by what owns its LUNs (`mirrored.py`)."""
 

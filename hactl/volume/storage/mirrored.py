@@ -157,6 +157,10 @@ class MirroredDisk(FencedDisk):
     def note(self, change: Callable[[Label], Label]) -> Label:
         return self.update(change)
 
+    @property
+    def assembles(self) -> bool:
+        return True
+
     def assemble(self) -> None:
         self.keeper.assemble()
 

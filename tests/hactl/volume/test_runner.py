@@ -37,6 +37,7 @@ class Ports:
         self.raises: dict[str, Exception] = {}
         self.reclaimed = 0
         self.ruined = False
+        self.assembles = False
         self.records_apart = True
         self.legacy_records = self.inherited_nfsd = False
         self.spec = SimpleNamespace(grace_s=10)
@@ -154,6 +155,10 @@ class Ports:
     def stop_tracking(self) -> None:
         self._call("stop-tracking")
 
+    def seal(self):
+        self._call("seal")
+        return True
+
     def unmount(self, force: bool) -> None:
         self._call("force-unmount" if force else "unmount")
 
@@ -233,6 +238,23 @@ def test_a_takeover_runs_in_order_and_every_step_is_recorded() -> None:
         assert takeover.steps[names.index("fence")].detail == "lun1: 2 x read, register"
         assert (takeover.source, takeover.target, takeover.epoch, takeover.verdict) == ("n1", "n2", 5, "serving")
         assert (takeover.steps[0].node, takeover.steps[0].start_unix_ms) == ("n3", 1000)
+
+    asyncio.run(go())
+
+
+@pytest.mark.parametrize("mirror", [False, True])
+def test_a_move_is_reported_before_the_unmount_unless_a_mirror_must_be_taken_apart(mirror):
+    async def go():
+        rig, released = Rig(), []
+        rig.ports.assembles = mirror
+        rig.runtime.feed(LeaseChanged(held=True))
+        rig.assign(1)
+        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
+        timeline = rig.runtime.executor.timeline
+        rig.runtime.changed = lambda: rig.runtime.machine.holding or released.append(timeline.left)
+        rig.assign(2, mine=False)
+        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
+        assert "unexport" in released[0] and ("unmount" in released[0]) is mirror
 
     asyncio.run(go())
 
@@ -443,7 +465,7 @@ def test_an_order_to_leave_is_on_record_before_it_is_reported(full: bool) -> Non
         rig.assign(2, mine=False)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
         assert reports[0][2] and reports[-1] == (VolumePhase.STANDBY, False, True)
-        assert all(may_serve for phase, may_serve, _ in reports if phase is not VolumePhase.STANDBY)
+        assert all(may_serve for phase, may_serve, _ in reports if phase is not VolumePhase.STANDBY) is full
 
     asyncio.run(go())
 

@@ -49,6 +49,9 @@ def feed(volume: Volume, *events: VolumeEvent) -> tuple[Volume, list[RunStep]]:
     return volume, runs
 
 
+BUSY = {Step.SEAL: StepDone(step=Step.SEAL, settled=False), Step.UNMOUNT: StepFailed(step=Step.UNMOUNT, text="busy")}
+
+
 def run_all(volume: Volume, *, fail: dict[Step, StepFailed] | None = None) -> tuple[Volume, list[Step]]:
     """Answer every step as it is asked, until the machine rests; returns the steps that it asked for."""
     asked = []
@@ -354,8 +357,23 @@ def test_a_planned_move_away_releases_nothing_and_forgets_the_handle() -> None:
     if volume.running is Step.VERIFY:
         volume, _ = feed(volume, StepDone(step=Step.VERIFY))
     volume, asked = run_all(volume)
-    assert asked == [Step.SHUT, Step.UNEXPORT, Step.UNTRACK, Step.UNMOUNT, Step.FORGET]
+    assert asked == [Step.SHUT, Step.UNEXPORT, Step.UNTRACK, Step.SEAL, Step.UNMOUNT, Step.FORGET]
     assert volume.phase is Phase.STANDBY
+
+
+@pytest.mark.parametrize("sealed", [True, False])
+def test_a_planned_move_waits_for_the_unmount_only_if_the_file_system_was_not_sealed(sealed):
+    volume, _ = feed(serving(), others())
+    while volume.running is not Step.SEAL:
+        volume, _ = feed(volume, StepDone(step=volume.running))
+    assert volume.holding
+    volume, runs = feed(volume, StepDone(step=Step.SEAL, settled=sealed))
+    assert runs == [RunStep(step=Step.UNMOUNT, forced=sealed)]
+    assert volume.holding is not sealed
+
+
+def test_a_stop_does_not_seal_because_it_still_writes_the_label():
+    assert Step.SEAL not in run_all(feed(serving(), others(stop=True))[0])[1]
 
 
 def test_a_stop_marks_the_label_before_the_handle_is_forgotten() -> None:
@@ -453,17 +471,16 @@ def test_what_is_waited_for_or_done_is_progress_and_what_is_tried_again_is_not()
         volume, _ = feed(volume, TimePassed(now_ms=now_ms))
         assert volume.progress > before.progress
     leaving, _ = feed(serving(), others())
-    busy = {Step.UNMOUNT: StepFailed(step=Step.UNMOUNT, text="busy")}
-    stuck, asked = run_all(leaving, fail=busy)
+    stuck, asked = run_all(leaving, fail=BUSY)
     assert stuck.progress == leaving.progress + len(asked) - 1
     again, _ = feed(stuck, TimePassed(now_ms=stuck.next_check_ms))
-    again, asked = run_all(again, fail=busy)
+    again, asked = run_all(again, fail=BUSY)
     assert len(asked) > 1 and again.progress == stuck.progress
 
 
 def test_what_cannot_be_taken_down_is_tried_again_and_holds_the_volume() -> None:
     volume, _ = feed(serving(), others())
-    volume, _ = run_all(volume, fail={Step.UNMOUNT: StepFailed(step=Step.UNMOUNT, text="busy")})
+    volume, _ = run_all(volume, fail=BUSY)
     assert volume.phase is Phase.STUCK
     assert volume.holding
     volume, runs = feed(volume, TimePassed(now_ms=volume.next_check_ms))
