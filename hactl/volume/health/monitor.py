@@ -27,6 +27,7 @@ class HealthMonitor:
     checked: bool = False
     """Since the volume was last opened, a check has found it healthy or has confirmed a fault."""
     _shown: tuple[object, ...] = ()
+    _restarting: bool = False
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def run(self) -> None:
@@ -53,7 +54,7 @@ class HealthMonitor:
 
     async def _check(self) -> None:
         before = self.runtime.machine
-        served = before.phase in SERVED
+        served, restarting = before.phase in SERVED, self._restarting
         checking = asyncio.ensure_future(self.runtime.executor.check_service(served))
         while not (await asyncio.wait([checking], timeout=REPORT_MS / 1000))[0]:
             self._judge(ServiceCheck(faults={ServiceFault.UNCHECKED: "the health check does not finish"}))
@@ -66,12 +67,12 @@ class HealthMonitor:
             # The state machine took the service apart meanwhile.
             network = check.faults.get(ServiceFault.NETWORK)
             check, served = ServiceCheck(faults={ServiceFault.NETWORK: network} if network else {}), False
-        self._judge(check, served=served)
+        self._judge(check, served=served, restarting=restarting)
 
-    def _judge(self, check: ServiceCheck, *, served: bool = False) -> None:
+    def _judge(self, check: ServiceCheck, *, served: bool = False, restarting: bool = False) -> None:
         runtime, before = self.runtime, self.health.verdict
         outage = self.health.long_fault
-        self.health = health = self.health.after(check, runtime.now_ms())
+        self.health = health = self.health.after(check, runtime.now_ms(), restarting=restarting)
         if outage and health.verdict.fault is None:
             runtime.resumed_ms = health.now_ms
         if served and (not health.faults or health.verdict.fault is not None):
@@ -93,6 +94,7 @@ class HealthMonitor:
     def _repair(self, verdict: HealthVerdict) -> None:
         assert verdict.fault is not None
         if verdict.fault is ServiceFault.TRACKER:  # Clients continue meanwhile.
+            self._restarting = True
             self.runtime.background.start(self._restart_tracking())
         else:
             self.repairs[verdict.fault] += 1
@@ -106,6 +108,8 @@ class HealthMonitor:
             _log.error("volume=%s client tracking was not restarted: %s", self.runtime.name, error)
         else:
             self.repairs[ServiceFault.TRACKER] += 1
+        finally:
+            self._restarting = False
 
     def _log_verdict(self, before: HealthVerdict, verdict: HealthVerdict) -> None:
         if verdict.fault is None:

@@ -97,8 +97,10 @@ class Health:
     network_down_ms: int | None = None
     """When the client network was last seen down."""
 
-    def after(self, check: ServiceCheck, now_ms: int) -> Health:
-        """Returns the state after this check. The caller must carry out a repair that the verdict asks for."""
+    def after(self, check: ServiceCheck, now_ms: int, *, restarting: bool = False) -> Health:
+        """Returns the state after this check. The caller must carry out a repair that the verdict asks for.
+
+        `restarting`: an earlier repair was still starting the client-tracking daemon during the check."""
         faults = check.faults
         if ServiceFault.UNCHECKED in faults and ServiceFault.NETWORK in self.faults:
             faults = {**self.faults, **faults}  # An unknown outcome does not bring the network back.
@@ -115,6 +117,9 @@ class Health:
             repairs=tuple(repair for repair in self.repairs if now_ms - repair[0] < REPAIR_WINDOW_MS),
         )
         verdict = health._judge()
+        if restarting and verdict.fault is ServiceFault.TRACKER:  # On a busy node, one restart outlasts many checks.
+            stalled = now_ms - health.since_ms[verdict.fault] >= STALLED_MS
+            verdict = HealthVerdict(fault=verdict.fault, text=faults[verdict.fault], hand_over=stalled)
         if verdict.repair:  # The fault must be confirmed again before the next repair.
             health = replace(health, repairs=(*health.repairs, (now_ms, verdict.text)), since_ms={})
         return replace(health, verdict=verdict)

@@ -31,6 +31,16 @@ def repaired(health, fault):
     return checked(health)[0]
 
 
+def test_a_slow_restart_of_the_recorder_is_one_repair_until_it_stalls():
+    health, check = healthy(), ServiceCheck(faults={ServiceFault.TRACKER: "it is not running"})
+    while not health.verdict.repair:
+        health = health.after(check, health.now_ms + health.next_check_ms)
+    began_ms = health.now_ms
+    while not health.verdict.hand_over:
+        health = health.after(check, health.now_ms + health.next_check_ms, restarting=True)
+    assert len(health.repairs) == 1 and health.now_ms - began_ms >= verdict.STALLED_MS
+
+
 def test_every_fault_has_a_policy():
     assert verdict.POLICIES.keys() == set(ServiceFault)
 
