@@ -10,18 +10,13 @@ from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, Dormancy, NfsdPort
 from fs.nfs.tracking.finishers import Finishers
 from fs.nfs.tracking.registry import Registry
+from fs.nfs.tracking.wake_costs import WakeCosts
 
 RETRY_S = 0.5
 GIVE_UP_S = 10.0
 """If clients have waited this long for a write, the recorder exits, and hactld's health check reports that."""
 _REST_FACTOR = 50
 """The pause between two looks is at least this multiple of the time that one takes."""
-_WAKES_PER_S = 20
-"""A site whose clients wake up more often always has one that is about to fall asleep, and gains nothing from the
-writes. No client becomes dormant while the allowance, which may be saved up for `AUDIT_S`, is used up."""
-SLOW_WAKE_S, SPARED_S, SPARED_MAX_S = 0.025, 5.0, 120.0
-"""A client that waited this long for the record stays on it until it pauses for `SPARED_S`. Otherwise each of its
-occasional requests would queue for a saturated disk. After `SPARED_MAX_S` the disk is tried again."""
 
 
 class RecorderPort(NfsdPort, Protocol):
@@ -70,9 +65,8 @@ class Keeper:
         self._allowed = nfsd.dormancy_allowed()
         self._held: list[bytes] = []
         self._held_since_s = 0.0
-        self._spared: dict[bytes, tuple[float, float]] = {}
-        """When each client had its slow wake, and when it last came to a barrier."""
-        self._rested_s = self._spent_until_s = nfsd.now_s()
+        self._rested_s = nfsd.now_s()
+        self._costs = WakeCosts(self._rested_s)
         self._look_s = self._rested_s + LOOK_S
         self._surveyed = IdleClients()
 
@@ -128,7 +122,7 @@ class Keeper:
         pending, self._held = dict.fromkeys([*self._held, *requests]), []
         for request in pending:
             names = self._dormancy.opening(request.split()[0])
-            self._spared |= {name: (self._spared[name][0], now_s) for name in self._spared.keys() & names}
+            self._costs.seen(names, now_s)
             if behind := dormant & names:
                 waking |= behind
                 self._held.append(request)
@@ -137,12 +131,11 @@ class Keeper:
         self._look_soon()
         if not waking:
             return
-        self._spent_until_s = min(max(self._spent_until_s, now_s - AUDIT_S) + 1 / _WAKES_PER_S, now_s + AUDIT_S)
+        self._costs.spend(now_s)
         if self._registry.set_dormant(dormant - waking):
             while self._held:
                 self._nfsd.open_barrier(self._held.pop())
-            if self._nfsd.now_s() > self._held_since_s + SLOW_WAKE_S:
-                self._spared |= dict.fromkeys(waking, (now_s, now_s))
+            self._costs.woke(waking, now_s, self._nfsd.now_s() - self._held_since_s)
         elif self._nfsd.now_s() > self._held_since_s + GIVE_UP_S:
             raise RecordUnwritable
 
@@ -164,15 +157,8 @@ class Keeper:
             self._surveyed = IdleClients(frozenset(), survey.pinned, survey.strays, broken)
         now_s = self._nfsd.now_s()
         self._rested_s = now_s + min((now_s - began_s) * _REST_FACTOR, AUDIT_S)
-        if now_s < self._spent_until_s:
-            idle, again_s = idle & recorded.dormant.keys(), LOOK_S
-        self._spared = {
-            name: (woke_s, seen_s)
-            for name, (woke_s, seen_s) in self._spared.items()
-            if now_s < min(woke_s + SPARED_MAX_S, seen_s + SPARED_S)
-        }
-        if idle & self._spared.keys():
-            idle, again_s = idle.difference(self._spared), LOOK_S
+        if (affordable := self._costs.affordable(idle, recorded.dormant, now_s)) != idle:
+            idle, again_s = affordable, LOOK_S
         if recorded.dormant:  # A starting nfsd has no clients yet, and must not await those of the previous server.
             idle |= recorded.dormant.keys() - {client.name for client in self._nfsd.clients()}
         if not self._registry.set_dormant(idle):

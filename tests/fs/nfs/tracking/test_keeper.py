@@ -7,9 +7,10 @@ from fs.nfs.tracking import recorded
 from fs.nfs.tracking.dormancy import AUDIT_S
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding
 from fs.nfs.tracking.finishers import GROUP_MAX, WAIT_S
-from fs.nfs.tracking.keeper import GIVE_UP_S, SPARED_MAX_S, SPARED_S, IdleClients, Keeper, RecordUnwritable
+from fs.nfs.tracking.keeper import GIVE_UP_S, IdleClients, Keeper, RecordUnwritable
 from fs.nfs.tracking.recorded import Question, Recorded
 from fs.nfs.tracking.registry import Registry
+from fs.nfs.tracking.wake_costs import SPARED_MAX_S, SPARED_S
 from tests.sim.dormancy import question
 
 A, B, OTHER = b"Linux NFSv4.2 a", b"Linux NFSv4.2 b", b"another system"
