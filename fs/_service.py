@@ -130,13 +130,15 @@ class VolumeService:
         progress. No disk I/O. Any thread."""
         return io_done(self._assembly.stack.members)
 
-    def mount(self) -> str:
-        """The caller holds the reservation of every disk. Replays the journal; returns a note on what was done."""
+    def mount(self, *, expect_clean: bool = False) -> str:
+        """The caller holds the reservation of every disk. Replays the journal; returns a note on what was done.
+
+        `expect_clean` skips the preparations for a fast replay. If it is wrong, that only costs time."""
         self._namespace.enter()
         enable_io_stats(self.spec.name, self._assembly.stack.members)
         assembled = self._assembly.assemble()
         enable_io_stats(self.spec.name, [self.spec.device])
-        note = "; ".join(filter(None, (assembled, self._mount.mount())))
+        note = "; ".join(filter(None, (assembled, self._mount.mount(expect_clean=expect_clean))))
         self._load_peers()
         return note
 

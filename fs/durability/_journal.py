@@ -33,7 +33,7 @@ class Journal(Protocol):
     def stand_by(self) -> None:
         """Is called repeatedly on every node that could mount the volume. No disk I/O."""
 
-    def prepare(self, options: str) -> bool | None:
+    def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
         """Is called before the mount, with its options. Returns whether it replayed the log, or None if it did not
         look at it."""
 
@@ -70,8 +70,10 @@ class XfsLog:
             self._stands_by = True
             _xfs_replay.prepare(self._volume)
 
-    def prepare(self, options: str) -> bool | None:
+    def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
         self._shorten_interval()
+        if expect_clean:
+            return None
         try:
             return _xfs_replay.replay(self._device, options)
         except (OSError, struct.error, IndexError) as error:  # The latter two mean a damaged superblock.
@@ -128,7 +130,7 @@ class Ext4Journal:
     def stand_by(self) -> None:
         pass
 
-    def prepare(self, options: str) -> bool | None:
+    def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
         return None
 
     def start(self) -> None:

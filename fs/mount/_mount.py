@@ -98,7 +98,7 @@ class MountPoint:
     def stand_by(self) -> None:
         self._journal.stand_by()
 
-    def mount(self) -> str:
+    def mount(self, *, expect_clean: bool = False) -> str:
         """Replays the journal; returns a note. The caller has fenced everybody else."""
         match self.mounted():
             case Mounted.OURS:
@@ -120,7 +120,7 @@ class MountPoint:
         found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
         flags = FLAGS | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
-        if (replayed := self._journal.prepare(kind.options)) is not None:
+        if (replayed := self._journal.prepare(kind.options, expect_clean=expect_clean)) is not None:
             found = replace(found, dirty=replayed)
         try:
             # The kernel may release the loop device of that replay a little later.

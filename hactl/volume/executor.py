@@ -389,7 +389,8 @@ class Executor:
         if prepared_s - start_s > 0.001:
             self.timeline.add("prepare", start_s)
         self.disk.assemble()
-        note = service.mount()
+        order = self.timeline.assignment
+        note = service.mount(expect_clean=order is not None and not order.fenced and VolumeStep.SEAL in order.left)
         if self._records_apart():  # A crash may have interrupted the import after the label was written.
             service.remove_legacy_records()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)

@@ -209,7 +209,7 @@ class SimVolumeService:
     def allow(self, clients: tuple[str, ...], served: object) -> None:
         pass
 
-    def mount(self) -> str:
+    def mount(self, *, expect_clean: bool) -> str:
         kernel, path = self._kernel, self._path
         if self._name in kernel.mounts:
             return "was mounted"

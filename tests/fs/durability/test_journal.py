@@ -104,7 +104,8 @@ def test_the_log_worker_of_xfs_gets_its_shortest_interval(tmp_path: Path, monkey
     setting = tmp_path / "xfssyncd_centisecs"
     setting.write_text("3000\n")
     monkeypatch.setattr(_journal, "XFS_INTERVAL", setting)
-    assert XfsLog("v1", "/dev/hactl-test2", tmp_path).prepare("nouuid") is None, "the mount must still be tried"
+    log = XfsLog("v1", "/dev/hactl-test2", tmp_path)
+    assert log.prepare("nouuid", expect_clean=False) is None, "the mount must still be tried"
     assert setting.read_text() == "100"
 
 

@@ -82,8 +82,9 @@ class Ports:
     ensure_prepared = assemble = disassemble = thaw = prepare
     handle = None
 
-    def mount(self) -> str:
+    def mount(self, *, expect_clean: bool) -> str:
         self._call("mount")
+        self.expected_clean = expect_clean
         return "journal replayed"
 
     def nfsd_runs(self) -> bool:
@@ -201,7 +202,7 @@ class Rig:
             handle=lambda: (0xAB, 5),
         )
 
-    def assign(self, number: int, *, mine: bool = True, stop: bool = False) -> None:
+    def assign(self, number: int, *, mine: bool = True, stop: bool = False, **more: str) -> None:
         self.runtime.assigned(
             Assignment(
                 order=OrderNumber(term=1, number=number),
@@ -213,6 +214,7 @@ class Rig:
                 heard_unix_ms=1000,
                 overdue_unix_ms=1800,
                 decided_unix_ms=1850,
+                **more,
             ),
             mine,
         )
@@ -255,6 +257,20 @@ def test_a_move_is_reported_before_the_unmount_unless_a_mirror_must_be_taken_apa
         rig.assign(2, mine=False)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
         assert "unexport" in released[0] and ("unmount" in released[0]) is mirror
+
+    asyncio.run(go())
+
+
+@pytest.mark.parametrize(
+    ("order", "clean"),
+    [({"left": "shut 5 ms, seal 9 ms"}, True), ({"left": "seal 9 ms", "fenced": "reservation"}, False), ({}, False)],
+)
+def test_the_mount_expects_a_clean_journal_only_after_an_orderly_move(order, clean):
+    async def go():
+        rig = Rig()
+        rig.assign(1, **order)
+        await rig.until(lambda: "track" in rig.ports.calls)
+        assert rig.ports.expected_clean is clean
 
     asyncio.run(go())
 
