@@ -214,7 +214,8 @@ class MountPoint:
     def drop_names(self) -> None:
         """Empties the cache of file names while clients are served. Every remount does that, and so would `seal`."""
         if self.mounted() is Mounted.OURS and not self.damaged():
-            self._remount(0)
+            with contextlib.suppress(OSError):  # That only costs time, and the flush must still follow.
+                self._remount(0)
 
     def _remount(self, flags: int) -> None:
         found = self._find()
