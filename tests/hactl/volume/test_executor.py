@@ -23,7 +23,7 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
         return SimpleNamespace(
             prepare=lambda: None,
             ensure_prepared=lambda: None,
-            mount=lambda: "clean",
+            mount=lambda expect_clean: "clean",
             remove_legacy_records=lambda: None,
             close=lambda: closed.append(name),
         )
