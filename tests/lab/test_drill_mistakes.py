@@ -22,7 +22,7 @@ from hwlab.machines.ssh import Completed
 from hwlab.paths import LogFunction
 from hwlab.runner.drillfile import ExpectStep, load_drill
 from hwlab.runner.series import play_once
-from tests.lab.labs import fresh_lab
+from tests.lab.labs import TRIES, fresh_lab
 
 pytestmark = pytest.mark.lab
 
@@ -190,8 +190,11 @@ def toy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Toy]:
 def play(toy: Toy, mistake: str, name: str = "pause-primary", deadline_s: float = 45.0) -> tuple[Judgement, str]:
     """The judgement, and its reasons as text. `deadline_s`: of all that the drill expects."""
     drill, toy.mistake = load_drill(name), mistake
-    steps = (replace(step, deadline_s=deadline_s) if isinstance(step, ExpectStep) else step for step in drill.step)
-    played = play_once(replace(drill, step=tuple(steps)), 1, toy, print)
+    steps = [replace(step, deadline_s=deadline_s) if isinstance(step, ExpectStep) else step for step in drill.step]
+    for _ in range(TRIES):
+        played = play_once(replace(drill, step=tuple(steps)), 1, toy, print)
+        if played.judgement.verdict is not RunVerdict.UNKNOWN:
+            break
     assert played.history is not None, played.judgement.reasons
     reasons = "\n".join(reason.what for reason in played.judgement.reasons)
     print(reasons)
