@@ -1,14 +1,17 @@
 """Compares the steady throughput of a volume with that of a plain kernel NFS server.
 
-Both servers use the same node, partition, file system and client. For the plain server, the volume is stopped, its
-primary mounts the partition with default options, and nfs-utils exports it on the node's own address.
+The speed of the lab drifts by a third within a minute. So both servers run at the same time, and one client uses them
+in turns of a few seconds. Only the two rates of such a pair are compared.
+
+Each server has a LUN of its own, and both run on the second node. On a machine with two cores, that guest shares its
+core with the target and the client, so CPU time counts in full. A guest on the other core sees random delays of up to
+20 ms if the machine is itself virtual.
 """
 
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+import math
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby
 from statistics import median
 
 from hwlab.bench.figures import spread
@@ -18,15 +21,33 @@ from hwlab.errors import LabError
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole, LabVolume
 
-TOPOLOGIES = {"ext4": "throughput", "XFS": "throughputxfs"}
 HACTL, PLAIN = "hactl", "plain"
-RUNS_FACTOR = 2
-"""Two runs of one server differ by up to a third in the lab, so this part makes more runs than the others."""
+PAIRS_PER_RUN = 4
+LOADS = {
+    "write": "Sequential write, MiB/s",
+    "read": "Sequential read, MiB/s",
+    "append": "Synchronous 4 KiB writes per second",
+    "create": "Files created per second",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ComparedVolume:
+    topology: str
+    loads: tuple[str, ...] = tuple(LOADS)
+
+
+VOLUMES = {
+    "ext4": ComparedVolume(topology="throughput"),
+    "ext4 with `async_holes`": ComparedVolume(topology="throughputasync", loads=("write",)),
+    "XFS": ComparedVolume(topology="throughputxfs"),
+}
 
 # Runs on the client. The read finds the file in the server's cache, so that a slow disk cannot hide the network path.
-LOADS = """
+CLIENT = """
 import json, os, sys, tempfile, time
-os.chdir(tempfile.mkdtemp(dir=sys.argv[1]))
+mount, *loads = sys.argv[1:]
+os.chdir(tempfile.mkdtemp(dir=mount))
 MIB, SIZE_MIB, WINDOW_S = 1 << 20, 128, 1.5
 chunk = os.urandom(MIB)
 def write():
@@ -49,122 +70,115 @@ def append():
     count = repeat(lambda _: os.write(fd, chunk[:4096]))
     os.close(fd)
     return count
-def create(number):
+def create_one(number):
     fd = os.open(str(number), os.O_CREAT | os.O_WRONLY)
     os.write(fd, chunk[:4096])
     os.close(fd)
+def create():
+    return repeat(create_one)
 def rate(load):
     began_s = time.monotonic()
-    return load() / (time.monotonic() - began_s)
-print(json.dumps({
-    "Sequential write, MiB/s": rate(write), "Sequential read, MiB/s": rate(read),
-    "Synchronous 4 KiB writes per second": rate(append), "Files created per second": rate(lambda: repeat(create)),
-}))
+    return globals()[load]() / (time.monotonic() - began_s)
+print(json.dumps({load: rate(load) for load in loads}))
 os.unlink("large")
 """
 
-# The plain server gets the kernel's defaults for the two settings that hactld changes for the whole host.
+# Arguments: the file system, the device and the client. Like hactl, mkfs leaves no work to the mounted file system.
+# hactld will shorten the interval of XFS's log worker for the whole host. This mount escapes that, because its worker
+# first runs after two hours.
 START_PLAIN = """set -e
-sysctl -q fs.leases-enable=1 fs.xfs.xfssyncd_centisecs=3000
+sysctl -q fs.xfs.xfssyncd_centisecs=720000
+case $1 in
+ext4) mkfs.ext4 -q -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 "$2" ;;
+xfs) mkfs.xfs -q -K "$2" ;;
+esac
 mkdir -p /mnt/plain /run/rpc_pipefs /var/lib/nfs/nfsdcld
-mount "$1" /mnt/plain
+mount "$2" /mnt/plain
+sysctl -q fs.xfs.xfssyncd_centisecs=3000
+mkdir /mnt/plain/export
 mount -t nfsd nfsd /proc/fs/nfsd
 mount -t rpc_pipefs sunrpc /run/rpc_pipefs
-exportfs -o rw,sync,fsid=0,no_subtree_check,no_root_squash "$2:/mnt/plain/export"
+exportfs -o rw,sync,fsid=0,no_subtree_check,no_root_squash "$3:/mnt/plain/export"
 systemd-run --quiet --unit=plain-nfsdcld --property=Type=forking nfsdcld
 systemd-run --quiet --unit=plain-mountd --property=Type=forking rpc.mountd --no-nfs-version 2 --no-nfs-version 3
 rpc.nfsd --no-nfs-version 3 8
 grep -q Y /proc/fs/nfsd/v4_end_grace || echo Y > /proc/fs/nfsd/v4_end_grace
 """
-STOP_PLAIN = """set -e
-rpc.nfsd 0
-exportfs -ua
-exportfs -f
-systemctl stop plain-mountd plain-nfsdcld
-umount /proc/fs/nfsd /run/rpc_pipefs /mnt/plain
-"""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerPair:
-    lab: Lab
-    volume: LabVolume
-    node: Host
-    client: Host
-
-    @classmethod
-    def of(cls, lab: Lab) -> "ServerPair":
-        """The lab's volume must be served."""
-        volume = lab.topology.volume
-        if volume is None:
-            raise LabError(f"topology {lab.topology.name} has no [volume]")
-        node = lab.hosts[_primary(lab, volume)]
-        return cls(lab=lab, volume=volume, node=node, client=lab.with_role(HostRole.CLIENT)[0])
-
-    def run_loads(self) -> dict[str, float]:
-        done = self.client.command.run(["python3", "-c", LOADS, self.volume.mount_point], timeout_s=120)
-        rates: dict[str, float] = json.loads(done.stdout)
-        return rates
-
-    @contextmanager
-    def plain_server(self) -> Iterator[None]:
-        """A stopped volume stays reserved for its last primary, so that node can still write to it."""
-        name, network = self.volume.name, self.lab.topology.client_network
-        device = self.node.sh('findmnt --noheadings --output SOURCE "/srv/$1"', name)
-        self._unmount()
-        self.node.sh('hactl volume stop "$1"', name)
-        self.node.sh(START_PLAIN, device, self.client.addresses[network])
-        setup.mount(self.client, replace(self.volume, address=self.node.addresses[network]))
-        yield
-        self._unmount()
-        self.node.sh(STOP_PLAIN + 'hactl volume start "$1"', name)
-        if _primary(self.lab, self.volume) != self.node.name:
-            self.node.sh('hactl volume move "$1" "$2"', name, self.node.name)
-        setup.mount(self.client, self.volume)
-
-    def _unmount(self) -> None:
-        self.client.command.run(["umount", self.volume.mount_point])
+def _start_plain_server(lab: Lab, volume: LabVolume, node: Host, client: Host) -> str:
+    """Returns where the client has mounted it."""
+    network = lab.topology.client_network
+    node.sh(START_PLAIN, volume.fs, lab.topology.luns[PLAIN].device, client.addresses[network])
+    plain = replace(volume, address=node.addresses[network], mount_point="/mnt/plain")
+    setup.mount(client, plain)
+    return plain.mount_point
 
 
 def _primary(lab: Lab, volume: LabVolume) -> str:
-    volumes = setup.status(lab.with_role(HostRole.NODE)).get("volumes", [])
-    for each in volumes:
+    for each in setup.status(lab.with_role(HostRole.NODE)).get("volumes", []):
         if each["name"] == volume.name and each["server"]:
             return str(each["server"])
     raise LabError(f"volume {volume.name} is not served")
 
 
-def order(runs: int) -> list[str]:
-    """Each server goes first in every second pair. That cancels a drift, and halves the number of switches."""
-    return [server for run in range(runs) for server in ((PLAIN, HACTL) if run % 2 else (HACTL, PLAIN))]
+def turns(pair: int) -> tuple[str, str]:
+    """Each server goes first in every second pair, which cancels a drift."""
+    return (PLAIN, HACTL) if pair % 2 else (HACTL, PLAIN)
 
 
-def compare(measurement: Measurement, file_system: str, pair: ServerPair) -> None:
-    def run(server: str) -> None:
-        rates = pair.run_loads()
-        measurement.log(f"{file_system}, {server}: {', '.join(f'{rate:.0f}' for rate in rates.values())}")
-        for load, rate in rates.items():
-            measurement.add(f"{file_system}: {server}", load, rate)
+def compare(measurement: Measurement, name: str, lab: Lab) -> None:
+    if (volume := lab.topology.volume) is None:
+        raise LabError(f"topology {lab.topology.name} has no [volume]")
+    node, client = lab.with_role(HostRole.NODE)[1], lab.with_role(HostRole.CLIENT)[0]
+    if _primary(lab, volume) == node.name:  # The volume must not be mounted there while the plain server starts.
+        node.sh('hactl volume move "$1"', volume.name)
+    mounts = {HACTL: volume.mount_point, PLAIN: _start_plain_server(lab, volume, node, client)}
+    node.sh('hactl volume move "$1" "$2"', volume.name, node.name)
 
-    for server, runs in groupby(order(RUNS_FACTOR * measurement.runs)):
-        with pair.plain_server() if server == PLAIN else nullcontext():
-            pair.run_loads()  # A server's first run pays for its threads, and competes with the end of the switch.
-            for _ in runs:
-                run(server)
+    def run(server: str) -> dict[str, float]:
+        node.sh('sysctl -q fs.leases-enable="$1"', "1" if server == PLAIN else "0")  # hactl gives no delegations.
+        done = client.command.run(["python3", "-c", CLIENT, mounts[server], *VOLUMES[name].loads], timeout_s=120)
+        rates: dict[str, float] = json.loads(done.stdout)
+        return rates
+
+    for server in mounts:  # The first run pays for nfsd's threads, and for memory that the guests have not touched yet.
+        run(server)
+    for pair in range(PAIRS_PER_RUN * measurement.runs):
+        for server in turns(pair):
+            rates = run(server)
+            measurement.log(f"{name}, {server}: {', '.join(f'{load} {rate:.0f}' for load, rate in rates.items())}")
+            for load, rate in rates.items():
+                measurement.add(f"{name}: {server}", LOADS[load], rate)
+    if _primary(lab, volume) != node.name:
+        raise LabError(f"volume {volume.name} failed over during the measurement")
 
 
 def measure(measurement: Measurement) -> None:
-    for file_system, topology in TOPOLOGIES.items():
-        with measurement.new_lab(topology) as lab:
+    for name, compared in VOLUMES.items():
+        with measurement.new_lab(compared.topology) as lab:
             setup.serve(lab, measurement.log)
-            compare(measurement, file_system, ServerPair.of(lab))
+            compare(measurement, name, lab)
+
+
+def paired_ratio(ours: Sequence[float], plain: Sequence[float]) -> str:
+    """The median of the pairs' ratios, and its 95 % confidence interval if there are enough pairs for one.
+
+    The interval assumes no distribution: each ratio lies below the true median with a probability of one half."""
+    ratios = sorted(one / other for one, other in zip(ours, plain, strict=False))
+    if not ratios:
+        return "-"
+    count, outside = len(ratios), 0
+    while sum(math.comb(count, below) for below in range(outside + 1)) <= 0.025 * 2**count:
+        outside += 1
+    interval = f" ({ratios[outside - 1]:.2f} to {ratios[-outside]:.2f})" if outside else ""
+    return f"{median(ratios):.2f}{interval}"
 
 
 def table(record: BenchRecord) -> list[str]:
     lines = ["| Load | File system | hactl | Plain server | Ratio |", "|---|---|---|---|---|"]
-    for file_system in TOPOLOGIES:
-        for load, ours in record.values.get(f"{file_system}: {HACTL}", {}).items():
-            plain = record.of(f"{file_system}: {PLAIN}", load)
-            ratio = f"{median(ours) / median(plain):.2f}" if plain else "-"
-            lines.append(f"| {load} | {file_system} | {spread(ours)} | {spread(plain)} | {ratio} |")
+    for name in VOLUMES:
+        for load, ours in record.values.get(f"{name}: {HACTL}", {}).items():
+            plain = record.of(f"{name}: {PLAIN}", load)
+            lines.append(f"| {load} | {name} | {spread(ours)} | {spread(plain)} | {paired_ratio(ours, plain)} |")
     return lines

@@ -11,19 +11,33 @@ from hwlab.bench.throughput import HACTL, PLAIN
 
 
 def test_the_servers_take_turns_in_going_first() -> None:
-    assert throughput.order(3) == [HACTL, PLAIN, PLAIN, HACTL, HACTL, PLAIN]
+    assert [throughput.turns(pair) for pair in range(3)] == [(HACTL, PLAIN), (PLAIN, HACTL), (HACTL, PLAIN)]
 
 
-def test_the_table_divides_the_medians_and_survives_an_incomplete_record() -> None:
-    values = {"ext4: hactl": {"Load": [90, 450, 500]}, "ext4: plain": {"Load": [500]}, "XFS: hactl": {"Load": [100]}}
+def test_the_table_compares_within_pairs_and_survives_an_incomplete_record() -> None:
+    values = {
+        "ext4: hactl": {"Load": [90, 450, 500]},
+        "ext4: plain": {"Load": [100, 900, 500]},
+        "XFS: hactl": {"Load": [100]},
+    }
     record = BenchRecord(part="throughput", date="", commit="", machine="", values=values)
     assert throughput.table(record)[2:] == [
-        "| Load | ext4 | 450 (90 to 500) | 500 (500 to 500) | 0.90 |",
+        "| Load | ext4 | 450 (90 to 500) | 500 (100 to 900) | 0.90 |",
         "| Load | XFS | 100 (100 to 100) | - | - |",
     ]
 
 
+def test_the_confidence_interval_has_the_ranks_of_the_sign_test() -> None:
+    def ratio(count):
+        return throughput.paired_ratio(range(1, count + 1), [1] * count)
+
+    assert ratio(5) == "3.00"
+    assert ratio(6) == "3.50 (1.00 to 6.00)"
+    assert ratio(36) == "18.50 (12.00 to 25.00)"
+
+
 def test_the_client_reports_four_rates_and_removes_its_large_file(tmp_path: Path) -> None:
-    done = subprocess.run([sys.executable, "-c", throughput.LOADS, tmp_path], capture_output=True, check=True)
-    assert [rate > 0 for rate in json.loads(done.stdout).values()] == [True] * 4
+    argv = [sys.executable, "-c", throughput.CLIENT, tmp_path, *throughput.LOADS]
+    rates = json.loads(subprocess.run(argv, capture_output=True, check=True).stdout)
+    assert [rates[load] > 0 for load in throughput.LOADS] == [True] * 4
     assert not list(tmp_path.glob("*/large"))
