@@ -71,7 +71,7 @@ def backups(
 def planned_move(volume: VolumeStatus, target: str) -> tuple[str, str]:
     """The steps of one."""
     return (
-        f"{volume.server} stops the services that follow the volume, completes pending requests, and unmounts it",
+        f"{volume.server} stops the services that follow the volume, completes pending requests, and releases it",
         f"{target} fences the disk, mounts it and brings up the floating IP",
     )
 
