@@ -44,20 +44,22 @@ VOLUMES = {
 }
 
 # Runs on the client. The read finds the file in the server's cache, so that a slow disk cannot hide the network path.
+# The large file gets the same blocks each time, because the first write to a block of the lab's sparse LUN is slower.
 CLIENT = """
 import json, os, sys, tempfile, time
 mount, *loads = sys.argv[1:]
 os.chdir(tempfile.mkdtemp(dir=mount))
+large = os.path.join(mount, "large")
 MIB, SIZE_MIB, WINDOW_S = 1 << 20, 128, 1.5
 chunk = os.urandom(MIB)
 def write():
-    with open("large", "wb", buffering=0) as file:
+    with open(large, "wb", buffering=0) as file:
         written = sum(file.write(chunk) for _ in range(SIZE_MIB))
         os.fsync(file.fileno())
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     return written / MIB
 def read():
-    with open("large", "rb", buffering=0) as file:
+    with open(large, "rb", buffering=0) as file:
         return sum(map(len, iter(lambda: file.read(MIB), b""))) / MIB
 def repeat(action):
     count, end_s = 0, time.monotonic() + WINDOW_S
@@ -80,7 +82,7 @@ def rate(load):
     began_s = time.monotonic()
     return globals()[load]() / (time.monotonic() - began_s)
 print(json.dumps({load: rate(load) for load in loads}))
-os.unlink("large")
+os.unlink(large)
 """
 
 # Arguments: the file system, the device and the client. Like hactl, mkfs leaves no work to the mounted file system.

@@ -40,4 +40,4 @@ def test_the_client_reports_four_rates_and_removes_its_large_file(tmp_path: Path
     argv = [sys.executable, "-c", throughput.CLIENT, tmp_path, *throughput.LOADS]
     rates = json.loads(subprocess.run(argv, capture_output=True, check=True).stdout)
     assert [rates[load] > 0 for load in throughput.LOADS] == [True] * 4
-    assert not list(tmp_path.glob("*/large"))
+    assert not (tmp_path / "large").exists()
