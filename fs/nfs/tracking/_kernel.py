@@ -41,6 +41,10 @@ class KernelNfsd:
         self._known = {client.entry: client for client in found if client is not None}
         return self._known.values()
 
+    def lease_s(self) -> int:
+        with open(f"{self._run}/nfsd/nfsv4leasetime", "rb", buffering=0) as file:
+            return int(file.read())
+
     def forget_clients(self) -> None:
         self._known = {}
 

@@ -12,7 +12,8 @@ lets it reclaim. These rules keep it:
   Z3  That state has no lock. Linux clients may have open files, because they reopen them without a grace period.
   Z4  No request that passed a barrier can still lead to a lock. nfsd shows that by a renewal later than the closing,
       or by an expired NFS lease: it records both only while the client has no request running. A Linux client with
-      nothing open needs no such proof, because it sends LOCK only after the reply to OPEN.
+      nothing open needs no such proof, because it sends LOCK only after the reply to OPEN. With NFSv4.0
+      a renewal proves nothing, so only such a client becomes dormant.
   Z5  nfsd shows only the address that a client first came from. A request from an address without a live client may
       therefore be anyone's. That barrier counts for all clients, until those that existed at the time are gone.
 
@@ -151,11 +152,14 @@ class Dormancy:
                 awake.add(client.name)
                 continue
             reading = self._examine(client, max((each.since_s for each in barriers), default=self._began_s), now_s)
-            if reading.holding is Holding.LOCKS or (reading.holding is Holding.OPENS and not client.linux):
+            reopens = client.linux and not client.sessionless
+            if reading.holding is Holding.LOCKS or (reading.holding is Holding.OPENS and not reopens):
                 awake.add(client.name)
                 pinned[client.name] = reading.closed_s
                 if client.name in dormant and reading.holding is Holding.LOCKS:
                     self.broken_by = client.name
+            elif client.sessionless and not client.linux:
+                awake.add(client.name)
             elif reading.settled or (reading.holding is Holding.NOTHING and client.linux):
                 idle.add(client.name)
                 for barrier in barriers:

@@ -26,6 +26,10 @@ class ClientInfo(NamedTuple):
     def linux(self) -> bool:
         return self.name.startswith(_LINUX)
 
+    @property
+    def sessionless(self) -> bool:
+        return self.version == "4.0"
+
 
 def parse_info(entry: str, info: str) -> ClientInfo:
     """Raises ValueError if `info` has no name."""

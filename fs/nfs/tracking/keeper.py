@@ -7,9 +7,10 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
 from fs.nfs.tracking import recorded as clients
-from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, Dormancy, NfsdPort
+from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, Dormancy
 from fs.nfs.tracking.finishers import Finishers
 from fs.nfs.tracking.registry import Registry
+from fs.nfs.tracking.sessionless import LeasePort, Sessionless
 from fs.nfs.tracking.wake_costs import WakeCosts
 
 RETRY_S = 0.5
@@ -19,7 +20,7 @@ _REST_FACTOR = 50
 """The pause between two looks is at least this multiple of the time that one takes."""
 
 
-class RecorderPort(NfsdPort, Protocol):
+class RecorderPort(LeasePort, Protocol):
     def dormancy_allowed(self) -> bool:
         """False if the volume has `no_dormancy`, or if hactld was stopped: an older release could follow it."""
 
@@ -62,6 +63,9 @@ class Keeper:
         nfsd.close_all_barriers()
         self._dormancy = Dormancy(nfsd)
         self._finishers = Finishers()
+        self._sessionless = Sessionless(nfsd)
+        self._may_return: Mapping[bytes, bytes] = {}
+        """Who could reclaim in the grace period that has just ended. nfsd accepts reclaims until it has our reply."""
         self._allowed = nfsd.dormancy_allowed()
         self._held: list[bytes] = []
         self._held_since_s = 0.0
@@ -92,14 +96,23 @@ class Keeper:
             self._nfsd.forget_clients()
             self._dormancy.forget_clients()
             self._surveyed, self._finishers = IdleClients(), Finishers()
+            self._sessionless, self._may_return = Sessionless(self._nfsd), {}
         if questions:
             self._look_soon()
         old, now_s = self._registry.recorded, self._nfsd.now_s()
-        replies = self._registry.answer(questions, now_s)
+        returned: Mapping[bytes, bytes] = {}
+        if any(map(clients.ends_grace, questions)):
+            self._may_return = {name: hashed for name, hashed in (old.before or {}).items() if name not in old.done}
+            returned = self._returned()
+        replies = self._registry.answer(questions, now_s, returned)
         replies, together = self._finishers.pass_on(replies, old, self._registry.recorded, now_s)
         if together:  # The grace period ends only after one more write. Their next requests wait for that here.
             self._dormancy.close_for(together)
         return replies
+
+    def _returned(self) -> Mapping[bytes, bytes]:
+        back = self._sessionless.confirmed() if self._may_return else ()
+        return {name: principal for name, principal in self._may_return.items() if name in back}
 
     def tend(self, requests: list[bytes]) -> None:
         """Takes new requests of the cache `nfsd.fh`, and does what is due. May raise RecordUnwritable."""
@@ -143,13 +156,17 @@ class Keeper:
         self._look_s = min(self._look_s, max(self._nfsd.now_s() + LOOK_S, self._rested_s))
 
     def _look(self) -> None:
-        began_s, recorded = self._nfsd.now_s(), self._registry.recorded
+        if returned := self._returned():
+            self._registry.answer([], self._nfsd.now_s(), returned)
+        began_s, recorded, self._may_return = self._nfsd.now_s(), self._registry.recorded, {}
         idle, again_s = frozenset[bytes](), AUDIT_S
         if self._held:  # Closing a barrier would release the request that waits at it.
             self._look_s = began_s + LOOK_S
             return
+        lapsed_before = self._sessionless.lapsed
+        lease_look_s = self._sessionless.look(recorded.done.keys() | recorded.dormant.keys(), recorded.dormant)
         if self._allowed and recorded.before is None:
-            survey = self._dormancy.look(recorded.dormant)
+            survey = self._dormancy.look(recorded.dormant.keys() - lapsed_before - self._sessionless.lapsed)
             idle, again_s = survey.idle, survey.again_s
             broken = self._dormancy.broken_by is not None
             if broken and not self._surveyed.broken:
@@ -161,6 +178,6 @@ class Keeper:
             idle, again_s = affordable, LOOK_S
         if recorded.dormant:  # A starting nfsd has no clients yet, and must not await those of the previous server.
             idle |= recorded.dormant.keys() - {client.name for client in self._nfsd.clients()}
-        if not self._registry.set_dormant(idle):
+        if not self._registry.set_dormant(idle | self._sessionless.lapsed):
             again_s = RETRY_S
-        self._look_s = max(now_s + again_s, self._rested_s)
+        self._look_s = min(max(now_s + again_s, self._rested_s), now_s + lease_look_s)

@@ -84,6 +84,10 @@ def begins_grace(request: bytes) -> bool:
     return bool(_HEADER.unpack_from(request)[1] == Question.GRACE_START)
 
 
+def ends_grace(request: bytes) -> bool:
+    return bool(_HEADER.unpack_from(request)[1] == Question.GRACE_DONE)
+
+
 def with_dormant(recorded: Recorded, names: Collection[bytes]) -> Recorded:
     """Makes exactly these of the recorded clients dormant."""
     known = {**recorded.done, **recorded.dormant}.items()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
 
 from fs.nfs.tracking import recorded as clients
@@ -34,9 +34,11 @@ class Registry:
         """After that time `answer` is to be called, even without requests."""
         return None if self._due_s is None else max(0.0, self._due_s - now_s)
 
-    def answer(self, requests: list[bytes], now_s: float) -> list[bytes]:
-        """At most one write for all that nfsd's threads ask at the same time."""
+    def answer(self, requests: list[bytes], now_s: float, returned: Mapping[bytes, bytes] = {}) -> list[bytes]:
+        """At most one write for all that nfsd's threads ask at the same time. `returned` are recorded unasked."""
         after, replies = self.recorded, []
+        if added := {name: principal for name, principal in returned.items() if name not in after.dormant}:
+            after = after._replace(done={**added, **after.done})
         for request in requests:
             after, more = clients.answer(after, request)
             replies += more
