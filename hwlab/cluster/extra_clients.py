@@ -30,7 +30,7 @@ while [ $# -gt 0 ]; do
     ip netns exec $name sh -ec "printf $name >/sys/fs/nfs/net/nfs_client/identifier
         printf 'addr add $address dev $name\\nlink set $name up\\nlink set lo up\\n' | ip -batch -"
     mkdir -p {MOUNTS}/$name
-    nsenter --net=/run/netns/$name mount -t nfs4 -o $options,hard $source {MOUNTS}/$name
+    nsenter --net=/run/netns/$name mount -t nfs -o $options,hard $source {MOUNTS}/$name
 done
 """
 # Deleting the link frees the address even if a mount that cannot reach its server keeps the namespace alive.

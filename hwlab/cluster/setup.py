@@ -247,6 +247,7 @@ def add_volume(lab: Lab, volume: LabVolume, nodes: Sequence[Host], log: LogFunct
         argv.insert(-1, "--witness")
     argv += ["--stack", volume.stack] if volume.stack else []
     argv += ["--snapshot-space", str(volume.snapshot_percent)] if volume.snapshot_percent else []
+    argv += ["--nfs-versions", volume.versions] if volume.versions else []
     argv += ["--fs", volume.fs, "--address", volume.address]
     for cidr in volume.clients:
         argv += ["--clients", cidr]
@@ -286,9 +287,9 @@ def status(nodes: Sequence[Host]) -> Mapping[str, Any]:
 
 
 def mount(client: Host, volume: LabVolume) -> None:
-    """NFSv4.2, hard: the client waits for as long as a takeover takes."""
+    """The mount is hard: the client waits for as long as a takeover takes."""
     point, source = shlex.quote(volume.mount_point), f"{volume.address.partition('/')[0]}:/"
-    mount = f"mkdir -p {point} && mount -t nfs4 -o vers=4.2,hard {source} {point}"
+    mount = f"mkdir -p {point} && mount -t nfs -o vers={volume.mount_version},hard {source} {point}"
     client.sh(f"mountpoint --quiet --nofollow {point} || {{ {mount}; }}")
 
 

@@ -71,7 +71,7 @@ def _share(topology: Topology, client: str) -> Share:
         arrays=tuple(host.name for host in topology.with_role(HostRole.TARGET)[1:]),
         mount_point=volume.mount_point,
         source=f"{served}:/",
-        options="vers=4.2",
+        options=f"vers={volume.mount_version}",
         node_mount=f"/srv/{volume.name}",
         client_link=topology.hosts[client].interfaces.get(network, network),
         contender_address=contender,

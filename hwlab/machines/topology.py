@@ -108,6 +108,10 @@ class LabVolume:
     mount_point: str
     stack: str = ""
     snapshot_percent: int = 0
+    versions: str = ""
+    """The value of `--nfs-versions`."""
+    mount_version: str = "4.2"
+    """The NFS version with which clients mount."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

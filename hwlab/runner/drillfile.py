@@ -18,7 +18,7 @@ from nodewatch.decode import CONVERTER, DecodeError, structure
 FOLDER = PACKAGE_DIR / "drills"
 ConditionName = Literal[
     "new-holder", "no-new-holder", "writes", "ready", "no-answer", "reads", "held-in-target", "held-in-socket",
-    "degraded", "mirrored",
+    "serving", "degraded", "mirrored",
 ]  # fmt: skip
 
 

@@ -248,6 +248,7 @@ class DrillRun:
         self._log(f"waiting: {what}")
         by_status: dict[str, Callable[[history.ClusterStatus], bool]] = {
             "ready": lambda status: not self._missing(status, step.on),
+            "serving": lambda status: bool(status.server),
             "degraded": lambda status: status.degraded,
             "mirrored": lambda status: bool(status.server) and not status.degraded,
         }
@@ -291,7 +292,7 @@ class DrillRun:
                 return f"writes of {who} wait in its block layer and in its socket", watch.held_in_socket
             case "reads":
                 return "the reader is answered again", lambda: watch.reads_since(since_ms)
-            case "degraded" | "mirrored":
+            case "serving" | "degraded" | "mirrored":
                 return f"the volume is {step.expect}", lambda: False
             case _:
                 return f"{who} ready", lambda: False

@@ -71,7 +71,7 @@ def main(source: str, options: str, link: str, address: str, run: str, log: str,
     os.makedirs(DIRECTORY, exist_ok=True)
     # One identity for all runs: for the server a client that was killed has rebooted, and is not one more dead one.
     become_another_machine(link, "contender0", address, "hactl-contender")
-    subprocess.run(["mount", "-t", "nfs4", "-o", options, source, DIRECTORY], check=True, timeout=60)
+    subprocess.run(["mount", "-t", "nfs", "-o", options, source, DIRECTORY], check=True, timeout=60)
     base = os.path.join(DIRECTORY, f"drill-{run}")
     contender = LockContender(base, log, pause_ms / 1000)
     report("started")

@@ -103,7 +103,7 @@ def pin(address: str) -> None:
 def main(source: str, options: str, link: str, address: str, run: str, log: str) -> None:
     os.makedirs(DIRECTORY, exist_ok=True)
     become_another_machine(link, LINK, address, "hactl-reader")
-    mount = ["mount", "-t", "nfs4", "-o", f"{options},noac,lookupcache=none", source, DIRECTORY]
+    mount = ["mount", "-t", "nfs", "-o", f"{options},noac,lookupcache=none", source, DIRECTORY]
     subprocess.run(mount, check=True, timeout=60)
     reader = Reader(run, os.path.join(DIRECTORY, f"drill-{run}.rec"), log)
     report("started")

@@ -75,6 +75,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "switch-of-two",
         "target-power-loss",
         "target-power-loss-volatile",
+        "two-failovers",
         "two-node-split",
         "volume-stays",
         "watchdog-fence",
