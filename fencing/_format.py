@@ -353,6 +353,8 @@ def _make_file_system(
 def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None]) -> None:
     kind = FILE_SYSTEMS[new.fstype]
     options = kind.small if size_bytes(data) <= SMALL_BYTES else kind.options
+    if new.fstype == "ext4" and any(option.endswith("quota") for option in new.mount_options):
+        options += ("-O", "quota,project")
     run_tool([f"mkfs.{new.fstype}", *options, "-L", new.volume[: kind.label_chars_max], data])
     say(f"created the {new.fstype} file system on {data}")
 

@@ -34,20 +34,14 @@ LABEL_BYTES_MAX = 16384
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
-FORMAT = 7
+FORMAT = 8
 
 # magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
 _SUM_BYTES = 32
 PAYLOAD_OFFSET = _HEADER.size + _SUM_BYTES
 PAYLOAD_BYTES_MAX = {
-    1: BLOCK_BYTES - PAYLOAD_OFFSET,
-    2: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
-    3: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
-    4: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
-    5: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
-    6: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
-    7: LABEL_BYTES_MAX - PAYLOAD_OFFSET,
+    version: (BLOCK_BYTES if version == 1 else LABEL_BYTES_MAX) - PAYLOAD_OFFSET for version in range(1, FORMAT + 1)
 }
 SINCE = {
     "member": 2,
@@ -67,6 +61,9 @@ SINCE = {
     "sites": 6,
     "data_bytes": 6,
     "copy_mb_s": 6,
+    "exports": 8,
+    "nfs_versions": 8,
+    "mount_options": 8,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
@@ -100,7 +97,7 @@ class VolumeSettings:
 
     `stack` is what joins several LUNs (`fs/stack.py`), "" for one. `risk` lists the promises that the storage was known
     to break when somebody accepted that. `weight` is the volume's share of a node's load, for its placement alone.
-    `threads` is the minimum size of its nfsd thread pool.
+    `threads` is the minimum size of its nfsd thread pool. Empty `nfs_versions` means 4.1 and 4.2.
     """
 
     cluster_name: str
@@ -116,6 +113,9 @@ class VolumeSettings:
     risk: str = ""
     weight: int = 1
     threads: int = THREADS
+    exports: tuple[str, ...] = ()
+    nfs_versions: tuple[str, ...] = ()
+    mount_options: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -182,6 +182,8 @@ class Label(VolumeSettings):
     @property
     def format(self) -> int:
         """The lowest version that can hold all of this."""
+        if any(getattr(self, name) != default for name, default in _DEFAULTS_OF_8.items()):
+            return 8
         least = format_of(self.address, self.clients)
         if self.stack == MIRROR or least > 6:
             return max(least, 6)
@@ -205,6 +207,9 @@ class Label(VolumeSettings):
         """The same label as that LUN of the set carries it. ValueError if it is not in the set."""
         member = self.wwids.index(wwid)
         return self if self.format == 1 else replace(self, member=member)
+
+
+_DEFAULTS_OF_8 = {each.name: each.default for each in fields(Label) if SINCE.get(each.name) == 8}
 
 
 def format_of(address: str, clients: Sequence[str]) -> int:

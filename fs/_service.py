@@ -125,6 +125,9 @@ class VolumeService:
         Kerberos(self.spec.name, clients).prepare()
         Tls(self.spec.name, clients).prepare()
 
+    def allow_mount_options(self, options: tuple[str, ...]) -> None:
+        self._mount.allow_options(options)
+
     def io_done(self) -> int:
         """How many reads and writes of the volume's partitions have ended, which shows that a long mount makes
         progress. No disk I/O. Any thread."""

@@ -11,6 +11,8 @@ from fs.nfs.access import Access
 from fs.stack import Stack
 
 Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
+NFS_VERSIONS = ("3", "4.0", "4.1", "4.2")
+DEFAULT_VERSIONS = ("4.1", "4.2")
 
 
 def interfaces(address_cidr: str) -> tuple[Interface, ...]:
@@ -44,6 +46,11 @@ class VolumeSpec:
     first_name: str = ""
     """Of a renamed volume: the NFS server's scope is made of it."""
     room: Room = NO_ROOM
+    exports: tuple[str, ...] = ()
+    versions: tuple[str, ...] = DEFAULT_VERSIONS
+    """The NFS versions that are served."""
+    mount_options: tuple[str, ...] = ()
+    """The administrator's options (`durability/mount_options.py`)."""
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:

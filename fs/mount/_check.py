@@ -74,6 +74,23 @@ class Checker:
             raise self._failed(f"its superblock still counts {errors} errors after {tools.repair[0]}")
         return CheckOutcome.CLEAN
 
+    def enable(self, features: frozenset[str], before_write: Callable[[], None]) -> None:
+        """Gives an ext4 file system the quota features that it lacks. It can be repeated after an interruption."""
+        if not (missing := self._missing(features)):
+            return
+        before_write()
+        if self._needs_replay() and not self._replay():
+            raise self._failed("its journal could not be replayed")
+        self.say("counting the usage of all files for the quotas")
+        status = self._run(("tune2fs", "-O", ",".join(sorted(missing))))
+        if status or self._missing(features):
+            what = f"tune2fs did not enable {' and '.join(sorted(missing))}"
+            raise ToolFailed(f"volume {self.volume}", what, "see the output above. Its settings were not changed")
+
+    def _missing(self, features: frozenset[str]) -> frozenset[str]:
+        found = self._superblock()
+        return features - found.quotas if found is not None else features
+
     def recorded_errors(self) -> int:
         """How many errors the kernel has recorded in the superblock since the last repair."""
         found = self._superblock()

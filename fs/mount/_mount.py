@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from fs import _libc
-from fs.durability import _flusher, journal, policy
+from fs.durability import _flusher, journal, mount_options, policy
 from fs.durability._journal import journal_of
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.health._ext4_errors import CONTINUE, Ext4Errors
@@ -26,8 +26,6 @@ from fs.nfs.access import ROOT_SQUASH
 from fs.nfs.export import NOBODY
 
 SRV = Path("/srv")
-
-FLAGS = _libc.MS_NOATIME | _libc.MS_NOSUID | _libc.MS_NODEV
 
 _BLKFLSBUF = 0x1261
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
@@ -44,6 +42,7 @@ class MountPoint:
         self.spec = spec
         self.path = SRV / spec.name
         self.export = self.path / "export"
+        self._flags = mount_options.flags(spec.mount_options)
         self._errors = Ext4Errors(spec.device, run)
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
         self._journal = journal_of(spec.name, spec.fstype, spec.device, self.path)
@@ -104,7 +103,7 @@ class MountPoint:
             case Mounted.OURS:
                 # An earlier hactl may have mounted it with other flags. `sync` waits for the next mount, because
                 # a remount of the file system itself would block until all dirty data is written.
-                _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | FLAGS)
+                _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | self._flags)
                 self._start_flusher()
                 self._journal.start()
                 self._make_directories()
@@ -119,12 +118,13 @@ class MountPoint:
             raise NotPossible(self.spec.name, what, f"use {' or '.join(superblock.FILE_SYSTEMS)}")
         found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
-        flags = FLAGS | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
-        if (replayed := self._journal.prepare(kind.options, expect_clean=expect_clean)) is not None:
+        flags = self._flags | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
+        data = ",".join((kind.options, *mount_options.of_file_system(self.spec.mount_options)))
+        if (replayed := self._journal.prepare(data, expect_clean=expect_clean)) is not None:
             found = replace(found, dirty=replayed)
         try:
             # The kernel may release the loop device of that replay a little later.
-            _device.retry_busy(lambda: _libc.mount(self.spec.device, str(self.path), found.fstype, flags, kind.options))
+            _device.retry_busy(lambda: _libc.mount(self.spec.device, str(self.path), found.fstype, flags, data))
         except OSError as error:
             raise self._mount_failed(error) from error
         if self._errors.note_mount():
@@ -134,6 +134,15 @@ class MountPoint:
         note = found.describe(_device.bytes_read(self.spec.device) - before)
         self._make_directories()
         return note
+
+    def allow_options(self, wanted: tuple[str, ...]) -> None:
+        """Raises NotPossible if the next mount would fail with these options, or would not enforce their quotas."""
+        if needed := mount_options.features(self.spec.fstype, wanted):
+            with open(self.spec.device, "rb", buffering=0) as disk:
+                found = superblock.parse(disk.read(superblock.BYTES_NEEDED))
+            if found is None or needed - found.quotas:
+                stop = f"run `hactl volume stop {self.spec.name}`, repeat this command, and start the volume again"
+                raise NotPossible(self.spec.name, "ext4 can get quotas only while it is not mounted", stop)
 
     def _start_flusher(self) -> None:
         found = self._find()
@@ -219,7 +228,7 @@ class MountPoint:
 
     def _remount(self, flags: int) -> None:
         found = self._find()
-        kept = FLAGS | (_libc.MS_SYNCHRONOUS if found is not None and "sync" in found.options else 0)
+        kept = self._flags | (_libc.MS_SYNCHRONOUS if found is not None and "sync" in found.options else 0)
         _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | kept | flags)
 
     def seal(self) -> bool:

@@ -9,10 +9,11 @@ import time
 
 from fs import _libc
 from fs._tools import run
+from fs.durability import mount_options
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.model import VolumeSpec
 from fs.mount import _device, mountinfo, snapshots, superblock
-from fs.mount._mount import FLAGS, SRV
+from fs.mount._mount import SRV
 from fs.mount.snapshots import Group
 from fs.stack import Stack, is_lower
 
@@ -118,9 +119,10 @@ class Snapshots:
             raise self._in_use(before)
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         device, fstype = self._device(name), self._spec.fstype
-        options = superblock.FILE_SYSTEMS[fstype].snapshot_options
+        flags = mount_options.flags(()) | _libc.MS_RDONLY | _libc.MS_NOSYMFOLLOW
         try:
-            _libc.mount(device, str(self.path), fstype, FLAGS | _libc.MS_RDONLY | _libc.MS_NOSYMFOLLOW, options)
+            options = (superblock.FILE_SYSTEMS[fstype].snapshot_options, *_xfs_quotas(device, fstype))
+            _libc.mount(device, str(self.path), fstype, flags, ",".join(options))
         except OSError as error:
             self._remove_mount_point()
             what = f"mount of snapshot {name} failed: {error.strerror}"
@@ -204,3 +206,12 @@ def _no_space(group: Group, keep: int) -> tuple[str, str]:
         return "it has no space reserved for snapshots", f"{grow}. Nothing was changed"
     what = f"its other snapshots leave too little space for one of {keep}"
     return what, "remove a snapshot, or use the same --keep as for the existing ones. Nothing was changed"
+
+
+def _xfs_quotas(device: str, fstype: str) -> frozenset[str]:
+    """XFS refuses a read-only device unless the options name the quotas that it counted (`xfs_qm_newmount`)."""
+    if fstype != "xfs":
+        return frozenset()
+    with open(device, "rb", buffering=0) as disk:
+        found = superblock.parse(disk.read(superblock.BYTES_NEEDED))
+    return found.quotas if found is not None else frozenset()

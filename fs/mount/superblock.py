@@ -73,6 +73,8 @@ _EXT_HAS_JOURNAL = 0x0004
 _EXT_NEEDS_RECOVERY = 0x0004
 _EXT_STATE_ERRORS = 0x0002
 _EXT_ORPHAN_PRESENT = 0x10000
+_EXT_QUOTAS = {"quota": 0x0100, "project": 0x2000}
+_XFS_QUOTAS = {"uqnoenforce": 0x0001, "pqnoenforce": 0x0008, "gqnoenforce": 0x0040}
 _XFS_MAGIC = b"XFSB"
 
 
@@ -89,6 +91,8 @@ class SuperBlock:
     """ext4's count of the errors since the last repair."""
     orphans: bool = False
     """Files were deleted while they were open, and the next mount frees them."""
+    quotas: frozenset[str] = frozenset()
+    """The quota features of ext4, or the quotas that XFS counts, as its mount options."""
 
     def describe(self, read_bytes: int) -> str:
         """What a mount did that read so much. hactl's forecast reads the amounts again."""
@@ -101,7 +105,9 @@ def parse(head: bytes) -> SuperBlock | None:
     """None: neither ext4 nor xfs. `head` is the first BYTES_NEEDED bytes of the partition."""
     if head[:4] == _XFS_MAGIC:
         block_bytes, log_blocks = (int.from_bytes(head[at : at + 4]) for at in (4, 96))
-        return SuperBlock(fstype="xfs", dirty=None, had_errors=False, journal_bytes=block_bytes * log_blocks)
+        quotas = frozenset(name for name, bit in _XFS_QUOTAS.items() if int.from_bytes(head[176:178]) & bit)
+        log_bytes = block_bytes * log_blocks
+        return SuperBlock(fstype="xfs", dirty=None, had_errors=False, journal_bytes=log_bytes, quotas=quotas)
     if len(head) < 2048 or struct.unpack_from("<H", head, 1024 + 56)[0] != _EXT_MAGIC:
         return None
     state = struct.unpack_from("<H", head, 1024 + 58)[0]
@@ -116,4 +122,5 @@ def parse(head: bytes) -> SuperBlock | None:
         journal_bytes=high << 32 | low,
         errors=struct.unpack_from("<I", head, 1024 + 404)[0],
         orphans=bool(struct.unpack_from("<I", head, 1024 + 232)[0] or ro_compat & _EXT_ORPHAN_PRESENT),
+        quotas=frozenset(name for name, bit in _EXT_QUOTAS.items() if ro_compat & bit),
     )

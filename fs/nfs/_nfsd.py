@@ -14,7 +14,7 @@ from pathlib import Path
 from fs import _libc
 from fs._tools import load_modules
 from fs.address.peers import NFS_PORT
-from fs.model import VolumeSpec
+from fs.model import NFS_VERSIONS, VolumeSpec
 from fs.mount import mountinfo
 from fs.mount._device import mounts
 from fs.nfs import clients, grace
@@ -24,8 +24,6 @@ RUN = Path("/run/hactl/nfs")
 CONNECTIONS_MAX = 8192
 """Of clients. The kernel's own limit is 20 for each thread and 60 more, or 64 that sent nothing yet: one more closes
 another. After a takeover all of them come at once."""
-# Without 4.0: its clients have no sessions, and how they recover was never tested here.
-_VERSIONS = "-3 +4 -4.0 +4.1 +4.2"
 _LEASE = "nfsv4leasetime"
 _MODULES = ("nfsd", "macvlan")
 # For the whole host. nfsd reads it whenever it could give a delegation.
@@ -96,7 +94,7 @@ class Server:
 
     def configure(self) -> None:
         """Versions, times and limits, before the first thread: afterwards the kernel rejects changes."""
-        self._write("versions", _VERSIONS)
+        self._write("versions", versions_line(self.spec.versions))
         values = {
             _LEASE: self.spec.lease_s,
             "nfsv4gracetime": grace.longest_s(self.spec.grace_s),
@@ -156,6 +154,12 @@ class Server:
             except OSError as error:
                 error.filename = str(path)
                 raise
+
+
+def versions_line(wanted: tuple[str, ...]) -> str:
+    """The kernel reads from left to right, and `+4` enables every minor version if none is enabled."""
+    three, *minors = (f"{'+' if version in wanted else '-'}{version}" for version in NFS_VERSIONS)
+    return " ".join((three, "+4", *minors))
 
 
 def refuse_delegations() -> None:

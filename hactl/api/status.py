@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from fs.health.faults import ServiceFault
+from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.cluster import placement
@@ -170,6 +171,9 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
         grace_s=label.grace_s,
         weight=label.weight,
         threads=label.threads,
+        exports=label.exports,
+        nfs_versions=label.nfs_versions or DEFAULT_VERSIONS,
+        mount_options=label.mount_options,
         grace_s_max=grace.longest_s(label.grace_s),
         owner=label.owner or None,
         snapshot_age_s=_age_s(report, facts) if report is not None else None,

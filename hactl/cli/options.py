@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import click
@@ -43,6 +44,27 @@ weight_option = click.option(
 )
 threads_option = click.option(
     "--threads", type=click.IntRange(1, 1024), help="Minimum number of nfsd threads (initially 8). Load adds more."
+)
+
+
+def _words(context: click.Context, option: click.Parameter, value: str | None) -> tuple[str, ...] | None:
+    """Also accepts the separator with which `hactl volume show` prints a list."""
+    if value is None:
+        return None
+    return tuple(dict.fromkeys(word for word in re.split(r"[,;\s]+", value) if word not in ("", "-", "defaults")))
+
+
+versions_option = click.option(
+    "--nfs-versions",
+    metavar="LIST",
+    callback=_words,
+    help="NFS versions to serve, from 3,4.0,4.1,4.2 (initially 4.1,4.2).",
+)
+mount_options_option = click.option(
+    "--mount-options",
+    metavar="LIST",
+    callback=_words,
+    help="Mount options of the file system, such as usrquota,prjquota. Use defaults for none.",
 )
 snapshot_space_option = click.option(
     "--snapshot-space",

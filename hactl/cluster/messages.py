@@ -117,6 +117,9 @@ class VolumeReport(FromAnyRelease):
     """Which paths or disks of a mirror are lost; it is served all the same."""
     weight: int = 1
     threads: int = 8
+    exports: tuple[str, ...] = ()
+    nfs_versions: tuple[str, ...] = ()
+    mount_options: tuple[str, ...] = ()
     mirror: dict[str, str] = field(default_factory=dict)
     """The state of each LUN of a mirror with a witness; only the owner knows."""
     copy: CopyProgress | None = None
@@ -407,12 +410,15 @@ _ADDED = {
     "cancel",
     "copy_mb_s",
     "deltas",
+    "exports",
     "grow",
     "history",
     "joins",
     "label_format",
     "lease_s",
     "leaves",
+    "mount_options",
+    "nfs_versions",
     "removed",
     "sites",
     "witness",

@@ -28,11 +28,15 @@ class ChangeSettings:
     address: str | None = None
     wanted: str | None = None
     name: str | None = None
+    exports: tuple[str, ...] | None = None
+    nfs_versions: tuple[str, ...] | None = None
+    mount_options: tuple[str, ...] | None = None
 
     def settings(self) -> dict[str, object]:
         """Returns the settings that change, under their names in the label."""
         names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
-        named = {name: getattr(self, name) for name in names} | {"volume": self.name}
+        added = ("exports", "nfs_versions", "mount_options")
+        named = {name: getattr(self, name) for name in (*names, *added)} | {"volume": self.name}
         return {name: value for name, value in named.items() if value is not None}
 
 
@@ -137,6 +141,9 @@ class VolumeChange(FromAnyRelease):
     sites: dict[str, str] = field(default_factory=dict)
     copy_mb_s: int = 0
     cancel: bool = False
+    exports: tuple[str, ...] | None = None
+    nfs_versions: tuple[str, ...] | None = None
+    mount_options: tuple[str, ...] | None = None
 
     def request(self) -> ChangeRequest:
         """Returns the change that the fields describe. If they describe several, the first of this list wins."""

@@ -80,6 +80,9 @@ class VolumeStatus(Payload):
     grace_s: int = 0
     weight: int = 1
     threads: int = 8
+    exports: tuple[str, ...] = ()
+    nfs_versions: tuple[str, ...] = ("4.1", "4.2")
+    mount_options: tuple[str, ...] = ()
     grace_s_max: int = 0
     owner: str | None
     snapshot_age_s: int | None = None

@@ -73,6 +73,9 @@ def _as_ha_error(name: str, failures: tuple[type[Exception], ...]) -> Iterator[N
 async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings) -> None:
     """The settings take effect when a node next takes the volume, since that node makes its service from the label."""
     executor = volume.runtime.executor
+    with_settings(volume.label, request)  # A refusal must not happen while the label is written.
+    if request.mount_options:
+        await executor.on_service(lambda service: service.allow_mount_options(request.mount_options or ()))
     await _refuse_cut_off(volume, request)
     await _refuse_short_grace(volume, request)
     addresses = interfaces(request.address) if request.address is not None else ()

@@ -9,7 +9,8 @@ from dataclasses import asdict, replace
 from typing import TypeVar
 
 from fencing.label import VolumeSettings
-from fs.model import Interface, interfaces
+from fs.durability import mount_options
+from fs.model import DEFAULT_VERSIONS, NFS_VERSIONS, Interface, interfaces
 from fs.nfs import grace
 from fs.nfs.access import chosen
 from hactl.errors import HaError, RequestRefused
@@ -18,6 +19,7 @@ from hactl.protocol.volumes import NodeNetworks
 
 S = TypeVar("S", bound=VolumeSettings)
 NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
+_PROTECTED = re.compile(r"[,(](sec=[a-z0-9:]*krb5|xprtsec=[a-z:]*tls)")
 _EXAMPLES = "write networks like 192.0.2.0/24, and the address like 192.0.2.50/24"
 
 
@@ -49,13 +51,31 @@ def checked_settings(
     if times and (wrong_times := grace.violations(**{"lease_s": lease_s, "grace_s": grace_s} | times)):
         raise InvalidSetting("; ".join(wrong_times))
     address = str(floating_ip) if floating_ip else None
-    return replace(given, clients=networks or None, nodes=given.nodes or None, address=address)
+    versions = None if given.nfs_versions is None else _checked_versions(given.nfs_versions)
+    return replace(given, clients=networks or None, nodes=given.nodes or None, address=address, nfs_versions=versions)
+
+
+def _checked_versions(given: tuple[str, ...]) -> tuple[str, ...]:
+    """The default is stored as nothing, so that older releases can read the label again."""
+    if wrong := [version for version in given or ("",) if version not in NFS_VERSIONS]:
+        raise InvalidSetting(f"{wrong[0]!r} is not an NFS version; choose from {','.join(NFS_VERSIONS)}")
+    versions = tuple(version for version in NFS_VERSIONS if version in given)
+    return () if versions == DEFAULT_VERSIONS else versions
 
 
 def with_settings(old: S, change: ChangeSettings) -> S:
+    """Raises InvalidSetting if the change does not fit the volume's other settings."""
     given = {key: value for key, value in asdict(change).items() if value is not None and key not in ("force", "name")}
     given["volume"] = change.name or old.volume
-    return replace(old, **given)
+    new = replace(old, **given)
+    if problem := mount_options.problem(new.fstype, change.mount_options or ()):
+        raise InvalidSetting(f"{problem}. Nothing was changed")
+    if "3" in new.nfs_versions and any(_PROTECTED.search(rule) for rule in (*new.clients, *new.exports)):
+        raise InvalidSetting(
+            "NFSv3 cannot be combined with Kerberos or TLS, because its lock protocol bypasses both. "
+            "Nothing was changed"
+        )
+    return new
 
 
 def _parse(address: str) -> Interface:

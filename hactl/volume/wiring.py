@@ -102,7 +102,8 @@ def _make_storage(
 
 def _service_settings(label: Label) -> tuple[object, ...]:
     """Returns the fields of the label that need a new service when they change."""
-    return label.clients, label.lease_s, label.grace_s, label.threads, label.address, label.joining, label.leaving
+    nfs = label.clients, label.exports, label.nfs_versions, label.lease_s, label.grace_s, label.threads
+    return *nfs, label.address, label.mount_options, label.joining, label.leaving
 
 
 def _open(devices: Mapping[str, str]) -> tuple[Lun, ...]:

@@ -20,9 +20,11 @@ from hactl.cli.options import (
     clients_option,
     config_option,
     json_option,
+    mount_options_option,
     nodes_option,
     probe_option,
     threads_option,
+    versions_option,
     weight_option,
 )
 from hactl.cli.volume.create import SettingOptions, checked_address
@@ -109,6 +111,8 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
 @nodes_option
 @weight_option
 @threads_option
+@versions_option
+@mount_options_option
 @click.option("--grace-s", type=int, help="Seconds that a failover waits for clients to reclaim their state.")
 @click.option("--address", help="New floating IP with prefix length. The old one stays until --drop-address.")
 @probe_option
@@ -263,7 +267,7 @@ def _change_served(
 
 def _label_format(before: VolumeStatus, change: ChangeSettings) -> int:
     """Which labels a node must know to make this change, and to serve the volume afterwards."""
-    known = [SINCE["weight"]] if _changed(change).keys() & {"lease_s", "weight", "threads"} else []
+    known = [SINCE.get("weight" if name == "lease_s" else name, FOLLOWS) for name in _changed(change)]
     known += [SINCE["first_name"]] if change.name else []
     return max(*known, FOLLOWS, format_of(change.address or before.address, change.clients or before.clients))
 

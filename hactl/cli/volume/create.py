@@ -17,11 +17,13 @@ from hactl.cli.options import (
     DISK,
     clients_option,
     config_option,
+    mount_options_option,
     nodes_option,
     probe_option,
     say,
     snapshot_space_option,
     threads_option,
+    versions_option,
     weight_option,
 )
 from hactl.config.settings import load
@@ -49,6 +51,8 @@ class SettingOptions(TypedDict):
     grace_s: int | None
     weight: int | None
     threads: int | None
+    nfs_versions: tuple[str, ...] | None
+    mount_options: tuple[str, ...] | None
 
 
 @click.command("add")
@@ -78,6 +82,8 @@ class SettingOptions(TypedDict):
 @nodes_option
 @weight_option
 @threads_option
+@versions_option
+@mount_options_option
 @click.option("--lease-s", default=10, show_default=True, help="NFS lease time in seconds.")
 @click.option("--grace-s", type=int, help="Seconds that a failover waits for clients. Default: the NFS lease time.")
 @click.option("--format", "formatting", is_flag=True, help="Confirm that the disks are to be formatted.")

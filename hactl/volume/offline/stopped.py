@@ -17,6 +17,7 @@ from fencing.errors import some
 from fencing.label import COPIES, MIRROR, Label
 from fencing.mirror import members
 from fs._tools import run
+from fs.durability import mount_options
 from fs.mount import snapshots
 from fs.mount._assemble import Assembly
 from fs.mount._check import Checker
@@ -82,6 +83,10 @@ class StoppedVolume:
     def change(self, settings: ChangeSettings) -> None:
         """Writes other settings to the label."""
         self.require_usable()
+        with_settings(self.luns.label, settings)  # A refusal must come before the disks are taken.
+        if features := mount_options.features(self.luns.label.fstype, settings.mount_options or ()):
+            with self._checker() as (checker, before_write):
+                checker.enable(features, before_write)
 
         def changed(label: Label) -> Label:
             first_name = label.server_name if settings.name else label.first_name
@@ -93,6 +98,15 @@ class StoppedVolume:
     def check(self, *, repair: bool, discard_log: bool) -> tuple[CheckOutcome, int]:
         """Returns the outcome, and the number of errors that the superblock records afterwards."""
         self.require_usable()
+        with self._checker() as (checker, before_write):
+            if repair:
+                before_write()
+            outcome = checker.repair(discard_log=discard_log) if repair else checker.check(before_write)
+            return outcome, checker.recorded_errors()
+
+    @contextmanager
+    def _checker(self) -> Iterator[tuple[Checker, Callable[[], None]]]:
+        """The function must be called before the file system is written."""
         with self._owned() as (label, handle):
             _refuse_restored(label, handle)
             leg = min(members.having(label, members.COMPLETE) & self.luns.devices.keys())
@@ -103,10 +117,7 @@ class StoppedVolume:
             try:
                 joined.assemble()
                 checker = Checker(volume=self.name, fstype=label.fstype, device=joined.stack.device, say=self.say)
-                if repair:
-                    before_write()
-                outcome = checker.repair(discard_log=discard_log) if repair else checker.check(before_write)
-                return outcome, checker.recorded_errors()
+                yield checker, before_write
             finally:
                 joined.disassemble()
 

@@ -29,7 +29,7 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.model import Identity
 from fs.errors import FsError
-from fs.model import VolumeSpec
+from fs.model import DEFAULT_VERSIONS, VolumeSpec
 from fs.mount.mirror import CopyProgress
 from fs.mount.record import Room
 from fs.nfs import grace
@@ -147,6 +147,9 @@ class VolumeStorage(ABC):
             lease_s=lease_s,
             grace_s=grace_s,
             threads=label.threads,
+            exports=label.exports,
+            versions=label.nfs_versions or DEFAULT_VERSIONS,
+            mount_options=label.mount_options,
             gate_lifetime_s=gate_lifetime_s,
             stack=stack,
             first_name=label.first_name,

@@ -1,0 +1,48 @@
+"""The mount options that an administrator may set for a volume (pure).
+
+The list is closed. An option that the kernel rejects would keep every node from mounting the volume, and options such
+as `nobarrier`, `data=writeback` or `errors=continue` would let a failover lose acknowledged writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+_NOSUID, _NODEV, _NOEXEC, _NOATIME, _RELATIME = 0x2, 0x4, 0x8, 0x400, 0x200000
+"""MS_... of mount(2)."""
+_GENERIC = ("relatime", "noexec", "noatime", "nosuid", "nodev")
+"""They are flags of the mount, and the last three are the default."""
+_COMMON = ("usrquota", "grpquota", "prjquota", "discard", "grpid")
+_OWN = {
+    "ext4": (*_COMMON, "acl", "user_xattr"),
+    "xfs": (*_COMMON, "uquota", "gquota", "pquota", "uqnoenforce", "gqnoenforce", "pqnoenforce", "inode32", "inode64"),
+}
+_OPPOSITES = (("relatime", "noatime"), ("inode32", "inode64"))
+
+
+def problem(fstype: str, options: Collection[str]) -> str | None:
+    known = (*_OWN.get(fstype, ()), *_GENERIC)
+    for option in options:
+        if option not in known:
+            return f"the mount option {option!r} is not supported on {fstype}; choose from {', '.join(known)}"
+    for one, other in _OPPOSITES:
+        if one in options and other in options:
+            return f"the mount options {one} and {other} contradict each other"
+    return None
+
+
+def flags(options: Collection[str]) -> int:
+    atime = _RELATIME if "relatime" in options else _NOATIME
+    return _NOSUID | _NODEV | atime | (_NOEXEC if "noexec" in options else 0)
+
+
+def of_file_system(options: Collection[str]) -> tuple[str, ...]:
+    return tuple(option for option in options if option not in _GENERIC)
+
+
+def features(fstype: str, options: Collection[str]) -> frozenset[str]:
+    """The features that ext4 needs for these options. Without `quota`, it would keep the usage in files that its
+    journal does not cover, and would enforce nothing after a failover."""
+    if fstype != "ext4" or not any(option.endswith("quota") for option in options):
+        return frozenset()
+    return frozenset({"quota", "project"} if "prjquota" in options else {"quota"})
