@@ -184,7 +184,7 @@ def distinct(clients: str | None, contender_address: str) -> bool | None:
     """Whether the server's list of NFS clients shows the lock contender beside at least one other client."""
     if clients is None:
         return None
-    # "10.77.1.22:764"
+    # "10.77.1.22:764" or "[fd77:1::22]:764"
     shown = [line.partition(":")[2].strip(' "') for line in clients.splitlines() if line.startswith("address:")]
-    hosts = {address.rpartition(":")[0] for address in shown}
+    hosts = {address.rpartition(":")[0].strip("[]") for address in shown}
     return contender_address.partition("/")[0] in hosts and len(hosts) > 1

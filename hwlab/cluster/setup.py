@@ -288,7 +288,7 @@ def status(nodes: Sequence[Host]) -> Mapping[str, Any]:
 
 def mount(client: Host, volume: LabVolume) -> None:
     """The mount is hard: the client waits for as long as a takeover takes."""
-    point, source = shlex.quote(volume.mount_point), f"{volume.address.partition('/')[0]}:/"
+    point, source = shlex.quote(volume.mount_point), shlex.quote(volume.source)
     mount = f"mkdir -p {point} && mount -t nfs -o vers={volume.mount_version},hard {source} {point}"
     client.sh(f"mountpoint --quiet --nofollow {point} || {{ {mount}; }}")
 

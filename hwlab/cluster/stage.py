@@ -8,7 +8,7 @@ from hwlab.errors import LabError, LabLost, TopologyError
 from hwlab.image.package import Release, ensure_package
 from hwlab.machines.protocols import Lab, Share
 from hwlab.machines.ssh import SSH_FAILED, Completed
-from hwlab.machines.topology import HostRole, Topology
+from hwlab.machines.topology import HostRole, LabVolume, Topology
 from hwlab.paths import LogFunction
 
 
@@ -59,22 +59,39 @@ def _share(topology: Topology, client: str) -> Share:
     volume = topology.volume
     if volume is None:
         raise TopologyError(f"topology {topology.name} has no [volume]: drills need one")
-    served, network = volume.address.partition("/")[0], topology.client_network
-    # Free addresses: those after the highest host's on the service's network, without the served one.
-    taken = [spec.addresses[network] for spec in topology.hosts.values() if network in spec.addresses]
-    highest = max(ipaddress.IPv4Address(address) for address in taken)
-    free = [str(highest + n) for n in range(1, 5) if str(highest + n) != served]
-    contender, reader, arp_watch, *_ = (f"{each}/{topology.networks[network].prefixlen}" for each in free)
+    host, near = topology.hosts[client], topology.client_network
+    gateway = "" if near in host.addresses else host.routes.get("default", "")
+    if near not in host.networks or not (near in host.addresses or gateway):
+        raise TopologyError(f"{client} needs an address on {near}, or a default route and `observes = [{near!r}]`")
+    own = _network_of(topology, gateway) if gateway else near
+    contender, reader, *_ = _free_addresses(topology, own, volume)
     return Share(
         volume=volume.name,
         luns=tuple(lun.wwid for lun in topology.luns_of(_first(topology, HostRole.TARGET)) if lun.name in volume.luns),
         arrays=tuple(host.name for host in topology.with_role(HostRole.TARGET)[1:]),
         mount_point=volume.mount_point,
-        source=f"{served}:/",
+        source=volume.source,
         options=f"vers={volume.mount_version}",
         node_mount=f"/srv/{volume.name}",
-        client_link=topology.hosts[client].interfaces.get(network, network),
+        client_link=host.interfaces.get(own, own),
         contender_address=contender,
         reader_address=reader,
-        arp_watch_address=arp_watch,
+        gateway=gateway,
+        arp_watch_link=host.interfaces.get(near, near),
+        arp_watch_address=_free_addresses(topology, near, volume)[2],
     )
+
+
+def _network_of(topology: Topology, address: str) -> str:
+    return next(name for name, subnet in topology.networks.items() if ipaddress.ip_address(address) in subnet)
+
+
+def _free_addresses(topology: Topology, network: str, volume: LabVolume) -> list[str]:
+    """At least three, with their prefix length: those after the highest host's, without the floating IP."""
+    taken = [spec.addresses[network] for spec in topology.hosts.values() if network in spec.addresses]
+    highest, served = ipaddress.ip_address(max(taken, key=_number)), ipaddress.ip_interface(volume.address).ip
+    return [f"{highest + n}/{topology.networks[network].prefixlen}" for n in range(1, 5) if highest + n != served]
+
+
+def _number(address: str) -> int:
+    return int(ipaddress.ip_address(address))

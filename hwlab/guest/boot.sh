@@ -2,8 +2,11 @@
 # First thing a lab host does: become the host that the kernel command line describes.
 #
 #   hwlab.nic=vec                                    how the kernel names its interfaces: vec0, vec1, …
-#   hwlab.net=mgmt,10.77.0.11/24;lan,10.77.1.11/24   what they are to be, in that order
+#   hwlab.net=mgmt,10.77.0.11/24;lan,10.77.1.11/24   what they are to be, in that order; the address may be empty
 #   hwlab.switched=clients                           the interface that can lose its carrier
+#   hwlab.bonded=lan,42                              the interface that is a VLAN on a bond, and its VLAN ID
+#   hwlab.routes=default,10.77.1.1;…                 destinations and their gateways
+#   hwlab.role=router                                the host forwards packets
 #   hwlab.initiator=iqn.…                            iSCSI initiator name of a node
 #   hwlab.hostid=UUID                                NVMe host id, which also gives the host's NQN
 #   hwlab.key=BASE64                                 ssh key that may log in
@@ -14,6 +17,8 @@ set -eu
 nic=
 net=
 switched=
+bonded=
+routes=
 initiator=
 hostid=
 read -r cmdline </proc/cmdline
@@ -22,6 +27,9 @@ for item in $cmdline; do
     hwlab.nic=*) nic=${item#*=} ;;
     hwlab.net=*) net=${item#*=} ;;
     hwlab.switched=*) switched=${item#*=} ;;
+    hwlab.bonded=*) bonded=${item#*=} ;;
+    hwlab.routes=*) routes=${item#*=} ;;
+    hwlab.role=router) echo 1 | tee /proc/sys/net/ipv[46]/conf/all/forwarding ;;
     hwlab.initiator=*) initiator=${item#*=} ;;
     hwlab.hostid=*) hostid=${item#*=} ;;
     hwlab.key=*) echo "ssh-ed25519 ${item#*=}" >/root/.ssh/authorized_keys ;;
@@ -38,6 +46,19 @@ if [ -n "$hostid" ]; then
     echo "nqn.2014-08.org.nvmexpress:uuid:$hostid" >/etc/nvme/hostnqn
 fi
 
+# An emulated NIC always has a carrier. A veth loses it when its peer, a port of a bridge, goes down.
+add_switch() {
+    read -r mac <"/sys/class/net/$nic$index/address"
+    echo "link add $name-switch type bridge forward_delay 0 stp_state 0 mcast_snooping 0"
+    echo "link set $nic$index master $name-switch up"
+    echo "link set $name-switch arp off up"
+}
+
+plug() {
+    echo "link add $1 address $2:${mac#*:} type veth peer name $1-port"
+    echo "link set $1-port master $name-switch up"
+}
+
 index=0
 IFS=';'
 {
@@ -45,18 +66,25 @@ IFS=';'
     for pair in $net; do
         name=${pair%,*}
         if [ "$name" = "$switched" ]; then
-            # An emulated NIC always has a carrier. A veth loses it when its peer, a port of a bridge, goes down.
-            read -r mac <"/sys/class/net/$nic$index/address"
-            echo "link add $name-switch type bridge forward_delay 0 stp_state 0 mcast_snooping 0"
-            echo "link add $name address 06:${mac#*:} type veth peer name $name-port"
-            echo "link set $nic$index master $name-switch up"
-            echo "link set $name-port master $name-switch up"
-            echo "link set $name-switch arp off up"
+            add_switch
+            plug "$name" 06
+        elif [ "$name" = "${bonded%,*}" ]; then
+            add_switch
+            plug "$name-a" 06
+            plug "$name-b" 0a
+            echo "link add $name-bond type bond mode active-backup miimon 100"
+            echo "link set $name-a master $name-bond"
+            echo "link set $name-b master $name-bond"
+            echo "link set $name-bond up"
+            echo "link add $name link $name-bond type vlan id ${bonded#*,}"
         else
             echo "link set $nic$index name $name"
         fi
-        echo "address add ${pair#*,} dev $name"
+        if [ -n "${pair#*,}" ]; then echo "address add ${pair#*,} dev $name"; fi
         echo "link set $name up"
         index=$((index + 1))
+    done
+    for pair in $routes; do
+        echo "route add ${pair%,*} via ${pair#*,}"
     done
 } | ip -batch -

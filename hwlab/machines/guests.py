@@ -10,7 +10,7 @@ from pathlib import Path
 from hwlab.errors import LabError
 from hwlab.image.build import images_dir
 from hwlab.machines import lab_record
-from hwlab.machines.topology import CLIENTS, NVME, HostRole, HostSpec, LunSpec, Topology
+from hwlab.machines.topology import CLIENTS, LAN, NVME, HostRole, HostSpec, LunSpec, Topology
 from hwlab.paths import state_dir
 
 IQN_PREFIX = "iqn.2026-11.org.hactl"
@@ -90,6 +90,7 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
     spec, topology = guest.spec, guest.topology
     identity = host_uuid(guest.lab, spec.name)
     interfaces = [f"{name},{address}/{topology.networks[name].prefixlen}" for name, address in spec.addresses.items()]
+    interfaces += [f"{name}," for name in spec.observes]
     arguments = [
         "rw",
         "panic=1",
@@ -105,6 +106,10 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
     ]
     if spec.role is HostRole.NODE and CLIENTS in spec.addresses:
         arguments.append(f"hwlab.switched={CLIENTS}")
+    if topology.vlan and LAN in spec.networks:
+        arguments.append(f"hwlab.bonded={LAN},{topology.vlan}")
+    if spec.routes:
+        arguments.append(f"hwlab.routes={';'.join(map(','.join, spec.routes.items()))}")
     for target in [spec] if spec.role is HostRole.TARGET else topology.with_role(HostRole.TARGET):
         prefix = NQN_PREFIX if topology.transport == NVME else IQN_PREFIX
         arguments.append(f"hwlab.target={','.join([f'{prefix}:{target.name}', *topology.portals(target.name)])}")

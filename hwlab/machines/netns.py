@@ -9,8 +9,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from hwlab.errors import LabError
+from hwlab.machines.guests import mac_address
 from hwlab.machines.protocols import LinkStatus
-from hwlab.machines.topology import MGMT, Topology
+from hwlab.machines.topology import LAN, MGMT, HostRole, Topology
 
 PREFIX = "hwlab-"
 
@@ -63,12 +64,34 @@ def create(lab: str, topology: Topology) -> None:
                 lines.append(f"address add {next(subnet.hosts())}/{subnet.prefixlen} dev {network}")
             lines.append(f"link set {network} up")
     for host in topology.hosts.values():
-        for network in host.addresses:
+        for network in host.networks:
             tap = tap_name(host.name, network)
             if tap not in existing:
                 lines.append(f"tuntap add {tap} mode tap")
                 lines.append(f"link set {tap} master {network} up")
     _batch(lab, lines)
+    for node in topology.with_role(HostRole.NODE) if topology.one_mac else ():
+        if tap_name(node.name, LAN) not in existing:
+            _allow_one_mac(lab, tap_name(node.name, LAN), mac_address(node.name, LAN))
+
+
+def _allow_one_mac(lab: str, tap: str, mac: str) -> None:
+    """The port drops frames from any other MAC address, and unicast frames to any other.
+
+    The filters belong to the tap, so they outlast a cut. They are classic BPF, which needs the fewest kernel options.
+    """
+    digits = mac.replace(":", "")
+
+    def only(offset: int) -> list[str]:
+        load_first, load_rest = f"32 0 0 {offset}", f"40 0 0 {offset + 4}"
+        accept, drop = "6 0 0 0", "6 0 0 2"
+        return [load_first, f"21 0 3 {int(digits[:8], 16)}", load_rest, f"21 0 1 {int(digits[8:], 16)}", accept, drop]
+
+    accept_multicast = ["48 0 0 0", "69 4 0 1"]
+    lines = [f"qdisc add dev {tap} clsact"]
+    for way, program in (("ingress", only(6)), ("egress", accept_multicast + only(0))):
+        lines.append(f'filter add dev {tap} {way} bpf direct-action bytecode "{len(program)},{",".join(program)}"')
+    _ip(["netns", "exec", name_of(lab), "tc", "-batch", "-"], "\n".join(lines) + "\n")
 
 
 def remove(lab: str) -> None:

@@ -129,15 +129,24 @@ class Share:
     node_mount: str
     """Where the serving node has the file system mounted."""
     client_link: str
-    """Interface of the client on the service's network."""
+    """Interface of the client on which it reaches the floating IP."""
     contender_address: str
     """A free address with prefix length there, for the second client."""
     reader_address: str = ""
+    gateway: str = ""
+    """The router between `client_link` and the floating IP, if there is one."""
+    arp_watch_link: str = ""
+    """Interface of the client on the network of the floating IP."""
     arp_watch_address: str = ""
     luns: tuple[str, ...] = ()
     """WWIDs of the volume's LUNs."""
     arrays: tuple[str, ...] = ()
     """The targets with a mirror's legs. The one that is observed has its witness."""
+
+    @property
+    def served(self) -> str:
+        """The floating IP."""
+        return self.source.rpartition(":/")[0].strip("[]")
 
 
 class Stage(Protocol):

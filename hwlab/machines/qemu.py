@@ -113,7 +113,7 @@ def arguments(guest: Guest, kernel: Path) -> list[str]:
         "-initrd", str(kernel / "initrd"),
         "-append", " ".join(kernel_arguments(guest)),
     ]  # fmt: skip
-    for index, network in enumerate(spec.addresses):
+    for index, network in enumerate(spec.networks):
         tap = f"tap,id={network},ifname={netns.tap_name(spec.name, network)},script=no,downscript=no"
         nic = f"virtio-net-pci,netdev={network},mac={mac_address(spec.name, network)},romfile="
         result += ["-netdev", tap, "-device", f"{nic},addr={_FIRST_NIC + index:#x}"]

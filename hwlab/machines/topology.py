@@ -31,6 +31,8 @@ UML = "uml"
 QEMU = "qemu"
 SSH = "ssh"
 
+Subnet = ipaddress.IPv4Network | ipaddress.IPv6Network
+
 # A tap device is named HOST-NETWORK and an interface's name may have 15 bytes.
 _NAME = re.compile(r"[a-z][a-z0-9]{0,7}")
 
@@ -43,6 +45,8 @@ class HostRole(StrEnum):
     VOTER = "voter"
     """A node that only votes: it runs node watch alone, and has no access to storage."""
     CLIENT = "client"
+    ROUTER = "router"
+    """Forwards packets between its networks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,10 +61,19 @@ class HostSpec:
     system: str = ""
     """The Debian release of a host that has ssh, its login to the target and nothing else; "" = the lab's own image."""
     memory_mb: int = 384
+    routes: Mapping[str, str] = field(default_factory=dict)
+    """The gateway for each destination, which is a subnet or `default`."""
+    observes: tuple[str, ...] = ()
+    """Networks on which it has an interface without an address. Only the drills' observers use that."""
     ssh: str = ""
     interfaces: Mapping[str, str] = field(default_factory=dict)
     bmc: str = ""
     """What stands for `{bmc}` in the commands of `power`."""
+
+    @property
+    def networks(self) -> tuple[str, ...]:
+        """In the order of its interfaces."""
+        return (*self.addresses, *self.observes)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,6 +121,12 @@ class LabVolume:
     mount_point: str
     stack: str = ""
     snapshot_percent: int = 0
+
+    @property
+    def source(self) -> str:
+        """ADDRESS:/ as a client mounts it."""
+        return f"{bracketed(self.address.partition('/')[0])}:/"
+
     versions: str = ""
     """The value of `--nfs-versions`."""
     mount_version: str = "4.2"
@@ -128,7 +147,7 @@ class Topology:
 
     name: str
     driver: Literal["uml", "qemu", "ssh"]
-    networks: Mapping[str, ipaddress.IPv4Network]
+    networks: Mapping[str, Subnet]
     hosts: Mapping[str, HostSpec]
     luns: Mapping[str, LunSpec] = field(default_factory=dict)
     volume: LabVolume | None = None
@@ -159,6 +178,10 @@ class Topology:
     """Of NVMe connections: after so long without traffic either end takes the other for lost."""
     multipath: bool = False
     """Whether nodes run multipathd, so that the paths to a LUN become one dm device."""
+    one_mac: bool = False
+    """Whether each node's switch port on `lan` passes only the MAC address of the node's interface."""
+    vlan: int = 0
+    """If it is set, `lan` is this VLAN on an active-backup bond of two interfaces, on every host."""
 
     @property
     def sans(self) -> tuple[str, ...]:
@@ -167,7 +190,8 @@ class Topology:
 
     @property
     def client_network(self) -> str:
-        """The network of the floating IP and the clients. Without one named `clients`, they share the heartbeats'."""
+        """The network of the floating IP, and of clients that are not behind a router. Without one named `clients`,
+        they share the heartbeats'."""
         return CLIENTS if CLIENTS in self.networks else LAN
 
     def luns_of(self, host: str) -> tuple[LunSpec, ...]:
@@ -175,9 +199,9 @@ class Topology:
         return tuple(lun for lun in self.luns.values() if (lun.target or targets[0].name) == host)
 
     def portals(self, target: str = "") -> tuple[str, ...]:
-        """The addresses of a target, or of all, on the storage networks."""
+        """The addresses of a target, or of all, on the storage networks, ready to be followed by a port."""
         targets = [self.hosts[target]] if target else self.with_role(HostRole.TARGET)
-        return tuple(host.addresses[san] for host in targets for san in self.sans if san in host.addresses)
+        return tuple(bracketed(host.addresses[san]) for host in targets for san in self.sans if san in host.addresses)
 
     def with_role(self, role: HostRole) -> tuple[HostSpec, ...]:
         """The hosts of one kind, in the file's order."""
@@ -190,7 +214,12 @@ class Topology:
         return (*addresses, *([self.volume.address.partition("/")[0]] if self.volume else []))
 
 
-CONVERTER.register_structure_hook(ipaddress.IPv4Network, lambda value, _: ipaddress.IPv4Network(value))
+CONVERTER.register_structure_hook(Subnet, lambda value, _: ipaddress.ip_network(value))
+
+
+def bracketed(address: str) -> str:
+    """An IP address as it is written before a colon."""
+    return f"[{address}]" if ":" in address else address
 
 
 def available() -> list[str]:
@@ -291,9 +320,10 @@ def _check(topology: Topology, where: str) -> None:
     for host in topology.hosts.values():
         if MGMT not in host.addresses:
             raise TopologyError(f"{where}: host {host.name} has no address on `{MGMT}`: ssh needs it")
-        for network, address in host.addresses.items():
+        for network in host.networks:
             if network not in topology.networks:
                 raise TopologyError(f"{where}: host {host.name} is on network {network!r}, which is not listed")
+        for network, address in host.addresses.items():
             if _address(where, host.name, address) not in topology.networks[network]:
                 raise TopologyError(f"{where}: {host.name}'s {address} is not in {topology.networks[network]}")
     nodes = [host.name for host in topology.with_role(HostRole.NODE)]
@@ -301,6 +331,7 @@ def _check(topology: Topology, where: str) -> None:
         if name not in nodes:
             raise TopologyError(f"{where}: {name!r} is no host with role node")
     _check_drivers(topology, where)
+    _check_wiring(topology, where)
     targets = [host.name for host in topology.with_role(HostRole.TARGET)]
     if any(not targets or lun.target not in ("", *targets) for lun in topology.luns.values()):
         raise TopologyError(f"{where}: each logical unit needs exactly one host with role target")
@@ -329,9 +360,22 @@ def _check_drivers(topology: Topology, where: str) -> None:
             raise TopologyError(f"{where}: host {host.name}: `system` is for nodes with driver {UML!r}")
 
 
-def _address(where: str, host: str, address: str) -> ipaddress.IPv4Address:
+def _check_wiring(topology: Topology, where: str) -> None:
+    hosts = topology.hosts.values()
+    if topology.driver == SSH and (topology.one_mac or topology.vlan or any(host.observes for host in hosts)):
+        raise TopologyError(f"{where}: `one_mac`, `vlan` and `observes` are for emulated hosts")
+    if not 0 <= topology.vlan < 4095 or (topology.vlan and topology.one_mac):
+        raise TopologyError(f"{where}: `vlan` must be from 1 to 4094, and cannot be combined with `one_mac`")
+    for host in hosts:
+        _unique(where, f"{host.name}'s network", host.networks)
+        for gateway in host.routes.values():
+            if not any(_address(where, host.name, gateway) in topology.networks[name] for name in host.addresses):
+                raise TopologyError(f"{where}: {host.name}'s gateway {gateway} is in none of its networks")
+
+
+def _address(where: str, host: str, address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     try:
-        return ipaddress.IPv4Address(address)
+        return ipaddress.ip_address(address)
     except ValueError as error:
         raise TopologyError(f"{where}: {host}: {error}") from error
 

@@ -56,7 +56,7 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
     arguments += [
         f"vec{index}:transport=tap,ifname={netns.tap_name(guest.spec.name, network)},depth=64,gro=1"
         f",mac={mac_address(guest.spec.name, network)}"
-        for index, network in enumerate(guest.spec.addresses)
+        for index, network in enumerate(guest.spec.networks)
     ]
     arguments += [f"ubd{number}={lun_file(guest.lab, lun.name)}" for number, lun in enumerate(guest.luns, start=1)]
     if guest.spec.role is HostRole.TARGET:

@@ -57,14 +57,14 @@ class Observers:
             self.clocks = {clock.host: HostClocks(before=clock, after=clock) for clock in read}
         self.status = self._closing.enter_context(closing(StatusWatch(stage, self._stalled_ms)))
         self._watch_target(self.clocks[stage.target].before)
-        link, served = share.client_link, share.source.partition(":")[0]
-        self._on_client("arp_watch", link=link, address=share.arp_watch_address, served=served)
+        self._on_client("arp_watch", link=share.arp_watch_link, address=share.arp_watch_address, served=share.served)
         load = {"directory": share.mount_point, "run": self.run}
         self._on_client("writer", **load, pause_ms=settings.record_pause_ms)
         self._on_client("names", **load, pause_ms=settings.names_pause_ms)
         if settings.mixed:
             self._on_client("mixed", **load, pause_ms=settings.mixed_pause_ms)
-        mount = {"source": share.source, "options": share.options, "link": link, "run": self.run}
+        mount = {"source": share.source, "options": share.options, "run": self.run}
+        mount |= {"link": share.client_link, "gateway": share.gateway}
         self._on_client("lock_contender", **mount, address=share.contender_address, pause_ms=settings.lock_pause_ms)
         if settings.reader:
             self._on_client("reader", **mount, address=share.reader_address)

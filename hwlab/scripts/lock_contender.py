@@ -67,10 +67,10 @@ def read_back(run: str, path: str) -> list[int]:
         return [record_number(run, line.removesuffix(b"\n")) for line in file]
 
 
-def main(source: str, options: str, link: str, address: str, run: str, log: str, pause_ms: float) -> None:
+def main(source: str, options: str, link: str, gateway: str, address: str, run: str, log: str, pause_ms: float) -> None:
     os.makedirs(DIRECTORY, exist_ok=True)
     # One identity for all runs: for the server a client that was killed has rebooted, and is not one more dead one.
-    become_another_machine(link, "contender0", address, "hactl-contender")
+    become_another_machine(link, "contender0", address, "hactl-contender", gateway)
     subprocess.run(["mount", "-t", "nfs", "-o", options, source, DIRECTORY], check=True, timeout=60)
     base = os.path.join(DIRECTORY, f"drill-{run}")
     contender = LockContender(base, log, pause_ms / 1000)

@@ -12,7 +12,7 @@ CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWNET = 0x00020000, 0x04000000, 0x40000000
 MS_REC_PRIVATE = 0x4000 | 0x40000
 
 
-def become_another_machine(link: str, own: str, address: str, name: str) -> None:
+def become_another_machine(link: str, own: str, address: str, name: str, gateway: str = "") -> None:
     """New network, mount and UTS namespaces with an interface `own` on `link`, and another NFS client identity."""
     # Forked before the namespace changes, so it can still see the link of the host.
     script = f"read go && ip link add link {link} name {own} netns {os.getpid()} type macvlan mode bridge"
@@ -24,7 +24,9 @@ def become_another_machine(link: str, own: str, address: str, name: str) -> None
     helper.communicate(b"go\n", timeout=20)
     if helper.returncode != 0:
         raise OSError(errno.ENODEV, f"no macvlan on {link}")
-    commands = f"addr add {address} dev {own}\nlink set {own} up\nlink set lo up\n"
+    # Duplicate address detection would make an IPv6 address unusable for a second or two.
+    commands = f"addr add {address} dev {own}{' nodad' if ':' in address else ''}\nlink set {own} up\nlink set lo up\n"
+    commands += f"route add default via {gateway}\n" if gateway else ""
     subprocess.run(["ip", "-batch", "-"], input=commands.encode(), check=True, timeout=20)
     libc.sethostname(name.encode(), len(name))
     # sysfs shows the network namespace of whoever mounts it: the identifier below belongs to this one.

@@ -100,15 +100,15 @@ def pin(address: str) -> None:
     neighbour("replace", address, "lladdr", shown[shown.index("lladdr") + 1], "nud", "permanent")
 
 
-def main(source: str, options: str, link: str, address: str, run: str, log: str) -> None:
+def main(source: str, options: str, link: str, gateway: str, address: str, run: str, log: str) -> None:
     os.makedirs(DIRECTORY, exist_ok=True)
-    become_another_machine(link, LINK, address, "hactl-reader")
+    become_another_machine(link, LINK, address, "hactl-reader", gateway)
     mount = ["mount", "-t", "nfs", "-o", f"{options},noac,lookupcache=none", source, DIRECTORY]
     subprocess.run(mount, check=True, timeout=60)
     reader = Reader(run, os.path.join(DIRECTORY, f"drill-{run}.rec"), log)
     report("started")
     threading.Thread(target=reader.work, daemon=True).start()
-    served = source.partition(":")[0]
+    served = source.rpartition(":/")[0].strip("[]")
     for line in sys.stdin:
         command = line.strip()
         if command == "pin":

@@ -2,9 +2,11 @@
 
 import socket
 from dataclasses import replace
+from ipaddress import IPv6Address
 
 import pytest
 
+from fs.address.frames import checksum, neighbour_advertisement
 from hwlab.checker.gather import arp_log
 from hwlab.checker.history import ArpReply, RunVerdict
 from hwlab.checker.judge import judge
@@ -93,3 +95,15 @@ def test_the_arp_watch_believes_answers_to_itself_about_the_served_address_only(
     gratuitous = b"\xff" * 6 + answer[6:]
     for other in (gratuitous, answer[:30], answer.replace(served, own), head + b"\0\1" + said):
         assert arp_watch.answered_by(other, mac, served) == ""
+
+
+def test_with_ipv6_the_watch_believes_solicited_advertisements_to_itself_only() -> None:
+    mac, served = bytes.fromhex("020000000009"), IPv6Address("fd77:1::50")
+    unsolicited = neighbour_advertisement(bytes.fromhex("020000000002"), served)
+    answer = mac + unsolicited[6:58] + b"\x60" + unsolicited[59:]
+    assert arp_watch.advertised_by(answer, mac, served.packed) == NEW
+    question = arp_watch.solicitation(mac, (served + 1).packed, served.packed)
+    assert checksum(question[22:54] + bytes([0, 32, 0, 58]) + question[54:]) == 0
+    for other in (unsolicited, mac + unsolicited[6:], answer[:70], mac + question[6:]):
+        assert arp_watch.advertised_by(other, mac, served.packed) == ""
+    assert arp_watch.advertised_by(answer, mac, (served + 1).packed) == ""

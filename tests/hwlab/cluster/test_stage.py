@@ -22,3 +22,14 @@ def test_every_client_of_a_drill_has_an_address_that_is_nobody_else_s() -> None:
     addresses = [address.partition("/")[0] for address in own]
     assert len(set(addresses) | set(taken)) == len(addresses) + len(taken)
     assert {address.partition("/")[2] for address in own} == {"24"}
+
+
+def test_behind_a_router_the_floating_ip_is_still_watched_on_its_own_network() -> None:
+    share = LabStage(open_lab("unit-stage", "router")).share
+    assert (share.client_link, share.contender_address, share.gateway) == ("far", "10.77.5.22/24", "10.77.5.1")
+    assert (share.arp_watch_link, share.arp_watch_address) == ("lan", "10.77.1.16/24")
+
+
+def test_an_ipv6_floating_ip_is_mounted_in_brackets() -> None:
+    share = LabStage(open_lab("unit-stage", "ipv6")).share
+    assert (share.source, share.served, share.contender_address) == ("[fd77:1::50]:/", "fd77:1::50", "fd77:1::22/64")

@@ -86,6 +86,9 @@ def test_hosts_of_one_topology_may_have_different_emulators() -> None:
     ("old", "new", "complaint"),
     [
         ('driver = "uml"', 'driver = "uml"\ncolour = "red"', "colour: unknown key"),
+        ('driver = "uml"', 'driver = "uml"\nvlan = 4095', "`vlan` must be from 1 to 4094"),
+        ('role = "node"', 'role = "node"\nroutes.default = "192.0.2.1"', "gateway 192.0.2.1 is in none of its"),
+        ('role = "node"', 'role = "node"\nobserves = ["moon"]', "network 'moon', which is not listed"),
         ('driver = "uml"', 'driver = "vm"', "driver: 'vm' is not one of uml, qemu, ssh"),
         ('driver = "uml"', 'driver = "uml"\nbase = "moon"', "no topology 'moon'"),
         ('role = "node"', 'role = "spare"', "hosts: n1: role: 'spare' is not one of target, node, voter, client"),
@@ -110,7 +113,7 @@ def test_hosts_of_one_topology_may_have_different_emulators() -> None:
         ("[hosts.n1]", "[hosts.Node-1]", "name 'Node-1' must be"),
         ("10.0.0.11", "10.0.0.10", "address '10.0.0.10' is used twice"),
         ("10.0.2.11", "10.9.2.11", "n1's 10.9.2.11 is not in 10.0.2.0/24"),
-        ("10.0.2.11", "10.0.2.x", "n1: Only decimal digits"),
+        ("10.0.2.11", "10.0.2.x", "n1: '10.0.2.x' does not appear to be"),
         ('mgmt = "10.0.0.11", ', "", "host n1 has no address on `mgmt`"),
         ("10.0.2.0/24", "10.0.2.1/24", "networks: san"),
         ('san = "10.0.2.0/24"', "", "host s1 is on network 'san', which is not listed"),
