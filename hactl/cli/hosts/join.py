@@ -182,8 +182,9 @@ def invite(config: Path) -> None:
         prepare=lambda name, address: prepared(config, addition(name, address)),
         add=add,
     )
+    family = socket.AF_INET6 if ":" in own.address else socket.AF_INET
     try:
-        listener = socket.create_server((own.address, cluster.cluster.port))
+        listener = socket.create_server((own.address, cluster.cluster.port), family=family)
     except OSError as wrong:
         fail(f"cannot listen on {own.address}, TCP port {cluster.cluster.port}: {wrong.strerror}", Exit.REFUSED)
     with listener:

@@ -23,8 +23,8 @@ SSH_OPTIONS = ("ConnectTimeout=10", "ControlMaster=auto", "ControlPath=~/.ssh/ha
 INSTALL_S = 600.0
 READY_S = 90.0
 POLL_S = 0.5
-SOMEWHERE = "192.0.2.1"
-"""The way there is the default route."""
+SOMEWHERE = ("192.0.2.1", "2001:db8::1")
+"""The way there is the default route, of IPv4 or else of IPv6."""
 LOOK = """
 uname -n
 set -- $SSH_CONNECTION; echo "${3:--}"
@@ -121,8 +121,9 @@ def look_at(hosts: Sequence[Remote], package: Path | None) -> list[Found]:
 
 def _with_address(host: Remote, found: Found, others: Sequence[str]) -> Found:
     """This very host: the address by which it reaches the others."""
+    script = " || ".join(f"ip -json route get {shlex.quote(target)}" for target in others[:1] or SOMEWHERE)
     try:
-        [route] = json.loads(host.run(f"ip -json route get {others[0] if others else SOMEWHERE}"))
+        [route] = json.loads(host.run(script))
     except HaError:
         raise HaError(
             f"{found.name} has no default route, so its address cannot be determined; specify it with "
