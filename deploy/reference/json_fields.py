@@ -15,6 +15,7 @@ from deploy.reference.commands import PROGRAMS, walk
 from deploy.reference.text import document, load, require_described, table, wrap
 from fencing.preflight.promises import Finding, Verdict
 from hactl.cli.hosts.doctor import SharedDiskRow
+from hactl.doctor.reach import FloatingIpRow
 from hactl.doctor.rules import HostFinding
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.placement import Succession
@@ -35,6 +36,7 @@ class DoctorReport:
     schema: int
     findings: Sequence[HostFinding]
     disks: Sequence[SharedDiskRow]
+    floating_ips: Sequence[FloatingIpRow]
 
 
 @dataclass

@@ -143,6 +143,10 @@ def findings(
     found += _idle_clients(volumes)
     found += _disks(hosts)
     found += _busy_volumes(blockers or {})
+    return worst_first(found)
+
+
+def worst_first(found: Iterable[HostFinding]) -> list[HostFinding]:
     return sorted(found, key=lambda each: list(Weight).index(each.weight))
 
 

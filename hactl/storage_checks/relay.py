@@ -38,6 +38,9 @@ MOVE_BLOCKERS = "move-blockers"
 """An action without a session: what keeps the node's volumes busy. It is no part of the facts, because an older
 `hactl doctor` rejects facts that it does not know."""
 BLOCKERS_COMMAND = (sys.executable, "-m", "hactl.doctor._blockers")
+TEST_LINKS = "test-links"
+"""An action without a session: sends packets from the links of the node's volumes."""
+LINKS_COMMAND = (sys.executable, "-m", "hactl.doctor._reach")
 
 
 def trial(
@@ -103,6 +106,8 @@ class PreflightRelay:
             return await _host_facts(FACTS_COMMAND)
         if request.act == MOVE_BLOCKERS:
             return await _host_facts(BLOCKERS_COMMAND)
+        if request.act == TEST_LINKS:
+            return await _host_facts((*LINKS_COMMAND, request.args.get("tests", "[]")), "links")
         if request.act == "keep-result":
             result = PreflightResult.parse(request.args)
             kept = await asyncio.get_running_loop().run_in_executor(None, self.results.keep, result)
@@ -137,13 +142,13 @@ class PreflightRelay:
             _log.info("preflight %s %s", process.session, outcome)
 
 
-async def _host_facts(command: Sequence[str]) -> dict[str, object]:
+async def _host_facts(command: Sequence[str], what: str = "devices") -> dict[str, object]:
     process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE)
     try:
         output, errors = await asyncio.wait_for(process.communicate(), FACTS_S)
     except TimeoutError:
         process.kill()
-        raise HaError(f"its devices could not be examined within {FACTS_S:g} s: one of them hangs") from None
+        raise HaError(f"its {what} could not be examined within {FACTS_S:g} s: one of them hangs") from None
     if process.returncode:
-        raise HaError(f"its devices cannot be examined: {errors.decode(errors='replace').strip()[-200:]}")
+        raise HaError(f"its {what} cannot be examined: {errors.decode(errors='replace').strip()[-200:]}")
     return dict(json.loads(output))

@@ -6,7 +6,7 @@ import json
 import subprocess
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 import click
 
@@ -14,11 +14,12 @@ from hactl.cli import render
 from hactl.cli.client import Exit
 from hactl.cli.hosts.blockers import blockers_on
 from hactl.cli.options import json_option
-from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks
+from hactl.doctor.reach import LINKS_AT_ONCE, FloatingIpRow, LinkFacts, LinkTest, Reach, judge_links, link_tests
+from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks, worst_first
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus, MemberStatus, VolumeStatus
-from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS, trial
+from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS, TEST_LINKS, trial
 from nodewatch.decode import DecodeError, structure
 
 
@@ -37,8 +38,8 @@ class SharedDiskRow:
 def doctor(local: bool, json_wanted: bool) -> None:
     """Check the setup of all nodes and list their shared disks.
 
-    The command checks kernels, programs, networks, timeouts, names and disks, and changes nothing. The exit code is 5
-    if it reports an error or a warning.
+    The command checks kernels, programs, networks, timeouts, names and disks, and changes nothing. It sends test
+    packets from the link of each floating IP on every node. The exit code is 5 if it reports an error or a warning.
 
     When to use which check: /usr/share/doc/hactl/manual/checks.md
 
@@ -48,6 +49,8 @@ def doctor(local: bool, json_wanted: bool) -> None:
     silent: dict[str, str] = {}
     volumes: Sequence[VolumeStatus] = ()
     blockers: dict[str, Blockers | str] = {}
+    tests: dict[str, list[LinkTest]] = {}
+    links: dict[str, dict[str, LinkFacts]] = {}
     if local:
         done = subprocess.run(FACTS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
         hosts["this host"] = structure(HostFacts, json.loads(done.stdout))
@@ -65,7 +68,10 @@ def doctor(local: bool, json_wanted: bool) -> None:
                     hosts[node.name] = answer
             primaries = [name for name in hosts if any(volume.server == name for volume in volumes)]
             blockers.update(zip(primaries, pool.map(blockers_on, primaries), strict=True))
-    found = findings(hosts, silent, volumes, blockers)
+            tests = {name: link_tests(name, hosts, volumes) for name in hosts}
+            links.update(zip(tests, pool.map(_links, tests, tests.values()), strict=True))
+    floating_ips, of_links = judge_links(tests, links)
+    found = worst_first([*findings(hosts, silent, volumes, blockers), *of_links])
     disks = [
         SharedDiskRow(
             wwid=wwid,
@@ -75,8 +81,8 @@ def doctor(local: bool, json_wanted: bool) -> None:
         )
         for wwid, seen in shared_disks(hosts).items()
     ]
-    report = {"schema": 1, "findings": found, "disks": disks}
-    render.show(report, _text(found, disks, len(hosts)), json_wanted)
+    report = {"schema": 1, "findings": found, "disks": disks, "floating_ips": floating_ips}
+    render.show(report, _text(found, disks, floating_ips, len(hosts)), json_wanted)
     if any(each.weight is not Weight.NOTE for each in found):
         raise SystemExit(int(Exit.DEGRADED))
 
@@ -93,7 +99,22 @@ def _facts(node: MemberStatus) -> HostFacts | str:
         return f"its report cannot be read ({wrong}); it may run another version of hactl"
 
 
-def _text(found: list[HostFinding], disks: list[SharedDiskRow], hosts: int) -> str:
+def _links(node: str, tests: Sequence[LinkTest]) -> dict[str, LinkFacts]:
+    """What the node found for each floating IP."""
+    batches = (tests[first : first + LINKS_AT_ONCE] for first in range(0, len(tests), LINKS_AT_ONCE))
+    return {address: facts for batch in batches for address, facts in _test_links(node, batch).items()}
+
+
+def _test_links(node: str, tests: Sequence[LinkTest]) -> dict[str, LinkFacts]:
+    request = {"tests": json.dumps([asdict(test) for test in tests])}
+    try:
+        return structure(dict[str, LinkFacts], trial("", node, TEST_LINKS, "", request, FACTS_S))
+    except (HaError, DecodeError) as error:
+        failed = LinkFacts(obstacle=f"it sent no test packets, and may run an older release ({error})")
+        return {test.address: failed for test in tests}
+
+
+def _text(found: list[HostFinding], disks: list[SharedDiskRow], floating_ips: list[FloatingIpRow], hosts: int) -> str:
     lines: list[str] = []
     for each in found:
         lines += [f"{each.weight.upper():<8} {', '.join(each.nodes)}: {each.says}", f"         Do: {each.to_do}"]
@@ -107,6 +128,9 @@ def _text(found: list[HostFinding], disks: list[SharedDiskRow], hosts: int) -> s
         for disk in disks
     ]
     lines += ["", render.table("wwid gib contents seen_by", rows)] if rows else []
+    lines += ["", render.table("volume address node result mtu answered_by", floating_ips)] if floating_ips else []
     wrong = sum(each.weight is not Weight.NOTE for each in found)
     end = f"{wrong} {'problem' if wrong == 1 else 'problems'} found" if wrong else "nothing is wrong"
+    if unknown := sum(each.result is Reach.UNKNOWN for each in floating_ips):
+        end = f"{end if wrong else 'no problem found'}; the result of {unknown} of the packet tests is unknown"
     return "\n".join([*lines, "", f"{hosts} {'host' if hosts == 1 else 'hosts'} checked: {end}."])
