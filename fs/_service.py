@@ -20,7 +20,8 @@ from fs.address import peers
 from fs.address._namespace import Namespace
 from fs.address._notices import Notices
 from fs.address._peer_file import PeerFile, connected
-from fs.address._served import ServedAddress
+from fs.address._served import FOREVER, ServedAddress
+from fs.address.links._follower import HostFollower
 from fs.address.peers import NfsClient, Seen, TcpPeer
 from fs.errors import FsError, NotPossible
 from fs.health._inspector import Inspector
@@ -68,8 +69,9 @@ class VolumeService:
     def __init__(self, spec: VolumeSpec) -> None:
         self.spec = spec
         self._background = BackgroundThread(spec.name)
-        self._namespace = Namespace(spec.name, spec.first_name)
+        self._namespace = Namespace(spec.name, spec.first_name, spec.link)
         self._address = ServedAddress(spec, self._namespace, self._background)
+        self._network = HostFollower(spec, self._namespace, self._address.announce)
         self._server = Server(spec)
         self._requests = Requests(spec, self._namespace, self._server)
         self._assembly = Assembly(spec.stack or Stack.of("", spec.name, "", (spec.device,)))
@@ -103,6 +105,7 @@ class VolumeService:
         self._assembly.prepare()
         self._namespace.make_links(self.spec.interfaces)
         idle = self._address.left_s() is None
+        self._network.prepare(idle=idle)
         self._requests.prepare(idle=idle)
         self._server.prepare()
         self._mount.stand_by()
@@ -237,7 +240,7 @@ class VolumeService:
 
     def check(self, served: bool) -> ServiceCheck:
         """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread."""
-        return self._inspector.check(self._namespace.links, self._address.routed, served=served)
+        return self._inspector.check(self._namespace.links, self._network.routed, served=served)
 
     def reset(self) -> bool:
         """Begins a repair, after the gate was closed. Returns whether nfsd still runs; if not, it must be started.
@@ -315,7 +318,7 @@ class VolumeService:
         When an address goes, if only for a moment, nfsd closes its connections, and the clients cannot know: one that
         waits for an answer would find out when it renews its lease."""
         self._namespace.enter()
-        self._address.set_default_route()
+        self._network.open(peer.host for peer in self._peers | self._peers_before)
         self._address.announce()
         for delay_ms in _ANNOUNCE_AGAIN_MS:
             self._background.later(delay_ms, self._address.announce)
@@ -345,7 +348,8 @@ class VolumeService:
         enable_io_stats(self.spec.name, self._assembly.stack.members)  # a tuning tool may have switched them off
         in_grace = self._server.in_grace()
         found = self.clients.count(in_grace)
-        if self._address.left_s() is not None and self._mount.mounted() is Mounted.OURS:
+        if (left_s := self._address.left_s()) is not None and self._mount.mounted() is Mounted.OURS:
+            self._network.follow(expiring=left_s != FOREVER)
             peers = connected()
             known = {each.name: NfsClient(each.address, each.opens, each.locks) for each in found if each.confirmed}
             if in_grace:
@@ -401,6 +405,7 @@ class VolumeService:
         self._prepared_until_s = 0.0
         self._background.cancel_delayed()
         self._address.remove()
+        self._network.withdraw()
 
     def stop_nfsd(self) -> None:
         self._namespace.enter()
@@ -443,4 +448,5 @@ class VolumeService:
         self._server.close_listener()
         self._tracker.dismiss_helper()
         self._address.close()
+        self._network.close()
         self._namespace.leave()

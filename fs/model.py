@@ -42,6 +42,8 @@ class VolumeSpec:
     grace_s: int = 10
     threads: int = 8
     gate_lifetime_s: int = 1
+    link: str = "macvlan"
+    """The kind of link that carries the floating IP on this node: macvlan or ipvlan."""
     stack: Stack | None = None
     first_name: str = ""
     """Of a renamed volume: the NFS server's scope is made of it."""

@@ -1,4 +1,4 @@
-"""The volume's network namespace and its macvlan links, and the thread that lives in there.
+"""The volume's network namespace and its links, and the thread that lives in there.
 
 Only the *network* and *UTS* namespaces are the volume's own. It must not have a mount namespace: that would copy every
 other volume's mount, and their umount would "succeed" while the device is still in use.
@@ -7,35 +7,38 @@ other volume's mount, and their umount would "succeed" while the device is still
 from __future__ import annotations
 
 import contextlib
-import hashlib
+import errno
 import ipaddress
 import socket
 import threading
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
 from typing import Any
 
-from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, rtnl
+from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
-from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from fs import _libc
 from fs.address._netlink import NetlinkSocket
+from fs.address.links import _kinds
+from fs.address.links._kinds import LINK
 from fs.errors import NotPossible
 from fs.model import Interface
 
-LINK = "service"
-"""The name of the first one. The next is `service2`."""
 _RUN_NETNS = Path("/run/netns")
-_IFF_UP = 1
+IFF_UP = 1
+_REMEDIES = {
+    errno.EBUSY: "it is part of a bridge or bond, or has links of the other kind; see docs/manual/networks.md",
+    errno.EOPNOTSUPP: "install the kernel module of that name",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:
-    """A macvlan on the interface that the host has in the network of these addresses."""
+    """A macvlan or ipvlan link on the interface that the host has in the network of these addresses."""
 
     name: str
     index: int
@@ -49,11 +52,12 @@ class Namespace:
     """The namespace `hactl-VOLUME`. All methods of one object must be called by the same thread."""
 
     netlink: NetlinkSocket
-    _host_netlink: NetlinkSocket
+    host_netlink: NetlinkSocket
     """Opened before the thread moves: it shows and changes the host's own links."""
 
-    def __init__(self, volume: str, first_name: str = "") -> None:
+    def __init__(self, volume: str, first_name: str = "", kind: str = "macvlan") -> None:
         self.volume = volume
+        self._wanted_kind = kind
         self.name = f"hactl-{volume}"
         self._scope = f"hactl-{first_name or volume}"
         self.path = _RUN_NETNS / self.name
@@ -71,9 +75,9 @@ class Namespace:
         if self._thread is not None or threading.current_thread() is threading.main_thread():
             raise RuntimeError(f"volume {self.volume}: call from the one worker thread of this volume only")
         self._thread = threading.get_ident()
-        with open("/proc/self/ns/net") as host:  # the thread may be in the volume's, for the settings before these
+        with open(_kinds.HOST_NAMESPACE) as host:  # the thread may be in the volume's, for the settings before these
             _libc.setns(host.fileno(), _libc.CLONE_NEWNET)
-        self._host_netlink = self._sockets.enter_context(contextlib.closing(NetlinkSocket()))
+        self.host_netlink = self._sockets.enter_context(contextlib.closing(NetlinkSocket()))
         if is_namespace(self.path):
             with open(self.path) as pinned:
                 _libc.setns(pinned.fileno(), _libc.CLONE_NEWNET)
@@ -87,7 +91,12 @@ class Namespace:
     @property
     def host_socket(self) -> socket.socket:
         """A socket in the host's own network namespace."""
-        return self._host_netlink.socket
+        return self.host_netlink.socket
+
+    @property
+    def kind(self) -> str:
+        """The kind of new links. It differs from the configured one until the node is restarted without volumes."""
+        return _kinds.choose_kind(self._wanted_kind, filter(is_namespace, _RUN_NETNS.glob("hactl-*")))
 
     def pin(self) -> None:
         """As `ip netns add` does, so that `ip netns exec` works, and the next hactld finds it."""
@@ -101,7 +110,7 @@ class Namespace:
         self._sockets.close()
 
     def make_links(self, interfaces: Iterable[Interface]) -> None:
-        """lo up, and a macvlan for each of the host's interfaces that is in a network of these addresses."""
+        """lo up, and a link for each of the host's interfaces that is in a network of these addresses."""
         self.set_up("lo")
         present = self.present()
         if not self.links or any(present.get(each.name) != each.index for each in self.links):
@@ -109,9 +118,29 @@ class Namespace:
         for each in self.links:
             self.set_up(each.name)
 
+    def find_parents(self, interfaces: Iterable[Interface]) -> None:
+        """Creates the links anew if the host's addresses have moved to other interfaces."""
+        if any(self.parent(link.interfaces[0]) != link.parent for link in self.links):
+            self.links = ()
+            self.make_links(interfaces)
+
+    def follow_parents(self) -> None:
+        """Gives each link the MTU of its parent, and reads its MAC address again, which ipvlan takes from the parent.
+
+        By itself, macvlan only lowers its MTU, and ipvlan changes its MTU without telling IPv6."""
+        links = []
+        for link in self.links:
+            found, parent = get_link(self.netlink, link.index), get_link(self.host_netlink, link.parent)
+            if found is not None and parent is not None:
+                change_link(self.netlink, link.index, mtu=parent.get_attr("IFLA_MTU"))
+                _kinds.set_option(f"ipv6/conf/{link.name}/mtu", parent.get_attr("IFLA_MTU"))
+            links.append(link if found is None else replace(link, mac=_mac(found)))
+        self.links = tuple(links)
+
     def _made_links(self, interfaces: Iterable[Interface]) -> tuple[Link, ...]:
         """Uses those that are there. One on another interface, from before the addresses changed, is removed, unless it
         has an address: then it is in use."""
+        kind = self.kind
         wanted: dict[int, tuple[Interface, ...]] = {}
         for interface in interfaces:
             parent = self.parent(interface)
@@ -123,13 +152,11 @@ class Namespace:
             if parent in wanted or link["index"] in used:
                 present[name] = parent
             else:
-                message = ifinfmsg()
-                message["index"] = link["index"]
-                self.netlink.change(message, rtnl.RTM_DELLINK)
+                _kinds.delete_link(self.netlink, link["index"])
         for parent in wanted.keys() - set(present.values()):
             name = next(name for name in _names() if name not in present)
-            self._create_link(name, parent)
-            _quiet_ipv6(name)
+            self._create_link(kind, name, parent)
+            _kinds.quiet_ipv6(name)
             present[name] = parent
         names = {parent: name for name, parent in present.items()}
         return tuple(self._link(names[parent], parent, each) for parent, each in wanted.items())
@@ -143,66 +170,58 @@ class Namespace:
         return {name: index for index, name in socket.if_nameindex() if name.startswith(LINK)}
 
     def _link(self, name: str, parent: int, interfaces: tuple[Interface, ...]) -> Link:
-        found = self._get_link(name)
+        found = get_link(self.netlink, name)
         if found is None:
             raise NotPossible(self.volume, f"its link {name} is missing", "try again")
-        mac = bytes.fromhex(_mac(found).replace(":", ""))
-        return Link(name=name, index=int(found["index"]), parent=parent, mac=mac, interfaces=interfaces)
+        return Link(name=name, index=int(found["index"]), parent=parent, mac=_mac(found), interfaces=interfaces)
 
-    def set_up(self, name: str, up: bool = True) -> None:
+    def set_up(self, name: str) -> None:
         """Without a look at it first: decoding a link takes pyroute2 longer than the kernel needs to do nothing."""
-        message = ifinfmsg()
-        message["index"] = socket.if_nametoindex(name)
-        message["flags"] = _IFF_UP if up else 0
-        message["change"] = _IFF_UP
-        self.netlink.change(message, rtnl.RTM_NEWLINK)
+        change_link(self.netlink, socket.if_nametoindex(name), set_flags=IFF_UP)
 
-    def _get_link(self, name: str) -> Any | None:
-        message = ifinfmsg()
-        message["attrs"] = [("IFLA_IFNAME", name)]
-        return self.netlink.get(message, rtnl.RTM_GETLINK)
+    def _create_link(self, kind: str, name: str, index: int) -> None:
+        parent = get_link(self.host_netlink, index)
+        if parent is None:
+            raise NotPossible(self.volume, "the interface to its network has disappeared", "try again")
+        try:
+            with open(self.path) as pinned:
+                where = ("IFLA_NET_NS_FD", pinned.fileno())
+                _kinds.create_link(self.host_netlink, kind, name, parent, self.volume, where)
+        except OSError as error:
+            what = f"cannot create a link of the kind {kind} on {parent.get_attr('IFLA_IFNAME')}: {error.strerror}"
+            raise NotPossible(self.volume, what, _REMEDIES.get(error.errno or 0, "see the kernel log")) from error
 
-    def _create_link(self, name: str, parent: int) -> None:
-        on = ifinfmsg()
-        on["index"] = parent
-        found = self._host_netlink.get(on, rtnl.RTM_GETLINK)
-        message = ifinfmsg()
-        bridge = {"attrs": [("IFLA_MACVLAN_MODE", "bridge")]}
-        with open(self.path) as pinned, contextlib.suppress(FileExistsError):
-            message["attrs"] = [
-                ("IFLA_IFNAME", name),
-                ("IFLA_LINK", parent),
-                ("IFLA_ADDRESS", mac_of(self.volume, _mac(found))),
-                ("IFLA_NET_NS_FD", pinned.fileno()),
-                ("IFLA_LINKINFO", {"attrs": [("IFLA_INFO_KIND", "macvlan"), ("IFLA_INFO_DATA", bridge)]}),
-            ]
-            self._host_netlink.change(message, rtnl.RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL)
+    def host_addresses(self) -> Iterator[tuple[int, ipaddress.IPv4Address | ipaddress.IPv6Address]]:
+        """Yields each address of the host with the index of its interface."""
+        for found in self.host_netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
+            yield found["index"], ipaddress.ip_address(found.get_attr("IFA_LOCAL") or found.get_attr("IFA_ADDRESS"))
 
     def parent(self, interface: Interface) -> int:
         """Index of the host's interface in the served address's network. NotPossible if it has none."""
-        for found in self._host_netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
-            text = found.get_attr("IFA_LOCAL") or found.get_attr("IFA_ADDRESS")
-            address = ipaddress.ip_address(str(text))
+        for index, address in self.host_addresses():
             if address in interface.network and address != interface.ip:
-                return int(found["index"])
+                return index
         raise NotPossible(
             self.volume,
             f"no interface of this node has an address in {interface.network}, the network of the floating IP",
             "give this node an address in that network, or give the volume another floating IP",
         )
 
-    def host_gateway(self, interfaces: tuple[Interface, ...]) -> str | None:
-        """The host's default gateway in the network of these addresses, if there is one: the way to clients further
-        away."""
-        message = rtmsg()
-        message["family"] = socket.AF_INET if interfaces[0].version == 4 else socket.AF_INET6
-        for found in self._host_netlink.dump(message, rtnl.RTM_GETROUTE):
-            gateway = found.get_attr("RTA_GATEWAY")
-            if found["dst_len"] == 0 and gateway:
-                near = ipaddress.ip_address(str(gateway))
-                if any(near in each.network for each in interfaces):
-                    return str(gateway)
-        return None
+
+def get_link(netlink: NetlinkSocket, name_or_index: str | int) -> Any | None:
+    message = ifinfmsg()
+    if isinstance(name_or_index, str):
+        message["attrs"] = [("IFLA_IFNAME", name_or_index)]
+    else:
+        message["index"] = name_or_index
+    return netlink.get(message, rtnl.RTM_GETLINK)
+
+
+def change_link(netlink: NetlinkSocket, index: int, *, set_flags: int = 0, clear_flags: int = 0, mtu: int = 0) -> None:
+    message = ifinfmsg()
+    message["index"], message["flags"], message["change"] = index, set_flags, set_flags | clear_flags
+    message["attrs"] = [("IFLA_MTU", mtu)] if mtu else []
+    netlink.change(message, rtnl.RTM_NEWLINK)
 
 
 def _names() -> Iterator[str]:
@@ -211,8 +230,8 @@ def _names() -> Iterator[str]:
         yield f"{LINK}{number}"
 
 
-def _mac(link: Any | None) -> str:
-    return "" if link is None else str(link.get_attr("IFLA_ADDRESS") or "")
+def _mac(link: Any) -> bytes:
+    return bytes.fromhex(link.get_attr("IFLA_ADDRESS").replace(":", ""))
 
 
 def is_namespace(path: Path) -> bool:
@@ -221,17 +240,3 @@ def is_namespace(path: Path) -> bool:
         return path.stat().st_dev != _RUN_NETNS.stat().st_dev
     except FileNotFoundError:
         return False
-
-
-def mac_of(volume: str, parent_mac: str) -> str:
-    """One MAC per volume and node, the same at every start: locally administered, unicast."""
-    digest = hashlib.sha256(f"{volume}@{parent_mac}".encode()).digest()
-    return ":".join(f"{byte:02x}" for byte in bytes([0x02]) + digest[:5])
-
-
-def _quiet_ipv6(link: str) -> None:
-    """No addresses but the served one: no link-local made from the MAC, no router advertisements."""
-    base = Path("/proc/sys/net/ipv6/conf") / link  # shows the namespace of the thread that opens it
-    for name, value in (("accept_ra", "0"), ("addr_gen_mode", "1"), ("accept_dad", "0")):
-        with contextlib.suppress(OSError):  # a kernel without IPv6
-            (base / name).write_text(value)

@@ -38,8 +38,18 @@ def host_addresses() -> list[tuple[str, Interface]]:
     ]
 
 
-def who_has(address: ipaddress.IPv4Address | ipaddress.IPv6Address, link: str) -> str | None:
+def who_has(
+    address: ipaddress.IPv4Address | ipaddress.IPv6Address, link: str, *, probes: int = PROBES, wait_s: float = PROBE_S
+) -> str | None:
     """The MAC address of a host on `link` that answers for the address, or None. Raises OSError if `link` is down."""
+
+    def ask(probe: bytes, answers: socket.socket, sender: Callable[[bytes], str | None]) -> str | None:
+        for _ in range(probes):
+            packets.send(probe)
+            if found := _listen(answers, sender, wait_s):
+                return found
+        return None
+
     protocol = _ETH_P_ARP if address.version == 4 else 0
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0) as packets:
         packets.bind((link, protocol))
@@ -48,23 +58,21 @@ def who_has(address: ipaddress.IPv4Address | ipaddress.IPv6Address, link: str) -
             raise OSError(f"{link} is not an Ethernet interface")
         if isinstance(address, ipaddress.IPv4Address):
             probe = frames.arp_probe(mac, address)
-            return _ask(packets, probe, packets, lambda frame: duplicates.arp_sender(frame, address))
+            return ask(probe, packets, lambda frame: duplicates.arp_sender(frame, address))
         # A packet socket would receive all IPv6 traffic of the interface, and could lose the answer in it.
         with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_ICMPV6) as icmp:
             icmp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.encode())
             probe = duplicates.neighbour_solicitation(mac, address)
-            return _ask(packets, probe, icmp, lambda message: duplicates.advertiser(message, address))
+            return ask(probe, icmp, lambda message: duplicates.advertiser(message, address))
 
 
-def _ask(out: socket.socket, probe: bytes, answers: socket.socket, sender: Callable[[bytes], str | None]) -> str | None:
-    for _ in range(PROBES):
-        out.send(probe)
-        deadline = time.monotonic() + PROBE_S
-        while (left_s := deadline - time.monotonic()) > 0:
-            answers.settimeout(left_s)
-            try:
-                if found := sender(answers.recv(_PACKET_BYTES)):
-                    return found
-            except TimeoutError:
-                break
+def _listen(answers: socket.socket, sender: Callable[[bytes], str | None], wait_s: float) -> str | None:
+    deadline = time.monotonic() + wait_s
+    while (left_s := deadline - time.monotonic()) > 0:
+        answers.settimeout(left_s)
+        try:
+            if found := sender(answers.recv(_PACKET_BYTES)):
+                return found
+        except TimeoutError:
+            break
     return None

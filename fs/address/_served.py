@@ -11,31 +11,28 @@ import contextlib
 import errno
 import ipaddress
 import socket
-import time
 from itertools import product
 from typing import Any
 
 from pyroute2.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, rtnl
-from pyroute2.netlink.rtnl.fibmsg import FR_ACT_TO_TBL, fibmsg
 from pyroute2.netlink.rtnl.ifaddrmsg import IFA_F_NODAD, ifaddrmsg
-from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from fs._background import BackgroundThread
 from fs.address import frames
 from fs.address._defence import Defence
 from fs.address._filters import admission, deadline_filters, refusal, remove_deadline
-from fs.address._namespace import Link, Namespace
+from fs.address._namespace import IFF_UP, Link, Namespace, change_link
 from fs.address._netlink import NetlinkSocket, encode, open_socket
+from fs.address._probe import who_has
+from fs.address.links._kinds import HOST_NAMESPACE, visiting
 from fs.address.peers import TcpPeer
 from fs.model import GateMessages, Interface, VolumeSpec
 
 _ETH_P_ARP = 0x0806
 _PROBES = 2
 _PROBE_S = 0.04
-_FRAME_BYTES = 128
-_FOREVER = 0xFFFFFFFF
+FOREVER = 0xFFFFFFFF
 _ADD = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE
-_MAIN_TABLE, _SECOND_TABLE, _STATIC, _UNICAST = 254, 100, 4, 1
 
 
 class ServedAddress:
@@ -54,13 +51,6 @@ class ServedAddress:
         self.family = socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6
         self._addresses = tuple(each.ip for each in spec.interfaces)
         self._arp_addresses = tuple(each for each in self._addresses if isinstance(each, ipaddress.IPv4Address))
-        self._gateways: dict[str, str] = {}
-        """Of those links that have one."""
-
-    @property
-    def routed(self) -> frozenset[str]:
-        """The links that get a default route. May be read by any thread."""
-        return frozenset(self._gateways)
 
     def open_sockets(self) -> None:
         """In advance, since a takeover has no time for it. From now on the address is defended (IPv4 only)."""
@@ -72,8 +62,6 @@ class ServedAddress:
             self._packets = _packet_socket()
             self._arp = _packet_socket(_ETH_P_ARP if self._arp_addresses else 0)
             self._arp.setblocking(False)
-        gateways = {link.name: self.namespace.host_gateway(link.interfaces) for link in self.namespace.links}
-        self._gateways = {name: gateway for name, gateway in gateways.items() if gateway is not None}
         if self._arp_addresses:
             self._defence.listen(self._arp, self._macs, self._arp_addresses)
 
@@ -98,7 +86,7 @@ class ServedAddress:
             ),
             admit=b"".join(encode(admission(index), rtnl.RTM_DELTFILTER, NLM_F_ACK) for index in indexes),
             attach=b"".join(map(deadline_filters, indexes)),
-            stay=self._encode_each(rtnl.RTM_NEWADDR, _ADD, _FOREVER),
+            stay=self._encode_each(rtnl.RTM_NEWADDR, _ADD, FOREVER),
         )
 
     def _encode_each(self, kind: int, flags: int, lifetime: int) -> bytes:
@@ -135,37 +123,8 @@ class ServedAddress:
             text = str(found.get_attr("IFA_LOCAL") or found.get_attr("IFA_ADDRESS"))
             if ipaddress.ip_address(text) in self._addresses:
                 life = found.get_attr("IFA_CACHEINFO")
-                return int(life["ifa_valid"]) if life else _FOREVER
+                return int(life["ifa_valid"]) if life else FOREVER
         return None
-
-    def set_default_route(self) -> None:
-        """Whenever the address was added: the kernel removes the route with the last address of a link.
-
-        With a gateway in each of two networks, replies leave through that of the address which the client uses."""
-        links = [link for link in self.namespace.links if link.name in self._gateways]
-        for table, link in zip((_MAIN_TABLE, _SECOND_TABLE), links, strict=False):
-            message = rtmsg()
-            message["family"] = self.family
-            message["table"], message["proto"], message["type"] = table, _STATIC, _UNICAST
-            message["attrs"] = [("RTA_GATEWAY", self._gateways[link.name]), ("RTA_OIF", link.index)]
-            self.namespace.netlink.change(message, rtnl.RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
-        for link in links[1:]:
-            self._add_rules(link.interfaces[0])
-
-    def _add_rules(self, interface: Interface) -> None:
-        """From this address, what is in no network of the volume's goes by `_SECOND_TABLE`."""
-        near: list[tuple[str, Any]] = [("FRA_TABLE", _MAIN_TABLE), ("FRA_SUPPRESS_PREFIXLEN", 0)]
-        far: list[tuple[str, Any]] = [("FRA_TABLE", _SECOND_TABLE), ("FRA_SRC", str(interface.ip))]
-        for priority, attributes in enumerate((near, far), start=1):
-            old, new = fibmsg(), fibmsg()
-            old["family"] = new["family"] = self.family
-            old["attrs"] = [("FRA_PRIORITY", priority)]
-            with contextlib.suppress(FileNotFoundError):
-                self.namespace.netlink.change(old, rtnl.RTM_DELRULE)
-            new["src_len"] = interface.max_prefixlen if attributes is far else 0
-            new["action"] = FR_ACT_TO_TBL
-            new["attrs"] = [("FRA_PRIORITY", priority), *attributes]
-            self.namespace.netlink.change(new, rtnl.RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL)
 
     def remove(self) -> None:
         """Sets the links down, too: then a renewal that is still under way opens nothing."""
@@ -176,32 +135,20 @@ class ServedAddress:
             except OSError as error:
                 if error.errno != errno.EADDRNOTAVAIL:  # it is gone
                     raise
-        for name, index in present.items():
-            self.namespace.set_up(name, False)
+        for index in present.values():
+            change_link(self.namespace.netlink, index, clear_flags=IFF_UP)
             remove_deadline(self.namespace.netlink, index)
 
     def answered_elsewhere(self) -> bool:
-        """Does another station on a served network have the address? Takes 80 ms if none answers. Always true for
-        IPv6, which is not implemented: the caller then waits until it knows for certain."""
-        if not self._arp_addresses:
-            return True
-        with _packet_socket(_ETH_P_ARP) as link:
-            return any(self._probe(link) for _ in range(_PROBES))
+        """Does another host on a served network have a floating IP? Takes 80 ms for each that nobody answers for.
 
-    def _probe(self, link: socket.socket) -> bool:
-        for own in self.namespace.links:
-            for address in _ipv4(own):
-                link.sendto(frames.arp_probe(own.mac, address), (own.name, 0))
-        deadline = time.monotonic() + _PROBE_S
-        while (left := deadline - time.monotonic()) > 0:
-            link.settimeout(left)
-            try:
-                frame = link.recv(_FRAME_BYTES)
-            except TimeoutError:
-                return False
-            if any(frames.claimed_by_other(frame, self._macs, address) for address in self._arp_addresses):
-                return True
-        return False
+        The parent asks, because an ipvlan link gets only the unicast frames for its own addresses, and has none yet."""
+        with visiting(HOST_NAMESPACE):
+            return any(
+                who_has(each.ip, socket.if_indextoname(link.parent), probes=_PROBES, wait_s=_PROBE_S)
+                for link in self.namespace.links
+                for each in link.interfaces
+            )
 
     def announce(self) -> None:
         """Tells everybody on each link which MAC has the address now."""
@@ -232,10 +179,6 @@ class ServedAddress:
             if address.version == own.version:
                 with contextlib.suppress(OSError):
                     self._ip.sendto(frames.tickle((own, served), (address, port)), (host, 0))
-
-
-def _ipv4(link: Link) -> list[ipaddress.IPv4Address]:
-    return [each.ip for each in link.interfaces if isinstance(each.ip, ipaddress.IPv4Address)]
 
 
 def _packet_socket(protocol: int = 0) -> socket.socket:

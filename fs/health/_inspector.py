@@ -3,7 +3,7 @@ may be waiting for the disk."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from fs.address._namespace import Link, Namespace
 from fs.health import _network
@@ -45,7 +45,7 @@ class Inspector:
         """May be called by any thread."""
         return not self._write.answered()
 
-    def check(self, links: Collection[Link], routed: Collection[str], *, served: bool) -> ServiceCheck:
+    def check(self, links: Collection[Link], routed: Mapping[str, Iterable[str]], *, served: bool) -> ServiceCheck:
         """Of a volume that is not served here, only the host's network interfaces are checked."""
         if not links:  # The volume was never prepared, and the reason is reported elsewhere.
             return ServiceCheck()

@@ -10,7 +10,7 @@ import errno
 import fcntl
 import socket
 import struct
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from fs.address._namespace import Link, Namespace
 from fs.errors import NotPossible
@@ -21,8 +21,6 @@ _SIOCGIFNAME, _SIOCGIFFLAGS = 0x8910, 0x8913
 _IFF_UP, _IFF_RUNNING = 0x1, 0x40
 _BY_INDEX, _FLAGS = struct.Struct("=16si20x"), struct.Struct("=16sH22x")
 """Two views of `struct ifreq`."""
-_BEYOND_GATEWAY = {4: "240.0.0.1", 6: "100::1"}
-"""Reserved addresses, which only a default route covers."""
 _DISCARD_PORT = 9
 
 Finding = tuple[ServiceFault, str]
@@ -45,18 +43,18 @@ def host_faults(namespace: Namespace, links: Iterable[Link]) -> Iterator[Finding
             yield ServiceFault.NETWORK, f"interface {found[0]} to the client network {network} has no carrier"
 
 
-def link_faults(namespace: Namespace, links: Iterable[Link], routed: Collection[str]) -> Iterator[Finding]:
-    """Checks these links from inside the namespace. `routed` names those that must have a default route."""
+def link_faults(namespace: Namespace, links: Iterable[Link], routed: Mapping[str, Iterable[str]]) -> Iterator[Finding]:
+    """Checks these links from inside the namespace. `routed` has addresses to which each must have a route."""
     for link in links:
         found = _interface(namespace.netlink.socket, link.index)
         if found is None or not found[1] & _IFF_UP:
             yield ServiceFault.LINK, f"link {link.name} in namespace {namespace.name} is missing or down"
             continue
         for interface in link.interfaces:
-            yield from _address_faults(interface, link.name in routed)
+            yield from _address_faults(interface, routed.get(link.name, ()))
 
 
-def _address_faults(interface: Interface, routed: bool) -> Iterator[Finding]:
+def _address_faults(interface: Interface, remote: Iterable[str]) -> Iterator[Finding]:
     network = interface.network
     neighbour = network[0] if interface.ip == network[1] else network[1]
     family = socket.AF_INET if interface.version == 4 else socket.AF_INET6
@@ -64,9 +62,8 @@ def _address_faults(interface: Interface, routed: bool) -> Iterator[Finding]:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
         try:
             probe.bind((str(interface.ip), 0))
-            probe.connect((str(neighbour), _DISCARD_PORT))
-            if routed:
-                probe.connect((_BEYOND_GATEWAY[interface.version], _DISCARD_PORT))
+            for address in (str(neighbour), *remote):
+                probe.connect((address, _DISCARD_PORT))
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
                 yield ServiceFault.ADDRESS, f"the floating IP {interface.ip} is missing"

@@ -13,7 +13,7 @@ class ServiceFault(StrEnum):
     NETWORK = "network"
     """The host's interface to the client network is missing, is down, or has no carrier."""
     LINK = "link"
-    """The volume's macvlan link is missing or down."""
+    """The volume's link is missing or down."""
     TRACKER = "client-tracking"
     NFSD = "nfsd"
     ADDRESS = "floating-ip"

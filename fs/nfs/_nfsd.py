@@ -25,7 +25,7 @@ CONNECTIONS_MAX = 8192
 """Of clients. The kernel's own limit is 20 for each thread and 60 more, or 64 that sent nothing yet: one more closes
 another. After a takeover all of them come at once."""
 _LEASE = "nfsv4leasetime"
-_MODULES = ("nfsd", "macvlan")
+_MODULES = ("nfsd",)
 # For the whole host. nfsd reads it whenever it could give a delegation.
 _LEASES = Path("/proc/sys/fs/leases-enable")
 

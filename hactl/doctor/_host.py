@@ -19,14 +19,15 @@ from fencing.errors import FencingError
 from fencing.label import Label
 from fencing.preflight._facts import node_facts
 from hactl import __version__
+from hactl.config.settings import Paths, read_cluster
 from hactl.doctor.rules import DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
+from nodewatch.config.cluster import IPVLAN
 from nodewatch.lease import _filter
 
 STATE = Path("/var/lib/hactl")
-MODULES = ("macvlan", "nfsd")
 PROGRAMS = ("ip", "modprobe")
 DISK_S = 5.0
 PING = ("ping", "-c", "1", "-W", "1")
@@ -38,7 +39,7 @@ def collect() -> HostFacts:
     return HostFacts(
         version=__version__,
         kernel=os.uname().release,
-        missing_modules=tuple(name for name in MODULES if not _has_module(name)),
+        missing_modules=tuple(name for name in (_link_kind(), "nfsd") if not _has_module(name)),
         missing_programs=tuple(name for name in PROGRAMS if shutil.which(name, path=f"{os.defpath}:/usr/sbin") is None),
         networks=_networks(),
         clock=_text("/sys/devices/system/clocksource/clocksource0/current_clocksource"),
@@ -58,6 +59,14 @@ def collect() -> HostFacts:
         disks=_disks(),
         gate_refusal=_filter.refused(),
     )
+
+
+def _link_kind() -> str:
+    """A host without a configuration needs the kind that a new cluster gets."""
+    try:
+        return read_cluster(Paths.config).floating_ip_link
+    except HaError:
+        return IPVLAN
 
 
 def _text(path: Path | str) -> str:

@@ -86,7 +86,8 @@ def _make_storage(
 
     def make_service() -> VolumeService:
         label = replace(newest(), volume=name)
-        return VolumeService(storage.service_spec(label, node.config.cluster.timing.gate_lifetime_s))
+        spec = storage.service_spec(label, node.config.cluster.timing.gate_lifetime_s)
+        return VolumeService(replace(spec, link=node.config.cluster.floating_ip_link))
 
     executor = Executor(
         disk=disk,

@@ -7,6 +7,7 @@ a drill. Nothing here knows which driver is below.
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -167,10 +168,11 @@ def configure(lab: Lab, nodes: Sequence[Host], log: LogFunction) -> None:
             if host.name in lab.topology.non_voters:
                 nodes[0].command.run(["sed", "-i", f'/^name = "{host.name}"$/a voter = false', CONFIG])
         found[0] = read(nodes[0])
-    existing = {each for each in found if each is not None}
+    # Nodes may differ in their kind of link, for example after one of them ran the previous release.
+    existing = {(re.sub(rb"(?m)^floating_ip_link.*\n", b"", each[0]), each[1]): each for each in found if each}
     if len(existing) != 1:
         raise LabError("the nodes have different configurations, or none: take the lab down and up again")
-    [(config, key)] = existing
+    [(config, key)] = existing.values()
     for host, present in zip(nodes, found, strict=True):
         if present is None:
             host.command.put({CONFIG: config})
@@ -186,6 +188,7 @@ def init_argv(topology: Topology, nodes: Sequence[Host]) -> list[str]:
     for number, host in enumerate(nodes, start=1):
         argv += ["--node", f"{host.name}={number},{host.addresses[LAN]}"]
     argv += ["--engine", topology.engine] if topology.engine else []
+    argv += ["--floating-ip-link", topology.link] if topology.link else []
     argv += ["--token", str(topology.token_ms)] if topology.token_ms else []
     for name in topology.witness:
         argv += ["--witness", topology.luns[name].wwid]

@@ -34,7 +34,8 @@ HOST_MODULES = (
     # NVMe, target and host
     "nvmet", "nvmet-tcp", "nvme-loop", "nvme-tcp", "nvme-fabrics",
     # a served volume
-    "macvlan", "nfsd", "xfs", "softdog", "dm-mod", "dm-multipath", "dm-service-time", "dm-delay", "md-mod", "raid1",
+    "ipvlan", "macvlan", "nfsd", "xfs", "softdog",
+    "dm-mod", "dm-multipath", "dm-service-time", "dm-delay", "md-mod", "raid1",
     # gate and faults
     "ip_tables", "iptable_filter", "ip_set_hash_ip", "xt_set", "sch_netem", "sch_ingress", "sch_prio", "cls_u32",
     "cls_matchall", "cls_bpf", "tcp_diag", "cls_flower", "act_gact", "act_mirred",

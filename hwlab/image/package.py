@@ -21,6 +21,17 @@ INSTALL_S = 180.0
 """On a machine that has little time for the lab. It restarts the daemons."""
 PREVIOUS = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
 """The commit of the release before this one: nodes of both work in one cluster, as the drill rolling-upgrade proves."""
+_DOWNGRADE = """[ ! -e /etc/hactl/hactl.toml ] || sed -i '/^floating_ip_link/d' /etc/hactl/hactl.toml
+{install} || exit
+for link in /sys/class/net/hactl[0-9]*; do [ ! -e $link ] || ip link delete ${{link##*/}}; done
+for path in /run/netns/hactl-*; do
+    [ -e $path ] || continue
+    for link in $(ip -n ${{path##*/}} -brief link show type ipvlan | cut -d@ -f1); do
+        ip -n ${{path##*/}} link delete $link
+    done
+done
+"""
+"""The previous release knows neither the setting nor ipvlan. It replaces the deleted links by macvlan links."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +49,8 @@ class Package:
         log(f"cluster: installing hactl {self.version} on {host.name}")
         # apt only where packages are missing that hactl needs. sync: a drill may take the power away a second later.
         install = "dpkg --install /run/hactl.deb || apt-get --yes --fix-broken install"
+        if PREVIOUS[:12] in self.version:
+            install = _DOWNGRADE.format(install=install) + "true"
         script = f"cat >/run/hactl.deb && {{ {install}; }} && rm /run/hactl.deb && sync"
         host.command.run(["sh", "-c", script], input=self.file.read_bytes(), timeout_s=INSTALL_S)
 

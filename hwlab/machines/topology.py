@@ -160,6 +160,8 @@ class Topology:
     """For hosts that exist already, as on ssh's command line; otherwise the user's own configuration decides."""
     engine: str = ""
     """Of hactl's node watch; empty = its default."""
+    link: str = ""
+    """The kind of link for floating IPs; empty = what a new cluster gets."""
     token_ms: int = 0
     """Of corosync, where it is the engine; 0 = what hactl recommends."""
     spare: tuple[str, ...] = ()

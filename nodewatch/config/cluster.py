@@ -14,6 +14,7 @@ from nodewatch.config.quorum import majority
 from nodewatch.config.timing import Timing
 
 BUILTIN, COROSYNC = ENGINES = ("builtin", "corosync")
+IPVLAN, MACVLAN = LINK_KINDS = ("ipvlan", "macvlan")
 VOTERS = 7
 """They survive the loss of three. More would add heartbeats, and little else."""
 
@@ -65,6 +66,8 @@ class ClusterConfig:
     timing: Timing
     port: int
     metrics_listen: str | None
+    floating_ip_link: str = MACVLAN
+    """Nodes may differ in it, so it is not part of the digest."""
     version: int = 1
     """Counts the changes made while the cluster ran, see `membership.py`."""
     previous: str = ""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from nodewatch.config.cluster import BUILTIN, ENGINES
+from nodewatch.config.cluster import BUILTIN, ENGINES, LINK_KINDS, MACVLAN
 from nodewatch.config.options import LEVELS, OPTION, OURS, RESERVATION, Wrong, parse_window
 from nodewatch.config.timing import Timing
 
@@ -119,6 +119,7 @@ SECTIONS: Mapping[str, Mapping[str, Rule]] = {
             _DIGEST, 'one or two ids of 16 hex digits each, as in keys = ["0123456789abcdef"]', (), least=0, most=2
         ),
         "engine": text("|".join(ENGINES), f"one of {', '.join(ENGINES)}", BUILTIN),
+        "floating_ip_link": text("|".join(LINK_KINDS), " or ".join(LINK_KINDS), MACVLAN),
     },
     "node": {
         "name": text(_NAME, "letters, digits, - . _"),

@@ -24,6 +24,8 @@ if TYPE_CHECKING:  # the process itself needs none of it
 
 _GROUPS = 0x1 | 0x10 | 0x100 | 0x40 | 0x400
 """RTMGRP_ LINK, IPV4_IFADDR, IPV6_IFADDR, IPV4_ROUTE, IPV6_ROUTE."""
+_ROUTE_MESSAGES, _PROTOCOL_AT, _HOST_PATH = (24, 25), 21, 77
+"""hactld adds and removes a route with this protocol whenever a volume moves (`fs/address/links/_host_path.py`)."""
 _PAUSE_S = 0.02
 """Between two looks: events come in bursts, and a router's table may change all the time."""
 
@@ -80,23 +82,30 @@ def main() -> None:
         if found != reported:
             reported = found
             print(json.dumps(found), flush=True)
-        readable, _, _ = select.select([bell, sys.stdin], [], [])
-        if sys.stdin in readable:
-            return
-        time.sleep(_PAUSE_S)
-        while _rang(bell):
-            pass
+        changed = False
+        while not changed:
+            readable, _, _ = select.select([bell, sys.stdin], [], [])
+            if sys.stdin in readable:
+                return
+            time.sleep(_PAUSE_S)
+            changed = _rang(bell)
 
 
 def _rang(bell: socket.socket) -> bool:
-    try:
-        bell.recv(65536)
-    except BlockingIOError:
-        return False
-    except OSError as error:
-        if error.errno != errno.ENOBUFS:
-            raise
-    return True
+    """Reads all events, and returns whether one of them may concern a heartbeat link."""
+    rang = False
+    while True:
+        try:
+            event = bell.recv(65536)
+        except BlockingIOError:
+            return rang
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
+            rang = True
+        else:
+            is_route = int.from_bytes(event[4:6], sys.byteorder) in _ROUTE_MESSAGES
+            rang = rang or not (is_route and event[_PROTOCOL_AT] == _HOST_PATH)
 
 
 def trouble_of(interfaces: list[Any], address: str, peers: list[str]) -> str:

@@ -187,8 +187,8 @@ def test_requests_are_held_back_and_admitted_beside_the_deadline(link: Play) -> 
 def test_a_removed_address_leaves_no_filter_behind(link: Play) -> None:
     def story(link: Guarded) -> None:
         link.register()
-        link.own.set_up = lambda name, up=True: None  # type: ignore[method-assign]  # lo stays up for the test
         link.served.remove()
+        link.own.set_up("lo")
         assert link.passing() == set(FRAMES)
 
     link(story)

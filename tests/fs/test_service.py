@@ -21,9 +21,8 @@ def test_after_a_lapse_of_the_address_the_present_clients_are_woken(
     service = VolumeService(spec)
     parts = {
         "_namespace": SimpleNamespace(enter=lambda: None),
-        "_address": SimpleNamespace(
-            left_s=lambda: 1, set_default_route=lambda: None, announce=lambda: None, tickle=woken.append
-        ),
+        "_address": SimpleNamespace(left_s=lambda: 1, announce=lambda: None, tickle=woken.append),
+        "_network": Mock(),
         "_background": SimpleNamespace(later=lambda delay_ms, act: act()),
         "_mount": SimpleNamespace(mounted=lambda: Mounted.OURS),
         "_server": SimpleNamespace(in_grace=lambda: False),
@@ -44,7 +43,7 @@ def test_a_takeover_trusts_only_a_recent_preparation_that_nothing_undid(
     spec: VolumeSpec, monkeypatch: pytest.MonkeyPatch, after_s: int, closed: bool, again: bool
 ) -> None:
     service, parts = VolumeService(spec), Mock()
-    for name in ("_namespace", "_assembly", "_address", "_requests", "_server", "_tracker"):
+    for name in ("_namespace", "_assembly", "_address", "_network", "_requests", "_server", "_tracker"):
         monkeypatch.setattr(service, name, parts)
     monkeypatch.setattr(_service, "time", parts)
     parts.left_s.return_value, parts.monotonic.return_value = None, 100

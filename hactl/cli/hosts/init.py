@@ -18,7 +18,7 @@ from hactl.cli.options import config_option
 from hactl.config.files import node_table, write_file
 from hactl.errors import HaError
 from nodewatch.config import keyring
-from nodewatch.config.cluster import BUILTIN, COROSYNC, ENGINES, VOTERS, ConfigError, NodeConfig
+from nodewatch.config.cluster import BUILTIN, COROSYNC, ENGINES, IPVLAN, LINK_KINDS, VOTERS, ConfigError, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES
 from nodewatch.config.parser import parse_config
 from nodewatch.engines import corosync
@@ -49,6 +49,13 @@ _directory = partial(
 @click.option(
     "--token", type=_token, default=corosync.TOKEN_MS, show_default=True, help="Corosync token timeout in ms."
 )
+@click.option(
+    "--floating-ip-link",
+    type=click.Choice(LINK_KINDS),
+    default=IPVLAN,
+    show_default=True,
+    help="ipvlan uses the host's MAC address; macvlan adds one.",
+)
 @_directory(default=Path("/etc/hactl"))
 def init(
     cluster: str,
@@ -60,6 +67,7 @@ def init(
     metrics_port: int | None,
     engine: str,
     token: int,
+    floating_ip_link: str,
     directory: Path,
 ) -> None:
     """Create a cluster.
@@ -87,6 +95,7 @@ def init(
 name = {json.dumps(cluster)}
 uuid = "{uuid.uuid4()}"
 key_file = {json.dumps(str(key))}
+floating_ip_link = "{floating_ip_link}"
 # Increased by `hactl node add | remove | replace` and `hactl key rotate`.
 version = 1
 """

@@ -1,5 +1,4 @@
 import errno
-import json
 import os
 import struct
 import subprocess
@@ -13,11 +12,11 @@ import pytest
 from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, rtnl
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from fs import _libc
 from fs._background import BackgroundThread
 from fs.address import _namespace, _netlink
-from fs.address._namespace import Link, Namespace, mac_of
+from fs.address._namespace import Link, Namespace
 from fs.address._served import ServedAddress
+from fs.address.links._kinds import mac_of
 from fs.model import VolumeSpec
 
 
@@ -79,45 +78,6 @@ def test_ipv6_address_comes_without_duplicate_detection(spec: VolumeSpec) -> Non
     assert struct.unpack_from("=BBBBI", renew, 16) == (10, 64, 2, 0, 5)
 
 
-TWO_NETWORKS = """
-link add service type bridge
-link add service2 type bridge
-link set service up
-link set service2 up
-address add 10.77.1.52/24 dev service
-address add 10.77.2.50/24 dev service2
-"""
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
-def test_replies_leave_through_the_gateway_beside_the_address_that_the_client_uses(spec: VolumeSpec) -> None:
-    def gateways() -> list[str]:
-        _libc.unshare(_libc.CLONE_NEWNET)
-        subprocess.run(["ip", "-batch", "-"], input=TWO_NETWORKS, text=True, check=True)
-        namespace = Namespace("v1")
-        namespace.netlink = _netlink.NetlinkSocket()
-        both = replace(spec, address_cidr="10.77.1.52/24,10.77.2.50/24").interfaces
-        present = namespace.present()
-        namespace.links = tuple(
-            Link(name=name, index=present[name], parent=2, mac=b"", interfaces=(each,))
-            for name, each in zip(("service", "service2"), both, strict=True)
-        )
-        served = ServedAddress(spec, namespace, cast(BackgroundThread, None))
-        served._gateways = {"service": "10.77.1.1", "service2": "10.77.2.1"}
-        for _ in range(2):  # whenever the addresses were added
-            served.set_default_route()
-        namespace.netlink.close()
-        found = []
-        for own, client in (("10.77.1.52", "192.0.2.9"), ("10.77.2.50", "192.0.2.9"), ("10.77.2.50", "10.77.1.21")):
-            asked = ["ip", "-json", "route", "get", client, "from", own]
-            [route] = json.loads(subprocess.run(asked, capture_output=True, check=True).stdout)
-            found.append(route.get("gateway", route["dev"]))
-        return found
-
-    with ThreadPoolExecutor(1) as thread:
-        assert thread.submit(gateways).result() == ["10.77.1.1", "10.77.2.1", "service"]
-
-
 def test_kernels_refusal_is_an_oserror_with_its_number() -> None:
     netlink = _netlink.NetlinkSocket()
     message = ifinfmsg()
@@ -165,7 +125,7 @@ def test_a_service_with_new_settings_still_sees_the_links_of_the_host(
         for _ in range(2):
             namespace = Namespace("v1")
             namespace.enter()
-            found += [links(namespace._host_netlink), links(namespace.netlink)]
+            found += [links(namespace.host_netlink), links(namespace.netlink)]
             namespace.leave()
         return found
 

@@ -1,0 +1,122 @@
+"""Keeps a volume's links, routes and path from the host in step with the host's network configuration."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import socket
+from collections.abc import Callable, Iterable, Mapping
+
+from fs.address._namespace import Link, Namespace
+from fs.address.links import _kinds
+from fs.address.links._host_path import HostPath
+from fs.address.links._routes import RouteCopies
+from fs.errors import NotPossible
+from fs.model import VolumeSpec
+
+_log = logging.getLogger(__name__)
+
+_GROUPS = {4: 0x1 | 0x10 | 0x40, 6: 0x1 | 0x100 | 0x400}
+"""RTMGRP_LINK, and the groups for the addresses and routes of an IP version."""
+
+
+class HostFollower:
+    """Used by the worker thread in the namespace. It reads the host's state only after the kernel reported a change.
+
+    A route or host path that cannot be set up is logged and retried, because the other clients do not need it."""
+
+    def __init__(self, spec: VolumeSpec, namespace: Namespace, announce: Callable[[], None]) -> None:
+        self._spec = spec
+        self._namespace = namespace
+        self._announce = announce
+        self._routes = RouteCopies(namespace, socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6)
+        self._path = HostPath(namespace, spec.interfaces)
+        self._events: socket.socket | None = None
+        self._read_for: tuple[Link, ...] = ()
+        """The links for which the host was last read with success."""
+        self._applied = False
+        self._logged: set[str] = set()
+
+    @property
+    def routed(self) -> Mapping[str, tuple[str, ...]]:
+        """Addresses to which each link must have a route. May be read by any thread."""
+        return self._routes.samples
+
+    def prepare(self, *, idle: bool) -> None:
+        """Reads the host in advance, since a failover has no time for it. `idle`: the floating IP is not here."""
+        if idle:
+            self._path.close()
+        if not self._host_changed() and self._read_for == self._namespace.links:
+            return
+        self._read_for, self._applied = (), False
+        if idle:
+            with contextlib.suppress(NotPossible):  # The host has lost its address, which the links do not need.
+                self._namespace.find_parents(self._spec.interfaces)
+        self._namespace.follow_parents()
+        self._routes.read_host()
+        if self._attempt(self._path.prepare):
+            self._read_for = self._namespace.links
+
+    def open(self, clients: Iterable[str]) -> None:
+        """Must be called whenever the floating IP was added, because the kernel removes the routes with it.
+
+        The path from the host is left to `follow`, unless the host is among the clients that are waiting."""
+        self._applied = False
+        self._report(self._routes.install())
+        if self._path.is_used_by(frozenset(clients)):
+            self._attempt(self._path.open)
+
+    def follow(self, *, expiring: bool) -> None:
+        """Must be called regularly while the floating IP is here. An address that is `expiring` may have lapsed for a
+        moment, which removes the link's neighbour entries."""
+        macs = [link.mac for link in self._namespace.links]
+        self.prepare(idle=False)
+        if macs != [link.mac for link in self._namespace.links]:
+            self._announce()
+        if not self._applied:
+            refusals = self._routes.install()
+            self._report(refusals)
+            self._routes.prune()
+            self._applied = self._attempt(self._path.open) and not refusals
+        elif expiring:
+            self._attempt(self._path.open)
+
+    def withdraw(self) -> None:
+        """Must be called when the floating IP was removed."""
+        self._path.close()
+
+    def close(self) -> None:
+        if self._events is not None:
+            self._events.close()
+
+    def _host_changed(self) -> bool:
+        if self._events is None:
+            with _kinds.visiting(_kinds.HOST_NAMESPACE):
+                events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+            events.bind((0, _GROUPS[self._spec.interface.version]))
+            self._events = events
+            return True
+        changed = False
+        while True:
+            try:
+                self._events.recv(1)
+            except BlockingIOError:
+                return changed
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:  # Events were lost, which also shows a change.
+                    raise
+            changed = True
+
+    def _attempt(self, step: Callable[[], None]) -> bool:
+        try:
+            step()
+        except OSError as error:
+            self._report([f"this node cannot reach the floating IP while it serves the volume: {error.strerror}"])
+            return False
+        return True
+
+    def _report(self, problems: Iterable[str]) -> None:
+        for problem in set(problems) - self._logged:
+            self._logged.add(problem)
+            _log.warning("volume=%s %s", self._spec.name, problem)

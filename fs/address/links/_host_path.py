@@ -1,0 +1,114 @@
+"""The path on which a node reaches the floating IPs that it serves itself.
+
+Neither kind of link hears what its parent sends, but two links on one parent reach each other. So the host has a link
+of its own on the parent, without an address, and a route over it to each floating IP that it serves. The packets cross
+the volume's link like those of any client, so the gate and all other filters apply to them. The host keeps its source
+address, so the server sees the same client wherever the volume is.
+
+Both ends have permanent neighbour entries, because the host's link must not answer ARP requests from the network.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import socket
+from dataclasses import dataclass
+from typing import Any
+
+from pyroute2.netlink import NLM_F_CREATE, NLM_F_REPLACE, rtnl
+from pyroute2.netlink.rtnl.ndmsg import ndmsg
+
+from fs.address._namespace import IFF_UP, Link, Namespace, change_link, get_link
+from fs.address._netlink import NetlinkSocket
+from fs.address.links import _kinds
+from fs.address.links._routes import delete_route, route_message
+from fs.address.links.routes import MAIN_TABLE, IpRoute, NextHop
+from fs.model import Interface
+
+PROTOCOL = 77
+"""Marks the routes, so that node watch can ignore them (`nodewatch/liveness/_links.py`)."""
+_IFF_NOARP = 0x80
+_PERMANENT = 0x80
+_LOOSE = 2
+
+Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostEnd:
+    """The host's link beside a volume's link, and the host's addresses in that link's network."""
+
+    index: int
+    mac: str
+    addresses: tuple[Address, ...]
+
+
+class HostPath:
+    def __init__(self, namespace: Namespace, served: tuple[Interface, ...]) -> None:
+        self._namespace = namespace
+        self._served = served
+        self._ends: dict[Link, HostEnd] = {}
+        self._may_be_open = True  # An earlier hactld may have opened it.
+
+    def prepare(self) -> None:
+        """Creates the host's links, which all volumes on a parent share, and gives them the parent's MTU."""
+        self._ends = {}
+        own = list(self._namespace.host_addresses())
+        for link in self._namespace.links:
+            on_parent = (ip for index, ip in own if index == link.parent)
+            addresses = tuple(ip for ip in on_parent if any(ip in served.network for served in link.interfaces))
+            if addresses and (found := self._host_link(link.parent)):
+                mac = found.get_attr("IFLA_ADDRESS")
+                self._ends[link] = HostEnd(index=found["index"], mac=mac, addresses=addresses)
+
+    def _host_link(self, parent_index: int) -> Any | None:
+        host, name = self._namespace.host_netlink, f"{_kinds.HOST_LINK}{parent_index}"
+        if (parent := get_link(host, parent_index)) is None:
+            return None
+        _kinds.create_link(host, self._namespace.kind, name, parent, "")
+        if (found := get_link(host, name)) is None:
+            return None
+        mtu = parent.get_attr("IFLA_MTU")
+        if found.get_attr("IFLA_MTU") != mtu:
+            change_link(host, found["index"], mtu=mtu)
+        with _kinds.visiting(_kinds.HOST_NAMESPACE):
+            _kinds.set_option(f"ipv6/conf/{name}/mtu", mtu)
+            if ~found["flags"] & (IFF_UP | _IFF_NOARP):
+                _kinds.quiet_ipv6(name)
+                _kinds.set_option(f"ipv4/conf/{name}/rp_filter", _LOOSE)  # This drops the link's copies of broadcasts.
+                for _ in range(2):  # An ipvlan link clears IFF_NOARP when it goes up.
+                    change_link(host, found["index"], set_flags=IFF_UP | _IFF_NOARP)
+        return found
+
+    def is_used_by(self, clients: frozenset[str]) -> bool:
+        return any(str(address) in clients for end in self._ends.values() for address in end.addresses)
+
+    def open(self) -> None:
+        self._may_be_open = True
+        host = self._namespace.host_netlink
+        for link, end in self._ends.items():
+            for address in end.addresses:
+                _set_neighbour(self._namespace.netlink, link.index, address, end.mac)
+            for served in link.interfaces:
+                _set_neighbour(host, end.index, served.ip, link.mac.hex(":"))
+                alone, hops = ipaddress.ip_network(served.ip), (NextHop(interface=end.index),)
+                message = route_message(IpRoute(destination=alone, hops=hops, metric=1), PROTOCOL)
+                message["attrs"].append(("RTA_PREFSRC", str(end.addresses[0])))
+                with contextlib.suppress(FileExistsError):
+                    host.change(message, rtnl.RTM_NEWROUTE, NLM_F_CREATE)
+
+    def close(self) -> None:
+        """Afterwards the host looks for the floating IPs on the network again."""
+        if self._may_be_open:
+            for served in self._served:
+                delete_route(self._namespace.host_netlink, ipaddress.ip_network(served.ip), MAIN_TABLE, PROTOCOL)
+            self._may_be_open = False
+
+
+def _set_neighbour(netlink: NetlinkSocket, link: int, address: Address, mac: str) -> None:
+    message = ndmsg()
+    message["family"] = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    message["ifindex"], message["state"] = link, _PERMANENT
+    message["attrs"] = [("NDA_DST", str(address)), ("NDA_LLADDR", mac)]
+    netlink.change(message, rtnl.RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE)

@@ -1,0 +1,227 @@
+"""A volume's links, routes and path from the host, on this machine's kernel. A child process plays the host."""
+
+from __future__ import annotations
+
+import json
+import multiprocessing
+import os
+import socket
+import subprocess
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fs import _libc
+from fs.address import _namespace
+from fs.address._namespace import Namespace
+from fs.address.links import _kinds
+from fs.address.links._follower import HostFollower
+from fs.errors import NotPossible
+from fs.health._network import link_faults
+from fs.model import VolumeSpec
+
+_CLONE_NEWNS, _PRIVATE = 0x20000, (1 << 18) | (1 << 14)
+HOST = """
+link set lo up
+link add eth0 type veth peer name eth1
+link set eth0 up
+link set eth1 up
+address add 192.0.2.11/24 dev eth0
+address add 2001:db8::11/64 dev eth0 nodad
+address add 203.0.113.11/24 dev eth1
+"""
+
+
+def ip(words: str) -> Any:
+    """Runs in the namespace of the calling thread."""
+    return json.loads(subprocess.run(["ip", "-json", *words.split()], capture_output=True, check=True).stdout or "[]")
+
+
+def on_host(*lines: str) -> None:
+    with _kinds.visiting(_kinds.HOST_NAMESPACE):
+        subprocess.run(["ip", "-batch", "-"], input="\n".join(lines) + "\n", text=True, check=True)
+
+
+def gateways(destination: str) -> list[str]:
+    """Returns the next hops of the route that matches, or nothing if the destination is unreachable."""
+    try:
+        [route] = ip(f"route get fibmatch {destination}")
+    except subprocess.CalledProcessError:
+        return []
+    return [hop.get("gateway", hop["dev"]) for hop in route.get("nexthops", [route])]
+
+
+class Volume:
+    def __init__(self, kind: str, address: str = "192.0.2.50/24", name: str = "v1") -> None:
+        self.spec = VolumeSpec(name=name, device="", fstype="ext4", address_cidr=address, clients=(), link=kind)
+        self.announced = 0
+        self.namespace = Namespace(name, kind=kind)
+        self.follower = HostFollower(self.spec, self.namespace, self._announce)
+        self.namespace.enter()
+        self.namespace.make_links(self.spec.interfaces)
+        self.follower.prepare(idle=True)
+
+    def _announce(self) -> None:
+        self.announced += 1
+
+    def serve(self, *clients: str) -> Volume:
+        for link in self.namespace.links:
+            ip(f"address add {link.interfaces[0]} dev {link.name}")
+        self.follower.open(clients)
+        return self
+
+    def follow(self) -> None:
+        self.follower.follow(expiring=False)
+
+    def source_seen_from_host(self) -> str | None:
+        """Returns the address from which a datagram of the host arrives, if the reply arrives too."""
+        family = socket.AF_INET if self.spec.interface.version == 4 else socket.AF_INET6
+        with _kinds.visiting(_kinds.HOST_NAMESPACE):
+            client = socket.socket(family, socket.SOCK_DGRAM)
+        with client, socket.socket(family, socket.SOCK_DGRAM) as server:
+            server.bind((str(self.spec.interface.ip), 0))
+            for each in (client, server):
+                each.settimeout(1)
+            try:
+                client.sendto(b"?", server.getsockname())
+                _, source = server.recvfrom(1)
+                server.sendto(b"!", source)
+                client.recv(1)
+            except TimeoutError:
+                return None
+        return source[0]
+
+
+def _as_host(story: Callable[[str], None], directory: Path, kind: str) -> str | None:
+    try:
+        _libc.unshare(_libc.CLONE_NEWNET | _CLONE_NEWNS)
+        _libc.mount("none", "/", "none", _PRIVATE)
+        on_host(HOST)
+        for each in _kinds._MODES if story is the_kind_changes_only_when_no_volume_is_served else [kind]:
+            on_host(f"link add name trial link eth1 type {each}", "link delete trial")
+    except (PermissionError, subprocess.CalledProcessError) as error:
+        return f"this machine lacks namespaces or a kind of link: {error}"
+    _namespace._RUN_NETNS = directory
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(story, kind).result()
+    return None
+
+
+def routes_are_copied(kind: str) -> None:
+    on_host("route add default via 203.0.113.1", "route add 10.1.0.0/16 via 192.0.2.1 mtu 1400")
+    volume = Volume(kind).serve()
+    assert (gateways("10.1.0.9"), gateways("10.2.0.9")) == (["192.0.2.1"], [])
+    assert ip("route show 10.1.0.0/16")[0]["metrics"] == [{"mtu": 1400}]
+    on_host(
+        "route delete 10.1.0.0/16",
+        "route add 10.2.0.0/16 nexthop via 192.0.2.1 weight 3 nexthop via 192.0.2.2 nexthop via 203.0.113.1",
+        "route add 10.3.0.0/16 via 192.0.2.3 table 7",
+        "route add 10.3.0.0/16 via 192.0.2.4 metric 9",
+        "route add 10.3.0.0/16 via 192.0.2.5 metric 8",
+        "route add 10.4.0.0/16 dev eth0",
+        "route add 10.5.0.0/16 via 10.4.0.1",
+        "route add 10.6.0.0/16 via 192.0.2.6 table 1000",
+    )
+    volume.follow()
+    expected = [[], ["192.0.2.1", "192.0.2.2"], ["192.0.2.5"], ["service"], ["10.4.0.1"], ["192.0.2.6"]]
+    assert [gateways(f"10.{number}.0.9") for number in range(1, 7)] == expected
+    assert [hop["weight"] for hop in ip("route show 10.2.0.0/16")[0]["nexthops"]] == [3, 1]
+
+    def faults() -> list[str]:
+        return [fault for fault, _ in link_faults(volume.namespace, volume.namespace.links, volume.follower.routed)]
+
+    assert faults() == []
+    ip("route flush proto static")
+    assert faults() == ["route"]
+
+
+def ipv6_routes_are_copied(kind: str) -> None:
+    on_host("route add ::/0 via fe80::1 dev eth0", "route add 2001:db8:1::/48 via 2001:db8::1")
+    volume = Volume(kind, "2001:db8::50/64").serve()
+    assert (gateways("2001:db8:9::9"), gateways("2001:db8:1::9")) == (["fe80::1"], ["2001:db8::1"])
+    on_host("route delete ::/0", "route replace 2001:db8:1::/48 nexthop via 2001:db8::2 nexthop via fe80::3 dev eth0")
+    volume.follow()
+    assert (gateways("2001:db8:9::9"), sorted(gateways("2001:db8:1::9"))) == ([], ["2001:db8::2", "fe80::3"])
+
+
+def replies_leave_beside_the_address_that_the_client_uses(kind: str) -> None:
+    on_host("route add 10.1.0.0/16 via 192.0.2.1", "route add default via 203.0.113.1")
+    Volume(kind, "192.0.2.50/24,203.0.113.50/24").serve().follow()
+    assert gateways("10.1.0.9 from 192.0.2.50") == ["192.0.2.1"]
+    assert gateways("10.1.0.9 from 203.0.113.50") == gateways("10.2.0.9 from 192.0.2.50") == ["203.0.113.1"]
+    assert gateways("192.0.2.21 from 203.0.113.50") == [ip("route show 192.0.2.0/24")[0]["dev"]]
+
+
+def the_host_reaches_its_volume_only_while_it_serves(kind: str) -> None:
+    for name, address, own in (("v4", "192.0.2.50/24", "192.0.2.11"), ("v6", "2001:db8::50/64", "2001:db8::11")):
+        volume = Volume(kind, address, name).serve(own)
+        assert volume.source_seen_from_host() == own
+        volume.follower.withdraw()
+        with _kinds.visiting(_kinds.HOST_NAMESPACE):
+            assert gateways(str(volume.spec.interface.ip)) == ["eth0"]
+
+
+def the_link_follows_the_mtu_and_the_mac_address(kind: str) -> None:
+    volume = Volume(kind).serve()
+    for mtu in (9000, 1300, 1500):
+        on_host(f"link set eth0 mtu {mtu}")
+        volume.follow()
+        assert ip("link show service")[0]["mtu"] == int(Path("/proc/sys/net/ipv6/conf/service/mtu").read_text()) == mtu
+    on_host("link set eth0 address 02:00:00:00:00:07")
+    volume.follow()
+    assert volume.namespace.links[0].mac.hex(":") == ip("link show service")[0]["address"]
+    assert volume.announced == (kind == "ipvlan")
+    assert volume.source_seen_from_host() == "192.0.2.11"
+
+
+def an_idle_link_follows_the_address_to_another_parent(kind: str) -> None:
+    volume = Volume(kind)
+    before = volume.namespace.links[0].parent
+    on_host("address delete 192.0.2.11/24 dev eth0", "address add 192.0.2.11/24 dev eth1")
+    volume.follower.prepare(idle=True)
+    assert ip("link show service")[0]["link_index"] == volume.namespace.links[0].parent != before
+
+
+def the_kind_changes_only_when_no_volume_is_served(kind: str) -> None:
+    other = {"ipvlan": "macvlan", "macvlan": "ipvlan"}[kind]
+
+    def kind_after_restart() -> str:
+        _kinds._chosen.clear()
+        Volume(kind)
+        return ip("-details link show service")[0]["linkinfo"]["info_kind"]
+
+    Volume(other, "192.0.2.51/24", "v2").serve()
+    assert kind_after_restart() == other
+    with _kinds.visiting(_namespace._RUN_NETNS / "hactl-v2"):
+        ip("address flush dev service")
+    assert kind_after_restart() == kind
+
+
+def a_busy_parent_is_named(kind: str) -> None:
+    on_host("link add br0 type bridge", "link set eth0 master br0")
+    with pytest.raises(NotPossible, match=f"{kind} on eth0.*part of a bridge"):
+        Volume(kind)
+
+
+@pytest.mark.parametrize("kind", ["ipvlan", "macvlan"])
+@pytest.mark.parametrize(
+    "story",
+    [
+        routes_are_copied,
+        ipv6_routes_are_copied,
+        replies_leave_beside_the_address_that_the_client_uses,
+        the_host_reaches_its_volume_only_while_it_serves,
+        the_link_follows_the_mtu_and_the_mac_address,
+        an_idle_link_follows_the_address_to_another_parent,
+        the_kind_changes_only_when_no_volume_is_served,
+        a_busy_parent_is_named,
+    ],
+)
+@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
+def test_links(tmp_path: Path, story: Callable[[str], None], kind: str) -> None:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
+        if obstacle := child.submit(_as_host, story, tmp_path, kind).result():
+            pytest.skip(obstacle)
