@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import struct
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
@@ -210,10 +211,17 @@ class Label(VolumeSettings):
 
 
 _DEFAULTS_OF_8 = {each.name: each.default for each in fields(Label) if SINCE.get(each.name) == 8}
+_RULE_OF_7 = re.compile(
+    r"([0-9.]+|[0-9a-fA-F.]*:[^,]*)(/[0-9.]+)?"
+    r"(,(ro|root_squash|sec=(sys|krb5[ip]?)|xprtsec=tls|manage_gids|async_holes|no_dormancy))*"
+)
+"""An address or a network, with the options that format 7 has."""
 
 
 def format_of(address: str, clients: Sequence[str]) -> int:
     """The lowest version whose readers know what these mean."""
+    if not all(map(_RULE_OF_7.fullmatch, clients)):
+        return 8
     if any({"async_holes", "no_dormancy"} & set(each.split(",")) for each in clients):
         return 7
     networks = {ip_interface(each).network for each in address.split(",") if each}

@@ -34,16 +34,16 @@ from fs.mount._legacy_records import UnusableDatabase
 from fs.mount._mount import MountPoint
 from fs.mount._record import Record
 from fs.mount._snapshots import Snapshots
-from fs.nfs import _exportd
 from fs.nfs._clients import ClientRoster
-from fs.nfs._exportd import ExportResponder
 from fs.nfs._groups import GroupResponder
 from fs.nfs._kerberos import Kerberos
 from fs.nfs._nfsd import Server
 from fs.nfs._tls import Tls
-from fs.nfs.access import MANAGE_GIDS, NO_DORMANCY
 from fs.nfs.clients import Client
-from fs.nfs.export import Export
+from fs.nfs.exports import _exportd
+from fs.nfs.exports._tree import ExportTree
+from fs.nfs.exports.access import MANAGE_GIDS
+from fs.nfs.exports.syntax import table_of
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._requests import Requests
 from fs.nfs.load.statistics import NfsLoad
@@ -77,16 +77,16 @@ class VolumeService:
         self._assembly = Assembly(spec.stack or Stack.of("", spec.name, "", (spec.device,)))
         self._mount = MountPoint(spec, self._server.run)
         self.snapshots = Snapshots(spec, self._assembly.stack)
-        self._export = Export(path=str(self._mount.export), access=spec.access)
-        self._responder = ExportResponder(spec.name, self._background)
-        self._notices = Notices(spec.name, self._background, self._export.admits)
+        tree = ExportTree(spec.name, self._mount, self._server.run)
+        self.exports = _exportd.ExportResponder(spec.name, self._background, table_of(spec.clients, spec.exports), tree)
+        self._notices = Notices(spec.name, self._background, self.exports.admits)
         self._groups = GroupResponder(spec.name)
         for_peers, for_clients = spec.room.split(_PEERS_ROOM_BYTES)
-        self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients, self._export.path)
+        self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients, str(self._mount.export))
         self._peer_file = PeerFile(Record(for_peers))
         self.clients = ClientRoster(self._namespace, self._server, self._tracker, spec.grace_s)
-        self._kerberos = Kerberos(spec.name, spec.clients)
-        self._tls = Tls(spec.name, spec.clients)
+        self._kerberos = Kerberos(spec.name, spec.rules)
+        self._tls = Tls(spec.name, spec.rules)
         self._units = Units(spec.name)
         self._governor = Governor(self._server, self.io_done)
         self._inspector = Inspector(spec, self._server, self._tracker, self._mount, self.io_done, self._governor)
@@ -96,6 +96,8 @@ class VolumeService:
         self._dormant: frozenset[bytes] = frozenset()
         """The clients that were dormant on the previous server. They are woken last."""
         self._prepared_until_s = 0.0
+        self._exporting = False
+        """From `start_nfsd` to `stop_nfsd`, even without exports."""
 
     def prepare(self) -> None:
         """Everything that needs neither the disk nor the right to serve."""
@@ -128,6 +130,24 @@ class VolumeService:
         Kerberos(self.spec.name, clients).prepare()
         Tls(self.spec.name, clients).prepare()
 
+    def change_exports(self, clients: tuple[str, ...], exports: tuple[str, ...]) -> None:
+        """Applies them to the running server. The first export of a volume starts one."""
+        self._namespace.enter()
+        spec = self.spec = replace(self.spec, clients=clients, exports=exports)
+        self._kerberos, self._tls = Kerberos(spec.name, spec.rules), Tls(spec.name, spec.rules)
+        self._kerberos.prepare()
+        self._tls.prepare()
+        self._mount.follow_exports(spec)
+        if self._exporting:
+            self.start_tracking()
+        self.exports.change(table_of(clients, exports))
+        if self._exporting and not self._server.threads():
+            self.start_nfsd()
+        elif self._exporting and any(MANAGE_GIDS in rule.options for rule in spec.access):
+            self._groups.start()
+            _exportd.flush(["auth.unix.gid"])
+        self._inspector.exported = spec.exported
+
     def allow_mount_options(self, options: tuple[str, ...]) -> None:
         self._mount.allow_options(options)
 
@@ -150,7 +170,8 @@ class VolumeService:
 
     def _load_peers(self) -> None:
         seen = self._peer_file.load()
-        self._peers = frozenset(peer for peer in seen.peers if not self.spec.clients or self._export.admits(peer.host))
+        self.exports.recall(seen.names)
+        self._peers = frozenset(peer for peer in seen.peers if not self.spec.exported or self.exports.admits(peer.host))
         self.clients.previous = seen.clients
         self._dormant = frozenset((self._tracker.read() or NOBODY).dormant)
 
@@ -218,12 +239,12 @@ class VolumeService:
 
     def start_tracking(self) -> None:
         """Starts recording clients. Waits for that only if nfsd runs, since `start_nfsd` then does not check it."""
-        if not self.spec.clients:
+        if not self.spec.exported:
             return
         self._namespace.enter()
         if self._tracker.outdated():
             self._tracker.stop()
-        self._tracker.allow_dormancy(not any(NO_DORMANCY in each.options for each in self.spec.access))
+        self._tracker.allow_dormancy(all(rule.allows_dormancy for rule in self.spec.access))
         self._tracker.start()
         if self._server.threads():
             self._tracker.wait_ready(Tracking.ATTACHED)
@@ -248,7 +269,7 @@ class VolumeService:
         A running nfsd keeps its state, and opening the gate restores the link, the floating IP and the routes."""
         self._namespace.enter()
         self._prepared_until_s = 0.0
-        if self.spec.clients and not (self._server.threads() and self._server.listening()):
+        if self.spec.exported and not (self._server.threads() and self._server.listening()):
             return False
         self.remove_address()
         return True
@@ -260,7 +281,8 @@ class VolumeService:
 
     def start_nfsd(self) -> None:
         """Grace begins here, unless the server runs already. Nothing is done for a volume without clients."""
-        if not self.spec.clients:
+        self._exporting = True
+        if not self.spec.exported:
             return
         self._namespace.enter()
         name, running = self.spec.name, self._server.threads()
@@ -270,7 +292,7 @@ class VolumeService:
             raise NotPossible(
                 name, "client tracking is not running, so locks would be lost", "call start_tracking() first"
             )
-        self._responder.start(self._export, [peer.host for peer in self._peers])
+        self.exports.start([peer.host for peer in self._peers], running=bool(running))
         if any(MANAGE_GIDS in each.options for each in self.spec.access):
             self._groups.start()
         if not running:
@@ -339,7 +361,7 @@ class VolumeService:
 
     def failed_units(self) -> str:
         """What clients or services lack while the volume is served, or ""."""
-        return self._units.failed() or self._kerberos.trouble()
+        return self._units.failed() or self._kerberos.trouble() or self.exports.trouble()
 
     def save_peers(self) -> GraceStatus:
         """Only while the address is there: without it the connections seem gone. During grace the clients of the
@@ -356,7 +378,7 @@ class VolumeService:
                 before = self._peer_file.load()
                 peers, known = peers | before.peers, {**known, **before.clients}
                 self.clients.previous = self.clients.previous or before.clients  # hactld was restarted
-            self._peer_file.save(Seen(peers, known))
+            self._peer_file.save(Seen(peers, known, self.exports.facts))
             self._peers, self._peers_before = peers, self._peers
         return replace(self._status(in_grace, found), delaying=self.clients.delaying(self._notices.hosts()))
 
@@ -413,10 +435,10 @@ class VolumeService:
         if self._server.threads() or self._server.listening():
             self._server.set_threads(0)
         self._server.close_listener()
-        self._responder.close()
+        self._exporting = False
         self._groups.close()
         self._notices.close()
-        _exportd.flush()
+        self.exports.withdraw()
 
     def stop_tracking(self) -> None:
         self._namespace.enter()
@@ -440,7 +462,7 @@ class VolumeService:
         """hactld ends: closes its descriptors; everything that serves stays. Any thread."""
         self._tracker.allow_dormancy(False)  # The next hactld may be of a release that opens all barriers.
         self._governor.stop()
-        self._responder.close()
+        self.exports.close()
         self._groups.close()
         self._notices.close()
         self._background.close()

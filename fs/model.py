@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from fs.mount.record import NO_ROOM, Room
-from fs.nfs.access import Access
+from fs.nfs.exports.access import Access
+from fs.nfs.exports.syntax import rules_of
 from fs.stack import Stack
 
 Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
@@ -26,7 +27,7 @@ class VolumeSpec:
 
     `device` is the data partition (`/dev/sda2`), `address_cidr` the served address with its prefix length. While
     clients change from one address to another there are both, of one family, with a comma between them.
-    `clients`: who may mount, and how (`nfs/access.py`). `lease_s` and `grace_s` are NFSv4's,
+    `clients` and `exports`: see `nfs/exports/syntax.py`. `lease_s` and `grace_s` are NFSv4's,
     `threads` is the minimum for nfsd.
     The kernel removes the address `gate_lifetime_s` after its last renewal.
     `stack` joins several LUNs to `device`; None where that is a partition.
@@ -64,8 +65,18 @@ class VolumeSpec:
         return self.interfaces[0]
 
     @property
+    def exported(self) -> bool:
+        """Whether it is served over NFS."""
+        return bool(self.clients or self.exports)
+
+    @property
+    def rules(self) -> tuple[str, ...]:
+        """The client rules of all exports."""
+        return rules_of(self.clients, self.exports)
+
+    @property
     def access(self) -> tuple[Access, ...]:
-        return tuple(Access.parse(each) for each in self.clients)
+        return tuple(map(Access.parse, self.rules))
 
 
 class Mounted(Enum):

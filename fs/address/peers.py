@@ -32,14 +32,15 @@ class NfsClient(NamedTuple):
 
 
 class Seen(NamedTuple):
-    """`clients`: those of NFS, by the name that they give themselves."""
+    """`clients`: those of NFS, by the name that they give themselves. `names`: see `fs/nfs/exports/table.py`."""
 
     peers: frozenset[TcpPeer] = frozenset()
     clients: Mapping[bytes, NfsClient] = {}
+    names: Mapping[str, tuple[str, ...]] = {}
 
     def like(self, other: Seen) -> bool:
         """Is it not worth a write? How much a client has open changes all the time, and matters roughly."""
-        return self.peers == other.peers and self._roughly() == other._roughly()
+        return (self.peers, self.names) == (other.peers, other.names) and self._roughly() == other._roughly()
 
     def _roughly(self) -> dict[bytes, tuple[str, int, int]]:
         each = self.clients.items()
@@ -104,14 +105,27 @@ def _end(text: str) -> tuple[str, int]:
 def encode(seen: Seen) -> bytes:
     """NFS clients' ends without their last part, so that an older hactl can read it. It ignores `clients`."""
     rows = [peer[:2] if peer.served == NFS_PORT else peer for peer in sorted(seen.peers)[:PEERS_MAX]]
-    clients, left = [], _ROOM_BYTES - len(json.dumps(rows))
+    names = _fitting_names(seen, (_ROOM_BYTES - len(json.dumps(rows))) // 2)
+    clients, left = [], _ROOM_BYTES - len(json.dumps(rows)) - len(json.dumps(names))
     for name, known in sorted(seen.clients.items(), key=lambda item: (-item[1].locks, -item[1].opens, item[0])):
         row = [name.decode("latin-1"), *known]
         left -= len(json.dumps(row)) + 2
         if left < 0:
             break
         clients.append(row)
-    return (json.dumps({"version": _VERSION, "peers": rows, "clients": clients}) + "\n").encode()
+    record = {"version": _VERSION, "peers": rows, "clients": clients} | ({"names": names} if names else {})
+    return (json.dumps(record) + "\n").encode()
+
+
+def _fitting_names(seen: Seen, left: int) -> dict[str, tuple[str, ...]]:
+    """The facts about connected hosts come first."""
+    hosts, kept = {peer.host for peer in seen.peers}, {}
+    for subject, fact in sorted(seen.names.items(), key=lambda item: hosts.isdisjoint((*item[0].split(), *item[1]))):
+        left -= len(json.dumps({subject: fact}))
+        if left < 0:
+            break
+        kept[subject] = fact
+    return kept
 
 
 def decode(data: bytes) -> Seen:
@@ -121,8 +135,9 @@ def decode(data: bytes) -> Seen:
         if found["version"] != _VERSION:
             return Seen()
         peers = frozenset(_checked(*row) for row in found["peers"][:PEERS_MAX])
-        return Seen(peers, dict(_client(*row) for row in found.get("clients", ())))
-    except (ValueError, KeyError, TypeError, RecursionError):
+        names = {subject: tuple(map(str, fact)) for subject, fact in found.get("names", {}).items()}
+        return Seen(peers, dict(_client(*row) for row in found.get("clients", ())), names)
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return Seen()
 
 

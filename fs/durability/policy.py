@@ -17,7 +17,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from fs.nfs.access import ASYNC_HOLES, READ_ONLY, Access
+from fs.nfs.exports.access import ASYNC_HOLES, READ_ONLY, Access
 
 SETATTR, DEALLOCATE = 34, 62
 """NFSv4 operation numbers (RFC 8881 and RFC 7862)."""

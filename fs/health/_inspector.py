@@ -30,7 +30,7 @@ class Inspector:
         io_done: Callable[[], int],
         governor: Governor,
     ) -> None:
-        self._spec = spec
+        self.exported = spec.exported
         self._server = server
         self._tracker = tracker
         self._mount = mount
@@ -55,7 +55,7 @@ class Inspector:
             self._nfs.close()
             return ServiceCheck(faults=faults)
         faults.update(_network.link_faults(self._namespace, links, routed))
-        if self._spec.clients:
+        if self.exported:
             faults.update(self._server_faults())
         if self._file_system_due <= 0:
             found = dict(self._file_system_faults())

@@ -22,8 +22,7 @@ from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.health._ext4_errors import CONTINUE, Ext4Errors
 from fs.model import Mounted, Usage, VolumeSpec
 from fs.mount import _device, mountinfo, superblock
-from fs.nfs.access import ROOT_SQUASH
-from fs.nfs.export import NOBODY
+from fs.nfs.exports.access import new_owner
 
 SRV = Path("/srv")
 
@@ -144,6 +143,14 @@ class MountPoint:
                 stop = f"run `hactl volume stop {self.spec.name}`, repeat this command, and start the volume again"
                 raise NotPossible(self.spec.name, "ext4 can get quotas only while it is not mounted", stop)
 
+    def follow_exports(self, spec: VolumeSpec) -> None:
+        """Prepares for other client rules, before they take effect. `sync` waits for the next mount."""
+        self.spec = spec
+        self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
+        if self.mounted() is Mounted.OURS:
+            self._start_flusher()
+            self._make_directories()
+
     def _start_flusher(self) -> None:
         found = self._find()
         protected = self._protection.mount_sync and found is not None and "sync" in found.options
@@ -200,14 +207,14 @@ class MountPoint:
         lock that a client is about to reclaim."""
         with self._root() as top:
             os.fchmod(top, 0o700)
-            if self.spec.clients:
+            if self.spec.exported:
                 self._make_export(top)
 
     def _make_export(self, top: int) -> None:
         with contextlib.suppress(FileExistsError):
             os.mkdir(self.export.name, 0o755, dir_fd=top)
-            if all(ROOT_SQUASH in each.options for each in self.spec.access):  # else no client could write at all
-                os.chown(self.export.name, NOBODY, NOBODY, dir_fd=top, follow_symlinks=False)
+            if (owner := new_owner(self.spec.access)) != (0, 0):
+                os.chown(self.export.name, *owner, dir_fd=top, follow_symlinks=False)
         if not stat.S_ISDIR(os.stat(self.export.name, dir_fd=top, follow_symlinks=False).st_mode):
             raise NotPossible(
                 self.spec.name,

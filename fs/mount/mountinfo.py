@@ -6,7 +6,7 @@ import posixpath
 from dataclasses import dataclass
 from functools import lru_cache
 
-from fs.nfs.export import unquote
+from fs.nfs.exports.channel import unquote
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -93,6 +93,7 @@ class SuperBlock:
     """Files were deleted while they were open, and the next mount frees them."""
     quotas: frozenset[str] = frozenset()
     """The quota features of ext4, or the quotas that XFS counts, as its mount options."""
+    uuid: bytes = b""
 
     def describe(self, read_bytes: int) -> str:
         """What a mount did that read so much. hactl's forecast reads the amounts again."""
@@ -107,7 +108,9 @@ def parse(head: bytes) -> SuperBlock | None:
         block_bytes, log_blocks = (int.from_bytes(head[at : at + 4]) for at in (4, 96))
         quotas = frozenset(name for name, bit in _XFS_QUOTAS.items() if int.from_bytes(head[176:178]) & bit)
         log_bytes = block_bytes * log_blocks
-        return SuperBlock(fstype="xfs", dirty=None, had_errors=False, journal_bytes=log_bytes, quotas=quotas)
+        return SuperBlock(
+            fstype="xfs", dirty=None, had_errors=False, journal_bytes=log_bytes, quotas=quotas, uuid=head[32:48]
+        )
     if len(head) < 2048 or struct.unpack_from("<H", head, 1024 + 56)[0] != _EXT_MAGIC:
         return None
     state = struct.unpack_from("<H", head, 1024 + 58)[0]
@@ -123,4 +126,5 @@ def parse(head: bytes) -> SuperBlock | None:
         errors=struct.unpack_from("<I", head, 1024 + 404)[0],
         orphans=bool(struct.unpack_from("<I", head, 1024 + 232)[0] or ro_compat & _EXT_ORPHAN_PRESENT),
         quotas=frozenset(name for name, bit in _EXT_QUOTAS.items() if ro_compat & bit),
+        uuid=head[1024 + 104 : 1024 + 120],
     )

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from fs import _tools
 from fs.errors import NotPossible
-from fs.nfs.access import Access
+from fs.nfs.exports.access import Access
 
 KEYTAB = Path("/etc/krb5.keytab")
 """What Debian's gssproxy reads: /etc/gssproxy/24-nfs-server.conf."""

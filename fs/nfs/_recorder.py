@@ -64,7 +64,7 @@ def _warn(text: str) -> None:
 
 
 class Folder:
-    """Watches where the kernel makes its pipe, and where hactld allows dormancy. When the kernel removes the pipe it
+    """Watches where the kernel makes its pipe, and where hactld leaves its files. When the kernel removes the pipe it
     wakes nobody who waits there (`rpc_close_pipes`), so the next nfsd is noticed only here."""
 
     def __init__(self, *paths: str) -> None:
@@ -72,6 +72,7 @@ class Folder:
         signal.signal(signal.SIGIO, lambda number, frame: None)
         signal.set_wakeup_fd(signalled)
         self._longest_s = _DEAF_S
+        self._unseen = True
         descriptors = [os.open(path, os.O_RDONLY) for path in paths]
         with suppress(OSError):  # a kernel without dnotify
             for descriptor in descriptors:
@@ -83,6 +84,12 @@ class Folder:
         ready, _, _ = select.select([self._changed, *pipes], [], [], min(within_s, self._longest_s))
         if self._changed in ready:
             os.read(self._changed, select.PIPE_BUF)
+            self._unseen = True
+
+    def changed(self) -> bool:
+        """Whether a directory may have changed since the last call."""
+        unseen, self._unseen = self._unseen, self._longest_s == _DEAF_S
+        return unseen
 
 
 def _hold(record: Record) -> None:
@@ -114,6 +121,8 @@ def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd) -> None:
         for reply in keeper.answer(questions):
             with suppress(OSError):  # nfsd stopped meanwhile
                 os.write(pipe, reply)
+        if folder.changed() and nfsd.take_paths():
+            keeper.close_all_barriers()
         keeper.tend(nfsd.requests())
         if (idle := keeper.idle_clients) != published:
             nfsd.publish(idle.encode())

@@ -16,7 +16,7 @@ from pyroute2.netlink import CTRL_CMD_GETFAMILY, GENL_ID_CTRL, NETLINK_GENERIC, 
 from fs import _tools
 from fs.address._netlink import NetlinkSocket
 from fs.errors import NotPossible
-from fs.nfs.access import TLS, Access
+from fs.nfs.exports.access import Access
 
 CONFIG = Path("/etc/tlshd.conf")
 _FILES = ("x509.certificate", "x509.private_key")
@@ -24,7 +24,7 @@ _FILES = ("x509.certificate", "x509.private_key")
 
 def require(volume: str, clients: Iterable[str]) -> bool:
     """Whether any of these clients need TLS. NotPossible if they do, and this node lacks what that takes."""
-    if not any(TLS in Access.parse(each).options for each in clients):
+    if not any(Access.parse(each).tls for each in clients):
         return False
     if not _kernel_has_handshakes():  # it would ignore the option, and let them in without
         raise NotPossible(

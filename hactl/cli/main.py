@@ -34,6 +34,7 @@ TASKS = {
     },
     "Manage volumes and clients": {
         "volume": ("volume", "Create, move, change and remove volumes."),
+        "export": ("volume.exports", "Manage the exported directories of volumes."),
         "client": ("nfs_clients", "List and evict the NFS clients of volumes."),
         "lock": (".clerk.lock", "Run a command under a lock on a volume."),
     },

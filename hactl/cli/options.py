@@ -26,10 +26,10 @@ config_option = click.option(
 
 clients_option = click.option(
     "--clients",
-    metavar="NETWORK[,ro][,no_root_squash][,sec=krb5p]",
+    metavar="NETWORK[,OPTION...]",
     multiple=True,
-    help="Network (CIDR) that may mount the volume; repeatable. Root is mapped to nobody unless no_root_squash is "
-    "given. sec=krb5, krb5i or krb5p requires Kerberos, and xprtsec=tls requires TLS.",
+    help="Network (CIDR) that may mount the volume; repeatable. The options are those of exports(5), such as ro, "
+    "no_root_squash, insecure, sec=krb5p or xprtsec=tls. Without them, clients may write and root is mapped to nobody.",
 )
 nodes_option = click.option(
     "--node", "nodes", multiple=True, help="Node that may serve the volume; repeatable, best first. Default: all."

@@ -420,6 +420,7 @@ _ADDED = {
     "mount_options",
     "nfs_versions",
     "removed",
+    "replaces",
     "sites",
     "witness",
     "snapshot_percent",

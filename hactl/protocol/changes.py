@@ -31,6 +31,8 @@ class ChangeSettings:
     exports: tuple[str, ...] | None = None
     nfs_versions: tuple[str, ...] | None = None
     mount_options: tuple[str, ...] | None = None
+    replaces: str | None = None
+    """The `exports_digest` from which the new `clients` and `exports` were derived. They then take effect at once."""
 
     def settings(self) -> dict[str, object]:
         """Returns the settings that change, under their names in the label."""
@@ -144,6 +146,7 @@ class VolumeChange(FromAnyRelease):
     exports: tuple[str, ...] | None = None
     nfs_versions: tuple[str, ...] | None = None
     mount_options: tuple[str, ...] | None = None
+    replaces: str | None = None
 
     def request(self) -> ChangeRequest:
         """Returns the change that the fields describe. If they describe several, the first of this list wins."""

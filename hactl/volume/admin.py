@@ -17,6 +17,7 @@ from fs.errors import FsError
 from fs.model import interfaces
 from fs.mount import snapshots
 from fs.mount._snapshots import Snapshots
+from fs.nfs.exports.syntax import rules_of, table_of
 from hactl.cluster import messages
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
@@ -38,6 +39,8 @@ async def change(volume: LocalVolume, request: changes.ChangeRequest) -> changes
     result: changes.Grown | changes.Cancelled | None = None
     with _as_ha_error(request.volume, (FencingError, HandleLost, OSError)):
         match request:
+            case changes.ChangeSettings(replaces=str()):
+                await _change_exports(volume, request)
             case changes.ChangeSettings():
                 await _change_settings(volume, request)
             case changes.Grow():
@@ -86,6 +89,16 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings)
         return replace(with_settings(label, request), first_name=server_name if request.name else label.first_name)
 
     volume.relabel(await executor.on_disk(lambda: volume.storage.disk.update(changed, copies=1)))
+
+
+async def _change_exports(volume: LocalVolume, request: changes.ChangeSettings) -> None:
+    """The label is written BEFORE the running server changes, so a failover cannot undo what a client has seen."""
+    executor, disk = volume.runtime.executor, volume.storage.disk
+    new = with_settings(volume.label, request)
+    await executor.on_service(lambda service: service.allow(rules_of(new.clients, new.exports), ()))
+    await executor.on_service(lambda service: service.exports.check(table_of(new.clients, new.exports)))
+    volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: with_settings(label, request))))
+    await executor.change_exports(lambda: volume.label)
 
 
 async def _refuse_cut_off(volume: LocalVolume, request: changes.ChangeSettings) -> None:

@@ -16,6 +16,7 @@ from threading import Lock
 from typing import Any, TypeVar, assert_never
 
 from fencing.errors import is_shortage
+from fencing.label import Label
 from fs._service import VolumeService
 from fs._units import Units
 from fs.health.faults import ServiceCheck, ServiceFault
@@ -252,6 +253,15 @@ class Executor:
                 outdated, self._service = self._service, None
                 outdated.close()
         return self._made()
+
+    async def change_exports(self, newest: Callable[[], Label]) -> None:
+        """Applies the exports of the label to the present service, which is replaced when the volume has left."""
+
+        def change(service: VolumeService) -> None:
+            label, self._made_with = newest(), None
+            service.change_exports(label.clients, label.exports)
+
+        await self.on_service(change)
 
     async def silence(self) -> None:
         """After the handle was lost: nothing is acknowledged to anybody any more, whatever step hangs."""

@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import hashlib
 import ipaddress
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import asdict, replace
-from typing import TypeVar
+from dataclasses import replace
+from typing import Any, TypeVar
 
-from fencing.label import VolumeSettings
+from fencing.label import FORMAT, PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
 from fs.durability import mount_options
 from fs.model import DEFAULT_VERSIONS, NFS_VERSIONS, Interface, interfaces
 from fs.nfs import grace
-from fs.nfs.access import chosen
+from fs.nfs.exports.access import chosen
+from fs.nfs.exports.syntax import table_of
+from fs.nfs.exports.table import ExportTable
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.volumes import NodeNetworks
 
 S = TypeVar("S", bound=VolumeSettings)
 NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
-_PROTECTED = re.compile(r"[,(](sec=[a-z0-9:]*krb5|xprtsec=[a-z:]*tls)")
+LABEL_RESERVE_BYTES = 1024
+"""Exports must leave this much of the label free, because every failover writes the node's name and larger numbers."""
+EXPORTS_CHANGED = "another command has changed the exports meanwhile. Nothing was changed"
 _EXAMPLES = "write networks like 192.0.2.0/24, and the address like 192.0.2.50/24"
 
 
@@ -65,17 +70,38 @@ def _checked_versions(given: tuple[str, ...]) -> tuple[str, ...]:
 
 def with_settings(old: S, change: ChangeSettings) -> S:
     """Raises InvalidSetting if the change does not fit the volume's other settings."""
-    given = {key: value for key, value in asdict(change).items() if value is not None and key not in ("force", "name")}
-    given["volume"] = change.name or old.volume
+    given: dict[str, Any] = change.settings()
     new = replace(old, **given)
+    if change.replaces and exports_digest(old.clients, old.exports) != change.replaces and new != old:
+        raise RequestRefused(EXPORTS_CHANGED)
+    rules = _checked_exports(old, new).access
     if problem := mount_options.problem(new.fstype, change.mount_options or ()):
         raise InvalidSetting(f"{problem}. Nothing was changed")
-    if "3" in new.nfs_versions and any(_PROTECTED.search(rule) for rule in (*new.clients, *new.exports)):
+    if "3" in new.nfs_versions and any(rule.kerberos or rule.tls for rule in rules):
         raise InvalidSetting(
             "NFSv3 cannot be combined with Kerberos or TLS, because its lock protocol bypasses both. "
             "Nothing was changed"
         )
     return new
+
+
+def exports_digest(clients: Collection[str], exports: Collection[str]) -> str:
+    return hashlib.sha256("\n".join((*clients, "", *exports)).encode()).hexdigest()[:16]
+
+
+def _checked_exports(old: VolumeSettings, new: VolumeSettings) -> ExportTable:
+    try:
+        table = table_of(new.clients, new.exports)
+    except ValueError as error:
+        raise InvalidSetting(f"{error}; see `hactl export list {old.volume}`. Nothing was changed") from error
+    if isinstance(old, Label) and isinstance(new, Label) and (old.clients, old.exports) != (new.clients, new.exports):
+        before, needed = (len(to_json(label).encode()) for label in (old, new))
+        if needed > max(before, room := PAYLOAD_BYTES_MAX[FORMAT] - LABEL_RESERVE_BYTES):
+            raise RequestRefused(
+                f"the label of volume {old.volume} is full: these exports need {needed} of its {room} bytes. Replace "
+                "single hosts by networks or netgroups, or remove exports. Nothing was changed"
+            )
+    return table
 
 
 def _parse(address: str) -> Interface:

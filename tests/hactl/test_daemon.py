@@ -110,7 +110,7 @@ from hactl import daemon
 from nodewatch import _host
 
 async def run(self):
-    logging.getLogger("fs.nfs._exportd").info("volume=%s routine request", "v0")
+    logging.getLogger("fs.nfs.exports._exportd").info("volume=%s routine request", "v0")
     logging.getLogger("fs.address._defence").warning("volume=%s another host claims its address", "v1")
     background = BackgroundThread("v2")
     background.soon(lambda: 1 / 0)

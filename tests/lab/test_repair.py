@@ -146,7 +146,7 @@ def test_a_volume_with_a_host_prefix_from_an_earlier_release_gets_a_usable_addre
     n1 = lab.hosts["n1"]
     add(lab, "old", "y")
     hactl(n1, "volume stop old")
-    unchecked = "from hactl.cli.volume.change import _change_stopped as change; from pathlib import Path; "
+    unchecked = "from hactl.cli.volume.change import change_stopped as change; from pathlib import Path; "
     unchecked += "from hactl.protocol.changes import ChangeSettings; "
     unchecked += "settings = ChangeSettings(volume='old', address='10.77.1.61/32', wanted='started'); "
     unchecked += "change(settings, Path('/etc/hactl/hactl.toml'))"

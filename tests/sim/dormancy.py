@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from dataclasses import dataclass, field
 
-from fs.nfs import export
+from fs.nfs.exports import channel
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking.entries import ClientInfo, Holding
 from fs.nfs.tracking.keeper import Keeper, RecordUnwritable
@@ -174,7 +174,7 @@ class World:
             choices = ["read", "lock", "unlock", "close"]
         if not any(request.operation != "read" for request in host.running):
             host.courtesy = False
-            domain = export.domain(host.address).encode()
+            domain = channel.domain(host.address).encode()
             host.running.append(Request(self.dice.choice(choices), domain, slow=self.dice.random() < 0.2))
 
     def _advance(self, host: Host, request: Request) -> None:
@@ -242,7 +242,7 @@ class World:
         self.counts[kind] += 1
 
     def _is_open(self, address: str) -> bool:
-        return export.domain(address).encode() in self.open_barriers
+        return channel.domain(address).encode() in self.open_barriers
 
     def fail_over(self) -> None:
         """Clients that must reclaim do so at once, and the others come back later."""

@@ -12,23 +12,45 @@ from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_in
 
 ALLOWED, IDLE_CLIENTS = "dormancy-allowed", "idle-clients"
 """Files in the volume's run directory. hactld creates the first, and the recorder writes the second."""
+PATHS, NEXT_PATHS = "export-paths", "export-paths.next"
+"""Lines of `TYPE FSID PATH` for the cache `nfsd.fh`. hactld writes the second file, and the recorder renames it to the
+first. Without any line, there is one export with fsid=0."""
 _CACHE = "/proc/thread-self/net/rpc/nfsd.fh"
-_ROOT = [b"1", b"\\x00000000"]
-"""The export has fsid=0."""
+_ROOT = b"1 \\x00000000"
 _NEVER, _EXPIRED = b"2147483647", b"1"
 """Expiry times, in seconds since 1970."""
+_RETRY_S = 3
 _LINE_BYTES = 8192
+_GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _LEFT = (errno.ENOENT, errno.ENXIO)
 
 
 class KernelNfsd:
     def __init__(self, run: str, export: str) -> None:
-        """`export` is the exported path, quoted for the kernel. It is empty if the hactld of an older release started
-        this process during an upgrade. That hactld answers `nfsd.fh` itself, so there are no barriers."""
+        """`export` is the path of a single export, quoted for the kernel. It is empty if the hactld of an older release
+        started this process during an upgrade. That hactld answers `nfsd.fh` itself, so there are no barriers."""
         self._run = run
         self._export = export.encode()
         self._known: dict[str, ClientInfo] = {}
         self.channels = [os.open(f"{_CACHE}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)] if export else []
+        self._opened: dict[bytes, set[bytes]] = {}
+        """The file system ids for which each domain has a valid entry. Together they are its barrier."""
+        self._paths = self._read_paths()
+
+    def take_paths(self) -> bool:
+        """Returns whether hactld has changed the exports. All barriers must be closed then."""
+        try:
+            os.rename(f"{self._run}/{NEXT_PATHS}", f"{self._run}/{PATHS}")
+        except FileNotFoundError:
+            return False
+        self._paths = self._read_paths()
+        return True
+
+    def _read_paths(self) -> dict[bytes, bytes]:
+        rows = []
+        with suppress(FileNotFoundError), open(f"{self._run}/{PATHS}", "rb") as file:
+            rows = [line.rpartition(b" ") for line in file.read().splitlines()]
+        return {key: path for key, _, path in rows} or {_ROOT: self._export}
 
     def now_s(self) -> float:
         return time.monotonic()
@@ -65,24 +87,33 @@ class KernelNfsd:
             return file.read().decode("latin-1")
 
     def requests(self) -> list[bytes]:
-        """Returns the requests for the export. Those for other file systems or for Kerberos domains are refused."""
+        """Returns the requests for exports. Those for other file systems or for Kerberos domains are refused."""
         found = []
         while self.channels and (request := os.read(self.channels[0], _LINE_BYTES)):
-            domain, *key = request.split()
-            if key == _ROOT and not domain.startswith(b"gss/"):
+            domain, _, key = request.strip().partition(b" ")
+            if key in self._paths and not domain.startswith(b"gss/"):
                 found.append(request)
             else:
-                self._write(domain, *key, _NEVER)
+                self._write(domain, key, _NEVER)
         return found
 
     def open_barrier(self, request: bytes) -> None:
-        self._write(*request.split(), _NEVER, self._export)
+        """The export may have been removed since the request was read, or a client may have renamed its directory."""
+        domain, _, key = request.strip().partition(b" ")
+        if key in self._paths and self._write(domain, key, _NEVER, self._paths[key]):
+            self._opened.setdefault(domain, set()).add(key)
+        else:
+            self._write(domain, key, b"%d" % (time.time() + _RETRY_S))
 
     def close_barrier(self, domain: bytes) -> bool:
-        """The entry names the path, because a request that races with this write gets its content."""
-        return self._write(domain, *_ROOT, _EXPIRED, self._export)
+        """Each entry names the path, because a request that races with this write gets its content."""
+        left = {key for key in self._opened.pop(domain, ()) if not self._write(domain, key, _EXPIRED, self._paths[key])}
+        if left:
+            self._opened[domain] = left
+        return not left
 
     def close_all_barriers(self) -> None:
+        self._opened = {}
         if self.channels:
             with open(f"{_CACHE}/flush", "wb", buffering=0) as file:
                 file.write(_NEVER + b"\n")
@@ -91,7 +122,7 @@ class KernelNfsd:
         try:
             os.write(self.channels[0], b" ".join(words) + b"\n")
         except OSError as error:
-            if error.errno != errno.ENOENT:  # The domain or the path is gone.
+            if error.errno not in _GONE:  # The domain or the path is gone.
                 raise
             return False
         return True

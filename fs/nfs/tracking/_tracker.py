@@ -26,7 +26,7 @@ from fs.model import Tracking
 from fs.mount._record import Record
 from fs.mount.record import COPIES, Room
 from fs.nfs import _recorder
-from fs.nfs.export import quote
+from fs.nfs.exports.channel import quote
 from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking._kernel import ALLOWED, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients

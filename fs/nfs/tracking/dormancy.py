@@ -1,8 +1,9 @@
 """Takes idle clients off the record, so that the grace period after a failover does not wait for them (pure).
 
 nfsd looks up every file handle in its cache `nfsd.fh`, under the client's domain, and each client address has a domain
-of its own. An expired entry makes the request wait until the recorder answers. We call that entry the address's
-*barrier*. A lease renewal has no file handle and passes a closed barrier.
+of its own. An expired entry makes the request wait until the recorder answers. An address has one entry for each export
+that it uses. Together they are its *barrier*, which is closed only while all of them have expired. A lease renewal has
+no file handle and passes a closed barrier.
 
 Invariant: a client holds a lock, or can get one without the recorder's answer, only while the record on the disk
 lets it reclaim. These rules keep it:
@@ -18,7 +19,8 @@ lets it reclaim. These rules keep it:
       therefore be anyone's. That barrier counts for all clients, until those that existed at the time are gone.
 
 The rules cannot see a client that moves to the address of another live client, as in a NAT pool. Such a site needs the
-export option `no_dormancy`. If a dormant client is ever found with a lock, dormancy ends for this server.
+export option `no_dormancy`, which `insecure` implies. If a dormant client is ever found with a lock, dormancy ends for
+this server.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ class NfsdPort(Protocol):
 
 
 def address_of(domain: bytes) -> str:
-    """The reverse of `export.domain`. A domain that an older release created matches no client."""
+    """The reverse of `channel.domain`. A domain that an older release created matches no client."""
     return domain.partition(b"@")[2].decode("ascii", "replace")
 
 

@@ -12,6 +12,7 @@ from typing import Unpack
 import click
 
 from fencing.label import SINCE, format_of
+from fs.nfs.exports.access import as_chosen
 from hactl.cli import render
 from hactl.cli.client import Exit, fail, named, progress, wait_until
 from hactl.cli.options import (
@@ -74,7 +75,8 @@ def volume_list(json_wanted: bool) -> None:
 def volume_show(name: str, json_wanted: bool) -> None:
     """Show all settings and the state of one volume."""
     one = _find(name)
-    text = "\n".join(f"{key:9} {render.plain(value)}" for key, value in encode(one).items())
+    shown = encode(one) | {"clients": [as_chosen(rule) for rule in one.clients]}
+    text = "\n".join(f"{key:9} {render.plain(value)}" for key, value in shown.items())
     render.show(one, text, json_wanted)
 
 
@@ -148,7 +150,7 @@ def volume_set(
         fail("add the new floating IP first, and drop the old one when no client uses it", Exit.USAGE)
     if not _changed(change) and drop_address is None:
         fail("no setting was given; see `hactl volume set --help`", Exit.USAGE)
-    stopped = _is_stopped(before)
+    stopped = is_stopped(before)
     if change.address:
         if not stopped:
             check_second_address(name, before.address, change.address)
@@ -162,7 +164,7 @@ def volume_set(
             fail(f"{what}: run `hactl volume start {name}` first. Nothing was changed", Exit.REFUSED)
         steps = (f"this node writes to the label of the stopped volume: {_listed(change)}",)
         Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
-        _change_stopped(change, config)
+        change_stopped(change, config)
     else:
         _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
     click.echo(f"volume {name} is changed")
@@ -205,16 +207,16 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
         )
     require_same_services(name, new, force=force)
     change = ChangeSettings(volume=name, force=force, name=new)
-    if _is_stopped(before):
+    if is_stopped(before):
         steps = ("this node writes the new name to the label of the stopped volume",)
         Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
-        _change_stopped(change, config)
+        change_stopped(change, config)
     else:
         _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
     click.echo(f"volume {name} is renamed to {new}")
 
 
-def _is_stopped(before: VolumeStatus) -> bool:
+def is_stopped(before: VolumeStatus) -> bool:
     """Only the leader's status shows a stop that the label does not record yet. Fails if the volume is neither stopped
     nor served."""
     name = before.name
@@ -225,7 +227,7 @@ def _is_stopped(before: VolumeStatus) -> bool:
     return True
 
 
-def _change_stopped(change: ChangeSettings, config: Path) -> None:
+def change_stopped(change: ChangeSettings, config: Path) -> None:
     find_stopped(change.volume, config).change(change)
     call(RescanDisks(volume=change.volume, after="volume set"))
 

@@ -6,7 +6,7 @@ import pytest
 
 from fs.durability import _flusher
 from fs.durability.policy import DEALLOCATE, SETATTR, Protection, count_operations, protection
-from fs.nfs.access import Access
+from fs.nfs.exports.access import Access
 
 SAFE, FAST, READER = "10.0.0.0/24", "10.0.1.0/24,async_holes", "10.0.2.0/24,ro"
 SYNC = Protection(mount_sync=True, flush_after=(DEALLOCATE,))

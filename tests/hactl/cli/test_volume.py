@@ -243,7 +243,7 @@ def test_a_name_that_something_else_depends_on_is_not_changed(
     [
         ((), "no setting was given"),
         (("--clients", "10.0.0.1/8"), "host bits"),
-        (("--clients", "10.0.0.0/8,rw"), "no_root_squash"),
+        (("--clients", "10.0.0.0/8,wr"), "no_root_squash"),
         (("--node", "n9"), "no node 'n9'"),
         (("--grace-s", "1"), "grace"),
         (("--lease-s", "20"), "set grace_s to at least 20"),

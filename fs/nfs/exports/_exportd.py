@@ -1,0 +1,276 @@
+"""Serves the exports of one volume to the kernel, in place of exportfs and rpc.mountd.
+
+The worker thread opens the channels in the volume's namespace (a descriptor stays in the namespace where it was
+opened), and the background thread serves them. Entries that depend on no name never expire, so a restart of hactld only
+delays clients that are new at that moment: the kernel repeats their requests when a channel is opened again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import os
+import time
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
+from dataclasses import replace
+from functools import partial
+from io import FileIO
+from posixpath import normpath
+from typing import NamedTuple
+
+from fs._background import BackgroundThread
+from fs.nfs.exports import channel
+from fs.nfs.exports._lookups import NameLookups
+from fs.nfs.exports._tree import ExportTree
+from fs.nfs.exports.access import Access
+from fs.nfs.exports.channel import CacheReply, ServedExports
+from fs.nfs.exports.table import ExportTable, Facts, moved
+
+_log = logging.getLogger(__name__)
+
+# Not /proc/net: that is the namespace of the process's *main* thread.
+_RPC = "/proc/thread-self/net/rpc"
+_LINE_BYTES = 8192
+ADMITTED_S, DENIED_S = 120, 3
+"""How long a reply that depends on names is valid. The kernel asks again after half of it while the client is active,
+and the names are then looked up again."""
+_GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+"""The kernel has dropped the request, or a client has renamed the directory."""
+
+
+class Located(NamedTuple):
+    """What nfsd's file `filehandle` needs for a MOUNT request, and the rule that admits the client."""
+
+    domain: str
+    path: str
+    access: Access
+
+
+class ExportResponder:
+    """The worker thread calls its methods, unless they say otherwise."""
+
+    def __init__(self, volume: str, background: BackgroundThread, table: ExportTable, tree: ExportTree) -> None:
+        self._volume = volume
+        self._background = background
+        self._tree = tree
+        self._served = ServedExports(table=table, nodes={})
+        self._channels: dict[str, int] = {}
+        self._lookups = NameLookups(volume, background.soon, self._lookup_ended)
+        self._waiting: list[Callable[[], None]] = []
+        self._timer: asyncio.TimerHandle | None = None
+        self._flush_files: list[FileIO] = []
+
+    @property
+    def table(self) -> ExportTable:
+        """May be read by any thread."""
+        return self._served.table
+
+    @property
+    def facts(self) -> Mapping[str, tuple[str, ...]]:
+        """What is known about names. The next server needs it if no name server answers then."""
+        return self._lookups.facts.copy()
+
+    def recall(self, facts: Mapping[str, tuple[str, ...]]) -> None:
+        if not self._channels:
+            self._lookups.facts = dict(facts) if self.table.has_names else {}
+
+    def admits(self, address: str) -> bool:
+        """Never waits for a lookup. May be called by any thread."""
+        return channel.host_reply(address, self.table, lambda subject: self._lookups.facts.get(subject, ())).admitted
+
+    def trouble(self) -> str:
+        """May be called by any thread."""
+        missing = (f"{node} is not exported: {why}" for node, why in self._tree.missing.copy().items())
+        return next(missing, "")
+
+    def check(self, table: ExportTable) -> None:
+        self._tree.check(table, self.table)
+
+    def start(self, peers: Iterable[str], *, running: bool) -> None:
+        """Opens the channels, and writes the entries that clients will need. If nfsd is `running`, an earlier hactld
+        may have ended in the middle of a change."""
+        if self._channels:
+            return
+        self._served = self._tree.build(self.table)
+        self._tree.hand_over(wait=running)
+        if running:
+            flush(channel.CACHES)
+        if self.table.has_names:
+            self._open_flush_files()
+            self._background.soon(self._look_up_hosts)
+        for cache in channel.CACHES:
+            self._channels[cache] = os.open(f"{_RPC}/{cache}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+        for cache, line in channel.opening_lines(self._served, peers):
+            os.write(self._channels[cache], line)
+        for cache, fd in self._channels.items():
+            self._background.watch(fd, partial(self._serve, cache, fd))
+
+    def change(self, table: ExportTable) -> None:
+        """Returns when the kernel uses the new table, or will when nfsd starts."""
+        if not self._channels:
+            self._served = ServedExports(table=table, nodes={})
+            return
+        old, new = self._served, self._tree.build(table)
+        # File handles lead into the old tree until the recorder has switched.
+        same = {node for node in new.nodes.values() if old.table.directory_of(node) == table.directory_of(node)}
+        earlier = {path: node for node, path in _paths(old).items() if node in same and path not in new.nodes}
+        self._open_flush_files()
+        switched: Future[None] = Future()
+        self._background.soon(partial(self._switch, replace(new, nodes={**earlier, **new.nodes}), switched))
+        switched.result()
+        self._tree.hand_over(wait=True)
+
+    def locate(self, path: str, address: str) -> Future[Located | None]:
+        """Admits a client to a directory at or below an export, for a MOUNT request. May be called by any thread."""
+        located: Future[Located | None] = Future()
+        wanted, name = normpath(f"/{path.lstrip('/')}"), channel.domain(address)
+
+        def ask(facts: Facts) -> CacheReply:
+            paths = _paths(self._served)
+            around = (paths.get(export.path, "") for export in self.table.around(wanted))
+            replies = (channel.export_reply(name, each, self._served, facts) for each in around)
+            return next((reply for reply in replies if reply.rule), CacheReply((name, wanted)))
+
+        def finish(reply: CacheReply, expiry: int) -> None:
+            result = None
+            try:
+                if reply.rule is not None and self._channels:
+                    self._write("auth.unix.ip", CacheReply(("nfsd", address), (name,)).line(expiry))
+                    self._write("nfsd.export", reply.line(expiry))
+                    result = Located(name, moved(wanted, self._served.nodes[reply.key[1]], reply.key[1]), reply.rule)
+            finally:
+                located.set_result(result)
+
+        self._background.soon(partial(self._decide, ask, finish))
+        return located
+
+    def close(self) -> None:
+        """Entries stay in force. May be called by any thread."""
+        channels, self._channels = self._channels, {}
+        flush_files, self._flush_files = self._flush_files, []
+        if channels:
+            self._background.unwatch(*channels.values())
+        for fd in channels.values():
+            os.close(fd)
+        for file in flush_files:
+            file.close()
+
+    def withdraw(self) -> None:
+        """After nfsd has stopped, releases all that keeps the file system busy."""
+        self.close()
+        flush()
+        self._tree.remove()
+
+    def _open_flush_files(self) -> None:
+        """The background thread is not in the volume's namespace."""
+        self._flush_files = self._flush_files or [FileIO(f"{_RPC}/{cache}/flush", "w") for cache in channel.CACHES]
+
+    # -- the background thread -----------------------------------------------------------------------------------------
+
+    def _look_up_hosts(self) -> None:
+        self._lookups.assume_nothing(self.table.hosts)
+        self._lookups.refresh(self.table.hosts, 0)
+
+    def _switch(self, served: ServedExports, done: Future[None], *, first: bool = True) -> None:
+        """Waits briefly for new host names, because a rule for a host may take away what its network is given."""
+        try:
+            if first:
+                self._lookups.refresh(served.table.hosts, 0)
+            if wait_s := self._lookups.wait_s(served.table.hosts):
+                self._wait(wait_s, partial(self._switch, served, done, first=False))
+                return
+            self._served = served
+            self._lookups.follow(served.table)
+            self._lookups.assume_nothing(served.table.hosts)
+            self._flush_replies()
+        except Exception as error:
+            done.set_exception(error)
+        else:
+            done.set_result(None)
+
+    def _flush_replies(self) -> None:
+        for file in self._flush_files:
+            os.pwrite(file.fileno(), f"{channel.NEVER}\n".encode(), 0)
+
+    def _serve(self, cache: str, fd: int) -> None:
+        try:
+            request = os.read(fd, _LINE_BYTES)
+        except OSError:
+            return
+
+        def finish(reply: CacheReply, expiry: int) -> None:
+            level = logging.INFO if expiry == channel.NEVER else logging.DEBUG  # The others recur.
+            _log.log(level, "volume=%s export request %s %r -> %r", self._volume, cache, request, reply.line(expiry))
+            self._write(cache, reply.line(expiry))
+
+        if request:
+            self._decide(lambda facts: channel.answer(cache, request, self._served, facts), finish)
+
+    def _decide(
+        self, ask: Callable[[Facts], CacheReply], finish: Callable[[CacheReply, int], None], *, first: bool = True
+    ) -> None:
+        """A client waits for lookups only if it would be denied, or if its rule depends on a fact never looked up."""
+        lookups, subjects = self._lookups, set[str]()
+
+        def facts(subject: str) -> tuple[str, ...]:
+            subjects.add(subject)
+            return lookups.facts.get(subject, ())
+
+        reply = ask(facts)
+        if not subjects:
+            finish(reply, channel.NEVER)
+            return
+        valid_s = ADMITTED_S if reply.admitted else DENIED_S
+        unknown = subjects - lookups.facts.keys()
+        lookups.refresh(unknown, 0)
+        if first:
+            lookups.refresh(subjects, valid_s / 3)
+        awaited = subjects if not reply.admitted else unknown if reply.rule else set()
+        if wait_s := lookups.wait_s(awaited):
+            self._wait(wait_s, partial(self._decide, ask, finish, first=False))
+            return
+        lookups.assume_nothing(awaited)
+        finish(reply, int(time.time()) + valid_s)
+
+    def _wait(self, wait_s: float, retry: Callable[[], None]) -> None:
+        """Calls `retry` when a lookup has ended, or after this time at the latest."""
+        loop = asyncio.get_running_loop()
+        self._waiting.append(retry)
+        if self._timer is None or self._timer.when() > loop.time() + wait_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = loop.call_later(wait_s, self._lookup_ended, False)
+
+    def _lookup_ended(self, changed: bool) -> None:
+        waiting, self._waiting = self._waiting, []
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for retry in waiting:
+            self._background.soon(retry)
+        if changed:
+            self._flush_replies()
+
+    def _write(self, cache: str, line: bytes) -> None:
+        try:
+            if (fd := self._channels.get(cache)) is not None:
+                os.write(fd, line)
+        except OSError as error:
+            if error.errno not in _GONE:
+                raise
+
+
+def _paths(served: ServedExports) -> dict[str, str]:
+    """The present local path of each node."""
+    return {node: path for path, node in served.nodes.items()}
+
+
+def flush(caches: Iterable[str] = ("auth.unix.gid", "nfsd.fh", *reversed(channel.CACHES))) -> None:
+    """Drops all entries. Each one keeps the file system busy, so this comes before umount."""
+    for cache in caches:
+        with contextlib.suppress(FileNotFoundError), FileIO(f"{_RPC}/{cache}/flush", "w") as file:  # nfsd is not loaded
+            # Drops what was written before this time: far in the future, or entries of this second would stay.
+            file.write(f"{channel.NEVER}\n".encode())

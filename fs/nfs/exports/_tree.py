@@ -1,0 +1,231 @@
+"""Builds the directory tree that clients see, below the volume's run directory.
+
+An export is a bind mount of its directory, and a directory that only leads to exports is an empty tmpfs, whose root has
+the same inode number on every node. Clients can put symbolic links anywhere on the volume. Therefore each directory is
+opened one name at a time without following links, and the mounts have `nosymfollow` for the kernel's own lookups.
+
+A change of the layout builds a new tree beside the old one. The recorder learns from a file which path belongs to which
+file handle, and renames that file when it takes it. A volume with only `--clients` needs no tree.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import os
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from posixpath import basename, dirname
+
+from fs import _libc
+from fs.errors import NotConfirmed, NotPossible
+from fs.mount import superblock
+from fs.mount._mount import MountPoint
+from fs.nfs.exports.access import new_owner
+from fs.nfs.exports.channel import ServedExports, handle_key, quote, split
+from fs.nfs.exports.table import ExportTable, ancestry, moved
+from fs.nfs.tracking._kernel import NEXT_PATHS, PATHS
+
+_FLAGS = _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
+_DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_OF_ONE_EXPORT = (errno.ENOTDIR, errno.ELOOP, errno.ENOENT, errno.EXDEV, errno.EPERM, errno.ENOSPC, errno.EDQUOT)
+"""These errors must not keep the other exports from being served."""
+_TAKEN_WITHIN_S, _POLL_S = 10.0, 0.005
+
+
+class ExportTree:
+    """Worker thread only."""
+
+    def __init__(self, volume: str, mount: MountPoint, run: Path) -> None:
+        self.missing: dict[str, str] = {}
+        """Why nodes are not in the tree."""
+        self._volume = volume
+        self._mount = mount
+        self._run = run
+        self._trees = run / "exports"
+        self._exists = self._trees.exists()
+        self._root: Path | None = None
+        self._paths: dict[str, str] | None = None
+        """The local path for each key of `nfsd.fh`, until the recorder is told."""
+
+    def check(self, table: ExportTable, present: ExportTable) -> None:
+        """Raises NotPossible if a new export could not be served. Changes nothing."""
+        for export in table.exports:
+            if export.directory is None or export == present.at(export.path):
+                continue
+            place = table.directory_of(dirname(export.path))
+            for directory in {export.directory, moved(export.path, dirname(export.path), place) if place else "/"}:
+                try:
+                    with self._opened(str(self._mount.export), directory):
+                        pass
+                except FileNotFoundError:
+                    continue
+                except OSError as error:
+                    what = f"{export.path} cannot be exported: {_explain(error)}"
+                    raise NotPossible(self._volume, what, "choose another directory. Nothing was changed") from error
+
+    def build(self, table: ExportTable) -> ServedExports:
+        """Uses the present tree if it is complete and has this layout. `hand_over` must follow."""
+        self.missing, self._root = {}, None
+        if table.plain:
+            self._paths = {} if self._exists else None
+            return ServedExports(table=table, nodes={str(self._mount.export): "/"})
+        served = ServedExports(table=table, nodes={}, uuid=self._uuid())
+        layout = [(node, table.directory_of(node), table.is_mount(node), served.identity(node)) for node in table.nodes]
+        digest = hashlib.sha256(repr(layout).encode()).hexdigest()[:12]
+        self._exists = True
+        self._trees.mkdir(mode=0o700, exist_ok=True)
+        paths = self._published()
+        root = Path(min(paths.values(), key=len, default="/"))
+        if not root.name.endswith(digest) or len(set(paths.values())) < len(table.nodes):
+            root = self._trees / f"{time.monotonic_ns()}-{digest}"
+            paths = self._paths = self._make(root, served)
+        self._root = root
+        nodes = {moved(node, "/", str(root)): node for node in table.nodes}
+        return replace(served, nodes={path: nodes[path] for path in paths.values()})
+
+    def _uuid(self) -> bytes:
+        with open(self._mount.spec.device, "rb", buffering=0) as device:
+            found = superblock.parse(device.read(superblock.BYTES_NEEDED))
+        if found is None:
+            raise NotPossible(self._volume, "its superblock cannot be read", f"run `hactl volume check {self._volume}`")
+        return found.uuid
+
+    def _published(self) -> dict[str, str]:
+        for name in (NEXT_PATHS, PATHS):
+            with contextlib.suppress(FileNotFoundError):
+                rows = (line.rpartition(b" ") for line in (self._run / name).read_bytes().splitlines())
+                return {key.decode(): split(path)[0] for key, _, path in rows}
+        return {}
+
+    def _make(self, root: Path, served: ServedExports) -> dict[str, str]:
+        table, paths = served.table, {}
+        root.mkdir()
+        top = os.stat(self._mount.path)
+        for node in table.nodes:
+            if dirname(node) in self.missing:
+                self.missing[node] = self.missing[dirname(node)]
+                continue
+            try:
+                found = self._attach(root, node, table)
+            except OSError as error:
+                if error.errno not in _OF_ONE_EXPORT:
+                    raise
+                self.missing[node] = _explain(error)
+                continue
+            whole = found.st_dev != top.st_dev or found.st_ino == top.st_ino
+            paths[handle_key(served.identity(node), None if whole else found.st_ino)] = moved(node, "/", str(root))
+            if node == table.root:
+                paths[handle_key(0)] = moved(node, "/", str(root))
+        return paths
+
+    def _attach(self, root: Path, node: str, table: ExportTable) -> os.stat_result:
+        """Puts one node into the tree, whose parent is there. Returns the status of its directory."""
+        directory = table.directory_of(node)
+        with contextlib.ExitStack() as opened:
+            if directory is not None:
+                source = opened.enter_context(self._opened(str(self._mount.export), directory, table))
+                if not table.is_mount(node):
+                    return os.fstat(source)
+            above, name = (root.parent, root.name) if node == "/" else (root, basename(node))
+            parent = opened.enter_context(self._opened(str(above), dirname(node)))
+            with contextlib.suppress(FileExistsError):
+                os.mkdir(name, 0o755, dir_fd=parent)
+            place = os.open(name, _DIRECTORY, dir_fd=parent)
+            opened.callback(os.close, place)
+            mounted = f"{_by_descriptor(parent)}/{name}"
+            if directory is None:
+                _libc.mount("hactl", _by_descriptor(place), "tmpfs", _FLAGS, "mode=0755,size=4k")
+            else:
+                _libc.mount(_by_descriptor(source), _by_descriptor(place), "none", _libc.MS_BIND)
+                _libc.mount("none", mounted, "none", _libc.MS_REMOUNT | _libc.MS_BIND | _FLAGS)
+            _libc.mount("none", mounted, "none", _libc.MS_PRIVATE)  # Later mounts must not propagate to the volume.
+            return os.stat(name, dir_fd=parent, follow_symlinks=False)
+
+    @contextlib.contextmanager
+    def _opened(self, top: str, directory: str, creating: ExportTable | None = None) -> Iterator[int]:
+        """Opens a directory below `top`. With `creating`, both are on the volume, and missing ones are made."""
+        with contextlib.ExitStack() as opened:
+            fd = os.open(top, _DIRECTORY)
+            opened.callback(os.close, fd)
+            device = os.fstat(fd).st_dev
+            for step in ancestry(directory)[1:]:
+                try:
+                    if creating is not None:
+                        _create(fd, step, creating)
+                    fd = os.open(basename(step), _DIRECTORY, dir_fd=fd)
+                    opened.callback(os.close, fd)
+                    if top == str(self._mount.export) and os.fstat(fd).st_dev != device:
+                        raise OSError(errno.EXDEV, "another file system is mounted there")
+                except OSError as error:
+                    error.filename = moved(step, "/", top)
+                    raise
+            yield fd
+
+    def hand_over(self, *, wait: bool) -> None:
+        """Tells the recorder about a new tree, and removes the old ones. `wait` is needed while nfsd runs."""
+        if not self._exists:
+            return
+        self._publish()
+        deadline = time.monotonic() + _TAKEN_WITHIN_S
+        while wait and (self._run / NEXT_PATHS).exists():
+            if time.monotonic() > deadline:
+                what = "hactl-recorder did not take the new exports in time"
+                raise NotConfirmed(self._volume, what, "see `hactl status`, and repeat the command")
+            time.sleep(_POLL_S)
+        for tree in self._trees.iterdir():
+            if tree != self._root:
+                _detach(tree)
+        if self._root is None:
+            self._trees.rmdir()
+            self._exists = False
+
+    def _publish(self) -> None:
+        if self._paths is not None:
+            draft = self._run / f"{NEXT_PATHS}.new"
+            draft.write_text("".join(f"{key} {quote(path)}\n" for key, path in self._paths.items()))
+            draft.replace(self._run / NEXT_PATHS)
+            self._paths = None
+
+    def remove(self) -> None:
+        """The mounts keep the file system busy, so this comes before its unmount."""
+        self.build(ExportTable(()))
+        self.hand_over(wait=False)
+
+
+def _create(parent: int, directory: str, table: ExportTable) -> None:
+    """A new directory is durable before a client gets a file handle that contains its inode number."""
+    try:
+        os.mkdir(basename(directory), 0o755, dir_fd=parent)
+    except FileExistsError:
+        return
+    owner = new_owner([rule for export in table.exports if export.directory == directory for rule in export.access])
+    made = os.open(basename(directory), _DIRECTORY & ~os.O_PATH, dir_fd=parent)
+    try:
+        os.fchown(made, *owner)
+        os.fsync(made)
+    finally:
+        os.close(made)
+
+
+def _by_descriptor(fd: int) -> str:
+    return f"/proc/self/fd/{fd}"
+
+
+def _explain(error: OSError) -> str:
+    linked = error.errno in (errno.ENOTDIR, errno.ELOOP)
+    return f"{error.filename} is a file or a symbolic link" if linked else f"{error.filename}: {error.strerror}"
+
+
+def _detach(tree: Path) -> None:
+    """Files that clients have open stay usable. Removing the directory also detaches the copies of the tree in other
+    mount namespaces."""
+    try:
+        _libc.umount(str(tree), _libc.MNT_DETACH)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # Nothing is mounted there.
+            raise
+    tree.rmdir()

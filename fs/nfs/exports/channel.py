@@ -1,0 +1,172 @@
+"""The kernel's requests about exports, and our replies (pure).
+
+nfsd keeps its export table in caches and asks user space through a `channel` file per cache: a line per request, a line
+per reply, words separated by blanks, special bytes written `\\ooo`. Each client address has a domain of its own, so
+each reply follows from the volume's exports and from the facts about names:
+
+- `auth.unix.ip`: "nfsd ADDRESS" -> which domain does this client belong to? (none: no access)
+- `nfsd.export`: "DOMAIN PATH" -> with which options is this path exported?
+
+Only the recorder may answer `nfsd.fh`, which maps a file system id to its path (`tracking/dormancy.py`). Without a
+listener for `auth.unix.gid`, the kernel uses the groups that the client sends, which is the NFS default; `_groups.py`
+answers where somebody chose otherwise. Sources: Linux Documentation/filesystems/nfs/rpc-cache.rst,
+net/sunrpc/svcauth_unix.c, fs/nfsd/export.c and fs/nfsd/nfsfh.h of 6.1.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import struct
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from fs.nfs.exports.access import FLAVORS, INSECURE, READ_ONLY, ROOT_SQUASH, Access
+from fs.nfs.exports.table import ExportTable, Facts, client_address, fsid_number
+
+# When entries expire, in seconds since 1970. A change of the exports flushes the caches, and a request while hactld is
+# restarted would make a client wait.
+NEVER = 0x7FFFFFFF
+
+CACHES = ("auth.unix.ip", "nfsd.export")
+
+_DOMAIN = "client@"
+_NO_SUBTREE_CHECK, _FSID, _V4ROOT = 0x0400, 0x2000, 0x10000
+_FSID_NUM, _FSID_UUID16, _FSID_UUID16_INUM = 1, 6, 7
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServedExports:
+    """A table, and where the kernel finds it on this node."""
+
+    table: ExportTable
+    nodes: Mapping[str, str]
+    """The node of the table at each local path. A node's present path comes after any earlier one."""
+    uuid: bytes = b""
+    """That of the volume's file system."""
+
+    def identity(self, node: str) -> int | bytes:
+        """Returns the number or the UUID by which file handles name the node. It is the same on every host."""
+        export = self.table.at(node)
+        if export is None:
+            return 0 if node == self.table.root else hashlib.sha256(f"hactl {node}".encode()).digest()[:16]
+        number = fsid_number(export.fsid)
+        return number if number is not None else bytes.fromhex(export.fsid) or self.uuid
+
+
+def handle_key(identity: int | bytes, inode: int | None = None) -> str:
+    """The type and the id by which `nfsd.fh` asks for a directory. `inode` is None for the root of a file system."""
+    if isinstance(identity, int):
+        return f"{_FSID_NUM} \\x{struct.pack('=I', identity).hex()}"
+    if inode is None:
+        return f"{_FSID_UUID16} \\x{identity.hex()}"
+    return f"{_FSID_UUID16_INUM} \\x{(struct.pack('=Q', inode) + identity).hex()}"
+
+
+class CacheReply(NamedTuple):
+    key: tuple[str, str]
+    content: tuple[object, ...] = ()
+    """It is empty in a negative reply."""
+    admitted: bool = False
+    """Whether the client got all that it asked for."""
+    rule: Access | None = None
+
+    def line(self, expiry: int = NEVER) -> bytes:
+        return (" ".join(quote(str(word)) for word in (*self.key, expiry, *self.content)) + "\n").encode()
+
+
+def domain(address: str) -> str:
+    """The kernel's name for the clients at one address. The address has the form that nfsd shows in `clients/`."""
+    return f"{_DOMAIN}{client_address(address)}"
+
+
+def opening_lines(served: ServedExports, addresses: Iterable[str]) -> list[tuple[str, bytes]]:
+    """(cache, line) to write before the threads start, so that no known client waits for hactld.
+
+    The addresses come first: they create the domain, without which the kernel rejects the rest (ENOENT). The kernel
+    must ask for entries that depend on names, and for the exports of a tree, of which a client uses few.
+    """
+    if served.table.has_names:
+        return []
+    hosts = {address: host_reply(address, served.table, no_facts) for address in addresses}
+    peers = [address for address, reply in hosts.items() if reply.admitted]
+    paths = served.nodes if served.table.plain else ()
+    return [
+        *(("auth.unix.ip", hosts[peer].line()) for peer in peers),
+        *(
+            ("nfsd.export", export_reply(domain(peer), path, served, no_facts).line())
+            for peer in peers
+            for path in paths
+        ),
+    ]
+
+
+def no_facts(subject: str) -> tuple[str, ...]:
+    return ()
+
+
+def answer(cache: str, question: bytes, served: ServedExports, facts: Facts = no_facts) -> CacheReply:
+    """The reply to a request: a negative one if it is about something that we don't have."""
+    match cache, split(question):
+        case "auth.unix.ip", [auth_class, address, *_]:
+            return (
+                host_reply(address, served.table, facts) if auth_class == "nfsd" else CacheReply((auth_class, address))
+            )
+        case "nfsd.export", [name, path, *_]:
+            return export_reply(name, path, served, facts)
+    raise ValueError(f"unknown request of {cache}: {question!r}")
+
+
+def host_reply(text: str, table: ExportTable, facts: Facts) -> CacheReply:
+    address = client_address(text)
+    if address is None or not table.leads_to_export("/", address, facts):
+        return CacheReply(("nfsd", text))
+    return CacheReply(("nfsd", text), (domain(text),), admitted=True)
+
+
+def export_reply(name: str, path: str, served: ServedExports, facts: Facts) -> CacheReply:
+    """A client may pass a directory that is not exported to it, if that leads to one which is. NFSEXP_V4ROOT makes nfsd
+    hide everything else there."""
+    address, node, table = client_address(name.removeprefix(_DOMAIN)), served.nodes.get(path), served.table
+    if address is None or node is None:
+        return CacheReply((name, path))
+    export = table.at(node)
+    if export is not None and export.directory is not None and (rule := export.rule_for(address, facts)):
+        return CacheReply((name, path), _export_words(rule, served.identity(node)), admitted=True, rule=rule)
+    if not table.leads_to_export(node, address, facts):
+        return CacheReply((name, path))
+    used = {flavor for rule in table.access for flavor in rule.flavors} | {FLAVORS["sec=sys"]}
+    passage = Access.of("*", (READ_ONLY, INSECURE, ROOT_SQUASH, *(word for word in FLAVORS if FLAVORS[word] in used)))
+    words = _export_words(passage, served.identity(node), _V4ROOT)
+    return CacheReply((name, path), words, admitted=export is None or export.directory is None)
+
+
+def _export_words(rule: Access, identity: int | bytes, more_flags: int = 0) -> tuple[object, ...]:
+    numbered = isinstance(identity, int)
+    flags = _NO_SUBTREE_CHECK | (_FSID if numbered else 0) | rule.flags | more_flags
+    numbers = (*rule.anonymous, identity if isinstance(identity, int) else 0)
+    uuid = [] if isinstance(identity, int) else ["uuid", f"\\x{identity.hex()}"]
+    pairs = [number for flavor in rule.flavors for number in (flavor, flags)]
+    security = ["secinfo", len(rule.flavors), *pairs] if pairs else []
+    encrypted = ["xprtsec", len(rule.transports), *rule.transports] if rule.transports else []
+    signed = struct.unpack("=3i", struct.pack("=3I", *numbers))
+    return flags, *signed, *uuid, *security, *encrypted  # Linux 6.1 ignores `xprtsec` and all that follows it.
+
+
+def quote(word: str) -> str:
+    """One word as the kernel reads it. Words that start with `\\x` are hexadecimal and stay as they are."""
+    if word.startswith("\\x"):
+        return word
+    raw = word.encode("utf-8", "surrogateescape")
+    return "".join(chr(byte) if 0x20 < byte < 0x7F and byte != 0x5C else f"\\{byte:03o}" for byte in raw)
+
+
+def split(line: bytes) -> list[str]:
+    """The unquoted words of a line."""
+    return [unquote(word).decode("utf-8", "surrogateescape") for word in line.rstrip(b"\n").split(b" ") if word]
+
+
+def unquote(word: bytes) -> bytes:
+    """Replaces the kernel's `\\ooo` escapes."""
+    return re.sub(rb"\\([0-3][0-7]{2})", lambda found: bytes([int(found[1], 8)]), word)

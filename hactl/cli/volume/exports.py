@@ -1,0 +1,338 @@
+"""`hactl export`: the exported directories of a volume. Changes take effect without a move."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import BinaryIO, TypedDict, TypeVar, Unpack
+
+import click
+
+from fencing.label import SINCE, format_of
+from fs.nfs.exports import syntax
+from fs.nfs.exports.access import Access, chosen
+from fs.nfs.exports.table import Export, ExportTable
+from hactl.cli import render
+from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
+from hactl.cli.options import VOLUME, config_option, json_option
+from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, look, set_volume
+from hactl.cli.volume.plan import Plan, backups, force_option, plan_option
+from hactl.cli.volume.stopped import NOT_SERVED
+from hactl.errors import HaError
+from hactl.protocol.changes import ChangeSettings
+from hactl.protocol.client import call
+from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
+from hactl.volume.settings import EXPORTS_CHANGED, InvalidSetting, exports_digest
+
+F = TypeVar("F", bound=Callable[..., None])
+FILE_BYTES_MAX = 1 << 20
+ATTEMPTS = 5
+"""A change is derived anew if another one came in between."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExportedTo:
+    client: str
+    options: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExportRow:
+    volume: str
+    path: str
+    directory: str | None
+    fsid: str | None
+    inherit: bool
+    clients: tuple[ExportedTo, ...]
+    line: str
+
+
+class ChangeOptions(TypedDict):
+    planning: bool
+    force: bool
+    config: Path
+
+
+@click.group(cls=CommandGroup)
+def export() -> None:
+    """Manage the exported directories of volumes.
+
+    A change takes effect at once and moves no volume. Clients are written as in exports(5), where a client without
+    options may only read. See /usr/share/doc/hactl/manual/exports.md.
+    """
+
+
+def _changing(command: F) -> F:
+    return click.argument("volume", type=VOLUME)(plan_option(force_option(config_option(command))))
+
+
+def _describing(command: F) -> F:
+    """The arguments and options of `add` and `set` that follow the volume."""
+    parameters = (
+        click.argument("path"),
+        click.argument("words", nargs=-1, metavar="[CLIENT(OPTION,...)]..."),
+        click.option(
+            "--clients", multiple=True, help="A client as for `hactl volume add`, which may write; repeatable."
+        ),
+        click.option("--dir", "directory", help="Directory on the volume, if it is not the same as PATH."),
+        click.option("--fsid", help="Number, root or UUID by which file handles name the export. Rarely needed."),
+    )
+    for parameter in reversed(parameters):
+        command = parameter(command)
+    return command
+
+
+@export.command("list")
+@click.argument("volume", type=VOLUME, required=False)
+@json_option
+def export_list(volume: str | None, json_wanted: bool) -> None:
+    """List the exports of one volume or of all volumes.
+
+    The output for one volume is a file that `hactl export import` accepts.
+
+    Example: hactl export list v1
+    """
+    volumes = call(GetStatus()).volumes
+    rows, lines = [], []
+    for each in volumes if volume is None else [named("volume", volume, volumes)]:
+        found = [_row(each.name, one) for one in syntax.table_of(each.clients, each.exports).exports]
+        rows += found
+        lines += [f"# volume {each.name} at {each.address}", *(row.line for row in found)]
+    render.show(rows, "\n".join(lines), json_wanted)
+
+
+def _row(volume: str, one: Export) -> ExportRow:
+    return ExportRow(
+        volume=volume,
+        path=one.path,
+        directory=one.directory,
+        fsid=one.fsid or None,
+        inherit=one.inherit,
+        clients=tuple(ExportedTo(client=rule.client, options=rule.spelled_out) for rule in one.access),
+        line=syntax.line_of(one),
+    )
+
+
+@export.command("add")
+@_changing
+@_describing
+def export_add(
+    volume: str,
+    path: str,
+    words: tuple[str, ...],
+    clients: tuple[str, ...],
+    directory: str | None,
+    fsid: str | None,
+    **options: Unpack[ChangeOptions],
+) -> None:
+    """Export a directory of a volume.
+
+    Clients mount it as ADDRESS:PATH. The directory is created if it does not exist.
+
+    Example: hactl export add v1 /home '192.0.2.0/24(rw)' '*.example.com(ro)'
+    """
+
+    def edit(table: ExportTable) -> ExportTable:
+        where = syntax.checked_path(path)
+        if not words and not clients:
+            raise ValueError("name at least one client, such as '192.0.2.0/24(rw)'")
+        blank = Export(path=where, directory=table.usual_directory(where), access=())
+        changed = syntax.with_exports(table, [_edited(blank, words, clients, directory, fsid)])
+        if table.at(where) not in (None, changed.at(where)):
+            fail(f"{where} is already exported; change it with `hactl export set`. Nothing was changed", Exit.REFUSED)
+        return changed
+
+    _change(volume, edit, **options)
+
+
+@export.command("set")
+@_changing
+@_describing
+def export_set(
+    volume: str,
+    path: str,
+    words: tuple[str, ...],
+    clients: tuple[str, ...],
+    directory: str | None,
+    fsid: str | None,
+    **options: Unpack[ChangeOptions],
+) -> None:
+    """Change an export.
+
+    The given clients replace all previous ones, and whatever is not given stays. After a change of the directory or
+    the fsid, clients must mount the export again.
+
+    Example: hactl export set v1 /home '192.0.2.0/24(ro)'
+    """
+    if not words and not clients and directory is None and fsid is None:
+        fail("no change was given; see `hactl export set --help`", Exit.USAGE)
+
+    def edit(table: ExportTable) -> ExportTable:
+        return syntax.with_exports(table, [_edited(_present(table, path), words, clients, directory, fsid)])
+
+    _change(volume, edit, **options)
+
+
+def _edited(
+    old: Export, words: tuple[str, ...], clients: tuple[str, ...], directory: str | None, fsid: str | None
+) -> Export:
+    if any(word.startswith("(") or not word for word in words):
+        raise ValueError("options without a client would admit every host; remove the blank before '(', or write '*'")
+    written = syntax.WrittenExport()
+    written.read(words)
+    if words and not written.rules:
+        raise ValueError("default options need a client after them")
+    for rule in syntax.rules_by_size(map(chosen, clients)):
+        written.add(rule)
+    new = written.export(old.path, old.directory, inherit=old.inherit and not written.rules)
+    return replace(
+        new,
+        access=new.access or old.access,
+        directory=new.directory if directory is None else syntax.checked_path(f"/{directory}"),
+        fsid=(new.fsid or old.fsid) if fsid is None else fsid and syntax.checked_fsid(fsid),
+    )
+
+
+def _present(table: ExportTable, path: str) -> Export:
+    found = table.at(syntax.checked_path(path))
+    if found is None:
+        fail(f"{path} is not exported; see `hactl export list`. Nothing was changed", Exit.REFUSED)
+    return found
+
+
+@export.command("remove")
+@_changing
+@click.argument("path")
+@click.argument("clients", nargs=-1, metavar="[CLIENT]...")
+def export_remove(volume: str, path: str, clients: tuple[str, ...], **options: Unpack[ChangeOptions]) -> None:
+    """Remove an export, or only some of its clients.
+
+    Clients lose their access at once. The directory and its files stay on the volume.
+
+    Example: hactl export remove v1 /home
+    """
+
+    def edit(table: ExportTable) -> ExportTable:
+        old = _present(table, path)
+        kept = old.access if clients else ()
+        for gone in (Access.of(client, ()) for client in clients):
+            if not any(_same_client(rule, gone) for rule in old.access):
+                fail(f"{old.path} has no client {gone.client}. Nothing was changed", Exit.REFUSED)
+            kept = tuple(rule for rule in kept if not _same_client(rule, gone))
+        left = (replace(each, access=kept) if each is old else each for each in table.exports)
+        return ExportTable(each for each in left if each.access)
+
+    _change(volume, edit, **options)
+
+
+def _same_client(one: Access, other: Access) -> bool:
+    return (one.network or one.client) == (other.network or other.client)
+
+
+@export.command("import")
+@_changing
+@click.argument("file", type=click.File("rb"))
+@click.option("--mount-point", metavar="PATH", help="Where the server that had FILE mounted the volume's file system.")
+@click.option("--replace", "replacing", is_flag=True, help="Remove the exports that FILE does not have.")
+def export_import(
+    volume: str, file: BinaryIO, mount_point: str | None, replacing: bool, **options: Unpack[ChangeOptions]
+) -> None:
+    """Add or replace exports from a file like /etc/exports.
+
+    FILE may be - for standard input. If any line is wrong, nothing is changed. With --mount-point, lines for other
+    file systems are skipped, and the exports keep the file handles that they had on the old server.
+
+    Example: hactl export import v1 /etc/exports --mount-point /srv/data
+    """
+    data = file.read(FILE_BYTES_MAX + 1)
+    if len(data) > FILE_BYTES_MAX:
+        fail(f"the file is larger than {FILE_BYTES_MAX >> 20} MiB. Nothing was changed", Exit.USAGE)
+
+    def edit(table: ExportTable) -> ExportTable:
+        found = syntax.import_file(syntax.decoded(data), mount_point, table.exports)
+        _warn(f"{path} is skipped, because it is not below {mount_point}" for path in found.skipped)
+        _warn(warning for warning in found.warnings if warning not in syntax.doubts(ExportTable(found.exports)))
+        if not found.exports:
+            raise ValueError("the file has no export for this volume")
+        return syntax.with_exports(ExportTable(()) if replacing else table, found.exports)
+
+    _change(volume, edit, **options)
+
+
+def _warn(lines: Iterable[str]) -> None:
+    for line in lines:
+        click.echo(f"warning: {line}", err=True)
+
+
+def _change(name: str, edit: Callable[[ExportTable], ExportTable], **options: Unpack[ChangeOptions]) -> None:
+    for attempts_left in reversed(range(ATTEMPTS)):
+        state, before = look(name)
+        try:
+            _change_once(state, before, edit, **options)
+            return
+        except HaError as error:
+            if EXPORTS_CHANGED not in str(error) or not attempts_left:
+                raise
+        _await_change(before)
+
+
+def _change_once(
+    state: ClusterStatus,
+    before: VolumeStatus,
+    edit: Callable[[ExportTable], ExportTable],
+    *,
+    planning: bool,
+    force: bool,
+    config: Path,
+) -> None:
+    """A change that leaves the label as it is still reaches the server, which completes an interrupted one."""
+    name = before.name
+    old = syntax.table_of(before.clients, before.exports)
+    try:
+        clients, exports = syntax.fields_of(edit(old), before.clients)
+        new = syntax.table_of(clients, exports)
+    except ValueError as error:
+        raise InvalidSetting(f"{error}. Nothing was changed") from error
+    seen = exports_digest(before.clients, before.exports)
+    change = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=seen)
+    steps = tuple(_differences(old, new)) or (f"the exports of volume {name} stay as they are",)
+    _warn(doubt for doubt in syntax.doubts(new) if doubt not in syntax.doubts(old))
+    _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old.at(each.path), each))
+    label_format = SINCE["exports"] if exports else format_of(before.address, clients)
+    if is_stopped(before):
+        behind = [node.name for node in state.nodes if not node.votes_only and 0 < node.label_format < label_format]
+        if behind:
+            _warn([f"{', '.join(behind)} cannot serve the volume before an upgrade"])
+        Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
+        change_stopped(change, config)
+    else:
+        server = able_server(state, before, SINCE["exports"])
+        able = backups(state, before, server, label_format=label_format)
+        Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
+        set_volume(server, change)
+    if exports_digest(clients, exports) != seen:
+        _await_change(before)
+    click.echo("\n".join(steps))
+
+
+def _differences(old: ExportTable, new: ExportTable) -> Iterable[str]:
+    yield from (f"remove {each.path}" for each in old.exports if new.at(each.path) is None)
+    for each in new.exports:
+        if (earlier := old.at(each.path)) != each:
+            yield f"{'add' if earlier is None else 'set'} {syntax.line_of(each)}"
+
+
+def _other_handles(old: Export | None, new: Export) -> bool:
+    return old is not None and (old.directory, old.fsid) != (new.directory, new.fsid)
+
+
+def _await_change(before: VolumeStatus) -> None:
+    """The status follows the label with a short delay, and the next command starts from the status."""
+    wait_until(
+        lambda now: (now.clients, now.exports) != (before.clients, before.exports),
+        read=lambda: look(before.name)[1],
+        show=lambda now: "the nodes learn of the change",
+        what=f"volume {before.name}",
+        timeout_s=READ_BACK_S,
+    )

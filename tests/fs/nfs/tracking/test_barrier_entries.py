@@ -1,0 +1,65 @@
+"""With several exports, all entries of an address in the cache `nfsd.fh` form its barrier."""
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from fs.nfs.tracking import _kernel
+from fs.nfs.tracking._kernel import NEXT_PATHS, KernelNfsd
+
+CLIENT, HOME, PROJECTS = b"client@10.0.0.1", b"7 \\x01", b"1 \\x07000000"
+
+
+class Cache:
+    """The entries that let a request pass without the recorder."""
+
+    def __init__(self) -> None:
+        self.valid: dict[bytes, bytes] = {}
+        self.renamed: set[bytes] = set()
+
+    def write(self, fd: int, line: bytes) -> None:
+        domain, kind, fsid, expiry, *path = line.split()
+        if self.renamed & set(path):
+            raise OSError(errno.ENOENT, "no such path")
+        key = b" ".join((domain, kind, fsid))
+        self.valid.pop(key, None)
+        if path and expiry != b"1":
+            self.valid[key] = path[0]
+
+
+@pytest.fixture
+def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cache:
+    (tmp_path / "channel").touch()
+    monkeypatch.setattr(_kernel, "_CACHE", str(tmp_path))
+    monkeypatch.setattr(os, "write", (made := Cache()).write)
+    return made
+
+
+@pytest.fixture
+def nfsd(cache: Cache, tmp_path: Path) -> KernelNfsd:
+    made = KernelNfsd(str(tmp_path), "/srv/v1/export")
+    (tmp_path / NEXT_PATHS).write_bytes(b"%s /t/home\n%s /t/projects\n" % (HOME, PROJECTS))
+    assert made.take_paths() and not made.take_paths()
+    for key in (HOME, PROJECTS):
+        made.open_barrier(b"%s %s\n" % (CLIENT, key))
+    assert sorted(cache.valid.values()) == [b"/t/home", b"/t/projects"]
+    return made
+
+
+def test_a_closed_barrier_has_no_valid_entry(nfsd: KernelNfsd, cache: Cache) -> None:
+    assert nfsd.close_barrier(CLIENT) and not cache.valid
+
+
+def test_a_barrier_stays_open_while_one_entry_cannot_be_expired(nfsd: KernelNfsd, cache: Cache) -> None:
+    cache.renamed.add(b"/t/home")
+    assert not nfsd.close_barrier(CLIENT) and not nfsd.close_barrier(CLIENT)
+    cache.renamed.clear()
+    assert nfsd.close_barrier(CLIENT) and not cache.valid
+
+
+def test_a_restarted_recorder_knows_the_paths(nfsd: KernelNfsd, cache: Cache, tmp_path: Path) -> None:
+    cache.valid.clear()
+    KernelNfsd(str(tmp_path), "/srv/v1/export").open_barrier(b"%s %s\n" % (CLIENT, HOME))
+    assert list(cache.valid.values()) == [b"/t/home"]
