@@ -2,7 +2,8 @@
 
 import pytest
 
-from fs.nfs import clients, export
+from fs.nfs import clients
+from fs.nfs.exports import channel
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking.dormancy import AUDIT_S
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding
@@ -33,7 +34,7 @@ class Server:
 
     def request(self, name, address=None):
         """Returns whether the request got through."""
-        domain = export.domain(address or ADDRESSES[name]).encode()
+        domain = channel.domain(address or ADDRESSES[name]).encode()
         self.stamps[name] = self.time_s
         if domain not in self.open:
             self.keeper.tend([domain + b" 1 \\x00000000\n"])
@@ -191,7 +192,7 @@ def test_everybody_is_back_on_the_record_while_dormancy_is_not_allowed():
     server.allowed = False
     server.wait(5)
     assert server.disk == Recorded(done={A: b""})
-    server.open.add(export.domain(ADDRESSES[A]).encode())  # as an older hactld would
+    server.open.add(channel.domain(ADDRESSES[A]).encode())  # as an older hactld would
     server.allowed = True
     server.wait(2)
     assert not server.open and not server.disk.may_reclaim
