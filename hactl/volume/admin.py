@@ -98,7 +98,12 @@ async def _change_exports(volume: LocalVolume, request: changes.ChangeSettings) 
     await executor.on_service(lambda service: service.allow(rules_of(new.clients, new.exports), ()))
     await executor.on_service(lambda service: service.exports.check(table_of(new.clients, new.exports)))
     volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: with_settings(label, request))))
-    await executor.change_exports(lambda: volume.label)
+    try:
+        await executor.change_exports(lambda: volume.label)
+    except (FsError, OSError) as error:
+        volume.node.changed()
+        move = f"`hactl volume move {request.volume}` applies them"
+        raise HaError(f"the new exports are stored, but may not be in effect: {error}; {move}") from error
 
 
 async def _refuse_cut_off(volume: LocalVolume, request: changes.ChangeSettings) -> None:

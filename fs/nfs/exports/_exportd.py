@@ -61,7 +61,8 @@ class ExportResponder:
         self._lookups = NameLookups(volume, background.soon, self._lookup_ended)
         self._waiting: list[Callable[[], None]] = []
         self._timer: asyncio.TimerHandle | None = None
-        self._flush_files: list[FileIO] = []
+        self._caches: int | None = None
+        """The directory of the caches, for the background thread, which is not in the volume's namespace."""
 
     @property
     def table(self) -> ExportTable:
@@ -99,7 +100,7 @@ class ExportResponder:
         if running:
             flush(channel.CACHES)
         if self.table.has_names:
-            self._open_flush_files()
+            self._open_caches()
             self._background.soon(self._look_up_hosts)
         for cache in channel.CACHES:
             self._channels[cache] = os.open(f"{_RPC}/{cache}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -117,7 +118,7 @@ class ExportResponder:
         # File handles lead into the old tree until the recorder has switched.
         same = {node for node in new.nodes.values() if old.table.directory_of(node) == table.directory_of(node)}
         earlier = {path: node for node, path in _paths(old).items() if node in same and path not in new.nodes}
-        self._open_flush_files()
+        self._open_caches()
         switched: Future[None] = Future()
         self._background.soon(partial(self._switch, replace(new, nodes={**earlier, **new.nodes}), switched))
         switched.result()
@@ -150,13 +151,13 @@ class ExportResponder:
     def close(self) -> None:
         """Entries stay in force. May be called by any thread."""
         channels, self._channels = self._channels, {}
-        flush_files, self._flush_files = self._flush_files, []
+        caches, self._caches = self._caches, None
         if channels:
             self._background.unwatch(*channels.values())
         for fd in channels.values():
             os.close(fd)
-        for file in flush_files:
-            file.close()
+        if caches is not None:
+            os.close(caches)
 
     def withdraw(self) -> None:
         """After nfsd has stopped, releases all that keeps the file system busy."""
@@ -164,9 +165,9 @@ class ExportResponder:
         flush()
         self._tree.remove()
 
-    def _open_flush_files(self) -> None:
-        """The background thread is not in the volume's namespace."""
-        self._flush_files = self._flush_files or [FileIO(f"{_RPC}/{cache}/flush", "w") for cache in channel.CACHES]
+    def _open_caches(self) -> None:
+        if self._caches is None:
+            self._caches = os.open(_RPC, os.O_PATH | os.O_CLOEXEC)
 
     # -- the background thread -----------------------------------------------------------------------------------------
 
@@ -192,8 +193,8 @@ class ExportResponder:
             done.set_result(None)
 
     def _flush_replies(self) -> None:
-        for file in self._flush_files:
-            os.pwrite(file.fileno(), f"{channel.NEVER}\n".encode(), 0)
+        if (caches := self._caches) is not None:
+            flush(channel.CACHES, f"/proc/self/fd/{caches}")
 
     def _serve(self, cache: str, fd: int) -> None:
         try:
@@ -268,9 +269,9 @@ def _paths(served: ServedExports) -> dict[str, str]:
     return {node: path for path, node in served.nodes.items()}
 
 
-def flush(caches: Iterable[str] = ("auth.unix.gid", "nfsd.fh", *reversed(channel.CACHES))) -> None:
+def flush(caches: Iterable[str] = ("auth.unix.gid", "nfsd.fh", *reversed(channel.CACHES)), top: str = _RPC) -> None:
     """Drops all entries. Each one keeps the file system busy, so this comes before umount."""
     for cache in caches:
-        with contextlib.suppress(FileNotFoundError), FileIO(f"{_RPC}/{cache}/flush", "w") as file:  # nfsd is not loaded
+        with contextlib.suppress(FileNotFoundError), FileIO(f"{top}/{cache}/flush", "w") as file:  # nfsd is not loaded
             # Drops what was written before this time: far in the future, or entries of this second would stay.
             file.write(f"{channel.NEVER}\n".encode())

@@ -69,7 +69,7 @@ class ExportTree:
 
     def build(self, table: ExportTable) -> ServedExports:
         """Uses the present tree if it is complete and has this layout. `hand_over` must follow."""
-        self.missing, self._root = {}, None
+        self.missing, self._root, self._paths = {}, None, None
         if table.plain:
             self._paths = {} if self._exists else None
             return ServedExports(table=table, nodes={str(self._mount.export): "/"})
@@ -174,7 +174,7 @@ class ExportTree:
         while wait and (self._run / NEXT_PATHS).exists():
             if time.monotonic() > deadline:
                 what = "hactl-recorder did not take the new exports in time"
-                raise NotConfirmed(self._volume, what, "see `hactl status`, and repeat the command")
+                raise NotConfirmed(self._volume, what, "see `hactl status`")
             time.sleep(_POLL_S)
         for tree in self._trees.iterdir():
             if tree != self._root:
