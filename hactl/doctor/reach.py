@@ -138,7 +138,7 @@ def _doubts(test: LinkTest, facts: LinkFacts, others: Collection[LinkFacts]) -> 
     silent = [each for each in facts.neighbours if not each.answers_host]
     if len(silent) == len(facts.neighbours):
         if all(each.gateway for each in silent):
-            says = f"no other node is in that network, and no gateway answers on {facts.interface}"
+            says = f"no other node could be asked, and no gateway answers on {facts.interface}"
             yield _unknown(says, "move the volume to this node, and mount it from a client")
         else:
             yield _wrong_network(f"nobody answers on {facts.interface} (asked: {_listed(silent)})", facts)
