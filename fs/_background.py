@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any
 
 _log = logging.getLogger(__name__)
 
@@ -39,6 +41,9 @@ class BackgroundThread:
 
     def soon(self, callback: Callable[[], object]) -> None:
         self._loop.call_soon_threadsafe(callback)
+
+    def submit(self, work: Coroutine[Any, Any, None]) -> Future[None]:
+        return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def later(self, delay_ms: float, callback: Callable[[], object]) -> None:
         asked = self._cancelled

@@ -34,6 +34,7 @@ from fs.mount._legacy_records import UnusableDatabase
 from fs.mount._mount import MountPoint
 from fs.mount._record import Record
 from fs.mount._snapshots import Snapshots
+from fs.mount.record import split_room
 from fs.nfs._clients import ClientRoster
 from fs.nfs._groups import GroupResponder
 from fs.nfs._kerberos import Kerberos
@@ -49,6 +50,7 @@ from fs.nfs.load._requests import Requests
 from fs.nfs.load.statistics import NfsLoad
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.tracking.recorded import NOBODY, with_returned
+from fs.nfs.v3._choice import nfs3_of
 from fs.stack import Stack
 
 # Besides the first time, at once: a lost frame costs the client seconds of TCP backoff, a repeated one nothing.
@@ -59,8 +61,6 @@ _PREPARED_S = 3.0
 """A backup prepares more often than that, so its takeover need not."""
 _GROW_WITHIN_S = 600.0
 _FITHAW = 0xC0045878
-_PEERS_ROOM_BYTES = 512 << 10
-"""Two copies of `peers.PEERS_MAX` IPv6 clients. The rest of the room is for those who may reclaim."""
 
 _log = logging.getLogger(__name__)
 
@@ -81,12 +81,13 @@ class VolumeService:
         self.exports = _exportd.ExportResponder(spec.name, self._background, table_of(spec.clients, spec.exports), tree)
         self._notices = Notices(spec.name, self._background, self.exports.admits)
         self._groups = GroupResponder(spec.name)
-        for_peers, for_clients = spec.room.split(_PEERS_ROOM_BYTES)
+        for_peers, for_clients, _ = split_room(spec.room, nfs3=spec.nfs3)
         self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients, str(self._mount.export))
-        self._peer_file = PeerFile(Record(for_peers))
+        self._peer_file = PeerFile(Record(for_peers), for_peers.reserved)
         self.clients = ClientRoster(self._namespace, self._server, self._tracker, spec.grace_s)
         self._kerberos = Kerberos(spec.name, spec.rules)
         self._tls = Tls(spec.name, spec.rules)
+        self._nfs3 = nfs3_of(spec, self._server, self.exports, self._background, self._mount.path)
         self._units = Units(spec.name)
         self._governor = Governor(self._server, self.io_done)
         self._inspector = Inspector(spec, self._server, self._tracker, self._mount, self.io_done, self._governor)
@@ -113,6 +114,7 @@ class VolumeService:
         self._mount.stand_by()
         self._address.open_sockets()
         self._tracker.prepare()
+        self._nfs3.prepare()
         self._kerberos.prepare()
         self._tls.prepare()
         self._prepared_until_s = time.monotonic() + _PREPARED_S if idle else 0.0
@@ -244,7 +246,7 @@ class VolumeService:
         self._namespace.enter()
         if self._tracker.outdated():
             self._tracker.stop()
-        self._tracker.allow_dormancy(all(rule.allows_dormancy for rule in self.spec.access))
+        self._tracker.allow_dormancy(not self.spec.nfs3 and all(rule.allows_dormancy for rule in self.spec.access))
         self._tracker.start()
         if self._server.threads():
             self._tracker.wait_ready(Tracking.ATTACHED)
@@ -258,10 +260,12 @@ class VolumeService:
             if restored != recorded:
                 self._tracker.write(restored)
         self.start_tracking()
+        if self._server.threads():
+            self._nfs3.resume()
 
     def check(self, served: bool) -> ServiceCheck:
         """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread."""
-        return self._inspector.check(self._namespace.links, self._network.routed, served=served)
+        return self._inspector.check(self._namespace.links, self._network.routed, self._nfs3.fault, served=served)
 
     def reset(self) -> bool:
         """Begins a repair, after the gate was closed. Returns whether nfsd still runs; if not, it must be started.
@@ -296,10 +300,12 @@ class VolumeService:
         if any(MANAGE_GIDS in each.options for each in self.spec.access):
             self._groups.start()
         if not running:
-            self._start_threads()
+            with self._nfs3.starting():
+                self._start_threads()
         elif running < self.spec.threads:  # left by `finish_requests`
             self._governor.start_threads(running)
         self._governor.start(max(running, self.spec.threads))
+        self._nfs3.resume()
         self._server.listen()
         self._notices.tell(in_grace=bool(self._server.in_grace()))
         self._notices.open(self._address.family)
@@ -347,6 +353,7 @@ class VolumeService:
         for at_ms, wave in peers.waves(self._peers | self._peers_before, self.clients.previous, self._dormant):
             for again_ms in (0, *_TICKLE_AGAIN_MS):
                 self._background.later(at_ms + again_ms, partial(self._address.tickle, wave))
+        self._nfs3.opened()
 
     def start_units(self) -> str:
         """Once the address is open. Returns what was done, "" if there was nothing to do."""
@@ -395,7 +402,7 @@ class VolumeService:
 
     def _status(self, in_grace: bool | None, counted: tuple[Client, ...]) -> GraceStatus:
         self._notices.tell(in_grace=bool(in_grace))
-        return self.clients.status(in_grace, counted)
+        return replace(self.clients.status(in_grace, counted), locks=self._nfs3.tend_grace())
 
     def lease_s(self) -> int:
         """That of the clients now. The volume's label may have another one for the next server."""
@@ -432,9 +439,11 @@ class VolumeService:
     def stop_nfsd(self) -> None:
         self._namespace.enter()
         self._governor.stop()
+        self._nfs3.stopping()
         if self._server.threads() or self._server.listening():
             self._server.set_threads(0)
         self._server.close_listener()
+        self._nfs3 = self._nfs3.stopped()
         self._exporting = False
         self._groups.close()
         self._notices.close()
@@ -465,6 +474,7 @@ class VolumeService:
         self.exports.close()
         self._groups.close()
         self._notices.close()
+        self._nfs3.close()
         self._background.close()
         self._inspector.close()
         self._server.close_listener()

@@ -60,6 +60,10 @@ class VolumeSpec:
         return interfaces(self.address_cidr)
 
     @property
+    def nfs3(self) -> bool:
+        return "3" in self.versions
+
+    @property
     def interface(self) -> Interface:
         """All of them have its family."""
         return self.interfaces[0]
@@ -138,6 +142,15 @@ class GateMessages:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LockRecovery:
+    """The grace period for NFSv3 locks, during which no client of any version gets a new lock. The `silent` hosts have
+    not acknowledged that they must reclaim theirs."""
+
+    left_s: int = 0
+    silent: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class GraceStatus:
     """How many clients there are, and how many have reclaimed their state.
 
@@ -159,3 +172,4 @@ class GraceStatus:
     awaited: tuple[str, ...] = ()
     all_done: bool = False
     delaying: tuple[str, ...] = ()
+    locks: LockRecovery = LockRecovery()

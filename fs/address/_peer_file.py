@@ -12,8 +12,9 @@ from fs.mount._record import Record
 
 
 class PeerFile:
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: Record, reserved_bytes: int = 0) -> None:
         self._record = record
+        self._reserved_bytes = reserved_bytes
         self._last: Seen | None = None
 
     def load(self) -> Seen:
@@ -26,7 +27,7 @@ class PeerFile:
     def save(self, now: Seen) -> None:
         """Durable before it returns. Writes only changes."""
         if not now.like(self.load() if self._last is None else self._last):
-            self._record.write(peers.encode(now))
+            self._record.write(peers.encode(now, self._reserved_bytes))
             self._last = now
 
 

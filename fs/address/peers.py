@@ -53,8 +53,8 @@ PEERS_MAX = 4096
 """More tickles would be a flood; the other clients find out by their own retransmissions."""
 BYTES_MAX = 1 << 20
 _ROOM_BYTES = 250 << 10
-"""Of one copy beside the label (`fs/_service.py`). NFS clients get what the connections leave, which is enough for some
-2,000. Those with the most locks come first; of the others nothing is known."""
+"""Of one copy beside the label (`fs/mount/record.py`). NFS clients get what the connections leave, which is enough for
+some 2,000. Those with the most locks come first; of the others nothing is known."""
 WAVE_HOSTS, WAVE_MS = 16, 100
 """Recent kernels close connections if more than 64 have not yet sent a valid request."""
 WAVES_WITHIN_MS = 3000
@@ -102,11 +102,13 @@ def _end(text: str) -> tuple[str, int]:
     return str(ip), int(port, 16)
 
 
-def encode(seen: Seen) -> bytes:
+def encode(seen: Seen, reserved_bytes: int = 0) -> bytes:
     """NFS clients' ends without their last part, so that an older hactl can read it. It ignores `clients`."""
-    rows = [peer[:2] if peer.served == NFS_PORT else peer for peer in sorted(seen.peers)[:PEERS_MAX]]
-    names = _fitting_names(seen, (_ROOM_BYTES - len(json.dumps(rows))) // 2)
-    clients, left = [], _ROOM_BYTES - len(json.dumps(rows)) - len(json.dumps(names))
+    room_bytes = _ROOM_BYTES - reserved_bytes
+    kept = sorted(seen.peers)[: PEERS_MAX * room_bytes // _ROOM_BYTES]
+    rows = [peer[:2] if peer.served == NFS_PORT else peer for peer in kept]
+    names = _fitting_names(seen, (room_bytes - len(json.dumps(rows))) // 2)
+    clients, left = [], room_bytes - len(json.dumps(rows)) - len(json.dumps(names))
     for name, known in sorted(seen.clients.items(), key=lambda item: (-item[1].locks, -item[1].opens, item[0])):
         row = [name.decode("latin-1"), *known]
         left -= len(json.dumps(row)) + 2

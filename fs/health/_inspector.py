@@ -37,7 +37,7 @@ class Inspector:
         self._io_done = io_done
         self._governor = governor
         self._namespace = Namespace(spec.name, spec.first_name)
-        self._nfs = NfsProbe(spec.interface.version)
+        self._nfs = NfsProbe(spec.interface.version, int(spec.versions[-1][0]))
         self._write = WriteProbe(mount.path)
         self._file_system_due = 0
 
@@ -45,7 +45,14 @@ class Inspector:
         """May be called by any thread."""
         return not self._write.answered()
 
-    def check(self, links: Collection[Link], routed: Mapping[str, Iterable[str]], *, served: bool) -> ServiceCheck:
+    def check(
+        self,
+        links: Collection[Link],
+        routed: Mapping[str, Iterable[str]],
+        nfs3_fault: Callable[[], str | None],
+        *,
+        served: bool,
+    ) -> ServiceCheck:
         """Of a volume that is not served here, only the host's network interfaces are checked."""
         if not links:  # The volume was never prepared, and the reason is reported elsewhere.
             return ServiceCheck()
@@ -56,6 +63,8 @@ class Inspector:
             return ServiceCheck(faults=faults)
         faults.update(_network.link_faults(self._namespace, links, routed))
         if self.exported:
+            if text := nfs3_fault():
+                faults[ServiceFault.TRACKER] = text
             faults.update(self._server_faults())
         if self._file_system_due <= 0:
             found = dict(self._file_system_faults())

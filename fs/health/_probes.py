@@ -11,7 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
 from fs.address.peers import NFS_PORT
-from fs.nfs.load.requests import NULL_CALL, NULL_REPLY_BYTES
+from fs.nfs.load.requests import NULL_REPLY_BYTES, null_call
 
 _WAIT_S = 0.05
 """A reply that takes longer is collected by the next call."""
@@ -21,12 +21,13 @@ _LAST_DATA_RECEIVED = struct.Struct("=52xI")  # tcpi_last_data_recv, in ms ago
 
 
 class NfsProbe:
-    """Sends NFSv4 NULL requests over the loopback interface of the calling thread's network namespace.
+    """Sends NFS NULL requests over the loopback interface of the calling thread's network namespace.
 
     An nfsd thread must be free to reply. Any other NFSv4.1 request needs a session, which would make hactld a client
     that the next primary waits for."""
 
-    def __init__(self, ip_version: int) -> None:
+    def __init__(self, ip_version: int, nfs_version: int = 4) -> None:
+        self._call = null_call(nfs_version)
         self._server = ("127.0.0.1" if ip_version == 4 else "::1", NFS_PORT)
         self._connection: socket.socket | None = None
         self._calls = 0
@@ -41,13 +42,13 @@ class NfsProbe:
                 self._connection = socket.create_connection(self._server, timeout=_WAIT_S)
             if not self._missing_bytes:
                 self._sent_s = time.monotonic()
-                self._connection.sendall(NULL_CALL)
+                self._connection.sendall(self._call)
                 self._missing_bytes, self._calls = NULL_REPLY_BYTES, self._calls + 1
             while self._missing_bytes:
-                received = self._connection.recv(self._missing_bytes)
+                received = self._connection.recv(2 * NULL_REPLY_BYTES)  # The refusal of a version is longer.
                 if not received:
                     raise ConnectionResetError
-                self._missing_bytes -= len(received)
+                self._missing_bytes = max(0, self._missing_bytes - len(received))
             wait_s = time.monotonic() - self._sent_s
             if earlier:  # The reply may have been lying in the socket.
                 info = self._connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)

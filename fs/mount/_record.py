@@ -71,10 +71,10 @@ class Record:
 
     @property
     def _copy_bytes(self) -> int:
-        return self._room.size // COPIES
+        return self._room.size // COPIES - self._room.reserved
 
     def _place(self, number: int) -> int:
-        return self._room.offset + number % COPIES * self._copy_bytes
+        return self._room.offset + number % COPIES * (self._room.size // COPIES)
 
     @contextlib.contextmanager
     def _opened(self, flags: int) -> Iterator[tuple[int, ...]]:

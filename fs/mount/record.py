@@ -24,6 +24,8 @@ class Room(NamedTuple):
     partitions: tuple[str, ...]
     offset: int
     size: int
+    reserved: int = 0
+    """That many bytes at the end belong to another record. Both copies are shorter by as much, but do not move."""
 
     def split(self, size: int) -> tuple[Room, Room]:
         """The first `size` bytes, and the rest."""
@@ -31,6 +33,24 @@ class Room(NamedTuple):
 
 
 NO_ROOM = Room((), 0, 0)
+_PEERS_BYTES = 512 << 10
+"""Two copies of `peers.PEERS_MAX` IPv6 clients."""
+_MONITORED_BYTES = 128 << 10
+
+
+class VolumeRooms(NamedTuple):
+    """The places for connected hosts, for NFSv4 clients that may reclaim, and for hosts with NFSv3 locks."""
+
+    peers: Room
+    clients: Room
+    monitored: Room
+
+
+def split_room(room: Room, *, nfs3: bool = False) -> VolumeRooms:
+    """A volume with NFSv3 gives up part of the first record, which only serves to wake clients sooner."""
+    peers, clients = room.split(_PEERS_BYTES)
+    _, monitored = peers.split(_PEERS_BYTES - _MONITORED_BYTES)
+    return VolumeRooms(peers._replace(reserved=_MONITORED_BYTES if nfs3 else 0), clients, monitored)
 
 
 class Written(NamedTuple):

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fs import _libc
@@ -120,7 +122,22 @@ class Server:
             if listening and error.errno == errno.EADDRINUSE:  # hactl 0.1.0 did not set SO_REUSEPORT.
                 return
             raise
-        self._write("portlist", str(self._listener.fileno()))
+        if self.spec.nfs3:
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(self._add_confined, self._listener).result()
+        else:
+            self._write("portlist", str(self._listener.fileno()))
+
+    def _add_confined(self, listener: socket.socket) -> None:
+        """Needs a thread that ends afterwards, because it changes the thread's root directory.
+
+        With its first socket, nfsd chooses the port mapper for itself and for lockd. It looks for /var/run/rpcbind.sock
+        under the caller's root, which would be the host's rpcbind. Without that file it uses the loopback interface of
+        its own namespace (`rpcb_create_local` in net/sunrpc/rpcb_clnt.c)."""
+        with open(self.control / "portlist", "wb", buffering=0) as file:
+            _libc.unshare(_libc.CLONE_FS)
+            os.chroot(self.run)
+            file.write(f"{listener.fileno()}\n".encode())
 
     def _new_listener(self) -> socket.socket:
         family = socket.AF_INET if self.spec.interface.version == 4 else socket.AF_INET6
@@ -140,6 +157,11 @@ class Server:
     def set_threads(self, count: int) -> None:
         """The first threads start the server and its grace period; 0 stops it and frees all NFSv4 state."""
         self._write("threads", str(count))
+
+    def release_nlm_locks(self, address: str) -> None:
+        """Frees the NFSv3 locks that were taken through this floating IP."""
+        with contextlib.suppress(FileNotFoundError):  # The volume was never prepared.
+            self._write("unlock_ip", address)
 
     def end_grace(self) -> None:
         self._write("v4_end_grace", "Y")

@@ -111,6 +111,12 @@ def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
             if left := nfs.known - nfs.back:
                 names = ", ".join(nfs.awaited) + (", ..." if left > len(nfs.awaited) else "")
                 lines.append(f"  awaited: {names}. If one is dead: `hactl client evict {row.name} CLIENT`")
+        if row.nfs and row.nfs.lock_grace_left_s:
+            silent = f"; no answer from {', '.join(row.nfs.unnotified)}" if row.nfs.unnotified else ""
+            lines.append(
+                f"  {row.name}: NFSv3 clients may reclaim their locks for about {row.nfs.lock_grace_left_s} s more, "
+                f"and new locks of all NFS versions wait{silent}"
+            )
     return lines
 
 

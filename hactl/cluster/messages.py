@@ -57,6 +57,10 @@ class ClientCounts(FromAnyRelease):
     """How long nobody may open files yet, unless those that are awaited come back sooner. 0 = everybody may."""
     delaying: tuple[str, ...] = ()
     """Describes the first of the idle clients for which the next grace period would wait."""
+    lock_grace_left_s: int = 0
+    """How long nobody may take new locks yet, because NFSv3 clients may reclaim theirs."""
+    unnotified: tuple[str, ...] = ()
+    """The first of the NFSv3 hosts that have not acknowledged that they must reclaim."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -42,6 +42,8 @@ class NfsStatus(Payload):
     states_before: int
     grace_left_s: int
     delaying: tuple[str, ...] = ()
+    lock_grace_left_s: int = 0
+    unnotified: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

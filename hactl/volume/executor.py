@@ -20,7 +20,7 @@ from fencing.label import Label
 from fs._service import VolumeService
 from fs._units import Units
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.model import Usage
+from fs.model import GraceStatus, Usage
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.nfs.grace import Reclaiming
 from fs.nfs.load.statistics import NfsLoad
@@ -49,6 +49,17 @@ serves clients meanwhile."""
 
 def repair_advice(volume: str) -> str:
     return f"run `hactl volume stop {volume}` and `hactl volume check {volume} --repair`"
+
+
+def _counts_after_grace(status: GraceStatus) -> ClientCounts:
+    return ClientCounts(
+        known=status.connected,
+        back=status.connected,
+        states=status.states,
+        delaying=status.delaying[:AWAITED_NAMED],
+        lock_grace_left_s=status.locks.left_s,
+        unnotified=status.locks.silent[:AWAITED_NAMED],
+    )
 
 
 class NodeExhausted(Exception):
@@ -331,6 +342,7 @@ class Executor:
                 states=status.states,
                 states_before=status.states_before,
                 grace_left_s=max(math.ceil(left_s), 0),
+                lock_grace_left_s=status.locks.left_s,
             )
             if left_s > 0 and not status.all_done:
                 return False
@@ -341,7 +353,7 @@ class Executor:
             known = self.clients.known
             self.clients = replace(self.clients, back=known, awaited=(), states=status.states, grace_left_s=0)
         elif self.clients is None:  # before the first look
-            self.clients = ClientCounts(known=status.connected, back=status.connected, states=status.states)
+            self.clients = _counts_after_grace(status)
         self._reclaiming = None
         return True
 
@@ -350,12 +362,7 @@ class Executor:
         await self.on_service(lambda _: self.disk.tend_labels())
         status = await self.on_service(lambda service: service.save_peers())
         if status.active is False and self._reclaiming is None:
-            self.clients = ClientCounts(
-                known=status.connected,
-                back=status.connected,
-                states=status.states,
-                delaying=status.delaying[:AWAITED_NAMED],
-            )
+            self.clients = _counts_after_grace(status)
 
     async def inspect(self) -> tuple[str, int, Usage | None]:
         """Of a volume that is served: what is wrong with its services or snapshots, when the newest snapshot was made,

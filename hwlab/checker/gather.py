@@ -23,7 +23,9 @@ Row = dict[str, Any]
 T = TypeVar("T")
 
 # What the client's kernel logs when it could not get back what it held.
-COMPLAINTS = re.compile(r"lock reclaim failed|nfs4_reclaim_open_state|lost lock|\bbug:|\boops\b", re.I)
+COMPLAINTS = re.compile(
+    r"lock reclaim failed|failed to reclaim|nfs4_reclaim_open_state|lost lock|\bbug:|\boops\b", re.I
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -187,4 +189,6 @@ def distinct(clients: str | None, contender_address: str) -> bool | None:
     # "10.77.1.22:764" or "[fd77:1::22]:764"
     shown = [line.partition(":")[2].strip(' "') for line in clients.splitlines() if line.startswith("address:")]
     hosts = {address.rpartition(":")[0].strip("[]") for address in shown}
+    for monitored in re.findall(r'"monitored": \[(.*?)\]', clients):  # the hosts that asked for NFSv3 locks
+        hosts.update(re.findall(r'"(.*?)"', monitored))
     return contender_address.partition("/")[0] in hosts and len(hosts) > 1

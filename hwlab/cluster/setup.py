@@ -23,6 +23,7 @@ from hwlab.machines.protocols import Host, Lab, LinkStatus, PowerState
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import CLIENTS, LAN, NVME, HostRole, LabVolume, Topology
 from hwlab.paths import PROJECT_DIR, LogFunction
+from hwlab.scripts.netns_client import STATD
 
 CONFIG = "/etc/hactl/hactl.toml"
 KEY = "/etc/hactl/cluster.key"
@@ -289,8 +290,17 @@ def status(nodes: Sequence[Host]) -> Mapping[str, Any]:
     return {}
 
 
+def start_statd(client: Host) -> None:
+    """Starts rpcbind and rpc.statd as the unit `hwlab-statd`, unless they run."""
+    start = 'mkdir -p /run/rpcbind && systemd-run --quiet --collect --unit=hwlab-statd sh -c "$1"'
+    answers = "rpcinfo -T udp 127.0.0.1 status 1 >/dev/null 2>&1"
+    client.sh(f"{answers} || {{ {start} && until {answers}; do sleep 0.1; done; }}", STATD)
+
+
 def mount(client: Host, volume: LabVolume) -> None:
     """The mount is hard: the client waits for as long as a takeover takes."""
+    if volume.mount_version == "3":
+        start_statd(client)
     point, source = shlex.quote(volume.mount_point), shlex.quote(volume.source)
     mount = f"mkdir -p {point} && mount -t nfs -o vers={volume.mount_version},hard {source} {point}"
     client.sh(f"mountpoint --quiet --nofollow {point} || {{ {mount}; }}")

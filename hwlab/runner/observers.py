@@ -62,7 +62,7 @@ class Observers:
         self._on_client("writer", **load, pause_ms=settings.record_pause_ms)
         self._on_client("names", **load, pause_ms=settings.names_pause_ms)
         if settings.mixed:
-            self._on_client("mixed", **load, pause_ms=settings.mixed_pause_ms)
+            self._on_client("mixed", **load, pause_ms=settings.mixed_pause_ms, nfs42="vers=4.2" in share.options)
         mount = {"source": share.source, "options": share.options, "run": self.run}
         mount |= {"link": share.client_link, "gateway": share.gateway}
         self._on_client("lock_contender", **mount, address=share.contender_address, pause_ms=settings.lock_pause_ms)

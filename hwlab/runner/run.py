@@ -375,7 +375,8 @@ class DrillRun:
     def _nfs_clients(self, server: str) -> str | None:
         if not server or server in self._silent:
             return None
-        return self._output(server, "sh", "-c", "cat /run/hactl/nfs/*/nfsd/clients/*/info")
+        listed = "statd.json" if "vers=3" in self._stage.share.options else "nfsd/clients/*/info"
+        return self._output(server, "sh", "-c", f"cat /run/hactl/nfs/*/{listed}")
 
     def _kernel_failures(self) -> Iterator[str]:
         """Whatever else a run shows in which a kernel failed, that is the first thing to know of it."""

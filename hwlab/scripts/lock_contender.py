@@ -18,7 +18,7 @@ import threading
 import time
 
 from hwlab.scripts.events import open_log, report
-from hwlab.scripts.netns_client import become_another_machine
+from hwlab.scripts.netns_client import become_another_machine, start_statd
 from hwlab.scripts.records import record_number
 
 REPORT_EVERY_NS = 500_000_000
@@ -71,6 +71,8 @@ def main(source: str, options: str, link: str, gateway: str, address: str, run: 
     os.makedirs(DIRECTORY, exist_ok=True)
     # One identity for all runs: for the server a client that was killed has rebooted, and is not one more dead one.
     become_another_machine(link, "contender0", address, "hactl-contender", gateway)
+    if "vers=3" in options:
+        start_statd()
     subprocess.run(["mount", "-t", "nfs", "-o", options, source, DIRECTORY], check=True, timeout=60)
     base = os.path.join(DIRECTORY, f"drill-{run}")
     contender = LockContender(base, log, pause_ms / 1000)

@@ -32,6 +32,7 @@ PUNCH_HOLE = 0x03
 """FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE."""
 FICLONERANGE = 0x4020940D
 OPERATIONS = ("write", "mmap", "direct", "deallocate", "deallocate", "allocate", "copy", "clone", "truncate", "fsync")
+ONLY_NFS42 = ("deallocate", "allocate", "clone")
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -123,10 +124,12 @@ class ModelledFile:
 
 
 class MixedLoad:
-    def __init__(self, directory: str, run: str, log: Callable[..., object], pause_s: float) -> None:
+    def __init__(
+        self, directory: str, run: str, log: Callable[..., object], pause_s: float, nfs42: bool = True
+    ) -> None:
         self.stop = threading.Event()
         self._rng, self._log, self._pause_s = random.Random(run), log, pause_s
-        self._operations = list(OPERATIONS)
+        self._operations = [name for name in OPERATIONS if nfs42 or name not in ONLY_NFS42]
         os.mkdir(directory)
         source = ModelledFile(os.path.join(directory, "source"), self._rng)
         self._files = [ModelledFile(os.path.join(directory, f"f{n}"), self._rng, source) for n in range(FILES)]
@@ -169,8 +172,8 @@ class MixedLoad:
         return True
 
 
-def main(directory: str, run: str, log: str, pause_ms: float) -> None:
-    load = MixedLoad(os.path.join(directory, f"drill-{run}.mixed"), run, open_log(log), pause_ms / 1000)
+def main(directory: str, run: str, log: str, pause_ms: float, nfs42: bool = True) -> None:
+    load = MixedLoad(os.path.join(directory, f"drill-{run}.mixed"), run, open_log(log), pause_ms / 1000, nfs42)
     worker = threading.Thread(target=load.work, daemon=True)
     report("started")
     worker.start()

@@ -10,6 +10,17 @@ import subprocess
 
 CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWNET = 0x00020000, 0x04000000, 0x40000000
 MS_REC_PRIVATE = 0x4000 | 0x40000
+STATD = """
+rpcbind -f & until rpcinfo -T tcp 127.0.0.1 rpcbind 2 >/dev/null 2>&1; do sleep 0.1; done
+rpc.statd --foreground --no-notify & until rpcinfo -T udp 127.0.0.1 status 1 >/dev/null 2>&1; do sleep 0.1; done
+echo ready; wait
+"""
+"""Runs what an NFSv3 client needs for locks. The image masks their units."""
+_OWN_STATE = """
+mount --bind /run /mnt && mount -t tmpfs none /run && mkdir /run/hactl-drill /run/rpcbind
+mount --bind /mnt/hactl-drill /run/hactl-drill && umount /mnt
+mount -t tmpfs none /var/lib/nfs && mkdir /var/lib/nfs/sm /var/lib/nfs/sm.bak
+"""
 
 
 def become_another_machine(link: str, own: str, address: str, name: str, gateway: str = "") -> None:
@@ -34,3 +45,12 @@ def become_another_machine(link: str, own: str, address: str, name: str, gateway
         raise OSError(ctypes.get_errno(), "mount: " + os.strerror(ctypes.get_errno()))
     with open("/sys/fs/nfs/net/nfs_client/identifier", "w") as identifier:
         identifier.write(name)
+
+
+def start_statd() -> None:
+    """Gives the new machine its own rpcbind and rpc.statd, which end with the calling process."""
+    subprocess.run(["sh", "-ec", _OWN_STATE], check=True, timeout=20)
+    argv = ["setpriv", "--pdeathsig=KILL", "unshare", "--pid", "--kill-child", "sh", "-c", STATD]
+    daemons = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+    if daemons.stdout is None or daemons.stdout.readline() != b"ready\n":
+        raise OSError(errno.ESRCH, "rpcbind and rpc.statd did not start")

@@ -106,7 +106,7 @@ class Requests:
     def _call(self, last: socket.socket, deadline: float) -> None:
         """When the last thread replies to this, it has replied to everything else."""
         last.settimeout(_left_s(deadline))
-        last.sendall(requests.NULL_CALL)
+        last.sendall(requests.null_call(int(self.spec.versions[-1][0])))
         with last.makefile("rb") as reply:
             if len(reply.read(requests.NULL_REPLY_BYTES)) < requests.NULL_REPLY_BYTES:
                 raise ConnectionError("nfsd closed the connection")

@@ -64,11 +64,15 @@ PROGRAM = b"".join(_INSTRUCTION.pack(*instruction) for instruction in _PROGRAM)
 # -- 4: the call ---------------------------------------------------------------------------------------------------
 
 _LAST_FRAGMENT = 0x80000000
-_CALL, _RPC_VERSION, _NFS, _NFS_VERSION, _NULL = 0, 2, 100003, 4, 0
+_CALL, _RPC_VERSION, _NFS, _NULL = 0, 2, 100003, 0
 _XID = 1
-NULL_CALL = struct.pack("!11I", _LAST_FRAGMENT | 40, _XID, _CALL, _RPC_VERSION, _NFS, _NFS_VERSION, _NULL, 0, 0, 0, 0)
 NULL_REPLY_BYTES = 28
 """Of an accepted call: fragment header, xid, and five words."""
+
+
+def null_call(version: int = 4) -> bytes:
+    return struct.pack("!11I", _LAST_FRAGMENT | 40, _XID, _CALL, _RPC_VERSION, _NFS, version, _NULL, 0, 0, 0, 0)
+
 
 # -- 2 and 5: the queues ---------------------------------------------------------------------------------------------
 

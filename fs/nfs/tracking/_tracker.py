@@ -121,12 +121,7 @@ class Tracker:
     def works(self) -> bool:
         """Whether the process that was started or found last is alive and not stopped. May be called by any thread."""
         child = self._child
-        pid = child.pid if child is not None else self._adopted
-        try:
-            name, _, rest = _libc.read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
-        except OSError:
-            return False
-        return name == self.name and rest[0] not in "TZX"
+        return process_works(child.pid if child is not None else self._adopted, self.name)
 
     def resume(self) -> None:
         """Continues the process if a signal stopped it."""
@@ -219,20 +214,12 @@ class Tracker:
     def stop(self) -> None:
         """Returns when the process has ended, because it keeps the disk busy. Also ends an inherited nfsdcld."""
         if (pid := self.pid()) is not None:
-            self._terminate(self.name, pid)
+            terminate(self.volume, self.name, pid)
             self.pid()  # reaps
         if self._nfsdcld is not None and self._is_ours(self._nfsdcld):
-            self._terminate(_NFSDCLD, self._nfsdcld)
+            terminate(self.volume, _NFSDCLD, self._nfsdcld)
         self._nfsdcld = None
         (self._run / IDLE_CLIENTS).unlink(missing_ok=True)
-
-    def _terminate(self, name: str, pid: int) -> None:
-        if not any(_end(pid, number, _STOP_WITHIN_S) for number in (signal.SIGTERM, signal.SIGKILL)):
-            raise NotConfirmed(
-                self.volume,
-                f"{name} (pid {pid}) is waiting for the disk",
-                "if the disk does not return, reboot this node",
-            )
 
     def dismiss_helper(self) -> None:
         """End of file on its pipe ends it."""
@@ -240,6 +227,22 @@ class Tracker:
         if helper is not None and helper.stdin is not None:
             helper.stdin.close()
             helper.wait()
+
+
+def process_works(pid: int | None, name: str) -> bool:
+    """Whether the process has this name, and is alive and not stopped."""
+    try:
+        found, _, rest = _libc.read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
+    except OSError:
+        return False
+    return found == name and rest[0] not in "TZX"
+
+
+def terminate(volume: str, name: str, pid: int, first: signal.Signals = signal.SIGTERM) -> None:
+    """Returns when the process has ended."""
+    if not any(_end(pid, number, _STOP_WITHIN_S) for number in (first, signal.SIGKILL)):
+        advice = "if the disk does not return, reboot this node"
+        raise NotConfirmed(volume, f"{name} (pid {pid}) is waiting for the disk", advice)
 
 
 def _running(*names: str) -> list[tuple[str, int]]:

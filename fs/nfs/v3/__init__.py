@@ -1,0 +1,1 @@
+"""The services that NFSv3 needs besides nfsd: the port mapper, MOUNT and the status monitor (NSM)."""

@@ -1,0 +1,102 @@
+"""Starts, finds and stops the hactl-statd of a volume."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from fs import _libc
+from fs.errors import FsError
+from fs.model import VolumeSpec
+from fs.nfs.tracking._tracker import process_works, terminate
+from fs.nfs.v3 import _statd
+from fs.nfs.v3.monitored import StatdReport
+
+_POLL_S = 0.004
+_READY_WITHIN_S = 10.0
+
+
+class StatdProcess:
+    """Only the worker thread may start it, because a child inherits the thread's namespaces."""
+
+    def __init__(self, spec: VolumeSpec, report: Path) -> None:
+        self._spec = spec
+        self._report = report
+        self._log = report.with_name(f"{_statd.NAME}.log")
+        self._standby: subprocess.Popen[bytes] | None = None
+        self._child: subprocess.Popen[bytes] | None = None
+        self._pid = self.report().pid
+
+    def report(self) -> StatdReport:
+        try:
+            return StatdReport.decode(self._report.read_bytes())
+        except FileNotFoundError:
+            return StatdReport()
+
+    def works(self) -> bool:
+        """Whether the process is alive and not stopped. May be called by any thread."""
+        return process_works(self._pid, _statd.NAME)
+
+    def _exists(self) -> bool:
+        """An earlier hactld may have started it, and its number may belong to another process by now."""
+        if self._child is not None:
+            return self._child.poll() is None
+        try:
+            return str(self._report) in _libc.read_text(f"/proc/{self._pid}/cmdline").split("\0")
+        except OSError:
+            return False
+
+    def prepare(self) -> None:
+        """Starts a process that waits for `start`, because Python takes too long to load during a failover."""
+        if (self._standby is not None and self._standby.poll() is None) or self._exists():
+            return
+        addresses = [str(each.ip) for each in self._spec.interfaces]
+        settings = json.dumps({"room": self._spec.room, "addresses": addresses, "versions": self._spec.versions})
+        argv = (sys.executable, "-m", _statd.__name__, str(self._report), settings)
+        with open(self._log, "ab") as log:
+            self._standby = subprocess.Popen(
+                argv, stdin=subprocess.PIPE, stdout=log, stderr=log, cwd="/", start_new_session=True
+            )
+
+    def start(self) -> None:
+        """Returns when the process answers calls. One that was stopped by a signal is continued."""
+        if self._exists():
+            self.send(signal.SIGCONT)
+            return
+        self.prepare()
+        child, self._standby = self._standby, None
+        assert child is not None and child.stdin is not None
+        self._child, self._pid = child, child.pid
+        with contextlib.suppress(BrokenPipeError), child.stdin as pipe:
+            pipe.write(b"go\n")
+        deadline_s = time.monotonic() + _READY_WITHIN_S
+        while self.report().pid != child.pid:
+            if child.poll() is not None or time.monotonic() > deadline_s:
+                self.stop()
+                raise FsError(self._spec.name, f"{_statd.NAME} did not start", f"see {self._log}")
+            time.sleep(_POLL_S)
+
+    def send(self, order: signal.Signals) -> None:
+        if self._exists():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._pid, order)
+
+    def stop(self) -> None:
+        """Returns when the process has ended, so that it cannot write to the disk any more."""
+        if self._exists():
+            terminate(self._spec.name, _statd.NAME, self._pid, signal.SIGKILL)
+        if self._child is not None:
+            self._child.wait()
+        self._child, self._pid = None, 0
+        self._report.unlink(missing_ok=True)
+
+    def dismiss_standby(self) -> None:
+        standby, self._standby = self._standby, None
+        if standby is not None:
+            standby.communicate()  # The end of its input ends it.
