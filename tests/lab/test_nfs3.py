@@ -1,0 +1,168 @@
+"""NFSv3 with real clients: the side protocols, and locks through moves, failovers and restarts."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import subprocess
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from hwlab.cluster.setup import mount, start_statd, status, wait_until, wait_until_serving
+from hwlab.machines.protocols import Host, Lab
+from hwlab.machines.topology import HostRole
+from tests.lab.labs import WritingClient, assert_valid, power_cycle, served_lab, server
+
+pytestmark = pytest.mark.lab
+ADDRESS, CLIENT = "10.77.1.50", "10.77.1.21"
+REPORT = "/run/hactl/nfs/v1/statd.json"
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    with served_lab("nfs3", "nfs3") as lab:
+        yield lab
+
+
+def statd(node: Host) -> dict:
+    return json.loads(node.sh(f"cat {REPORT}", check=False) or "{}")
+
+
+def has_lock(node: Host, path: str = "/srv/v1/export/records") -> bool:
+    return "WRITE" in node.sh('grep -F ":$(stat -c %i "$1") " /proc/locks', path, check=False)
+
+
+def another(lab: Lab, node: Host) -> Host:
+    return next(other for other in lab.with_role(HostRole.NODE) if other is not node)
+
+
+def kill_primary(lab: Lab) -> tuple[Host, Host]:
+    """Returns the old primary and the new one."""
+    old = server(lab)
+    witness = another(lab, old)
+    old.power.off()
+    wait_until(lambda: status([witness])["volumes"][0]["server"] not in (None, old.name), "a failover", every_s=1)
+    return old, lab.hosts[status([witness])["volumes"][0]["server"]]
+
+
+def revive(lab: Lab, node: Host) -> None:
+    node.power.on()
+    wait_until_serving(lab.topology.volume, lab.with_role(HostRole.NODE))
+
+
+def wait_for_end_of_grace(node: Host) -> None:
+    ask = "nsenter --net=/run/netns/hactl-v1 head -c1 /proc/fs/lockd/nlm_end_grace"
+    wait_until(lambda: not statd(node)["in_grace"] and node.sh(ask) == "Y", "lockd's grace to end", 45, 1)
+
+
+def test_the_standard_tools_find_the_services_and_a_subdirectory_can_be_mounted(lab: Lab) -> None:
+    client = lab.hosts["c1"]
+    assert "vers=3" in client.sh("findmnt --noheadings --output OPTIONS /mnt/v1")
+    ports = {(row[4], row[3]) for row in map(str.split, client.sh(f"rpcinfo -p {ADDRESS}").splitlines()[1:])}
+    expected = {"portmapper": "111", "mountd": "20048", "nlockmgr": "4045", "status": "662", "nfs": "2049"}
+    assert ports >= set(expected.items())
+    client.sh(f"for p in mountd nlockmgr status; do rpcinfo -T udp {ADDRESS} $p; rpcinfo -T tcp {ADDRESS} $p; done")
+    assert client.sh(f"showmount -e --no-headers {ADDRESS}").split() == ["/", "10.77.1.0/24"]
+    client.sh("mkdir -p /mnt/v1/sub /mnt/sub && echo here >/mnt/v1/sub/file && ln -sfn /srv/v1 /mnt/v1/out")
+    assert client.sh(f"mount -o vers=3 {ADDRESS}:/sub /mnt/sub && cat /mnt/sub/file && umount /mnt/sub") == "here"
+    for path in ("/missing", "/out/."):
+        assert client.command.run(["nfs-ls", f"nfs://{ADDRESS}{path}"], check=False).status != 0
+    assert server(lab).sh("nsenter --net=/run/netns/hactl-v1 head -c1 /proc/fs/lockd/nlm_end_grace") == "Y"
+
+
+def test_a_lock_survives_a_planned_move_and_restarts_and_the_hosts_rpcbind_is_left_alone(lab: Lab) -> None:
+    old = server(lab)
+    new = another(lab, old)
+    start_statd(new)
+    own_services = "rpcinfo -p 127.0.0.1; cat /proc/sys/fs/nfs/nlm_*port /proc/sys/fs/nfs/nsm_local_state"
+    before, writer = new.sh(own_services), WritingClient(lab.hosts["c1"])
+    old.command.run(["hactl", "volume", "move", "v1", new.name], timeout_s=90)
+    wait_until(lambda: has_lock(new), "the lock to be reclaimed", 30)
+    assert "new locks of all NFS versions wait" in new.sh("hactl status", check=False)
+    killed = statd(new)["pid"]
+    new.sh(f"kill -KILL {killed}")
+    wait_until(lambda: statd(new)["pid"] != killed, "the health check to replace hactl-statd", 30)
+    wait_for_end_of_grace(new)
+    replacement = statd(new)
+    new.sh("systemctl restart hactld")
+    wait_until_serving(lab.topology.volume, lab.with_role(HostRole.NODE))
+    assert server(lab) is new and has_lock(new) and statd(new) == replacement
+    assert replacement["monitored"] == [CLIENT]
+    lab.hosts["c1"].sh(f"showmount -e {ADDRESS}")
+    assert new.sh(own_services) == before
+    writer.end()
+
+
+@pytest.mark.long
+def test_two_failovers_in_a_row_are_valid_three_times_and_so_is_a_planned_move(lab: Lab) -> None:
+    assert_valid(lab, "two-failovers", runs=3)
+    assert_valid(lab, "planned-move")
+
+
+@pytest.mark.long
+def test_a_client_that_misses_the_notice_is_still_awaited_after_another_move_and_frees_its_lock_by_a_reboot(
+    lab: Lab,
+) -> None:
+    client, first = lab.hosts["c1"], server(lab)
+    writer = WritingClient(client)
+    client.sh("kill -STOP $(pidof rpc.statd)")
+    second = another(lab, first)
+    first.command.run(["hactl", "volume", "move", "v1", second.name], timeout_s=90)
+    assert CLIENT in statd(second)["silent"]
+    old, new = kill_primary(lab)
+    client.sh("kill -CONT $(pidof rpc.statd)")
+    wait_until(lambda: has_lock(new), "the lock to be reclaimed", 30)
+    revive(lab, old)
+    wait_for_end_of_grace(new)
+    assert has_lock(new)
+
+    power_cycle(client)
+    start_statd(client)
+    assert has_lock(new)
+    client.sh("sm-notify -f")
+    wait_until(lambda: not has_lock(new), "the lock of the restarted client to be freed", 30)
+    mount(client, lab.topology.volume)
+    del writer
+
+
+@pytest.mark.long
+def test_unstable_writes_and_libnfs_go_on_through_a_failover(lab: Lab) -> None:
+    client, url = lab.hosts["c1"], f"nfs://{ADDRESS}//large"
+    digest = client.sh(f"head -c 48M /dev/urandom >/root/large && nfs-cp /root/large {url} >&2 && md5sum </root/large")
+    reader = client.command.start(["nfs-cat", url], stdout=subprocess.PIPE)
+    found = hashlib.md5(reader.stdout.read(8 << 20))
+    script = "while cat /root/large >/mnt/v1/copy; do echo; [ -e /run/enough ] && exit; done; exit 1"
+    copier = client.command.start(["sh", "-c", script], stdout=subprocess.PIPE)
+    copier.stdout.readline()
+    wait_until(lambda: 0 < int(server(lab).sh("stat -c %s /srv/v1/export/copy")) < 40 << 20, "a copy to be under way")
+    old = server(lab)
+    client.sh("touch /run/enough")
+    old.power.off()
+    pause_s, last_s = 0.0, time.monotonic()
+    while data := reader.stdout.read(1 << 16):
+        found.update(data)
+        pause_s, last_s = max(pause_s, time.monotonic() - last_s), time.monotonic()
+    print(f"nfs-cat paused for {pause_s:.1f} s")
+    assert reader.wait() == 0 and found.hexdigest() == digest.split()[0]
+    assert copier.wait(120) == 0
+    assert client.sh(f"nfs-cat nfs://{ADDRESS}//copy | md5sum", timeout_s=120) == digest
+    assert client.sh(f"nfs-cp /root/large {url}2 >&2 && md5sum </mnt/v1/large2", timeout_s=120) == digest
+    revive(lab, old)
+
+
+@pytest.mark.long
+def test_two_volumes_on_one_node_keep_their_locks_apart(lab: Lab) -> None:
+    client, node = lab.hosts["c1"], server(lab)
+    other, options = another(lab, node), "--address 10.77.1.51/24 --clients 10.77.1.0/24,no_root_squash"
+    node.sh(f"hactl volume add v2 {lab.disks['v2'].device} {options} --nfs-versions 3 --format", timeout_s=180)
+    node.sh(f"hactl volume move v2 {node.name}", check=False, timeout_s=90)
+    client.sh("mkdir -p /mnt/v2 && mount -o vers=3 10.77.1.51:/ /mnt/v2", timeout_s=120)
+    writers = [WritingClient(client), WritingClient(client, "/mnt/v2/records")]
+    for target in (other, node):
+        node.command.run(["hactl", "volume", "move", "v2", target.name], timeout_s=90)
+        wait_until(lambda target=target: has_lock(target, "/srv/v2/export/records"), "the lock to be reclaimed", 30)
+        assert has_lock(node) and not statd(node)["in_grace"]
+    for writer in writers:
+        writer.end()
