@@ -121,8 +121,8 @@ def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd) -> None:
         for reply in keeper.answer(questions):
             with suppress(OSError):  # nfsd stopped meanwhile
                 os.write(pipe, reply)
-        if folder.changed() and nfsd.take_paths():
-            keeper.close_all_barriers()
+        if folder.changed():
+            nfsd.take_paths()
         keeper.tend(nfsd.requests())
         if (idle := keeper.idle_clients) != published:
             nfsd.publish(idle.encode())

@@ -1,7 +1,7 @@
 """Serves the exports of one volume to the kernel, in place of exportfs and rpc.mountd.
 
 The worker thread opens the channels in the volume's namespace (a descriptor stays in the namespace where it was
-opened), and the background thread serves them. Entries that depend on no name never expire, so a restart of hactld only
+opened), and the background thread serves them. Entries that admit a client never expire, so a restart of hactld only
 delays clients that are new at that moment: the kernel repeats their requests when a channel is opened again.
 """
 
@@ -34,9 +34,10 @@ _log = logging.getLogger(__name__)
 # Not /proc/net: that is the namespace of the process's *main* thread.
 _RPC = "/proc/thread-self/net/rpc"
 _LINE_BYTES = 8192
-ADMITTED_S, DENIED_S = 120, 3
-"""How long a reply that depends on names is valid. The kernel asks again after half of it while the client is active,
-and the names are then looked up again."""
+DENIED_S = 3
+"""How long a denial is valid if it depends on names. The kernel's next request has them looked up again."""
+REFRESH_S = 60.0
+"""How often the names behind the other entries are looked up again."""
 _GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 """The kernel has dropped the request, or a client has renamed the directory."""
 
@@ -61,6 +62,9 @@ class ExportResponder:
         self._lookups = NameLookups(volume, background.soon, self._lookup_ended)
         self._waiting: list[Callable[[], None]] = []
         self._timer: asyncio.TimerHandle | None = None
+        self._relied_on: set[str] = set()
+        """The subjects of the facts on which entries without an expiry depend."""
+        self._refresher: asyncio.TimerHandle | None = None
         self._caches: int | None = None
         """The directory of the caches, for the background thread, which is not in the volume's namespace."""
 
@@ -96,14 +100,14 @@ class ExportResponder:
         if self._channels:
             return
         self._served = self._tree.build(self.table)
-        self._tree.hand_over(wait=running)
-        if running:
-            flush(channel.CACHES)
+        self._tree.hand_over(_flush_handles if running else None)
         if self.table.has_names:
             self._open_caches()
             self._background.soon(self._look_up_hosts)
         for cache in channel.CACHES:
             self._channels[cache] = os.open(f"{_RPC}/{cache}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+        if running:  # Without an open channel, the kernel would deny the clients whose entries are gone.
+            flush(channel.CACHES)
         for cache, line in channel.opening_lines(self._served, peers):
             os.write(self._channels[cache], line)
         for cache, fd in self._channels.items():
@@ -122,7 +126,7 @@ class ExportResponder:
         switched: Future[None] = Future()
         self._background.soon(partial(self._switch, replace(new, nodes={**earlier, **new.nodes}), switched))
         switched.result()
-        self._tree.hand_over(wait=True)
+        self._tree.hand_over(_flush_handles)
 
     def locate(self, path: str, address: str) -> Future[Located | None]:
         """Admits a client to a directory at or below an export, for a MOUNT request. May be called by any thread."""
@@ -192,7 +196,20 @@ class ExportResponder:
         else:
             done.set_result(None)
 
+    def _refresh(self) -> None:
+        self._refresher = None
+        if not self._channels:
+            self._relied_on.clear()
+        self._lookups.refresh(self._relied_on, 0)
+        self._rely_on(())
+
+    def _rely_on(self, subjects: Iterable[str]) -> None:
+        self._relied_on.update(subjects)
+        if self._relied_on and self._refresher is None:
+            self._refresher = asyncio.get_running_loop().call_later(REFRESH_S, self._refresh)
+
     def _flush_replies(self) -> None:
+        self._relied_on.clear()
         if (caches := self._caches) is not None:
             flush(channel.CACHES, f"/proc/self/fd/{caches}")
 
@@ -203,7 +220,7 @@ class ExportResponder:
             return
 
         def finish(reply: CacheReply, expiry: int) -> None:
-            level = logging.INFO if expiry == channel.NEVER else logging.DEBUG  # The others recur.
+            level = logging.INFO if expiry == channel.NEVER else logging.DEBUG  # A denied client may retry often.
             _log.log(level, "volume=%s export request %s %r -> %r", self._volume, cache, request, reply.line(expiry))
             self._write(cache, reply.line(expiry))
 
@@ -224,17 +241,17 @@ class ExportResponder:
         if not subjects:
             finish(reply, channel.NEVER)
             return
-        valid_s = ADMITTED_S if reply.admitted else DENIED_S
         unknown = subjects - lookups.facts.keys()
         lookups.refresh(unknown, 0)
         if first:
-            lookups.refresh(subjects, valid_s / 3)
+            lookups.refresh(subjects, REFRESH_S if reply.admitted else DENIED_S / 3)
         awaited = subjects if not reply.admitted else unknown if reply.rule else set()
         if wait_s := lookups.wait_s(awaited):
             self._wait(wait_s, partial(self._decide, ask, finish, first=False))
             return
         lookups.assume_nothing(awaited)
-        finish(reply, int(time.time()) + valid_s)
+        self._rely_on(subjects if reply.admitted else ())
+        finish(reply, channel.NEVER if reply.admitted else int(time.time()) + DENIED_S)
 
     def _wait(self, wait_s: float, retry: Callable[[], None]) -> None:
         """Calls `retry` when a lookup has ended, or after this time at the latest."""
@@ -267,6 +284,10 @@ class ExportResponder:
 def _paths(served: ServedExports) -> dict[str, str]:
     """The present local path of each node."""
     return {node: path for path, node in served.nodes.items()}
+
+
+def _flush_handles() -> None:
+    flush(["nfsd.fh"])
 
 
 def flush(caches: Iterable[str] = ("auth.unix.gid", "nfsd.fh", *reversed(channel.CACHES)), top: str = _RPC) -> None:

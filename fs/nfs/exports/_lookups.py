@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import ipaddress
 import logging
 import socket
+import struct
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -21,6 +23,7 @@ WAIT_S, WAIT_IF_FAILING_S = 2.0, 0.3
 """How long after its start a lookup may keep a request waiting. Such a request occupies a thread of nfsd."""
 _THREADS_MAX = 32
 _FACTS_MAX = 8192
+_NAME_BYTES_MAX = 1025
 _NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 _log = logging.getLogger(__name__)
@@ -132,14 +135,27 @@ def _addresses(name: str) -> tuple[str, ...]:
 
 def _names(address: str) -> tuple[str, ...]:
     """The owner of an address can give it any name, so a name counts only if it leads back to the address."""
-    try:
-        socket.getnameinfo((address, 0), socket.NI_NAMEREQD)  # Only this call reports a temporary failure reliably.
-    except socket.gaierror as error:
-        if error.errno in _NO_SUCH_NAME:
-            return ()
-        raise
+    if not _has_name(address):
+        return ()
     name, aliases, _ = socket.gethostbyaddr(address)
     return tuple(sorted(each.lower() for each in {name, *aliases} if address in _addresses(each)))
+
+
+def _has_name(address: str) -> bool:
+    """Only getnameinfo(3) reports a temporary failure reliably. Python 3.11 would hold the interpreter's lock during
+    that call, and so stop all of hactld."""
+    packed = ipaddress.ip_address(address).packed
+    version4 = len(packed) == 4
+    raw = (
+        struct.pack("=H2x4s8x", socket.AF_INET, packed)
+        if version4
+        else struct.pack("=H6x16s4x", socket.AF_INET6, packed)
+    )
+    name = ctypes.create_string_buffer(_NAME_BYTES_MAX)
+    error = ctypes.CDLL(None).getnameinfo(raw, len(raw), name, len(name), None, 0, socket.NI_NAMEREQD)
+    if error and error not in _NO_SUCH_NAME:
+        raise socket.gaierror(error, "no name server answers")
+    return not error
 
 
 def _membership(netgroup: str, address: str) -> tuple[str, ...]:

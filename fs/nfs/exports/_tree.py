@@ -15,7 +15,7 @@ import errno
 import hashlib
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from posixpath import basename, dirname
@@ -165,23 +165,29 @@ class ExportTree:
                     raise
             yield fd
 
-    def hand_over(self, *, wait: bool) -> None:
-        """Tells the recorder about a new tree, and removes the old ones. `wait` is needed while nfsd runs."""
+    def hand_over(self, flush_handles: Callable[[], None] | None = None) -> None:
+        """Tells the recorder about a new tree, and removes the old ones. While nfsd runs, `flush_handles` is needed to
+        drop the entries of `nfsd.fh` in between."""
         if not self._exists:
             return
         self._publish()
-        deadline = time.monotonic() + _TAKEN_WITHIN_S
-        while wait and (self._run / NEXT_PATHS).exists():
-            if time.monotonic() > deadline:
-                what = "hactl-recorder did not take the new exports in time"
-                raise NotConfirmed(self._volume, what, "see `hactl status`")
-            time.sleep(_POLL_S)
+        if flush_handles is not None:
+            self._await_recorder()
+            flush_handles()
         for tree in self._trees.iterdir():
             if tree != self._root:
                 _detach(tree)
         if self._root is None:
             self._trees.rmdir()
             self._exists = False
+
+    def _await_recorder(self) -> None:
+        deadline = time.monotonic() + _TAKEN_WITHIN_S
+        while (self._run / NEXT_PATHS).exists():
+            if time.monotonic() > deadline:
+                what = "hactl-recorder did not take the new exports in time"
+                raise NotConfirmed(self._volume, what, "see `hactl status`")
+            time.sleep(_POLL_S)
 
     def _publish(self) -> None:
         if self._paths is not None:
@@ -193,7 +199,7 @@ class ExportTree:
     def remove(self) -> None:
         """The mounts keep the file system busy, so this comes before its unmount."""
         self.build(ExportTable(()))
-        self.hand_over(wait=False)
+        self.hand_over()
 
 
 def _create(parent: int, directory: str, table: ExportTable) -> None:

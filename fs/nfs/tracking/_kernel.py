@@ -34,17 +34,15 @@ class KernelNfsd:
         self._known: dict[str, ClientInfo] = {}
         self.channels = [os.open(f"{_CACHE}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)] if export else []
         self._opened: dict[bytes, set[bytes]] = {}
-        """The file system ids for which each domain has a valid entry. Together they are its barrier."""
+        """The file system ids for which each domain may have a valid entry. Together they are its barrier."""
         self._paths = self._read_paths()
 
-    def take_paths(self) -> bool:
-        """Returns whether hactld has changed the exports. All barriers must be closed then."""
-        try:
+    def take_paths(self) -> None:
+        """Follows a change of the exports. hactld flushes the old entries, because a flush needs the mutex that a
+        starting nfsd holds while it waits for this process."""
+        with suppress(FileNotFoundError):
             os.rename(f"{self._run}/{NEXT_PATHS}", f"{self._run}/{PATHS}")
-        except FileNotFoundError:
-            return False
-        self._paths = self._read_paths()
-        return True
+            self._paths = self._read_paths()
 
     def _read_paths(self) -> dict[bytes, bytes]:
         rows = []
@@ -107,7 +105,8 @@ class KernelNfsd:
 
     def close_barrier(self, domain: bytes) -> bool:
         """Each entry names the path, because a request that races with this write gets its content."""
-        left = {key for key in self._opened.pop(domain, ()) if not self._write(domain, key, _EXPIRED, self._paths[key])}
+        opened = self._opened.pop(domain, ())
+        left = {key for key in opened if not self._write(domain, key, _EXPIRED, self._paths.get(key, b""))}
         if left:
             self._opened[domain] = left
         return not left

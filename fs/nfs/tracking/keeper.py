@@ -121,13 +121,10 @@ class Keeper:
         if (allowed := self._nfsd.dormancy_allowed()) != self._allowed:
             self._allowed, self._look_s = allowed, 0
             if allowed:  # An older hactld may have opened barriers meanwhile.
-                self.close_all_barriers()
+                self._nfsd.close_all_barriers()
+                self._dormancy.all_closed()
         if self._nfsd.now_s() >= self._look_s:
             self._look()
-
-    def close_all_barriers(self) -> None:
-        self._nfsd.close_all_barriers()
-        self._dormancy.all_closed()
 
     def _open(self, requests: list[bytes]) -> None:
         """Opens the barriers that need no write first, and the others after one write (Z1)."""

@@ -41,7 +41,7 @@ def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cache:
 def nfsd(cache: Cache, tmp_path: Path) -> KernelNfsd:
     made = KernelNfsd(str(tmp_path), "/srv/v1/export")
     (tmp_path / NEXT_PATHS).write_bytes(b"%s /t/home\n%s /t/projects\n" % (HOME, PROJECTS))
-    assert made.take_paths() and not made.take_paths()
+    made.take_paths()
     for key in (HOME, PROJECTS):
         made.open_barrier(b"%s %s\n" % (CLIENT, key))
     assert sorted(cache.valid.values()) == [b"/t/home", b"/t/projects"]
@@ -56,6 +56,12 @@ def test_a_barrier_stays_open_while_one_entry_cannot_be_expired(nfsd: KernelNfsd
     cache.renamed.add(b"/t/home")
     assert not nfsd.close_barrier(CLIENT) and not nfsd.close_barrier(CLIENT)
     cache.renamed.clear()
+    assert nfsd.close_barrier(CLIENT) and not cache.valid
+
+
+def test_the_entry_of_a_removed_export_still_belongs_to_the_barrier(nfsd: KernelNfsd, cache: Cache, tmp_path) -> None:
+    (tmp_path / NEXT_PATHS).write_bytes(b"%s /new/home\n" % HOME)
+    nfsd.take_paths()
     assert nfsd.close_barrier(CLIENT) and not cache.valid
 
 

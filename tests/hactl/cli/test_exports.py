@@ -1,0 +1,126 @@
+"""`hactl export` against a label that follows its requests."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from fencing.label import Label, encode
+from hactl.cli.volume import exports
+from hactl.protocol.changes import ChangeSettings
+from hactl.volume.settings import with_settings
+from tests.hactl.cli.examples import STATE, run
+
+CLIENTS = ("10.0.0.0/8,ro,root_squash", "10.1.0.0/16")
+
+
+class Primary:
+    def __init__(self, daemon: dict[str, Any]) -> None:
+        self.daemon, self.formats = daemon, [8, 8, 8]
+        self.meanwhile: tuple[str, ...] = ()
+        """Exports that another command stores just before the next request arrives."""
+        names = {"cluster_name": "c", "cluster_uuid": "c", "volume": "v1", "volume_uuid": "v", "wwids": ("w",)}
+        self.show(Label(**names, fstype="ext4", lease_s=10, grace_s=10, epoch=1, seq=1, clients=CLIENTS))
+
+    def show(self, label: Label) -> None:
+        self.label = label
+        volume = {**STATE["volumes"][0], "clients": list(label.clients), "exports": list(label.exports)}
+        nodes = [{**node, "label_format": number} for node, number in zip(STATE["nodes"], self.formats, strict=True)]
+        self.daemon["status"] = {"ok": True, "result": {**STATE, "nodes": nodes, "volumes": [volume]}}
+
+    def set_volume(self, server: str, change: ChangeSettings) -> None:
+        self.show(replace(self.label, exports=self.label.exports + self.meanwhile))
+        self.meanwhile = ()
+        self.show(with_settings(self.label, change))
+
+
+@pytest.fixture
+def primary(daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> Primary:
+    made = Primary(daemon)
+    monkeypatch.setattr(exports, "set_volume", made.set_volume)
+    return made
+
+
+def export(*words: str) -> str:
+    result = run("export", *words)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def test_each_spelling_of_a_client_keeps_its_own_default(primary: Primary) -> None:
+    export("add", "v1", "/a/", "10.0.0.1", "--clients", "10.0.0.2", "--dir", "b", "--fsid", "7")
+    assert primary.label.exports == ("/a -dir=/b,fsid=7 10.0.0.1(ro,root_squash) 10.0.0.2/32(rw,root_squash)",)
+    assert primary.label.clients == CLIENTS
+    export("set", "v1", "/a", "host(rw)", "*")
+    export("remove", "v1", "/a", "*")
+    assert primary.label.exports == ("/a -dir=/b,fsid=7 host(rw,root_squash)",)
+    export("remove", "v1", "/a")
+    assert primary.label.format < 8
+
+
+def test_a_change_of_the_root_needs_no_new_label_format(primary: Primary) -> None:
+    export("set", "v1", "/", "10.2.0.0/16(rw)", "10.2.0.1")
+    assert primary.label.clients == ("10.2.0.0/16,root_squash", "10.2.0.1/32,ro,root_squash")
+    assert primary.label.format < 8
+
+
+def test_what_is_listed_and_shown_can_be_given_back(primary: Primary, tmp_path) -> None:
+    export("add", "v1", "/a b", "@staff(rw,no_root_squash,anonuid=7)", "--dir", "/c,d")
+    before = primary.label
+    (tmp_path / "file").write_text(export("list", "v1"))
+    export("remove", "v1", "/a b")
+    export("import", "v1", str(tmp_path / "file"), "--replace")
+    assert primary.label == before
+    shown = next(line for line in run("volume", "show", "v1").output.splitlines() if line.startswith("clients"))
+    export("set", "v1", "/", *(f"--clients={each}" for each in shown.split(maxsplit=1)[1].split("; ")))
+    assert primary.label == before
+    [_, row] = json.loads(export("list", "--json"))
+    assert (row["path"], row["directory"], row["clients"][0]["client"]) == ("/a b", "/c,d", "@staff")
+
+
+def test_of_two_commands_at_the_same_time_neither_is_lost(primary: Primary) -> None:
+    primary.meanwhile = ("/other -dir=/other *(ro,root_squash)",)
+    export("add", "v1", "/a", "*")
+    assert [entry.split()[0] for entry in primary.label.exports] == ["/other", "/a"]
+
+
+def test_a_full_label_is_refused_while_a_failover_still_fits(primary: Primary) -> None:
+    for number in range(100):
+        result = run("export", "add", "v1", f"/{number}", *(f"host{each}.example" for each in range(25)))
+        if result.exit_code:
+            break
+    assert result.exit_code == 1 and "is full" in result.output and len(primary.label.exports) == number > 10
+    assert encode(replace(primary.label, owner="n" * 255, epoch=2**31, seq=2**63))
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "named"),
+    [
+        ("add v1 /a *(async)", 2, "async"),
+        ("add v1 /a", 2, "at least one client"),
+        ("add v1 /a host (rw)", 2, "every host"),
+        ("add v1 /a * --dir ../a", 2, "'..'"),
+        ("add v1 /a * --fsid root", 2, "fsid=0"),
+        ("add v1 / *", 1, "already exported"),
+        ("add v9 /a *", 2, "v9"),
+        ("set v1 /a *", 1, "not exported"),
+        ("set v1 /", 2, "no change"),
+        ("remove v1 / 10.9.0.0/16", 1, "no client"),
+        ("import v1 /dev/null --replace", 2, "no export"),
+        ("add v1 /a * --plan", 0, "add /a"),
+    ],
+)
+def test_a_refusal_or_a_plan_changes_nothing(primary: Primary, words: str, code: int, named: str) -> None:
+    before, result = primary.label, run("export", *words.split())
+    assert (result.exit_code, primary.label) == (code, before) and named in result.output
+
+
+@pytest.mark.parametrize(("formats", "named"), [([7, 8, 8], "older release"), ([8, 7, 7], "no other node")])
+def test_nodes_of_an_older_release_are_not_left_behind(primary: Primary, formats: list[int], named: str) -> None:
+    primary.formats = formats
+    primary.show(primary.label)
+    result = run("export", "add", "v1", "/a", "*")
+    assert result.exit_code == 1 and named in result.output and not primary.label.exports
