@@ -98,8 +98,16 @@ def link_tests(node: str, hosts: Hosts, volumes: Iterable[VolumeStatus]) -> list
     return tests
 
 
+def moved_volumes(before: Iterable[VolumeStatus], after: Iterable[VolumeStatus]) -> set[str]:
+    """While a volume moves, its floating IP and its links fall silent without any fault of the network."""
+    places = {(each.name, each.server, each.epoch, each.is_served) for each in after}
+    return {each.name for each in before if (each.name, each.server, each.epoch, each.is_served) not in places}
+
+
 def judge_links(
-    tests: Mapping[str, Collection[LinkTest]], answers: Mapping[str, Mapping[str, LinkFacts]]
+    tests: Mapping[str, Collection[LinkTest]],
+    answers: Mapping[str, Mapping[str, LinkFacts]],
+    moved: Collection[str] = (),
 ) -> tuple[list[FloatingIpRow], list[HostFinding]]:
     """`tests` and `answers` are keyed by node, and a node's answers by floating IP."""
     rows, found = [], []
@@ -107,6 +115,8 @@ def judge_links(
         facts = answers[node][test.address]
         others = [theirs[test.address] for name, theirs in answers.items() if name != node and test.address in theirs]
         doubts = list(_doubts(test, facts, others))
+        if doubts and test.volume in moved:
+            doubts = [_unknown("the volume moved during the test", "run `hactl doctor` again")]
         subject = f"floating IP {test.address} of volume {test.volume}"
         found += [
             HostFinding(

@@ -14,7 +14,16 @@ from hactl.cli import render
 from hactl.cli.client import Exit
 from hactl.cli.hosts.blockers import blockers_on
 from hactl.cli.options import json_option
-from hactl.doctor.reach import LINKS_AT_ONCE, FloatingIpRow, LinkFacts, LinkTest, Reach, judge_links, link_tests
+from hactl.doctor.reach import (
+    LINKS_AT_ONCE,
+    FloatingIpRow,
+    LinkFacts,
+    LinkTest,
+    Reach,
+    judge_links,
+    link_tests,
+    moved_volumes,
+)
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks, worst_first
 from hactl.errors import HaError
 from hactl.protocol.client import call
@@ -51,6 +60,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
     blockers: dict[str, Blockers | str] = {}
     tests: dict[str, list[LinkTest]] = {}
     links: dict[str, dict[str, LinkFacts]] = {}
+    moved: set[str] = set()
     if local:
         done = subprocess.run(FACTS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
         hosts["this host"] = structure(HostFacts, json.loads(done.stdout))
@@ -70,7 +80,9 @@ def doctor(local: bool, json_wanted: bool) -> None:
             blockers.update(zip(primaries, pool.map(blockers_on, primaries), strict=True))
             tests = {name: link_tests(name, hosts, volumes) for name in hosts}
             links.update(zip(tests, pool.map(_links, tests, tests.values()), strict=True))
-    floating_ips, of_links = judge_links(tests, links)
+        if any(tests.values()):
+            moved = moved_volumes(volumes, call(GetStatus()).volumes)
+    floating_ips, of_links = judge_links(tests, links, moved)
     found = worst_first([*findings(hosts, silent, volumes, blockers), *of_links])
     disks = [
         SharedDiskRow(

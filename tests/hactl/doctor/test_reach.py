@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from hactl.cli.hosts import doctor
-from hactl.doctor.reach import LinkFacts, LinkTest, NeighbourFacts, judge_links, link_tests
+from hactl.doctor.reach import LinkFacts, LinkTest, NeighbourFacts, judge_links, link_tests, moved_volumes
 from hactl.errors import RequestRefused
+from hactl.protocol.status import VolumeStatus
 from nodewatch.decode import structure
 from tests.hactl.doctor.test_rules import HEALTHY, VOLUME
 
@@ -23,7 +24,9 @@ SERVED = replace(VOLUME, address=f"{FLOATING}/24", state="serving", server="n1")
 SILENT = {"answers_link": False, "answers_host": False, "echo_bytes": 0}
 
 
-def verdicts(changes: Mapping[tuple[str, str], Mapping[str, object]], nodes: int = 3) -> dict[str, str]:
+def verdicts(
+    changes: Mapping[tuple[str, str], Mapping[str, object]], nodes: int = 3, after: VolumeStatus = SERVED
+) -> dict[str, str]:
     """The result and the findings of each node. `changes` is keyed by node and neighbour; "*" stands for all."""
     hosts = dict(list(HOSTS.items())[:nodes])
     tests = {name: link_tests(name, hosts, [SERVED]) for name in hosts}
@@ -46,7 +49,7 @@ def verdicts(changes: Mapping[tuple[str, str], Mapping[str, object]], nodes: int
         }
         for node, [test] in tests.items()
     }
-    rows, found = judge_links(tests, answers)
+    rows, found = judge_links(tests, answers, moved_volumes([SERVED], [after]))
     return {row.node: " ".join([row.result, *(f.check for f in found if f.nodes == (row.node,))]) for row in rows}
 
 
@@ -82,6 +85,11 @@ def test_silence_is_never_ok() -> None:
     assert verdicts({("*", "*"): SILENT}, nodes=1) == {"n1": "unknown link-unknown"}
     assert set(verdicts({("*", "*"): SILENT}, nodes=2).values()) == {"failed link-network"}
     assert set(verdicts({("*", GATEWAY): SILENT}).values()) == {"unknown link-unknown"}
+
+
+def test_a_move_during_the_test_is_not_taken_for_a_wrong_vlan() -> None:
+    found = verdicts({("n3", FLOATING): SILENT}, after=replace(SERVED, server="n3"))
+    assert found == {"n1": "ok", "n2": "ok", "n3": "unknown link-unknown"}
 
 
 def test_the_result_of_a_node_with_an_older_release_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
