@@ -120,7 +120,11 @@ class Namespace:
 
     def find_parents(self, interfaces: Iterable[Interface]) -> None:
         """Creates the links anew if the host's addresses have moved to other interfaces."""
-        if any(self.parent(link.interfaces[0]) != link.parent for link in self.links):
+        try:
+            moved = any(self.parent(link.interfaces[0]) != link.parent for link in self.links)
+        except NotPossible:  # The host has lost its address, which the links do not need.
+            return
+        if moved:
             self.links = ()
             self.make_links(interfaces)
 

@@ -182,6 +182,10 @@ def test_another_release_comes_to_one_node_after_the_other_while_a_client_writes
     first.command.put({"/root/previous.deb": previous.file.read_bytes()})
     inject("previous-release", lab.hosts["n3"])
     first.sh("until hactl status --check; do sleep 0.5; done", timeout_s=90)
+    assert "floating_ip_link" in first.sh("! hactl upgrade /root/previous.deb 2>&1")
+    for name in ("n1", "n2"):
+        to_macvlan = "hactl node drain && sed -i /^floating_ip_link/d /etc/hactl/hactl.toml && systemctl restart hactld"
+        lab.hosts[name].sh(f"{to_macvlan} && until hactl status --check; do sleep 0.5; done", timeout_s=180)
     for package in ("previous.deb", "hactl_VERSION_all.deb"):
         print(first.sh(f"hactl upgrade --check && hactl upgrade /root/{package}", timeout_s=500))
         versions = {

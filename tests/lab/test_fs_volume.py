@@ -47,10 +47,12 @@ mkfs.$1 -q {DISK}3 $2
 """
 RECORDS = {"v1": f"{DISK}1", "v2": f"{DISK}4"}
 """The partition with the client records of each volume. A recorder opens it exclusively."""
+LINKS = {"n1": "ipvlan", "n2": "macvlan"}
 FORCE = {"ext4": "-F", "xfs": "-f"}
 TAKE = ("mount", "start_tracking", "start_nfsd", "open", "wake_clients")
 GIVE = ("remove_address", "stop_nfsd", "stop_tracking", "unmount")
 SCRIPTS = ("volume_driver.py", "changing_client.py")
+CONNECT = "import socket; socket.create_connection(('10.77.1.50', 2049), timeout=1)"
 ENV = ["env", "PYTHONPATH=/usr/lib/hactl", "python3"]
 
 
@@ -131,7 +133,7 @@ def fresh(lab: Lab) -> Callable[[str], Start]:
             clients: str = "10.77.1.0/24",
         ) -> Driver:
             node.command.put({f"/root/{script}": Path(__file__).with_name(script) for script in SCRIPTS})
-            spec = {"name": name, "device": device, "address_cidr": address}
+            spec = {"name": name, "device": device, "address_cidr": address, "link": LINKS[node.name]}
             driver = Driver(node, **spec, fstype=fstype, clients=[clients])
             driver.do("prepare")
             return driver
@@ -267,6 +269,8 @@ def test_a_volume_stops_starts_and_loses_its_address_beside_another_one(
     assert one.do("observe")["address_left_s"] is not None
     one.do("shut")  # nobody renews it any more
     wait_until(lambda: one.do("observe")["address_left_s"] is None, "the address to be gone by itself", 5)
+    # The client still sends to the host's MAC address, and the host must not answer in place of the volume.
+    assert "timed out" in lab.hosts["c1"].sh('! python3 -c "$1" 2>&1', CONNECT)
     assert one.do("observe")["nfsd_threads"] == 8
     # Whoever owns the lease may open it again at once: nothing else had to be stopped.
     one.do("open")

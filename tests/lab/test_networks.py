@@ -96,7 +96,7 @@ def test_nodes_keep_their_own_mounts_and_locks_when_the_volume_moves(lab):
         lab.hosts[name].sh("umount /mnt/own")
 
 
-@pytest.mark.parametrize("name", reversed(KINDS))
+@pytest.mark.parametrize("name", sorted(KINDS, reverse=True))
 def test_the_volume_follows_the_routes_and_the_mtu_of_its_node(lab, name):
     client, node = lab.hosts["c1"], lab.hosts[name]
     client.sh(
@@ -191,8 +191,9 @@ def test_the_last_node_unmounts_its_own_volume_before_hactl_stops(lab):
     node.sh("nsenter --net=/run/netns/hactl-v1 iptables -P INPUT ACCEPT", check=False)
     next(other for other in lab.with_role(HostRole.NODE) if other is not node).sh("hactl node drain")
     node.sh(f"mkdir -p /mnt/own && mount -t nfs4 -o hard {FLOATING}:/ /mnt/own && echo kept >/mnt/own/last")
-    # These are the jobs that a shutdown starts, and systemd orders them in the same way.
-    node.sh("systemctl stop hactl-nodewatch hactld mnt-own.mount", timeout_s=150)
+    # shutdown.target stops units in the same way: by conflicts, in one transaction.
+    node.sh("systemd-run --property 'Conflicts=hactl-nodewatch.service hactld.service mnt-own.mount' true")
+    wait_until(lambda: node.sh("systemctl is-active hactl-nodewatch", check=False) == "inactive\n", "the stop", 150)
     log = node.sh("journalctl --output cat _PID=1")
     assert log.rindex("Unmounted mnt-own.mount") < log.rindex("Stopping hactl-drain")
     node.sh("systemctl start hactl-nodewatch hactld")

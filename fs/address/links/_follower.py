@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import logging
 import socket
@@ -12,19 +11,19 @@ from fs.address._namespace import Link, Namespace
 from fs.address.links import _kinds
 from fs.address.links._host_path import HostPath
 from fs.address.links._routes import RouteCopies
-from fs.errors import NotPossible
 from fs.model import VolumeSpec
 
 _log = logging.getLogger(__name__)
 
 _GROUPS = {4: 0x1 | 0x10 | 0x40, 6: 0x1 | 0x100 | 0x400}
 """RTMGRP_LINK, and the groups for the addresses and routes of an IP version."""
+_NO_HOST_PATH = "this node cannot reach the floating IP while it serves the volume"
 
 
 class HostFollower:
     """Used by the worker thread in the namespace. It reads the host's state only after the kernel reported a change.
 
-    A route or host path that cannot be set up is logged and retried, because the other clients do not need it."""
+    What cannot be set up is logged and retried. It does not stop the volume, because most clients do not need it."""
 
     def __init__(self, spec: VolumeSpec, namespace: Namespace, announce: Callable[[], None]) -> None:
         self._spec = spec
@@ -51,11 +50,10 @@ class HostFollower:
             return
         self._read_for, self._applied = (), False
         if idle:
-            with contextlib.suppress(NotPossible):  # The host has lost its address, which the links do not need.
-                self._namespace.find_parents(self._spec.interfaces)
-        self._namespace.follow_parents()
+            self._namespace.find_parents(self._spec.interfaces)
+        followed = self._attempt(self._namespace.follow_parents, "cannot follow the MTU of its interface")
         self._routes.read_host()
-        if self._attempt(self._path.prepare):
+        if self._attempt(self._path.prepare) and followed:
             self._read_for = self._namespace.links
 
     def open(self, clients: Iterable[str]) -> None:
@@ -108,11 +106,11 @@ class HostFollower:
                     raise
             changed = True
 
-    def _attempt(self, step: Callable[[], None]) -> bool:
+    def _attempt(self, step: Callable[[], None], failure: str = _NO_HOST_PATH) -> bool:
         try:
             step()
         except OSError as error:
-            self._report([f"this node cannot reach the floating IP while it serves the volume: {error.strerror}"])
+            self._report([f"{failure}: {error}"])
             return False
         return True
 

@@ -20,7 +20,6 @@ from pyroute2.netlink import NLM_F_CREATE, NLM_F_REPLACE, rtnl
 from pyroute2.netlink.rtnl.ndmsg import ndmsg
 
 from fs.address._namespace import IFF_UP, Link, Namespace, change_link, get_link
-from fs.address._netlink import NetlinkSocket
 from fs.address.links import _kinds
 from fs.address.links._routes import delete_route, route_message
 from fs.address.links.routes import MAIN_TABLE, IpRoute, NextHop
@@ -31,17 +30,18 @@ PROTOCOL = 77
 _IFF_NOARP = 0x80
 _PERMANENT = 0x80
 _LOOSE = 2
+_SET = NLM_F_CREATE | NLM_F_REPLACE
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostEnd:
-    """The host's link beside a volume's link, and the host's addresses in that link's network."""
+    """The host's link beside a volume's link, and the host's first address in that link's network."""
 
     index: int
     mac: str
-    addresses: tuple[Address, ...]
+    address: Address
 
 
 class HostPath:
@@ -53,14 +53,16 @@ class HostPath:
 
     def prepare(self) -> None:
         """Creates the host's links, which all volumes on a parent share, and gives them the parent's MTU."""
-        self._ends = {}
-        own = list(self._namespace.host_addresses())
+        own, ends = list(self._namespace.host_addresses()), {}
         for link in self._namespace.links:
-            on_parent = (ip for index, ip in own if index == link.parent)
-            addresses = tuple(ip for ip in on_parent if any(ip in served.network for served in link.interfaces))
-            if addresses and (found := self._host_link(link.parent)):
-                mac = found.get_attr("IFLA_ADDRESS")
-                self._ends[link] = HostEnd(index=found["index"], mac=mac, addresses=addresses)
+            near = [ip for index, ip in own if index == link.parent and ip in link.interfaces[0].network]
+            if near and (found := self._host_link(link.parent)):
+                ends[link] = HostEnd(index=found["index"], mac=found.get_attr("IFLA_ADDRESS"), address=near[0])
+        for link, end in self._ends.items():
+            if (link.parent, end.address) not in own:  # Another client may get that address.
+                with contextlib.suppress(OSError):  # The entry or the link is gone.
+                    self._namespace.netlink.change(_neighbour(link.index, end.address, end.mac), rtnl.RTM_DELNEIGH)
+        self._ends = ends
 
     def _host_link(self, parent_index: int) -> Any | None:
         host, name = self._namespace.host_netlink, f"{_kinds.HOST_LINK}{parent_index}"
@@ -74,27 +76,26 @@ class HostPath:
             change_link(host, found["index"], mtu=mtu)
         with _kinds.visiting(_kinds.HOST_NAMESPACE):
             _kinds.set_option(f"ipv6/conf/{name}/mtu", mtu)
-            if ~found["flags"] & (IFF_UP | _IFF_NOARP):
-                _kinds.quiet_ipv6(name)
-                _kinds.set_option(f"ipv4/conf/{name}/rp_filter", _LOOSE)  # This drops the link's copies of broadcasts.
-                for _ in range(2):  # An ipvlan link clears IFF_NOARP when it goes up.
-                    change_link(host, found["index"], set_flags=IFF_UP | _IFF_NOARP)
+            _kinds.quiet_ipv6(name)
+            _kinds.set_option(f"ipv4/conf/{name}/rp_filter", _LOOSE)  # This drops the link's copies of broadcasts.
+        if ~found["flags"] & (IFF_UP | _IFF_NOARP):
+            for _ in range(2):  # An ipvlan link clears IFF_NOARP when it goes up.
+                change_link(host, found["index"], set_flags=IFF_UP | _IFF_NOARP)
         return found
 
     def is_used_by(self, clients: frozenset[str]) -> bool:
-        return any(str(address) in clients for end in self._ends.values() for address in end.addresses)
+        return any(str(end.address) in clients for end in self._ends.values())
 
     def open(self) -> None:
         self._may_be_open = True
         host = self._namespace.host_netlink
         for link, end in self._ends.items():
-            for address in end.addresses:
-                _set_neighbour(self._namespace.netlink, link.index, address, end.mac)
+            self._namespace.netlink.change(_neighbour(link.index, end.address, end.mac), rtnl.RTM_NEWNEIGH, _SET)
             for served in link.interfaces:
-                _set_neighbour(host, end.index, served.ip, link.mac.hex(":"))
+                host.change(_neighbour(end.index, served.ip, link.mac.hex(":")), rtnl.RTM_NEWNEIGH, _SET)
                 alone, hops = ipaddress.ip_network(served.ip), (NextHop(interface=end.index),)
                 message = route_message(IpRoute(destination=alone, hops=hops, metric=1), PROTOCOL)
-                message["attrs"].append(("RTA_PREFSRC", str(end.addresses[0])))
+                message["attrs"].append(("RTA_PREFSRC", str(end.address)))
                 with contextlib.suppress(FileExistsError):
                     host.change(message, rtnl.RTM_NEWROUTE, NLM_F_CREATE)
 
@@ -106,9 +107,9 @@ class HostPath:
             self._may_be_open = False
 
 
-def _set_neighbour(netlink: NetlinkSocket, link: int, address: Address, mac: str) -> None:
+def _neighbour(link: int, address: Address, mac: str) -> Any:
     message = ndmsg()
     message["family"] = socket.AF_INET if address.version == 4 else socket.AF_INET6
     message["ifindex"], message["state"] = link, _PERMANENT
     message["attrs"] = [("NDA_DST", str(address)), ("NDA_LLADDR", mac)]
-    netlink.change(message, rtnl.RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE)
+    return message

@@ -11,6 +11,7 @@ import click
 from hactl.cli import render
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import Remote, wait
+from hactl.config.settings import Paths
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.status import ClusterStatus, GetStatus
@@ -39,6 +40,7 @@ def upgrade(package: Path | None, check: bool) -> None:
     here = Remote(os.uname().nodename)
     try:
         version = here.run(f"dpkg-deb --field {package.resolve()} Version").strip()
+        _check_downgrade(version, order(state))
         for name in order(state):
             host = Remote(name)
             if host.look().version == version:
@@ -51,6 +53,19 @@ def upgrade(package: Path | None, check: bool) -> None:
     except HaError as wrong:
         fail(f"{wrong}. Repeat the command to resume; it skips the upgraded nodes", Exit.UNKNOWN)
     click.echo("All nodes are ready.")
+
+
+def _check_downgrade(version: str, names: list[str]) -> None:
+    """Release 0.1.0 does not start with a setting that it does not know."""
+    if not version.startswith("0.1."):
+        return
+    count = f"grep --count '^[[:space:]]*floating_ip_link' {Paths.config} || true"
+    if unfit := [name for name in names if Remote(name).run(count).strip() != "0"]:
+        fail(
+            f"hactl {version} cannot read the setting floating_ip_link in hactl.toml of {', '.join(unfit)}. Nothing "
+            "was installed; see docs/manual/upgrade.md#downgrade",
+            Exit.REFUSED,
+        )
 
 
 def order(state: ClusterStatus) -> list[str]:

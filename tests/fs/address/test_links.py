@@ -177,12 +177,25 @@ def the_link_follows_the_mtu_and_the_mac_address(kind: str) -> None:
     assert volume.source_seen_from_host() == "192.0.2.11"
 
 
+def the_host_path_follows_the_address_of_the_host(kind: str) -> None:
+    volume = Volume(kind).serve("192.0.2.11")
+    on_host("address delete 192.0.2.11/24 dev eth0", "address add 192.0.2.12/24 dev eth0")
+    volume.follow()
+    assert volume.source_seen_from_host() == "192.0.2.12"
+    assert [entry["dst"] for entry in ip("neighbour show nud permanent")] == ["192.0.2.12"]
+
+
 def an_idle_link_follows_the_address_to_another_parent(kind: str) -> None:
     volume = Volume(kind)
     before = volume.namespace.links[0].parent
     on_host("address delete 192.0.2.11/24 dev eth0", "address add 192.0.2.11/24 dev eth1")
     volume.follower.prepare(idle=True)
     assert ip("link show service")[0]["link_index"] == volume.namespace.links[0].parent != before
+    on_host("address flush dev eth1", "link add br0 type bridge", "link add eth2 master br0 type veth peer name eth3")
+    volume.follower.prepare(idle=True)
+    on_host("address add 192.0.2.11/24 dev eth2")
+    with pytest.raises(NotPossible, match="eth2"):
+        volume.follower.prepare(idle=True)
 
 
 def the_kind_changes_only_when_no_volume_is_served(kind: str) -> None:
@@ -215,6 +228,7 @@ def a_busy_parent_is_named(kind: str) -> None:
         replies_leave_beside_the_address_that_the_client_uses,
         the_host_reaches_its_volume_only_while_it_serves,
         the_link_follows_the_mtu_and_the_mac_address,
+        the_host_path_follows_the_address_of_the_host,
         an_idle_link_follows_the_address_to_another_parent,
         the_kind_changes_only_when_no_volume_is_served,
         a_busy_parent_is_named,

@@ -111,3 +111,11 @@ def test_a_token_that_the_lease_cannot_bridge_is_refused(tmp_path: Path, corosyn
     refused = corosync("--token", "1000")
     assert refused.exit_code == 2 and "1000 + 1200 + 100" in refused.output
     assert not (tmp_path / "corosync.conf").exists()
+
+
+def test_a_new_cluster_gets_ipvlan_and_an_old_configuration_keeps_macvlan(tmp_path: Path) -> None:
+    assert run("init", "demo", "--node", "n1=1,192.0.2.11", "--dir", str(tmp_path)).exit_code == 0
+    text = (tmp_path / "hactl.toml").read_text()
+    new, old = parse_config(text), parse_config(text.replace("floating_ip_link", "#"))
+    assert (new.floating_ip_link, old.floating_ip_link) == ("ipvlan", "macvlan")
+    assert new.digest() == old.digest()

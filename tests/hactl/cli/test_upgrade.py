@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -85,3 +86,16 @@ def test_the_status_of_an_older_release_is_understood(release: str, monkeypatch:
     monkeypatch.setattr(over_ssh, "READY_S", 0)
     over_ssh.wait_until_complete(host)
     assert obstacle(decode(ClusterStatus, old), "n1") == ""
+
+
+@pytest.mark.parametrize(("version", "setting", "installs"), [("0.1.0", 1, 0), ("0.1.0", 0, 3), ("0.2.0", 1, 3)])
+def test_a_release_that_cannot_read_the_configuration_is_not_installed(
+    daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch, version: str, setting: int, installs: int
+) -> None:
+    daemon["status"] = {"ok": True, "result": encode(WELL)}
+    host = Mock(run=lambda script: version if script.startswith("dpkg-deb") else f"{setting}\n")
+    monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
+    monkeypatch.setattr("hactl.cli.hosts.upgrade.wait", Mock())
+    done = run("upgrade", __file__)
+    assert host.install.call_count == installs
+    assert (done.exit_code != 0) == ("floating_ip_link" in done.output) == (not installs)
