@@ -51,7 +51,7 @@ def test_the_lists_of_peers_open():
     first = peers.decode((FIRST / "peers.json").read_bytes())
     assert first.peers == {peers.TcpPeer("192.0.2.21", 800), peers.TcpPeer("2001:db8::1", 801)}
     second = peers.decode(record.decode((SECOND / "peers.bin").read_bytes()).content)
-    assert second == ({peers.TcpPeer("192.0.2.21", 800)}, {b"c1": peers.NfsClient("192.0.2.21", 3, 1)})
+    assert second == peers.Seen({peers.TcpPeer("192.0.2.21", 800)}, {b"c1": peers.NfsClient("192.0.2.21", 3, 1)})
 
 
 @pytest.mark.parametrize("release", [FIRST, SECOND], ids=lambda path: path.name)

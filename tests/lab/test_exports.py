@@ -142,6 +142,10 @@ def test_a_stopped_volume_takes_changes_and_a_symbolic_link_exports_nothing(site
     assert site.mounts("/new", "/mnt/new") and site.works("touch /mnt/new/file; umount /mnt/new")
     assert not site.mounts("/etc", "/mnt/etc")
     wait_until(lambda: "/etc is not exported" in node.sh("hactl status", check=False), "the status to name it", 60)
+    site.export("remove v1 /etc")
+    server(site.lab).sh("cd /srv/v1/export && mv new old && mkdir new && touch new/restored")
+    site.export(f"set v1 /new {C1}")
+    assert site.mounts("/new", "/mnt/new") and site.works("ls /mnt/new/restored; umount /mnt/new")
 
 
 def test_the_first_export_of_a_volume_starts_its_nfs_server(site: Site) -> None:

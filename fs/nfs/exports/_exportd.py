@@ -118,7 +118,7 @@ class ExportResponder:
         if not self._channels:
             self._served = ServedExports(table=table, nodes={})
             return
-        old, new = self._served, self._tree.build(table)
+        old, new = self._served, self._tree.build(table, renew=True)
         # File handles lead into the old tree until the recorder has switched.
         same = {node for node in new.nodes.values() if old.table.directory_of(node) == table.directory_of(node)}
         earlier = {path: node for node, path in _paths(old).items() if node in same and path not in new.nodes}

@@ -67,8 +67,9 @@ class ExportTree:
                     what = f"{export.path} cannot be exported: {_explain(error)}"
                     raise NotPossible(self._volume, what, "choose another directory. Nothing was changed") from error
 
-    def build(self, table: ExportTable) -> ServedExports:
-        """Uses the present tree if it is complete and has this layout. `hand_over` must follow."""
+    def build(self, table: ExportTable, *, renew: bool = False) -> ServedExports:
+        """Uses the present tree if it is complete and has this layout, and with `renew`, if no directory was replaced
+        since. `hand_over` must follow."""
         self.missing, self._root, self._paths = {}, None, None
         if table.plain:
             self._paths = {} if self._exists else None
@@ -80,12 +81,32 @@ class ExportTree:
         self._trees.mkdir(mode=0o700, exist_ok=True)
         paths = self._published()
         root = Path(min(paths.values(), key=len, default="/"))
-        if not root.name.endswith(digest) or len(set(paths.values())) < len(table.nodes):
+        complete = root.name.endswith(digest) and len(set(paths.values())) == len(table.nodes)
+        if not complete or (renew and not self._current(root, served, paths)):
             root = self._trees / f"{time.monotonic_ns()}-{digest}"
             paths = self._paths = self._make(root, served)
         self._root = root
         nodes = {moved(node, "/", str(root)): node for node in table.nodes}
         return replace(served, nodes={path: nodes[path] for path in paths.values()})
+
+    def _current(self, root: Path, served: ServedExports, paths: dict[str, str]) -> bool:
+        for node in served.table.nodes:
+            if (directory := served.table.directory_of(node)) is None:
+                continue
+            try:
+                with self._opened(str(self._mount.export), directory) as source:
+                    found = os.fstat(source)
+                shown = os.lstat(moved(node, "/", str(root)))
+            except OSError:
+                return False
+            if not os.path.samestat(found, shown) or self._key(served, node, found) not in paths:
+                return False
+        return True
+
+    def _key(self, served: ServedExports, node: str, found: os.stat_result) -> str:
+        top = os.stat(self._mount.path)
+        whole = found.st_dev != top.st_dev or found.st_ino == top.st_ino
+        return handle_key(served.identity(node), None if whole else found.st_ino)
 
     def _uuid(self) -> bytes:
         with open(self._mount.spec.device, "rb", buffering=0) as device:
@@ -104,7 +125,6 @@ class ExportTree:
     def _make(self, root: Path, served: ServedExports) -> dict[str, str]:
         table, paths = served.table, {}
         root.mkdir()
-        top = os.stat(self._mount.path)
         for node in table.nodes:
             if dirname(node) in self.missing:
                 self.missing[node] = self.missing[dirname(node)]
@@ -116,8 +136,7 @@ class ExportTree:
                     raise
                 self.missing[node] = _explain(error)
                 continue
-            whole = found.st_dev != top.st_dev or found.st_ino == top.st_ino
-            paths[handle_key(served.identity(node), None if whole else found.st_ino)] = moved(node, "/", str(root))
+            paths[self._key(served, node, found)] = moved(node, "/", str(root))
             if node == table.root:
                 paths[handle_key(0)] = moved(node, "/", str(root))
         return paths

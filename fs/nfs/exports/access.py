@@ -99,7 +99,7 @@ class Access:
             raise ValueError(f"the client {client!r} is not supported; use the option sec=")
         if re.fullmatch(r"[0-9.*?]*[0-9][0-9.*?]*", client) and set(client) & set("*?"):
             raise ValueError(f"{client!r}: wildcards match only names; write a network such as 192.0.2.0/24")
-        if re.search(r"[/:]|^[0-9.]*$", client) and "%" not in client:
+        if re.search(r"[/:]|^[0-9.]*$", client) and re.fullmatch(r"[\w.:/%-]*", client, re.ASCII):
             network = ipaddress.ip_network(client, strict=False)
             if "/" in client:
                 return cls(str(network), tuple(options), ClientKind.NETWORK, network)

@@ -87,19 +87,17 @@ def opening_lines(served: ServedExports, addresses: Iterable[str]) -> list[tuple
     The addresses come first: they create the domain, without which the kernel rejects the rest (ENOENT). The kernel
     must ask for entries that depend on names, and for the exports of a tree, of which a client uses few.
     """
-    if served.table.has_names:
-        return []
-    hosts = {address: host_reply(address, served.table, no_facts) for address in addresses}
-    peers = [address for address, reply in hosts.items() if reply.admitted]
-    paths = served.nodes if served.table.plain else ()
-    return [
-        *(("auth.unix.ip", hosts[peer].line()) for peer in peers),
-        *(
-            ("nfsd.export", export_reply(domain(peer), path, served, no_facts).line())
-            for peer in peers
-            for path in paths
-        ),
-    ]
+    table, hosts, exports = served.table, [], []
+    root = table.at("/") if table.plain else None
+    words = {rule: _export_words(rule, served.identity("/")) for rule in root.access} if root else {}
+    for peer in () if table.has_names else dict.fromkeys(addresses):
+        address = client_address(peer)
+        if address is not None and table.leads_to_export("/", address, no_facts):
+            name = f"{_DOMAIN}{address}"
+            hosts.append(("auth.unix.ip", CacheReply(("nfsd", peer), (name,)).line()))
+            if root is not None and (rule := root.rule_for(address, no_facts)):
+                exports += [("nfsd.export", CacheReply((name, path), words[rule]).line()) for path in served.nodes]
+    return hosts + exports
 
 
 def no_facts(subject: str) -> tuple[str, ...]:

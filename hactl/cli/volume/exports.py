@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import BinaryIO, TypedDict, TypeVar, Unpack
+from typing import TypedDict, TypeVar, Unpack
 
 import click
 
@@ -232,11 +232,11 @@ def _same_client(one: Access, other: Access) -> bool:
 
 @export.command("import")
 @_changing
-@click.argument("file", type=click.File("rb"))
+@click.argument("file", type=click.Path(allow_dash=True))
 @click.option("--mount-point", metavar="PATH", help="Where the server that had FILE mounted the volume's file system.")
 @click.option("--replace", "replacing", is_flag=True, help="Remove the exports that FILE does not have.")
 def export_import(
-    volume: str, file: BinaryIO, mount_point: str | None, replacing: bool, **options: Unpack[ChangeOptions]
+    volume: str, file: str, mount_point: str | None, replacing: bool, **options: Unpack[ChangeOptions]
 ) -> None:
     """Add or replace exports from a file like /etc/exports.
 
@@ -245,7 +245,11 @@ def export_import(
 
     Example: hactl export import v1 /etc/exports --mount-point /srv/data
     """
-    data = file.read(FILE_BYTES_MAX + 1)
+    try:
+        with click.open_file(file, "rb") as opened:
+            data = opened.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        fail(f"cannot read {file!r}: {error.strerror}. Nothing was changed", Exit.USAGE)
     if len(data) > FILE_BYTES_MAX:
         fail(f"the file is larger than {FILE_BYTES_MAX >> 20} MiB. Nothing was changed", Exit.USAGE)
 

@@ -45,7 +45,9 @@ class Server:
         return result
 
     def start(self, *entries: str, facts: dict[str, tuple[str, ...]] | None = None) -> None:
-        tree = Mock(build=lambda table: channel.ServedExports(table=table, nodes={f"/t{n}": n for n in table.nodes}))
+        tree = Mock(
+            build=lambda table, **_: channel.ServedExports(table=table, nodes={f"/t{n}": n for n in table.nodes})
+        )
         self.exports = ExportResponder("v1", self.background, table_of((), entries), tree)
         self.exports.recall(facts or {})
         self.exports.start((), running=False)
