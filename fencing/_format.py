@@ -18,7 +18,7 @@ from typing import Protocol
 
 from fencing.acquisition._threads import Threads
 from fencing.acquisition.acquire import Intent, Settle, fence, offer, stamp
-from fencing.acquisition.handle import Handle, read_labels
+from fencing.acquisition.handle import Handle, labelled, read_labels, require_data_luns
 from fencing.acquisition.ownership import foreign_keys
 from fencing.acquisition.timing import Stopwatch
 from fencing.acquisition.witness import WITNESS_FS
@@ -181,24 +181,28 @@ def stopped_volume(
     settle: Settle | None = None,
     stopped_at: int | None = None,
     change: Callable[[Label], Label] | None = None,
+    data: Sequence[str] = (),
 ) -> Iterator[tuple[Label, Handle]]:
     """Takes the disks of a volume that no node serves. With `change`, it writes the changed label with the new epoch,
     and that label says "stopped".
 
     `whole` demands all LUNs; of a mirror, a majority with a complete leg. A minority of a mirror is fenced but gets no
     label, because that would overrule the majority. `stopped_at` is the epoch of a label that may still say "started":
-    the caller knows that the cluster holds the volume stopped. `settle` is that of `acquire`.
+    the caller knows that the cluster holds the volume stopped. `settle` is that of `acquire`. `data` are the data LUNs
+    of an adopted volume, which are not among `devices`.
 
     FormatRefused, LabelError, DeviceBusy, ForeignOwner: nothing was changed, but the disks may have been fenced.
     """
     stopwatch = Stopwatch(time.monotonic)
-    with _opened(devices) as disks, closing(Threads()) as spread:
-        luns = [lun for _, lun in disks]
+    with _opened(devices) as disks, opened_data(data) as adopted, closing(Threads()) as spread:
+        luns = [*(lun for _, lun in disks), *adopted]
 
         def read() -> tuple[Label, bool]:
             """The label, and whether these disks may overwrite it."""
             found = read_labels(luns, spread, stopwatch)
             label = newest_label(found, identity)
+            if whole:
+                require_data_luns(label, luns)
             if label.stack != MIRROR:
                 return common_label(found, identity) if whole else label, True
             label, counted = members.newest({wwid: each.label for wwid, each in found.items() if each})
@@ -244,7 +248,7 @@ def remove_volume(handle: Handle, devices: Sequence[str], *, with_data: bool) ->
             wipe(partition(device, 2))
     for lun in handle.luns:
         lun.port.clear(handle.key.value)
-    for lun in handle.luns:
+    for lun in labelled(handle.luns):
         erase_labels(lun)
     if with_data:
         for device in devices:
@@ -256,6 +260,13 @@ def _opened(devices: Sequence[str]) -> Iterator[list[tuple[str, Lun]]]:
     """Devices and their LUNs."""
     with ExitStack() as stack:
         yield [(device, stack.enter_context(closing(open_lun(device)))) for device in devices]
+
+
+@contextmanager
+def opened_data(devices: Sequence[str]) -> Iterator[list[Lun]]:
+    """The LUNs of disks with adopted data."""
+    with ExitStack() as stack:
+        yield [stack.enter_context(closing(open_lun(device, labelled=False))) for device in devices]
 
 
 def _in_order(disks: Sequence[tuple[str, Lun]], new: VolumeSettings) -> list[tuple[str, Lun]]:

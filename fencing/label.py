@@ -65,6 +65,11 @@ SINCE = {
     "exports": 8,
     "nfs_versions": 8,
     "mount_options": 8,
+    "data_wwids": 8,
+    "data_map": 8,
+    "fs_uuid": 8,
+    "scope": 8,
+    "old_lease_s": 8,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
@@ -74,6 +79,8 @@ THREADS = 8
 """Of each volume, before format 5."""
 MIRROR = "mirror"
 """The stack whose owner needs a majority of its LUNs, not all of them."""
+ADOPTED = "adopted"
+"""The stack of a volume whose data LUNs carry no label (`acquisition/adoption.py`)."""
 COPY_MB_S = 100
 
 
@@ -132,6 +139,8 @@ class Label(VolumeSettings):
     `leaving` those that give theirs away, `loose` others that still have to be made ordinary disks.
     Of each LUN of a mirror: `states`, `seen` (a `seq` that it is known to have had) and `sites`. `data_bytes` is the
     room for its file system, `copy_mb_s` how fast a leg may catch up.
+    An adopted file system `fs_uuid` lies on the LUNs `data_wwids`, where `data_map` says; `wwids` is then the label's
+    LUN alone. `scope` is the old server's name, and `old_lease_s` its NFS lease until the first grace period has ended.
     `round` shows a LUN that was restored (`acquisition/restored.py`). It is stored in the header, where older releases
     ignore it, and may differ between the LUNs of a volume.
     """
@@ -155,6 +164,11 @@ class Label(VolumeSettings):
     sites: tuple[str, ...] = ()
     data_bytes: int = 0
     copy_mb_s: int = COPY_MB_S
+    data_wwids: tuple[str, ...] = ()
+    data_map: tuple[str, ...] = ()
+    fs_uuid: str = ""
+    scope: str = ""
+    old_lease_s: int = 0
     round: int = field(default=0, compare=False)
 
     def __post_init__(self) -> None:
@@ -175,6 +189,8 @@ class Label(VolumeSettings):
         members, moving = set(self.wwids), (*self.joining, *self.leaving)
         if not set(moving) <= members or len(set(moving)) < len(moving) or members & set(self.loose):
             raise ValueError("a LUN joins the volume, or leaves it, or is no part of it")
+        if (self.stack == ADOPTED) != bool(self.data_wwids) or members & set(self.data_wwids):
+            raise ValueError("exactly the adopted volumes have data LUNs, and these carry no label")
         if self.stack == MIRROR:
             counts = set(map(len, (self.wwids, self.sizes, self.states, self.seen, self.sites)))
             if len(counts) > 1 or not set(self.states) <= set(MemberState) or min(self.data_bytes, self.copy_mb_s) < 1:
@@ -194,6 +210,11 @@ class Label(VolumeSettings):
         if self.records_apart or self.first_name:
             return 4
         return max(least, 2 if self.sizes or self.stack or self.risk or self.member != NO_MEMBER else 1)
+
+    @property
+    def all_wwids(self) -> tuple[str, ...]:
+        """The LUNs with and without a label."""
+        return *self.wwids, *self.data_wwids
 
     @property
     def server_name(self) -> str:

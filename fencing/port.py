@@ -119,7 +119,8 @@ class Lun:
 
     `in_use` is what on this node has it open ("" = nothing), `size_bytes` how large it is now (0: not known). `nexus`
     is what `read` calls this node's own registration (NVMe: its host identifier), b"" where that is not known. Within
-    `quiet` nothing else on this node reads the disk.
+    `quiet` nothing else on this node reads the disk. A LUN that is not `labelled` holds adopted data: it is fenced like
+    any other, but hactl reads and writes no label there.
     """
 
     wwid: str
@@ -129,6 +130,7 @@ class Lun:
     size_bytes: Callable[[], int] = lambda: 0
     nexus: bytes = b""
     quiet: Callable[[], AbstractContextManager[None]] = nullcontext
+    labelled: bool = True
 
     def close(self) -> None:
         self.port.close()

@@ -27,13 +27,13 @@ from fs.errors import FsError, NotPossible
 from fs.health._inspector import Inspector
 from fs.health.faults import ServiceCheck
 from fs.model import GateMessages, GraceStatus, Interface, Mounted, Tracking, Usage, VolumeSpec
-from fs.mount import _legacy_records, superblock
+from fs.mount import superblock
 from fs.mount._assemble import Assembly
 from fs.mount._device import enable_io_stats, io_done, try_ioctl
-from fs.mount._legacy_records import UnusableDatabase
 from fs.mount._mount import MountPoint
 from fs.mount._record import Record
 from fs.mount._snapshots import Snapshots
+from fs.mount.adoption import _legacy_records
 from fs.mount.record import split_room
 from fs.nfs._clients import ClientRoster
 from fs.nfs._groups import GroupResponder
@@ -69,7 +69,7 @@ class VolumeService:
     def __init__(self, spec: VolumeSpec) -> None:
         self.spec = spec
         self._background = BackgroundThread(spec.name)
-        self._namespace = Namespace(spec.name, spec.first_name, spec.link)
+        self._namespace = Namespace(spec.name, spec.first_name, spec.link, spec.scope)
         self._address = ServedAddress(spec, self._namespace, self._background)
         self._network = HostFollower(spec, self._namespace, self._address.announce)
         self._server = Server(spec)
@@ -185,7 +185,7 @@ class VolumeService:
         self.stop_tracking()
         try:
             found = _legacy_records.read_clients(self._mount.path, self._server.run / "import")
-        except UnusableDatabase as error:
+        except _legacy_records.UnusableDatabase as error:
             self._tracker.write(NOBODY)
             loss: str | None = f"clients cannot reclaim their locks, because nfsdcld's database is unusable: {error}"
         else:
@@ -205,7 +205,7 @@ class VolumeService:
 
     def remove_legacy_records(self) -> None:
         """May be called only after the label says that the records were imported."""
-        _legacy_records.remove(self._mount.path)
+        _legacy_records.remove(self._mount.home)
 
     def nfsd_runs(self) -> bool:
         self._namespace.enter()

@@ -54,6 +54,10 @@ class VolumeSpec:
     """The NFS versions that are served."""
     mount_options: tuple[str, ...] = ()
     """The administrator's options (`durability/mount_options.py`)."""
+    adopted: bool = False
+    """Another server made the file system, so hactl changes nothing in it."""
+    scope: str = ""
+    """The NFS server's scope, if it is that of another server."""
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:

@@ -43,7 +43,17 @@ from dataclasses import replace
 from functools import partial
 from typing import assert_never
 
-from fencing.acquisition.handle import REPEATS_MAX, Handle, in_order, label_of, must_be_good, read_labels, write_copy
+from fencing.acquisition.handle import (
+    REPEATS_MAX,
+    Handle,
+    in_order,
+    label_of,
+    labelled,
+    must_be_good,
+    read_labels,
+    require_data_luns,
+    write_copy,
+)
 from fencing.acquisition.in_flight import EarlierWrites
 from fencing.acquisition.nexus import enter, own_key, refuse_shared
 from fencing.acquisition.ownership import (
@@ -108,6 +118,7 @@ def acquire(
     sizes = {lun.wwid: lun.size_bytes() for lun in ordered}
     found = read_labels(ordered, spread, stopwatch)
     label = common_label(found, identity, sizes)
+    require_data_luns(label, ordered)
     refuse_restored(label, found, ordered, spread)
     handle = fence(
         ordered,
@@ -123,6 +134,7 @@ def acquire(
     found = read_labels(ordered, spread, stopwatch)
     try:
         label = common_label(found, identity, sizes)
+        require_data_luns(label, ordered)
         refuse_restored(label, found, ordered, spread)
     except LabelError:
         _give_back(handle, label, found)
@@ -135,9 +147,9 @@ def acquire(
 def _give_back(handle: Handle, before: Label, found: Mapping[str, FoundLabel | None]) -> None:
     """The devices that left the volume after the labels were read first: nobody would look for a reservation there."""
     labels = [each.label for each in found.values() if each and each.label.volume_uuid == before.volume_uuid]
-    members = max(labels, key=age).wwids if labels else ()
+    members = max(labels, key=age).all_wwids if labels else ()
     for lun in handle.luns:
-        if found[lun.wwid] is None or lun.wwid not in members:
+        if (lun.labelled and found[lun.wwid] is None) or lun.wwid not in members:
             lun.port.clear(handle.key.value)
 
 
@@ -217,7 +229,7 @@ def stamp(handle: Handle, label: Label, *, stopwatch: Stopwatch) -> None:
     if has_rounds(label):
         _stamp_set(handle, label, stopwatch)
     else:
-        handle.spread([partial(stamp_one, lun, label, label.epoch - 1, stopwatch) for lun in handle.luns])
+        handle.spread([partial(stamp_one, lun, label, label.epoch - 1, stopwatch) for lun in labelled(handle.luns)])
     handle.label = label
 
 
@@ -264,7 +276,7 @@ def offer(handle: Handle, wanted: str) -> None:
     it is written once and never again, and a newer label of the same volume means that it was taken. Otherwise the
     failure is raised.
     """
-    lun = handle.luns[-1]
+    lun = labelled(handle.luns)[-1]
     label = label_of(handle).on(lun.wwid)
     label = replace(label, wanted=wanted, seq=label.seq + 1)
     failure: PortError | None = None

@@ -19,6 +19,8 @@ from fencing.acquisition.spread import Spread, in_turn
 from fencing.acquisition.timing import StepTime, Stopwatch
 from fencing.errors import (
     InvariantBroken,
+    LabelError,
+    LabelProblem,
     LostRace,
     NoEffect,
     NotDelivered,
@@ -26,6 +28,7 @@ from fencing.errors import (
     PortError,
     Refused,
     is_shortage,
+    some,
 )
 from fencing.label import FoundLabel, Label, newest_label
 from fencing.model import OUR_TYPE, Identity, Key, ReservationState, show_key
@@ -168,8 +171,20 @@ def in_order(luns: Sequence[Lun]) -> tuple[Lun, ...]:
 # -- labels -----------------------------------------------------------------------------------------------------
 
 
+def labelled(luns: Sequence[Lun]) -> list[Lun]:
+    return [lun for lun in luns if lun.labelled]
+
+
+def require_data_luns(label: Label, luns: Sequence[Lun]) -> None:
+    """Raises LabelError unless the LUNs without a label are exactly the data LUNs that the label names."""
+    if {lun.wwid for lun in luns if not lun.labelled} != set(label.data_wwids):
+        what = f"the adopted data of volume {label.volume} is on {some(label.data_wwids) or 'no LUN'}"
+        raise LabelError(what, device=label.wwids[0], problem=LabelProblem.WRONG_SET)
+
+
 def read_labels(luns: Sequence[Lun], spread: Spread, stopwatch: Stopwatch) -> dict[str, FoundLabel | None]:
-    """By WWID, in the order of `luns`."""
+    """By WWID, in the order of `luns`, of those that carry a label."""
+    luns = labelled(luns)
     found: dict[str, FoundLabel | None] = dict.fromkeys(lun.wwid for lun in luns)
 
     def read(lun: Lun) -> None:

@@ -180,6 +180,21 @@ class DiskLabels(RawDisk):
             ) from error
 
 
+class NoLabels(DiskLabels):
+    """The LabelStore of a disk with adopted data. It has no label, and cannot be opened for writing."""
+
+    def read(self) -> None:
+        return None
+
+    def writer(self) -> int:
+        raise OSError(errno.EROFS, "the disk holds the data of an adopted volume")
+
+    def quiet(self) -> AbstractContextManager[None]:  # type: ignore[override]
+        if self._reader < 0:
+            self._reader = self._open(os.O_RDONLY)
+        return super().quiet()
+
+
 def label_on(labels: LabelStore) -> tuple[Label | None, str]:
     """The label that is there, and what it is."""
     try:
@@ -210,7 +225,7 @@ def _write_error(device: str, error: OSError) -> NotDelivered | Refused | Outcom
     return kind((error.strerror or str(error)).lower(), device=device, operation="write label", sense=sense)
 
 
-def open_lun(device: str) -> Lun:
+def open_lun(device: str, *, labelled: bool = True) -> Lun:
     """A disk with its reservation port and its labels. OSError if it cannot be opened or has no WWID."""
     path = f"/dev/{block_name(device)}"
     name = wwid(path)
@@ -219,7 +234,7 @@ def open_lun(device: str) -> Lun:
     if wwid(path) != name:
         port.close()
         raise OSError(errno.ENODEV, "the device name changed to another disk while it was being opened", path)
-    labels = DiskLabels(path, name)
+    labels = (DiskLabels if labelled else NoLabels)(path, name)
     return Lun(
         wwid=name,
         port=port,
@@ -228,6 +243,7 @@ def open_lun(device: str) -> Lun:
         size_bytes=partial(size_bytes, path),
         nexus=nexus,
         quiet=labels.quiet,
+        labelled=labelled,
     )
 
 

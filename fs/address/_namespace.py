@@ -55,11 +55,11 @@ class Namespace:
     host_netlink: NetlinkSocket
     """Opened before the thread moves: it shows and changes the host's own links."""
 
-    def __init__(self, volume: str, first_name: str = "", kind: str = "macvlan") -> None:
+    def __init__(self, volume: str, first_name: str = "", kind: str = "macvlan", scope: str = "") -> None:
         self.volume = volume
         self._wanted_kind = kind
         self.name = f"hactl-{volume}"
-        self._scope = f"hactl-{first_name or volume}"
+        self._scope = scope or f"hactl-{first_name or volume}"
         self.path = _RUN_NETNS / self.name
         self._sockets = contextlib.ExitStack()
         self._thread: int | None = None

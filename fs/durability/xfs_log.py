@@ -14,19 +14,21 @@ _RECORD_MAGIC = b"\xfe\xed\xba\xbe"
 _UNMOUNT_FLAG = 0x20
 _WINDOW = 64
 """The search for the log's end stops at so many sectors, which are then read at once."""
+RECORD_SECTORS_MAX = 520
 
 SectorReader = Callable[[int, int], bytes]
 """Takes the first sector and the number of sectors."""
 
 
-def ends_cleanly(read: SectorReader) -> bool:
+def ends_cleanly(read: SectorReader, record_sectors: int = _WINDOW) -> bool:
+    """The last record is found if it has at most `record_sectors`. A log's stripe unit pads every record."""
     first, count = _log_place(read(0, 1))
     # Every sector carries the number of the pass that wrote it, so the log ends where that number drops.
     newest, low, high = _cycle(read(first, 1)), 0, count
     while high - low > _WINDOW:
         middle = (low + high) // 2
         low, high = (middle, high) if _cycle(read(first + middle, 1)) == newest else (low, middle)
-    low = max(low - _WINDOW, 0)
+    low = max(low - record_sectors, 0)
     data = read(first + low, high - low)
     sectors = [data[at : at + SECTOR_BYTES] for at in range(0, len(data), SECTOR_BYTES)]
     written = [sector for sector in sectors if _cycle(sector) == newest]

@@ -7,6 +7,7 @@ import errno
 import fcntl
 import os
 import struct
+from collections.abc import Sequence
 
 # version, bytes, where data start, targets, open count, flags, event, padding, device, name, UUID
 _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
@@ -16,9 +17,10 @@ _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS = 3, 4, 6, 9, 12
 _SUSPENDED, _SKIP_LOCKFS, _NO_FLUSH = 1 << 1, 1 << 10, 1 << 11
 
 
-def _call(command: int, name: str, flags: int = 0, target: bytes = b"") -> bytearray:
-    header = _HEADER.pack(4, 0, 0, _BUFFER_BYTES, _HEADER.size, bool(target), 0, flags, 0, 0, 0, name.encode(), b"")
-    buffer = bytearray((header + target).ljust(_BUFFER_BYTES, b"\0"))
+def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = ()) -> bytearray:
+    size = _BUFFER_BYTES + sum(map(len, targets))
+    header = _HEADER.pack(4, 0, 0, size, _HEADER.size, len(targets), 0, flags, 0, 0, 0, name.encode(), b"")
+    buffer = bytearray(b"".join((header, *targets)).ljust(size, b"\0"))
     with open("/dev/mapper/control", "r+b", buffering=0) as control:
         try:
             fcntl.ioctl(control, 0xC000FD00 | _HEADER.size << 16 | command, buffer)
@@ -30,10 +32,15 @@ def _call(command: int, name: str, flags: int = 0, target: bytes = b"") -> bytea
 
 def create(name: str, sectors: int, table: str) -> str:
     """A device with one target, as in `linear /dev/sda 0`. Returns its path."""
+    return concatenate(name, [(sectors, table)])
+
+
+def concatenate(name: str, targets: Sequence[tuple[int, str]]) -> str:
+    """A device with several targets, each given by its sectors and its table. Returns its path."""
     if status(name) is None:  # else a process was killed here
         _call(_CREATE, name)
     try:
-        return load(name, sectors, table)
+        return _load(name, targets)
     except OSError:
         remove(name)
         raise
@@ -41,8 +48,17 @@ def create(name: str, sectors: int, table: str) -> str:
 
 def load(name: str, sectors: int, table: str) -> str:
     """Replaces the table, and resumes the device."""
-    kind, _, arguments = table.encode().partition(b" ")
-    _call(_LOAD, name, target=_TARGET.pack(0, sectors, 0, 0, kind) + arguments)
+    return _load(name, [(sectors, table)])
+
+
+def _load(name: str, targets: Sequence[tuple[int, str]]) -> str:
+    start, packed = 0, []
+    for sectors, table in targets:
+        kind, _, arguments = table.encode().partition(b" ")
+        arguments += bytes(8 - len(arguments) % 8)  # The text ends with a zero, and the next target is aligned.
+        packed.append(_TARGET.pack(start, sectors, 0, _TARGET.size + len(arguments), kind) + arguments)
+        start += sectors
+    _call(_LOAD, name, targets=packed)
     return _path(_call(_SUSPEND, name))
 
 

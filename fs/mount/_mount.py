@@ -35,12 +35,16 @@ _log = logging.getLogger(__name__)
 
 
 class MountPoint:
-    """`/srv/VOLUME` with the data partition of the volume on it."""
+    """`/srv/VOLUME` with the data partition of the volume on it.
+
+    An adopted file system is mounted on `/srv/VOLUME/export`, so that the node's own directory keeps local users
+    out."""
 
     def __init__(self, spec: VolumeSpec, run: Path) -> None:
         self.spec = spec
-        self.path = SRV / spec.name
-        self.export = self.path / "export"
+        self.home = SRV / spec.name
+        self.export = self.home / "export"
+        self.path = self.export if spec.adopted else self.home
         self._flags = mount_options.flags(spec.mount_options)
         self._errors = Ext4Errors(spec.device, run)
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
@@ -117,6 +121,8 @@ class MountPoint:
             raise NotPossible(self.spec.name, what, f"use {' or '.join(superblock.FILE_SYSTEMS)}")
         found, before = self._check_device(), _device.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
+        if self.spec.adopted:
+            self.home.chmod(0o700)
         flags = self._flags | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
         data = ",".join((kind.options, *mount_options.of_file_system(self.spec.mount_options)))
         if (replayed := self._journal.prepare(data, expect_clean=expect_clean)) is not None:
@@ -205,6 +211,8 @@ class MountPoint:
     def _make_directories(self) -> None:
         """The volume's root is closed to local users: grace binds NFS clients only, and a local process could take a
         lock that a client is about to reclaim."""
+        if self.spec.adopted:
+            return
         with self._root() as top:
             os.fchmod(top, 0o700)
             if self.spec.exported:

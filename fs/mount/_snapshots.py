@@ -38,10 +38,10 @@ class Snapshots:
 
     def look(self) -> Group:
         """Reads the disks. They are this node's while the volume is mounted, and the same thread unmounts it."""
-        if mountinfo.at(_device.mounts(), str(SRV / self._spec.name)) is None:
-            raise NotPossible(self._spec.name, "it is no longer mounted on this node", "see `hactl status`")
         if not self._stack.lvm:
             raise self._no_lvm()
+        if mountinfo.at(_device.mounts(), str(SRV / self._spec.name)) is None:
+            raise NotPossible(self._spec.name, "it is no longer mounted on this node", "see `hactl status`")
         return snapshots.parse(run(self._spec.name, *self._stack.list_volumes()))
 
     def mounted(self) -> str:

@@ -71,6 +71,7 @@ BYTES_NEEDED = 4096
 _EXT_MAGIC = 0xEF53
 _EXT_HAS_JOURNAL = 0x0004
 _EXT_NEEDS_RECOVERY = 0x0004
+_EXT_64BIT = 0x0080
 _EXT_STATE_ERRORS = 0x0002
 _EXT_ORPHAN_PRESENT = 0x10000
 _EXT_QUOTAS = {"quota": 0x0100, "project": 0x2000}
@@ -94,6 +95,9 @@ class SuperBlock:
     quotas: frozenset[str] = frozenset()
     """The quota features of ext4, or the quotas that XFS counts, as its mount options."""
     uuid: bytes = b""
+    size_bytes: int = 0
+    self_contained: bool = True
+    """False if its journal or a real-time section is on another device."""
 
     def describe(self, read_bytes: int) -> str:
         """What a mount did that read so much. hactl's forecast reads the amounts again."""
@@ -108,8 +112,16 @@ def parse(head: bytes) -> SuperBlock | None:
         block_bytes, log_blocks = (int.from_bytes(head[at : at + 4]) for at in (4, 96))
         quotas = frozenset(name for name, bit in _XFS_QUOTAS.items() if int.from_bytes(head[176:178]) & bit)
         log_bytes = block_bytes * log_blocks
+        blocks, real_time_blocks, log_start = (int.from_bytes(head[at : at + 8]) for at in (8, 16, 48))
         return SuperBlock(
-            fstype="xfs", dirty=None, had_errors=False, journal_bytes=log_bytes, quotas=quotas, uuid=head[32:48]
+            fstype="xfs",
+            dirty=None,
+            had_errors=False,
+            journal_bytes=log_bytes,
+            quotas=quotas,
+            uuid=head[32:48],
+            size_bytes=block_bytes * blocks,
+            self_contained=bool(log_start) and not real_time_blocks,
         )
     if len(head) < 2048 or struct.unpack_from("<H", head, 1024 + 56)[0] != _EXT_MAGIC:
         return None
@@ -118,6 +130,8 @@ def parse(head: bytes) -> SuperBlock | None:
     if not compat & _EXT_HAS_JOURNAL:
         return None
     high, low = struct.unpack_from("<II", head, 1024 + 328)  # the end of s_jnl_blocks
+    blocks, log_block, journal_inode, blocks_high = struct.unpack_from("<4xI16xI196xI108xI", head, 1024)
+    blocks |= blocks_high << 32 if incompat & _EXT_64BIT else 0
     return SuperBlock(
         fstype="ext4",
         dirty=bool(incompat & _EXT_NEEDS_RECOVERY),
@@ -127,4 +141,6 @@ def parse(head: bytes) -> SuperBlock | None:
         orphans=bool(struct.unpack_from("<I", head, 1024 + 232)[0] or ro_compat & _EXT_ORPHAN_PRESENT),
         quotas=frozenset(name for name, bit in _EXT_QUOTAS.items() if ro_compat & bit),
         uuid=head[1024 + 104 : 1024 + 120],
+        size_bytes=blocks << (10 + min(log_block, 16)),
+        self_contained=bool(journal_inode),
     )

@@ -25,7 +25,7 @@ def collect() -> dict[str, list[str]]:
     """Maps each mounted volume to its blockers."""
     mounts, found = _device.mounts(), {}
     for name in sorted(path.name for path in RUN.glob("*")):
-        if volume := mountinfo.at(mounts, str(SRV / name)):
+        if volume := mountinfo.at(mounts, str(SRV / name)) or mountinfo.at(mounts, str(SRV / name / "export")):
             units = {*Units(name).wanted(), *_OWN_UNITS}
             blockers = [*_mounts(mounts, volume, units), *_processes(mounts, volume, units), *_kernel_users(volume)]
             more = len(blockers) - LISTED_MAX

@@ -11,12 +11,12 @@ import shutil
 import subprocess
 import tempfile
 from concurrent.futures import ThreadPoolExecutor, wait
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from fencing.devices._discover import disks, look_at
-from fencing.errors import FencingError
-from fencing.label import Label
+from fencing.errors import FencingError, LabelError, LabelProblem
+from fencing.label import Disk, Label
 from fencing.preflight._facts import node_facts
 from hactl import __version__
 from hactl.config.settings import Paths, read_cluster
@@ -24,6 +24,7 @@ from hactl.doctor.rules import DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
+from hactl.volume.storage.sets import adopted_luns
 from nodewatch.config.cluster import IPVLAN
 from nodewatch.lease import _filter
 
@@ -159,25 +160,31 @@ def _disks() -> tuple[DiskFacts, ...]:
     pool = ThreadPoolExecutor(max(1, len(listed)))
     asked = [pool.submit(_disk, disk.device) for disk in listed]
     wait(asked, timeout=DISK_S)
-    return tuple(
+    read = [
         answer.result()
         if answer.done() and answer.exception() is None
-        else DiskFacts(
-            device=disk.device, wwid=disk.wwid, size_bytes=disk.size_bytes, problem=disk.problem or "it does not answer"
-        )
+        else (replace(disk, problem=disk.problem or "it does not answer"), "")
         for disk, answer in zip(listed, asked, strict=True)
-    )
+    ]
+    adopted = adopted_luns(disk for disk, _ in read)
+    return tuple(_disk_facts(disk, contents, adopted.get(disk.wwid)) for disk, contents in read)
 
 
-def _disk(device: str) -> DiskFacts:
+def _disk(device: str) -> tuple[Disk, str]:
+    """The disk, and what is on it. Another server's data usually looks like a damaged label."""
     disk = look_at(device)
-    contents = ""
     if isinstance(disk.label, Label):
-        contents = f"volume {disk.label.volume}"
-    elif not isinstance(disk.label, FencingError):
-        contents = _foreign(device)
+        return disk, f"volume {disk.label.volume}"
+    if isinstance(disk.label, LabelError) and disk.label.problem is LabelProblem.DAMAGED:
+        return disk, _foreign(device) or "unknown data"
+    return disk, _foreign(device) if disk.label is None else ""
+
+
+def _disk_facts(disk: Disk, contents: str, adopted_by: str | None) -> DiskFacts:
     problem = str(disk.label) if isinstance(disk.label, FencingError) else disk.problem
-    return DiskFacts(device=device, wwid=disk.wwid, size_bytes=disk.size_bytes, contents=contents, problem=problem)
+    if adopted_by:
+        contents, problem = f"volume {adopted_by}", "" if contents else problem
+    return DiskFacts(device=disk.device, wwid=disk.wwid, size_bytes=disk.size_bytes, contents=contents, problem=problem)
 
 
 def _foreign(device: str) -> str:

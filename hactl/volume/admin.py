@@ -12,7 +12,7 @@ from typing import assert_never
 from fencing.acquisition.handle import label_of
 from fencing.devices._partitions import grow_data
 from fencing.errors import FencingError, some
-from fencing.label import MIRROR, SINCE, Label
+from fencing.label import ADOPTED, MIRROR, SINCE, Label
 from fs.errors import FsError
 from fs.model import interfaces
 from fs.mount import snapshots
@@ -138,8 +138,8 @@ async def _refuse_short_grace(volume: LocalVolume, request: changes.ChangeSettin
 
 async def _grow(volume: LocalVolume, request: changes.Grow) -> changes.Grown:
     storage, executor = volume.storage, volume.runtime.executor
-    if not storage.can_grow(volume.label):
-        raise RequestRefused("a mirror cannot grow: run `hactl volume remove-leg`, `grow`, then `add-leg`")
+    if blocker := storage.growth_blocker(volume.label):
+        raise RequestRefused(blocker)
     await executor.on_snapshots(lambda own: own.refuse_growth(request.snapshot_percent))
     await executor.on_disk(storage.disk.verify)  # a disk that is silent now would not report its new size
     for device in storage.luns.devices.values():
@@ -170,6 +170,8 @@ async def _cancel(volume: LocalVolume) -> changes.Cancelled:
 async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> messages.SnapshotResult:
     """A volume that begins to leave this node does not wait for a new snapshot, which is refused then."""
     executor = volume.runtime.executor
+    if volume.label.stack == ADOPTED:
+        raise RequestRefused(f"volume {request.volume} was adopted, so hactl cannot make snapshots of it")
     with _as_ha_error(request.volume, (FencingError, HandleLost)):
         if request.verb == "create":
             await _note_snapshots(volume, True)

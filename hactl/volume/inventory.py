@@ -66,7 +66,7 @@ class Inventory:
                 _log.info("volume=%s was held by this node, and is not adopted: %s", name, luns.gone)
                 continue
             for disk in listed:
-                if disk.wwid in luns.devices:
+                if disk.wwid in luns.labelled:
                     self._disks.assume(replace(disk, label=label.on(disk.wwid)))
             self._add(luns)
 

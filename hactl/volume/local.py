@@ -185,7 +185,7 @@ class LocalVolume:
             progress=self.runtime.progress(),
             epoch_meant=self.storage.disk.epoch_meant,
             luns=len(self.storage.taken),
-            luns_next=0 if label.stack == MIRROR else len(label.wwids),
+            luns_next=0 if label.stack == MIRROR else len(label.all_wwids),
             change=self.storage.describe(),
             shut_ms=self.runtime.executor.timeline.shut_ms,
             left=self.runtime.executor.timeline.left,

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
 from fencing.devices._disk import open_lun
-from fencing.label import MIRROR, Label
+from fencing.label import ADOPTED, MIRROR, Label
 from fencing.port import Lun
 from fs._service import VolumeService
 from hactl.cluster.messages import OrderNumber
@@ -17,6 +17,7 @@ from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import Volume
+from hactl.volume.storage.adopted import AdoptedDisk, AdoptedStorage, mapping_of
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.lun_set import LunSetStorage
@@ -66,14 +67,16 @@ def _make_storage(
     name, mirror = luns.label.volume, device_of(luns.label)
     kind: type[VolumeStorage] = LunSetStorage
     make_disk: Callable[..., FencedDisk] = FencedDisk
-    if luns.label.stack == MIRROR or mirror.assembled():  # A last leg is served as a mirror until the volume moves.
+    if luns.label.stack == ADOPTED:
+        kind, make_disk = AdoptedStorage, partial(AdoptedDisk, device=mapping_of(luns.label))
+    elif luns.label.stack == MIRROR or mirror.assembled():  # A last leg is served as a mirror until the volume moves.
         kind, site = MirrorStorage, node.config.domains.get(node.config.me, "")
         make_disk = partial(
             MirroredDisk, device=mirror, known=known, listed=lambda: node.devices, open=_open, site=site
         )
     disk = make_disk(
         volume=name,
-        find=lambda: _open(luns.devices),
+        find=lambda: _open(luns.devices, luns.label.data_wwids),
         identity=node.config.identity,
         records=node.records,
         machine=machine,
@@ -104,15 +107,15 @@ def _make_storage(
 def _service_settings(label: Label) -> tuple[object, ...]:
     """Returns the fields of the label that need a new service when they change."""
     nfs = label.clients, label.exports, label.nfs_versions, label.lease_s, label.grace_s, label.threads
-    return *nfs, label.address, label.mount_options, label.joining, label.leaving
+    return *nfs, label.address, label.mount_options, label.joining, label.leaving, label.old_lease_s, label.scope
 
 
-def _open(devices: Mapping[str, str]) -> tuple[Lun, ...]:
+def _open(devices: Mapping[str, str], unlabelled: Collection[str] = ()) -> tuple[Lun, ...]:
     """Opens all LUNs or none. Raises OSError if one cannot be opened, or is not the LUN that was seen."""
     with ExitStack() as opened:
         found = []
         for wwid, device in devices.items():
-            lun = open_lun(device)
+            lun = open_lun(device, labelled=wwid not in unlabelled)
             opened.callback(lun.close)
             if lun.wwid != wwid:
                 raise OSError(f"{device} was {wwid}, and is {lun.wwid} now")

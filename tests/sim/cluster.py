@@ -342,7 +342,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.health.upkeep.path_states": lambda devices: {device: {device: ""} for device in devices},
             "hactl.volume.storage.disks.disks": disks,
             "hactl.volume.storage.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
-            "hactl.volume.wiring.open_lun": lambda device: open_lun(process().host, device),
+            "hactl.volume.wiring.open_lun": lambda device, labelled: open_lun(process().host, device),
             "hactl.volume.wiring.VolumeService": lambda spec: SimVolumeService(process().host, spec),
             "hactl.volume.storage.lun_set.partition": lambda device, number: device,
         }.items():

@@ -71,9 +71,7 @@ def _check_downgrade(version: str, names: list[str]) -> None:
 def order(state: ClusterStatus) -> list[str]:
     """Nodes that serve nothing come first: then a volume moves once, to a node that has the new release."""
     serving = {volume.server for volume in state.volumes}
-    return sorted(
-        (node.name for node in state.nodes), key=lambda name: (name in serving, name == state.leader)
-    )
+    return sorted((node.name for node in state.nodes), key=lambda name: (name in serving, name == state.leader))
 
 
 def obstacle(state: ClusterStatus, name: str) -> str:

@@ -1,13 +1,14 @@
 """`hactl volume` and its commands."""
 
 from hactl.cli.client import CommandGroup
-from hactl.cli.volume import change, create, luns, mirror, snapshot, stopped
+from hactl.cli.volume import adopt, change, create, luns, mirror, snapshot, stopped
 
 volume = CommandGroup(
     "volume",
     help="Create, move, change and remove volumes.",
     commands=[
         create.volume_add,
+        adopt.volume_adopt,
         change.volume_list,
         change.volume_show,
         change.volume_move,

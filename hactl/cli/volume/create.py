@@ -142,7 +142,7 @@ def volume_add(
     if snapshot_percent and not new.stack.startswith("lvm"):
         fail("--snapshot-space requires LVM: add --stack lvm", Exit.USAGE)
     require_security(new)
-    _refuse_known(name, reuse_name)
+    refuse_known(name, reuse_name)
     new = replace(new, address=checked_address(name, new.address, new.nodes, call(GetStatus()), probe=not no_probe))
     new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
     label = create_volume(
@@ -167,13 +167,13 @@ def checked_address(name: str, address: str, nodes: Collection[str], state: Clus
     return placed
 
 
-def refuse_older_nodes() -> None:
+def refuse_older_nodes(label_format: int = SINCE["states"], feature: str = "mirrors") -> None:
     nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
-    if behind := [node.name for node in nodes if node.label_format < SINCE["states"]]:
-        fail(f"{', '.join(behind)}: unreachable or too old to support mirrors. Nothing was changed", Exit.REFUSED)
+    if behind := [node.name for node in nodes if node.label_format < label_format]:
+        fail(f"{', '.join(behind)}: unreachable or too old to support {feature}. Nothing was changed", Exit.REFUSED)
 
 
-def _refuse_known(name: str, reuse: bool) -> None:
+def refuse_known(name: str, reuse: bool) -> None:
     """Fails if there is a volume of that name, or was one whose disk may come back."""
     if name in [each.name for each in call(GetStatus()).volumes]:
         fail(f"a volume {name} already exists; choose another name", Exit.USAGE)

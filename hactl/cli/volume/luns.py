@@ -151,7 +151,12 @@ def _test_new_disks(one: VolumeStatus, disks: Collection[str], backups: Collecti
         return
     for disk in disks:
         refuse_new_risks(disk, load(config), say, accepted=one.risk)
-    for node in backups:  # A node that does not see all disks of the volume could not take it over any more.
+    refuse_unseen(disks, backups)
+
+
+def refuse_unseen(disks: Collection[str], nodes: Collection[str]) -> None:
+    """A node that does not see all disks of a volume cannot take it over."""
+    for node in nodes:
         facts = decode(HostFacts, trial("", node, HOST_FACTS, "", {}, FACTS_S))
         if unseen := [wwid for wwid in map(named_wwid, disks) if wwid not in {disk.wwid for disk in facts.disks}]:
             fail(f"{node} does not see {some(unseen)}: map it to all nodes first. Nothing was changed", Exit.REFUSED)

@@ -97,7 +97,8 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     """Remove a stopped volume and release its disks.
 
     The label and the reservation are removed from each disk. The file system stays on the second partition unless you
-    give --wipe. You can also remove a volume that has lost some or all of its LUNs.
+    give --wipe. You can also remove a volume that has lost some or all of its LUNs. The file system of an adopted
+    volume stays where it was, so that its old server can mount it again.
 
     Example: hactl volume remove v1 --wipe
     """
@@ -113,6 +114,8 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         named("volume", name, known)
     elif stopped.lost and stop_state(name).ready:
         stopped.require_usable()
+    if wipe and luns.label.data_wwids:
+        fail(f"volume {name} was adopted, and hactl never erases adopted data. Nothing was changed", Exit.REFUSED)
     what = "its data is lost" if wipe else "its data is kept"
     lost = [f"{some(stopped.lost)} cannot be reached, and keeps its label, reservation and data"] * bool(stopped.lost)
     legs = [] if wipe else stopped.where_data_stays()
@@ -125,7 +128,9 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?")
     stopped.remove(with_data=wipe)
     call(RescanDisks(volume=name, after="volume remove", removed=luns.label.volume_uuid))
-    click.echo(f"volume {name} is removed; {', '.join(luns.devices.values())} can be reused")
+    click.echo(f"volume {name} is removed; {', '.join(luns.labelled.values())} can be reused")
+    if luns.data:
+        click.echo(f"{', '.join(luns.data.values())} has the data and no reservation: another server can mount it")
 
 
 def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> None:

@@ -13,14 +13,14 @@ from fencing.acquisition.acquire import Intent
 from fencing.devices import _discover
 from fencing.devices._disk import wwid as wwid_of
 from fencing.devices._partitions import known_data_bytes
-from fencing.label import Label
+from fencing.label import Disk, Label
 from fencing.mirror.members import COMPLETE
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.protocol.status import VolumeStatus
 from hactl.volume.record import Records
 from hactl.volume.settings import InvalidSetting
-from hactl.volume.storage.sets import LunSet, devices_of, gather
+from hactl.volume.storage.sets import LunSet, adopted_luns, devices_of, gather
 
 STABLE, BOOT = Path("/var/lib/hactl"), Path("/run/hactl")
 Say = Callable[[str], None]
@@ -59,12 +59,24 @@ def wwid_or_name(disk: str) -> str:
     return named_wwid(disk) if "/" in disk else disk
 
 
-def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:
-    """The disks of a volume that this node sees, which may not be all, and the WWIDs of the disks without a label."""
+def read_disks() -> list[Disk]:
+    """Every disk of this node with its label."""
     seen = []
     for disk in _discover.disks():
         with suppress(OSError):  # It has been removed since it was listed.
             seen.append(_discover.look_at(disk.device))
+    return seen
+
+
+def refuse_adopted(device: str) -> None:
+    """A disk with adopted data has no label that would protect it from `--force`."""
+    if volume := adopted_luns(read_disks()).get(named_wwid(device)):
+        raise RequestRefused(f"{device} holds the data of the adopted volume {volume}. Nothing was changed")
+
+
+def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:
+    """The disks of a volume that this node sees, which may not be all, and the WWIDs of the disks without a label."""
+    seen = read_disks()
     found, _ = gather(seen, cluster.cluster.uuid)
     mine = [luns for luns in found.values() if luns.label.volume == name]
     if not mine:

@@ -8,13 +8,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from fencing._format import remove_volume, stopped_volume
+from fencing._format import opened_data, remove_volume, stopped_volume
 from fencing.acquisition import restored
+from fencing.acquisition.adoption import has_our_key
 from fencing.acquisition.handle import Handle, label_of, read_labels, update_label
 from fencing.acquisition.timing import Stopwatch
 from fencing.devices._partitions import extend_data, partition, wipe
 from fencing.errors import some
-from fencing.label import COPIES, MIRROR, Label
+from fencing.label import ADOPTED, COPIES, MIRROR, Label
 from fencing.mirror import members
 from fs._tools import run
 from fs.durability import mount_options
@@ -31,6 +32,7 @@ from hactl.protocol.volumes import StopState
 from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
 from hactl.volume.settings import with_settings
+from hactl.volume.storage.adopted import mapping_of
 from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.storage.sets import LunSet
 
@@ -54,7 +56,7 @@ class StoppedVolume:
         """Reads only. Raises RequestRefused if the volume is not stopped, or if this node has outdated disks."""
         require_stopped(name, state(), force=force)
         luns, blank = seen_luns(name, cluster)
-        lost = tuple(sorted(set(luns.label.wwids) - luns.devices.keys() - blank))
+        lost = tuple(sorted(set(luns.label.all_wwids) - luns.devices.keys() - blank))
         require_takeable(luns.label, state(), force=force)
         return cls(cluster=cluster, luns=luns, lost=lost, state=state, say=say, force=force)
 
@@ -108,6 +110,10 @@ class StoppedVolume:
     def _checker(self) -> Iterator[tuple[Checker, Callable[[], None]]]:
         """The function must be called before the file system is written."""
         with self._owned() as (label, handle):
+            if label.stack == ADOPTED:
+                with mapping_of(label).mapped(self.luns.data) as device:
+                    yield Checker(volume=self.name, fstype=label.fstype, device=device, say=self.say), lambda: None
+                return
             _refuse_restored(label, handle)
             leg = min(members.having(label, members.COMPLETE) & self.luns.devices.keys())
             if label.stack == MIRROR:  # An earlier release may have made the partition too small.
@@ -148,9 +154,14 @@ class StoppedVolume:
         return lines
 
     def remove(self, *, with_data: bool) -> None:
-        """Removes label and reservation from the LUNs that are left."""
-        with self._owned(whole=False) as (_, handle):
-            remove_volume(handle, list(self.luns.devices.values()), with_data=with_data)
+        """Removes label and reservation from the LUNs that are left.
+
+        The label's LUN of an adopted volume is emptied, and its data LUNs are never written. One that this cluster has
+        not reserved is left alone, because the old server may be using it again after an interrupted command."""
+        with opened_data(list(self.luns.data.values())) as luns:
+            reserved = [self.luns.data[lun.wwid] for lun in luns if has_our_key(lun, self.cluster.identity)]
+        with self._owned(whole=False, data=reserved) as (label, handle):
+            remove_volume(handle, list(self.luns.labelled.values()), with_data=with_data or label.stack == ADOPTED)
 
     def accept_restore(self) -> tuple[str, ...]:
         """Lets the volume be served although some LUNs went back, and returns their WWIDs. A restored member of an md
@@ -200,9 +211,10 @@ class StoppedVolume:
 
     @contextmanager
     def _owned(
-        self, *, whole: bool = True, change: Callable[[Label], Label] = replace
+        self, *, whole: bool = True, change: Callable[[Label], Label] = replace, data: list[str] | None = None
     ) -> Iterator[tuple[Label, Handle]]:
-        """The label is always written. Otherwise the next primary would have to wait for writes of this epoch."""
+        """The label is always written. Otherwise the next primary would have to wait for writes of this epoch.
+        `data` are the data LUNs to take, if not all."""
         record = epochs(self.name)
 
         def intent(epoch: int) -> None:
@@ -215,7 +227,7 @@ class StoppedVolume:
             time.sleep(SETTLE_S)
 
         with stopped_volume(
-            list(self.luns.devices.values()),
+            list(self.luns.labelled.values()),
             self.cluster.identity,
             floor=max(record["floor"], self.state().epoch_meant),
             intent=intent,
@@ -223,6 +235,7 @@ class StoppedVolume:
             settle=settle,
             stopped_at=self.luns.label.epoch,
             change=change,
+            data=list(self.luns.data.values()) if data is None else data,
         ) as owned:
             yield owned
 

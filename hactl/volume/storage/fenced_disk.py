@@ -202,11 +202,11 @@ class FencedDisk:
 
     @property
     def assembles(self) -> bool:
-        """Whether `assemble` and `disassemble` do anything."""
+        """Whether `disassemble` writes to the LUNs, so that the next owner must wait for it."""
         return False
 
     def assemble(self) -> None:
-        """Before the mount, on its thread. Only a mirror is joined by what owns its LUNs (`mirrored.py`)."""
+        """Before the mount, on its thread. A mirror and an adopted volume make their device here."""
 
     def disassemble(self) -> None:
         """After the unmount."""
@@ -251,7 +251,7 @@ class FencedDisk:
         self._spread([partial(self._check_one, lun, found, wrong) for lun in self.luns()])
         if wrong:
             raise wrong[min(wrong)]
-        sizes = {lun.wwid: lun.size_bytes() for lun in self.luns()}
+        sizes = {lun.wwid: lun.size_bytes() for lun in handles.labelled(self.luns())}
         label = common_label({wwid: found[wwid] for wwid in sizes}, self.identity, sizes)
         refuse_restored(label, found, self.luns(), self._spread)
         return label

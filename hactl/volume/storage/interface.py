@@ -108,8 +108,8 @@ class VolumeStorage(ABC):
         """How far a leg of a mirror has caught up."""
         return None
 
-    def can_grow(self, label: Label) -> bool:
-        return False
+    def growth_blocker(self, label: Label) -> str | None:
+        return "a mirror cannot grow: run `hactl volume remove-leg`, `grow`, then `add-leg`"
 
     def states(self) -> dict[str, str]:
         """Returns the state of each LUN of a mirror with a witness, while this node owns it."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -14,7 +14,7 @@ from fencing.acquisition.handle import Handle, label_of
 from fencing.devices._disk import LABEL_OFFSETS, MIB, RECORDS_END, RECORDS_OFFSET, open_lun
 from fencing.devices._partitions import partition, partition_disk
 from fencing.errors import some
-from fencing.label import MIRROR, SINCE, Label
+from fencing.label import ADOPTED, MIRROR, SINCE, Label
 from fs._service import VolumeService
 from fs.mount._assemble import Assembly
 from fs.mount.record import Room
@@ -27,6 +27,12 @@ from hactl.volume.storage.sets import LunSet
 LUN_BYTES_MIN = 20 * MIB
 
 
+def room_on(devices: Iterable[str]) -> Room:
+    """Where the client records are on these labelled disks."""
+    label_partitions = tuple(partition(device, 1) for device in devices)
+    return Room(label_partitions, RECORDS_OFFSET - LABEL_OFFSETS[0], RECORDS_END - RECORDS_OFFSET)
+
+
 class LunSetStorage(VolumeStorage):
     """Its devices never change. A LUN joins or leaves when the next owner takes the volume."""
 
@@ -35,10 +41,10 @@ class LunSetStorage(VolumeStorage):
         return frozenset(self.luns.devices)
 
     def fits(self, label: Label) -> bool:
-        return label.stack != MIRROR
+        return label.stack not in (MIRROR, ADOPTED)
 
-    def can_grow(self, label: Label) -> bool:
-        return self.fits(label)
+    def growth_blocker(self, label: Label) -> str | None:
+        return None if self.fits(label) else super().growth_blocker(label)
 
     def waits(self) -> bool:
         label = self._label
@@ -54,9 +60,7 @@ class LunSetStorage(VolumeStorage):
         joining, leaving = (tuple(parts[wwid] for wwid in wwids if wwid in parts) for wwids in moving)
         kind = label.stack if self.fits(label) else ""  # It becomes a mirror with its next owner.
         stack = Stack.of(kind, label.volume, label.volume_uuid, tuple(parts.values()))
-        label_partitions = tuple(partition(device, 1) for device in self.luns.devices.values())
-        room = Room(label_partitions, RECORDS_OFFSET - LABEL_OFFSETS[0], RECORDS_END - RECORDS_OFFSET)
-        return replace(stack, joining=joining, leaving=leaving), room
+        return replace(stack, joining=joining, leaving=leaving), room_on(self.luns.devices.values())
 
     async def remove_leg(self, leg: str) -> Label:
         """The command is repeated after the volume has stopped being a mirror, so the label stays as it is."""

@@ -2,7 +2,8 @@
 
 A label names all LUNs of its volume, and the newest one counts. A volume can be used if every one of them is seen, is
 the one that its label was written for, has not shrunk, and has a label that agrees with the others. Any other disk is
-reported and not touched. A mirror needs a majority of its LUNs, with a complete leg among them.
+reported and not touched. A mirror needs a majority of its LUNs, with a complete leg among them. The data LUNs of an
+adopted volume carry no label, so it is enough that they are listed.
 """
 
 from __future__ import annotations
@@ -26,16 +27,25 @@ class LunSet:
     """Others with a label of the volume: they are no part of it any more, or not yet."""
 
     @property
+    def labelled(self) -> dict[str, str]:
+        return {wwid: device for wwid, device in self.devices.items() if wwid not in self.label.data_wwids}
+
+    @property
+    def data(self) -> dict[str, str]:
+        """The devices with adopted data."""
+        return {wwid: device for wwid, device in self.devices.items() if wwid in self.label.data_wwids}
+
+    @property
     def gone(self) -> str:
         """What is missing, as text; "" when the volume can be served."""
         if self.label.stack == MIRROR:
             return missing_of_mirror(self.label, self.devices)
-        missing = tuple(wwid for wwid in sorted(self.label.wwids) if wwid not in self.devices)
+        missing = tuple(wwid for wwid in sorted(self.label.all_wwids) if wwid not in self.devices)
         if not missing:
             return ""
-        if len(self.label.wwids) == 1:
+        if len(self.label.all_wwids) == 1:
             return "its disk is not seen on this node"
-        count = f"{len(missing)} of its {len(self.label.wwids)} disks"
+        count = f"{len(missing)} of its {len(self.label.all_wwids)} disks"
         return f"{count} are not seen on this node, or cannot be used: {some(missing)}"
 
     @property
@@ -56,7 +66,9 @@ def gather(disks: Iterable[Disk], cluster_uuid: str) -> tuple[dict[str, LunSet],
     """(UUID of a volume -> its LUNs, device -> why it is not used). Two volumes may have one name."""
     members: dict[str, list[tuple[Disk, Label]]] = {}
     unused: dict[str, str] = {}
-    for disk in disks:
+    disks = list(disks)
+    adopted = adopted_luns(disks)
+    for disk in (disk for disk in disks if disk.wwid not in adopted):
         label = disk.label
         if disk.problem or isinstance(label, FencingError):
             unused[disk.device] = disk.problem or str(label)
@@ -67,14 +79,21 @@ def gather(disks: Iterable[Disk], cluster_uuid: str) -> tuple[dict[str, LunSet],
             unused[disk.device] = why
         else:
             known.append((disk, label))
-    return {uuid: _set_of(known) for uuid, known in members.items() if known}, unused
+    return {uuid: _set_of(known, disks) for uuid, known in members.items() if known}, unused
 
 
-def _set_of(members: Sequence[tuple[Disk, Label]]) -> LunSet:
+def adopted_luns(disks: Iterable[Disk]) -> dict[str, str]:
+    """WWID -> volume, of the LUNs that hold adopted data. What looks like a label there is a part of that data."""
+    labels = [disk.label for disk in disks if isinstance(disk.label, Label) and disk.wwid in disk.label.wwids]
+    return {wwid: label.volume for label in labels for wwid in label.data_wwids}
+
+
+def _set_of(members: Sequence[tuple[Disk, Label]], listed: Iterable[Disk]) -> LunSet:
     """The newest label says which LUNs the volume has."""
     newest = max((label for _, label in members), key=age)
-    devices = dict(sorted((disk.wwid, disk.device) for disk, _ in members))
-    left = {wwid: devices.pop(wwid) for wwid in devices.keys() - set(newest.wwids)}
+    disks = [*(disk for disk, _ in members), *(disk for disk in listed if disk.wwid in newest.data_wwids)]
+    devices = dict(sorted((disk.wwid, disk.device) for disk in disks))
+    left = {wwid: devices.pop(wwid) for wwid in devices.keys() - set(newest.all_wwids)}
     return LunSet(label=newest, devices=devices, left=left)
 
 
@@ -96,7 +115,7 @@ def _unfit(disk: Disk, label: Label, known: Iterable[tuple[Disk, Label]]) -> str
 
 def devices_of(label: Label, disks: Iterable[Disk]) -> dict[str, str]:
     """The LUNs of a volume that are listed: WWID -> device, in WWID order."""
-    return dict(sorted((disk.wwid, disk.device) for disk in disks if disk.wwid in label.wwids))
+    return dict(sorted((disk.wwid, disk.device) for disk in disks if disk.wwid in label.all_wwids))
 
 
 def by_name(sets: Iterable[LunSet]) -> dict[str, list[LunSet]]:

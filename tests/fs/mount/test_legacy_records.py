@@ -16,7 +16,8 @@ from fs._service import VolumeService
 from fs.address._namespace import Namespace
 from fs.address.peers import Seen, TcpPeer
 from fs.model import VolumeSpec
-from fs.mount import _legacy_records, _mount
+from fs.mount import _mount
+from fs.mount.adoption import _legacy_records
 from fs.mount.record import Room
 from fs.nfs import _nfsd
 from fs.nfs.tracking.recorded import NOBODY, Recorded

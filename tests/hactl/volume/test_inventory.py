@@ -73,7 +73,7 @@ class Disks:
         [disk] = [disk for disk in self.listed() if disk.device == device]
         return replace(disk, label=self.labels[disk.wwid])
 
-    def open(self, device: str) -> Lun:
+    def open(self, device: str, labelled: bool = True) -> Lun:
         self.opened.append((device, threading.get_ident()))
         self._answer(device)
         if device in self.fails:

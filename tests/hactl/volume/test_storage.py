@@ -71,7 +71,7 @@ def test_a_single_lun_becomes_a_mirror_when_it_moves() -> None:
     volume, _ = owned(SINGLE, ADD_LEG)
     assert [member.state for member in members.of(volume.label).values()] == [COMPLETE, BLANK, WITNESS]
     assert volume.storage.describe() == "b, w joins: continues when the volume moves"
-    assert volume.storage.taken == {"a"} and not volume.storage.can_grow(volume.label)
+    assert volume.storage.taken == {"a"} and volume.storage.growth_blocker(volume.label)
     assert volume.storage.is_replaced_by(found(volume.label), volume.label)
 
 
@@ -108,7 +108,7 @@ def test_a_last_leg_is_served_as_a_mirror_until_it_moves(monkeypatch: pytest.Mon
     volume, result = owned(SINGLE, CANCEL)
     assert result == changes.Cancelled(cancelled=[])
     assert volume.storage.describe() == "it becomes a plain volume on its last leg at the next move"
-    assert volume.storage.waits() and not volume.storage.can_grow(SINGLE)
+    assert volume.storage.waits() and volume.storage.growth_blocker(SINGLE)
     assert volume.storage.is_replaced_by(found(SINGLE), SINGLE)
 
 

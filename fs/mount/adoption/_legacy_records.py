@@ -1,4 +1,5 @@
 """Reads the client records that release e040837 kept in `/srv/VOLUME/.ha`: nfsdcld's database and `peers.json`.
+A plain NFS server has the same database in `/var/lib/nfs`.
 
 Nothing in that directory is trusted, because root on an admitted client can forge a file handle for any inode. Each
 name is opened relative to its parent, without following a link or waiting for a FIFO. Only regular files of a limited
@@ -42,12 +43,12 @@ class UnusableDatabase(Exception):
     """The database is damaged, or was not written by nfsdcld. No node could read it."""
 
 
-def read_clients(mount_point: Path, scratch: Path) -> dict[bytes, bytes] | None:
+def read_clients(top: Path, scratch: Path, below: tuple[str, ...] = (_DIRECTORY,)) -> dict[bytes, bytes] | None:
     """Returns the clients that may reclaim, each with the hash of its principal, or None if there is no database.
 
     The directory `scratch` holds the copy meanwhile. OSError means that this node failed, and says nothing about the
     database."""
-    files = _read_database_files(mount_point)
+    files = _read_database_files(top, below)
     if files is None:
         return None
     shutil.rmtree(scratch, ignore_errors=True)
@@ -78,10 +79,10 @@ def remove(mount_point: Path) -> None:
         _remove_tree(top, _DIRECTORY, depth=2)
 
 
-def _read_database_files(mount_point: Path) -> dict[str, bytes] | None:
+def _read_database_files(top: Path, below: tuple[str, ...]) -> dict[str, bytes] | None:
     """After a crash, SQLite needs the journal to roll a transaction back, or the log to complete one."""
     try:
-        with _directory(mount_point, _DIRECTORY, "nfsdcld") as parent:
+        with _directory(top, *below, "nfsdcld") as parent:
             files = {_DATABASE: _read(parent, _DATABASE, _FILE_BYTES_MAX)}
             for name in (_JOURNAL, _WRITE_AHEAD_LOG):
                 with contextlib.suppress(FileNotFoundError):

@@ -1,0 +1,268 @@
+"""`hactl volume adopt`. `hactl/volume/offline/adopt.py` does the work on the disks."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+from typing import Unpack
+
+import click
+
+from fencing.errors import some
+from fencing.label import SINCE, Label, VolumeSettings
+from fs.nfs.exports import syntax
+from fs.nfs.grace import TIME_S_MAX, TIME_S_MIN
+from hactl.cli.client import Exit, fail, wait_until
+from hactl.cli.options import (
+    DISK,
+    clients_option,
+    config_option,
+    mount_options_option,
+    nodes_option,
+    probe_option,
+    say,
+    threads_option,
+    versions_option,
+    weight_option,
+)
+from hactl.cli.volume.change import whereabouts
+from hactl.cli.volume.create import SettingOptions, checked_address, refuse_known, refuse_older_nodes
+from hactl.cli.volume.exports import FILE_BYTES_MAX
+from hactl.cli.volume.luns import refuse_unseen
+from hactl.cli.volume.plan import plan_option
+from hactl.config.settings import load
+from hactl.errors import RequestRefused
+from hactl.protocol.changes import ChangeSettings
+from hactl.protocol.client import call
+from hactl.protocol.status import GetStatus, VolumeStatus
+from hactl.protocol.volumes import ProbeAddress, RescanDisks
+from hactl.storage_checks.fitness import accepted_risk
+from hactl.volume import settings
+from hactl.volume.offline.adopt import Adoption, OldClients, read_old_clients
+from hactl.volume.offline.create import require_security
+
+SERVED_S = 120.0
+_SCOPE = re.compile(r"[!-~]{1,64}")
+
+
+@click.command("adopt")
+@click.argument("name")
+@click.argument("device")
+@click.option("--label-disk", required=True, type=DISK, help="Empty LUN of at least 6 MiB for hactl's label.")
+@click.option("--address", required=True, help="Address that clients have mounted, with prefix length.")
+@click.option("--scope", required=True, help="Server scope of the old server: the output of `uname -n` there.")
+@click.option(
+    "--exports",
+    "exports_file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Copy of the old server's /etc/exports.",
+)
+@click.option("--mount-point", metavar="PATH", help="Where the old server has the file system mounted.")
+@clients_option
+@click.option(
+    "--state",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Directory with the old server's list of clients. Without it, clients lose their locks.",
+)
+@click.option(
+    "--old-lease-s",
+    type=click.IntRange(TIME_S_MIN, TIME_S_MAX),
+    default=90,
+    show_default=True,
+    help="NFS lease time of the old server. The first grace period may last that long.",
+)
+@click.option(
+    "--wait",
+    "wait_s",
+    metavar="SECONDS",
+    type=click.IntRange(0),
+    default=0,
+    help="Make all checks first, then wait this long for the old server to stop.",
+)
+@versions_option
+@mount_options_option
+@nodes_option
+@weight_option
+@threads_option
+@click.option("--lease-s", default=10, show_default=True, help="NFS lease time in seconds.")
+@click.option("--grace-s", type=int, help="Seconds that a failover waits for clients. Default: the NFS lease time.")
+@probe_option
+@click.option("--whole-luns", is_flag=True, help="Accept that everything else on the LUNs of DEVICE becomes unusable.")
+@click.option("--force", is_flag=True, help="Overwrite a label disk that is not empty. ALL DATA ON IT IS LOST.")
+@click.option("--accept-risk", is_flag=True, help="Accept storage that failed `hactl preflight` or `hactl check`.")
+@click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume whose disks are permanently gone.")
+@plan_option
+@config_option
+def volume_adopt(
+    name: str,
+    device: str,
+    label_disk: str,
+    scope: str,
+    exports_file: Path | None,
+    mount_point: str | None,
+    state: Path | None,
+    old_lease_s: int,
+    wait_s: int,
+    lease_s: int,
+    no_probe: bool,
+    whole_luns: bool,
+    force: bool,
+    accept_risk: bool,
+    reuse_name: bool,
+    planning: bool,
+    config: Path,
+    **options: Unpack[SettingOptions],
+) -> None:
+    """Take over the file system and the clients of another NFS server.
+
+    DEVICE is a LUN, a partition or an LVM logical volume with ext4 or XFS. Its data is neither copied nor moved, and
+    clients keep their mounts. If the command is interrupted, repeat it.
+
+    The procedure: /usr/share/doc/hactl/manual/migrate.md
+
+    \b
+    Example:
+      hactl volume adopt v1 /dev/sdb1 --label-disk /dev/sdc --address 192.0.2.50/24 --scope nfs1 --clients 192.0.2.0/24
+    """
+    cluster = load(config)
+    settings.check_name(name)
+    if not _SCOPE.fullmatch(scope):
+        fail(f"--scope {scope!r} is not a host name of 1 to 64 characters", Exit.USAGE)
+    if bool(exports_file) == bool(options["clients"]) or bool(exports_file) != bool(mount_point):
+        fail("give either --exports with --mount-point, or --clients to export the whole file system as /", Exit.USAGE)
+    exports = _imported(exports_file, mount_point) if exports_file else None
+    given = ChangeSettings(volume=name, lease_s=lease_s, wanted="started", exports=exports, **options)
+    given = settings.checked_settings(given, cluster.numbers, lease_s=lease_s, grace_s=lease_s)
+    device = DISK.convert(device, None, None)
+    adoption = Adoption.find(name, device, label_disk, cluster, overwrite=force)
+    if adoption.done:
+        click.echo(f"{device} has already been adopted as volume {name}; see `hactl volume show {name}`")
+        return
+    fstype = adoption.data.file_system().fstype
+    new = VolumeSettings(
+        volume=name, cluster_name=cluster.cluster.name, fstype=fstype, lease_s=lease_s, grace_s=lease_s
+    )
+    new = settings.with_settings(new, given)
+    if adoption.data.neighbours and not whole_luns:
+        what = f"a reservation covers a whole LUN, so no host could use {some(adoption.data.neighbours)} any more"
+        fail(f"{what}. Move that data elsewhere, or add --whole-luns. Nothing was changed", Exit.REFUSED)
+    if adoption.earlier is None:
+        refuse_known(name, reuse_name)
+    new = _checked_in_cluster(new, adoption)
+    tested = [*adoption.data.devices.values(), *([] if planning else [label_disk])]
+    new = replace(new, risk=accepted_risk(tested, cluster, say, accept=accept_risk, overwrite=False))
+    label = adoption.label(new, scope=scope, old_lease_s=old_lease_s)
+    if state is None:
+        click.echo("  warning: without --state, clients lose their locks", err=True)
+    elif state.exists() and (why := adoption.data.user()):
+        fail(f"{why}, so the list of clients in {state} is outdated: delete it. Nothing was changed", Exit.REFUSED)
+    if planning:
+        _show_plan(adoption, label, state, probe=not no_probe)
+        return
+
+    def blocker() -> str | None:
+        return adoption.user() or _handover_blocker(label, state, probe=not no_probe)
+
+    def released() -> OldClients:
+        if wait_s:
+            say("all checks have passed: stop the old server now")
+            wait_until(
+                lambda why: why is None,
+                blocker,
+                show=lambda why: f"waiting: {why}",
+                what=f"volume {name}",
+                timeout_s=wait_s,
+                hint=lambda why: "The data was not touched; repeat this command",
+            )
+        return _old_clients(state, label)
+
+    if not wait_s and (why := blocker()):
+        fail(f"{why}. Nothing was changed; see docs/manual/migrate.md", Exit.REFUSED)
+    adoption.carry_out(label, released, say)
+    call(RescanDisks(volume=name, after="volume adopt"))
+    click.echo(f"volume {name} is adopted, and served by {_wait_until_served(name)}")
+
+
+def _imported(path: Path, mount_point: str | None) -> tuple[str, ...]:
+    """An export that is left out would be stale for its clients, so the administrator must drop it deliberately."""
+    with path.open("rb") as file:
+        data = file.read(FILE_BYTES_MAX + 1)
+    try:
+        if len(data) > FILE_BYTES_MAX:
+            raise ValueError(f"it is larger than {FILE_BYTES_MAX >> 20} MiB")
+        found = syntax.import_file(syntax.decoded(data), mount_point)
+        if found.skipped:
+            raise ValueError(f"{some(found.skipped)} is not below {mount_point}; move its clients, and remove its line")
+        if not found.exports:
+            raise ValueError("it has no export")
+    except ValueError as error:
+        fail(f"--exports: {error}. Nothing was changed", Exit.USAGE)
+    for warning in found.warnings:
+        click.echo(f"  warning: {warning}", err=True)
+    return found.entries
+
+
+def _checked_in_cluster(new: VolumeSettings, adoption: Adoption) -> VolumeSettings:
+    """The old server may still have the address, so it is not probed yet."""
+    require_security(new)
+    refuse_older_nodes(SINCE["data_wwids"], "adopted volumes")
+    status = call(GetStatus())
+    servers = new.nodes or [node.name for node in status.nodes if not node.votes_only]
+    refuse_unseen([adoption.label_disk, *adoption.data.devices.values()], servers)
+    return replace(new, address=checked_address(new.volume, new.address, new.nodes, status, probe=False))
+
+
+def _handover_blocker(label: Label, state: Path | None, *, probe: bool) -> str | None:
+    if state is not None and not state.is_dir():
+        return f"{state} does not exist"
+    try:
+        if probe:
+            settings.refuse_answered(label.address, call(ProbeAddress(address=label.address)))
+    except RequestRefused:
+        return f"another host still answers on {label.address.partition('/')[0]} (with proxy ARP, add --no-probe)"
+    return None
+
+
+def _old_clients(state: Path | None, label: Label) -> OldClients:
+    clients = read_old_clients(state, label)
+    unserved = ["NFSv3 clients have locks, but --nfs-versions lacks 3"] * ("3" not in label.nfs_versions)
+    for warning in (*clients.warnings, *(unserved if clients.nfs3.hosts else ())):
+        click.echo(f"  warning: {state}: {warning}", err=True)
+    return clients
+
+
+def _show_plan(adoption: Adoption, label: Label, state: Path | None, *, probe: bool) -> None:
+    """Fails after the steps if they could not be carried out now."""
+    data, first_grace_s = adoption.data, max(label.grace_s, label.old_lease_s)
+    clients = f" ({_old_clients(state, label).describe()})" if state is not None and state.is_dir() else ""
+    luns = some([f"{wwid} = {device}" for wwid, device in data.devices.items()])
+    for line in (
+        f"this node reserves {adoption.label_disk}, and writes a partition table and the label there",
+        *[f"it records the clients that {state} lists{clients}"] * (state is not None),
+        f"it reserves {luns} for the cluster, and writes nothing there",
+        *(f"no host can use {other} any more" for other in data.neighbours),
+        f"a node mounts the {label.fstype} file system {label.fs_uuid} on /srv/{label.volume}/export",
+        *(f"it exports {export}" for export in label.exports),
+        *(f"it exports the whole file system to {rule}" for rule in label.clients),
+        f"it answers on {label.address} with the server scope {label.scope}, and tells the clients to reconnect",
+        f"new opens and locks wait until all recorded clients are back, or for {first_grace_s} s",
+    ):
+        say(line)
+    if why := data.user() or _handover_blocker(label, state, probe=probe):
+        fail(f"{why}, so it cannot be adopted yet. All other checks have passed", Exit.REFUSED)
+
+
+def _wait_until_served(name: str) -> str | None:
+    def read() -> VolumeStatus | None:
+        return next((each for each in call(GetStatus()).volumes if each.name == name), None)
+
+    served = wait_until(
+        lambda one: one is not None and one.is_served,
+        read,
+        show=lambda one: whereabouts(one) if one else "the nodes read the label",
+        what=f"volume {name}",
+        timeout_s=SERVED_S,
+        hint=lambda one: "; ".join(one.problems if one else ()) or "See `hactl status`",
+    )
+    return served.server if served else None
