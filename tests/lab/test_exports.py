@@ -1,4 +1,4 @@
-"""Several exports of one volume, with real clients. Each test starts from the exports that the one before it left."""
+"""Several exports of one volume, with real clients. A long test starts from the exports that the one before it left."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import HERE, WritingClient, fail_over, locks, served_lab, server
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = pytest.mark.lab
 
 C1 = "10.77.1.21"
 NAMES = {"host.a.test": "10.77.1.100", "any.b.test": "10.77.1.101", "late.c.test": "10.77.1.102"}
@@ -69,6 +69,24 @@ def test_changes_take_effect_while_a_client_writes_and_the_volume_stays(site: Si
     assert writer.end()["acknowledged"] and site.epoch() == epoch
 
 
+def test_a_stopped_volume_takes_changes_and_a_symbolic_link_exports_nothing(site: Site) -> None:
+    node = server(site.lab)
+    node.sh("ln -s / /srv/v1/export/link")
+    assert "symbolic link" in site.export(f"add v1 /etc {C1} --dir /link/etc 2>&1 || :")
+    node.sh("hactl volume stop v1 2>&1", timeout_s=120)
+    assert "/exports/" not in node.sh("cat /proc/mounts")
+    site.export(f"add v1 /etc {C1} --dir /link/etc", f"add v1 /new '{C1}(rw)' --dir /kept")
+    node.sh("hactl volume start v1 2>&1", timeout_s=120)
+    assert site.mounts("/new", "/mnt/new") and site.works("touch /mnt/new/file; umount /mnt/new")
+    assert not site.mounts("/etc", "/mnt/etc")
+    wait_until(lambda: "/etc is not exported" in node.sh("hactl status", check=False), "the status to name it", 60)
+    site.export("remove v1 /etc")
+    server(site.lab).sh("cd /srv/v1/export && mv kept old && mkdir kept && touch kept/restored")
+    site.export(f"set v1 /new {C1}")
+    assert site.mounts("/new", "/mnt/new") and site.works("ls /mnt/new/restored; umount /mnt/new")
+
+
+@pytest.mark.long
 def test_locks_and_names_survive_a_failover_while_the_name_server_is_dead(site: Site) -> None:
     client = site.client
     client.command.put({"/run/name_server.py": HERE / "name_server.py"})
@@ -113,6 +131,7 @@ def test_locks_and_names_survive_a_failover_while_the_name_server_is_dead(site: 
     client.sh("umount -R /mnt/root")
 
 
+@pytest.mark.long
 def test_a_dormant_client_keeps_the_locks_that_it_takes_in_any_export(site: Site) -> None:
     assert site.mounts("/srv/home", "/mnt/home") and site.mounts("/srv/projects", "/mnt/projects")
     for path in ("/mnt/home/a", "/mnt/projects/b"):
@@ -131,23 +150,7 @@ def dormant(site: Site) -> bool:
     return [row["dormant"] for row in rows if row["address"] == C1] == [True]
 
 
-def test_a_stopped_volume_takes_changes_and_a_symbolic_link_exports_nothing(site: Site) -> None:
-    node = server(site.lab)
-    node.sh("ln -s / /srv/v1/export/link")
-    assert "symbolic link" in site.export(f"add v1 /etc {C1} --dir /link/etc 2>&1 || :")
-    node.sh("hactl volume stop v1 2>&1", timeout_s=120)
-    assert "/exports/" not in node.sh("cat /proc/mounts")
-    site.export(f"add v1 /etc {C1} --dir /link/etc", f"add v1 /new '{C1}(rw)'")
-    node.sh("hactl volume start v1 2>&1", timeout_s=120)
-    assert site.mounts("/new", "/mnt/new") and site.works("touch /mnt/new/file; umount /mnt/new")
-    assert not site.mounts("/etc", "/mnt/etc")
-    wait_until(lambda: "/etc is not exported" in node.sh("hactl status", check=False), "the status to name it", 60)
-    site.export("remove v1 /etc")
-    server(site.lab).sh("cd /srv/v1/export && mv new old && mkdir new && touch new/restored")
-    site.export(f"set v1 /new {C1}")
-    assert site.mounts("/new", "/mnt/new") and site.works("ls /mnt/new/restored; umount /mnt/new")
-
-
+@pytest.mark.long
 def test_the_first_export_of_a_volume_starts_its_nfs_server(site: Site) -> None:
     site.export(*(f"remove v1 {row['path']}" for row in json.loads(site.export("list v1 --json"))))
     server(site.lab).sh("until hactl volume move v1 2>&1; do sleep 0.5; done", timeout_s=120)
