@@ -28,7 +28,7 @@ from hactl.volume.settings import EXPORTS_CHANGED, InvalidSetting, exports_diges
 F = TypeVar("F", bound=Callable[..., None])
 FILE_BYTES_MAX = 1 << 20
 ATTEMPTS = 5
-"""A change is derived anew if another one came in between."""
+"""A change is derived again if another one came in between."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
