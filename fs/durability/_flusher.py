@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 
 from fs import _libc
-from fs.durability.policy import count_operations
+from fs.durability.policy import count_nfs3_calls, count_operations
 
 POLL_S = 0.05
 
@@ -44,11 +44,14 @@ class _Flusher:
         self._thread.join()
 
     def _run(self) -> None:
-        flushed, failing = 0, False
+        flushed, calls_before, failing = 0, 0, False
         while not self._stopping.wait(POLL_S):
             try:
-                # nfsd counts an operation after executing it, so the flush covers all that were counted.
-                executed = count_operations(_statistics(), self._operations)
+                # nfsd counts an operation after executing it, so the flush covers all that were counted. It counts an
+                # NFSv3 call beforehand, so that is counted again at the next poll.
+                statistics = _statistics()
+                calls = count_nfs3_calls(statistics, self._operations)
+                executed, calls_before = count_operations(statistics, self._operations) + calls + calls_before, calls
                 if executed != flushed:
                     self._flush()
                 flushed, failing = executed, False

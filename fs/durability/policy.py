@@ -50,3 +50,9 @@ def count_operations(statistics: str, operations: Sequence[int]) -> int:
     if len(counters) <= max(operations):
         raise ValueError("nfsd reports no counters of NFSv4.2 operations")
     return sum(int(counters[operation]) for operation in operations)
+
+
+def count_nfs3_calls(statistics: str, operations: Sequence[int]) -> int:
+    """The same for NFSv3, which has SETATTR but no DEALLOCATE."""
+    line = re.search(r"^proc3 \d+ \d+ \d+ (\d+)", statistics, re.MULTILINE)
+    return int(line[1]) if line and SETATTR in operations else 0

@@ -12,6 +12,12 @@ OPERATIONS = {
     "read": 25, "readdir": 26, "remove": 28, "rename": 29, "setattr": 34, "write": 38,
 }  # fmt: skip
 """The numbers are those of RFC 8881, section 16.2.1."""
+_PROCEDURES = {
+    "commit": 21, "create": 8, "getattr": 1, "lookup": 3, "read": 6, "readdir": 16, "remove": 12, "rename": 14,
+    "setattr": 2, "write": 7,
+}  # fmt: skip
+"""The same for NFSv3 (RFC 1813)."""
+_READDIRPLUS = 17
 _READ_PLUS = 68  # RFC 7862
 
 
@@ -34,7 +40,7 @@ class NfsCounters:
     """What the kernel has counted in the volume's network namespace."""
 
     requests: int
-    """COMPOUND requests. The health check's NULL requests do not count."""
+    """COMPOUND requests and NFSv3 calls. The health check's NULL requests do not count."""
     operations: Mapping[str, int]
     data_bytes: Mapping[str, int]
     """By direction, `read` or `write`."""
@@ -59,7 +65,9 @@ def parse_counters(text: str) -> NfsCounters:
     counts = [int(value) for value in lines["proc4ops"][1:]]
     operations = {name: counts[number] for name, number in OPERATIONS.items()}
     operations["read"] += counts[_READ_PLUS]
+    calls = [int(value) for value in lines.get("proc3", ())[1:]]
+    for name, number in (*_PROCEDURES.items(), ("readdir", _READDIRPLUS)) if calls else ():
+        operations[name] += calls[number]
+    requests = int(lines["proc4"][2]) + sum(calls[1:])
     read, written = map(int, lines["io"])
-    return NfsCounters(
-        requests=int(lines["proc4"][2]), operations=operations, data_bytes={"read": read, "write": written}
-    )
+    return NfsCounters(requests=requests, operations=operations, data_bytes={"read": read, "write": written})

@@ -108,7 +108,6 @@ class StatusMonitor:
             call = RpcCall(NLM, _NLM_VERSION, _NLM_HOST_RESTARTED, rpc.text(host) + rpc.numbers(state) + cookie)
             if await self.server.datagrams[LOOPBACK].call(LOOPBACK, portmap.NLM_PORT, call, _LOCKD_WITHIN_S) is None:
                 raise TimeoutError("lockd does not reply")  # The client repeats its notice after an error.
-            self._log(f"{host} has restarted, and its locks were freed")
         return b""
 
     def notify(self, addresses: list[str]) -> None:

@@ -50,3 +50,15 @@ def test_a_failed_flush_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
         assert flushed.wait(30)
     finally:
         _flusher.stop("v1")
+
+
+def test_a_truncation_by_nfs3_is_flushed_again_because_it_is_counted_before_it_runs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(_flusher, "_statistics", lambda: "proc3 22 0 0 1 0\nproc4ops 63" + " 0" * 63 + "\n")
+    flushes = threading.Semaphore(0)
+    _flusher.start("v1", [SETATTR], flushes.release)
+    try:
+        assert flushes.acquire(timeout=30) and flushes.acquire(timeout=30)
+    finally:
+        _flusher.stop("v1")

@@ -69,6 +69,8 @@ def test_the_lock_contender_counts_only_as_a_client_of_its_own() -> None:
     assert gather.distinct(both, "10.77.1.22/24")
     assert not gather.distinct('address: "10.77.1.22:764"\naddress: "10.77.1.22:765"\n', "10.77.1.22/24")
     assert not gather.distinct('address: "10.77.1.21:957"\n', "10.77.1.22/24")
+    assert gather.distinct('{"monitored": ["10.77.1.21", "10.77.1.22"], "silent": []}', "10.77.1.22/24")
+    assert not gather.distinct('{"monitored": ["10.77.1.21"], "silent": ["10.77.1.22"]}', "10.77.1.22/24")
 
 
 def test_status_of_a_volume_that_is_not_served_names_no_server() -> None:

@@ -127,6 +127,12 @@ def test_the_kernels_counters_are_read_by_operation_number():
     assert (counters.operations["open"], counters.operations["read"]) == (18, 25 + 68)
 
 
+def test_nfs3_calls_are_counted_with_the_operations_of_the_same_name():
+    calls = " ".join(map(str, range(22)))
+    counters = parse_counters(f"io 0 0\nproc3 22 {calls}\nproc4 2 9 1\nproc4ops 76{' 0' * 76}\n")
+    assert (counters.requests, counters.operations["write"], counters.operations["readdir"]) == (232, 7, 16 + 17)
+
+
 def test_a_wait_falls_into_the_first_bucket_that_holds_it():
     waits = NullWaits().added(0.001).added(0.03).added(9.0)
     assert (waits.counts, waits.total_s) == ((1, 0, 0, 1, 0, 0, 0, 1), pytest.approx(9.031))
