@@ -71,6 +71,12 @@ def test_status_shows_how_far_the_clients_are_after_a_takeover() -> None:
     assert "clients are back" not in render.status(states("serving", COUNTS))
 
 
+def test_status_says_that_locks_wait_for_nfs3_clients() -> None:
+    text = render.status(states("serving", replace(COUNTS, lock_grace_left_s=8, unnotified=("10.77.1.23",))))
+    assert "for about 8 s more, and new locks of all NFS versions wait; no answer from 10.77.1.23" in text
+    assert "new locks" not in render.status(states("serving", COUNTS))
+
+
 def test_control_characters_from_an_older_primary_do_not_reach_the_terminal(daemon: dict[str, Any]) -> None:
     answers(daemon)
     daemon["clients"] = {"ok": True, "result": [{**ROW, "name": "c1\a\r"}]}
