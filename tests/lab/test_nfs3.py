@@ -38,13 +38,10 @@ def another(lab: Lab, node: Host) -> Host:
     return next(other for other in lab.with_role(HostRole.NODE) if other is not node)
 
 
-def kill_primary(lab: Lab) -> tuple[Host, Host]:
-    """Returns the old primary and the new one."""
-    old = server(lab)
+def successor(lab: Lab, old: Host) -> Host:
     witness = another(lab, old)
-    old.power.off()
     wait_until(lambda: status([witness])["volumes"][0]["server"] not in (None, old.name), "a failover", every_s=1)
-    return old, lab.hosts[status([witness])["volumes"][0]["server"]]
+    return lab.hosts[status([witness])["volumes"][0]["server"]]
 
 
 def revive(lab: Lab, node: Host) -> None:
@@ -102,19 +99,20 @@ def test_two_failovers_in_a_row_are_valid_three_times_and_so_is_a_planned_move(l
 
 
 @pytest.mark.long
-def test_a_client_that_misses_the_notice_is_still_awaited_after_another_move_and_frees_its_lock_by_a_reboot(
+def test_a_lock_survives_a_failover_during_grace_and_is_freed_when_its_client_reboots(
     lab: Lab,
 ) -> None:
     client, first = lab.hosts["c1"], server(lab)
-    writer = WritingClient(client)
+    _holder = WritingClient(client)
     client.sh("kill -STOP $(pidof rpc.statd)")
     second = another(lab, first)
     first.command.run(["hactl", "volume", "move", "v1", second.name], timeout_s=90)
     assert CLIENT in statd(second)["silent"]
-    old, new = kill_primary(lab)
+    second.power.off()
     client.sh("kill -CONT $(pidof rpc.statd)")
+    new = successor(lab, second)
     wait_until(lambda: has_lock(new), "the lock to be reclaimed", 30)
-    revive(lab, old)
+    revive(lab, second)
     wait_for_end_of_grace(new)
     assert has_lock(new)
 
@@ -124,7 +122,6 @@ def test_a_client_that_misses_the_notice_is_still_awaited_after_another_move_and
     client.sh("sm-notify -f")
     wait_until(lambda: not has_lock(new), "the lock of the restarted client to be freed", 30)
     mount(client, lab.topology.volume)
-    del writer
 
 
 @pytest.mark.long
@@ -139,8 +136,8 @@ def test_unstable_writes_and_libnfs_go_on_through_a_failover(lab: Lab) -> None:
     wait_until(lambda: 0 < int(server(lab).sh("stat -c %s /srv/v1/export/copy")) < 40 << 20, "a copy to be under way")
     old = server(lab)
     client.sh("touch /run/enough")
-    old.power.off()
     pause_s, last_s = 0.0, time.monotonic()
+    old.power.off()
     while data := reader.stdout.read(1 << 16):
         found.update(data)
         pause_s, last_s = max(pause_s, time.monotonic() - last_s), time.monotonic()
