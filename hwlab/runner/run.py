@@ -376,7 +376,9 @@ class DrillRun:
         if not server or server in self._silent:
             return None
         listed = "statd.json" if "vers=3" in self._stage.share.options else "nfsd/clients/*/info"
-        return self._output(server, "sh", "-c", f"cat /run/hactl/nfs/*/{listed}")
+        argv = ["sh", "-c", f"cat /run/hactl/nfs/*/{listed}"]
+        # The first ssh handshake with a host that was rebooted can time out on a busy machine.
+        return self._output(server, *argv) or self._output(server, *argv)
 
     def _kernel_failures(self) -> Iterator[str]:
         """Whatever else a run shows in which a kernel failed, that is the first thing to know of it."""
