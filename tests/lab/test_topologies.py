@@ -208,11 +208,10 @@ class TestDoctorOnAClientNetwork:
         writer, mac = WritingClient(client), server(lab).sh("ip -n hactl-v1 -brief link show service").split()[2]
         assert doctor(lab) == ALL_OK
         writer.end()
-        client.sh(
-            "ip neighbour change 10.77.4.50 dev clients nud stale && ip neighbour add 10.77.4.99 dev clients nud failed"
-        )
+        client.sh("ip neighbour replace 10.77.4.99 dev clients lladdr 02:00:00:00:00:99")  # It ends the watch below.
         assert watch.stdout is not None
         changes = [line.decode() for line in takewhile(lambda line: b"10.77.4.99" not in line, watch.stdout)]
+        changes.append(client.sh("ip neighbour show dev clients to 10.77.4.50"))
         assert {line.split("lladdr ")[1].split()[0] for line in changes if "10.77.4.50" in line} == {mac}
 
     def test_a_port_with_a_small_mtu_is_found(self, lab: Lab) -> None:
