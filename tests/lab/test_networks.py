@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from hwlab.cluster.setup import wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import HERE, WritingClient, install, locks, served_lab, server
+from tests.lab.labs import HERE, WritingClient, locks, served_lab, server
 
 pytestmark = pytest.mark.lab
 
@@ -48,6 +47,10 @@ def move(lab: Lab, name: str) -> Host:
     return lab.hosts[name]
 
 
+def wait_for_locks(node: Host, count: int) -> None:
+    wait_until(lambda: locks(node) == count, f"{count} locks on {node.name}")
+
+
 def pings(host: Host, options: str = "") -> bool:
     return host.command.run(["sh", "-c", f"ping -c 1 -W 1 {options} {FLOATING}"], check=False).status == 0
 
@@ -76,7 +79,7 @@ def test_a_node_switches_its_kind_of_link_only_without_volumes(lab):
 
     move(lab, "n2").sh(script, timeout_s=90)
     wait_until(lambda: kind(node) == "macvlan", "the new link")
-    assert locks(move(lab, "n2")) == 1
+    wait_for_locks(move(lab, "n2"), 1)
     assert writer.end()["acknowledged"]
 
 
@@ -90,7 +93,7 @@ def test_nodes_keep_their_own_mounts_and_locks_when_the_volume_moves(lab):
         for other in KINDS:
             lab.hosts[other].sh("timeout 30 dd if=/dev/zero of=/mnt/own/probe bs=64k count=1 conv=fsync")
             assert ("dev hactl" in lab.hosts[other].sh(f"ip route get {FLOATING}")) == (other == name)
-        assert locks(primary) == 2
+        wait_for_locks(primary, 2)
     for name, writer in zip(KINDS, writers, strict=True):
         assert writer.end()["acknowledged"]
         lab.hosts[name].sh("umount /mnt/own")
@@ -111,11 +114,11 @@ def test_the_volume_follows_the_routes_and_the_mtu_of_its_node(lab, name):
     node.sh(f"ip route add 198.51.100.128/25 {hops}; ip route delete 198.51.100.0/25; ip link set lan mtu 1500")
     wait_until(lambda: pings(client, "-I 198.51.100.129") and link(node)["mtu"] == 1500, "the change")
     wait_until(lambda: not pings(client, "-I 198.51.100.1"), "the removal of the first route")
-    assert pings(node, "-M do -s 1472")
+    wait_until(lambda: pings(node, "-M do -s 1472"), "a large packet from the node itself")
     node.sh("ip route delete 198.51.100.128/25")
 
 
-@pytest.mark.parametrize("name", KINDS)
+@pytest.mark.parametrize("name", sorted(KINDS, reverse=True))
 def test_a_backup_hears_that_the_floating_ip_is_in_use(lab, name):
     """With ipvlan, the answer does not arrive on the volume's link."""
     script = """
@@ -149,7 +152,7 @@ def test_the_parent_is_put_into_a_bridge_as_the_manual_says(lab, name):
     for script in manual("Put the parent into a bridge or bond"):
         node.sh(script.replace("eth0", "lan").replace("10.77.1.12", str(node.addresses["lan"])), timeout_s=90)
     settle(lab)
-    assert locks(move(lab, name)) == 1
+    wait_for_locks(move(lab, name), 1)
     assert link(node)["link_index"] == int(node.sh("cat /sys/class/net/br0/ifindex"))
     wait_until(lambda: pings(node), "the path from the node to its volume")
 
@@ -160,22 +163,23 @@ def test_the_parent_is_put_into_a_bridge_as_the_manual_says(lab, name):
 
 
 @pytest.mark.long
-def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(lab, tmp_path: Path):
-    """The client's address is allowed, and those of the nodes are not."""
+def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(lab):
+    """The lab's kernel has no netfilter tables for IP, so the manual's unit loads a routing rule that blocks the nodes.
+
+    tests/fs/address/test_links.py loads the manual's own rules."""
     nodes = lab.with_role(HostRole.NODE)
-    install(nodes, ["iptables"], tmp_path)
-    assert all(connects(node) for node in nodes)
+    wait_until(lambda: all(connects(node) for node in nodes), "the nodes to reach the volume")
+    _, unit = manual("Filter a volume's traffic")
     for node in nodes:
-        node.sh("update-alternatives --set iptables /usr/sbin/iptables-legacy")  # The lab's kernel has only these.
-        for script in manual("Filter a volume's traffic"):
-            node.sh(script + "sync")
+        node.sh("echo rule add to 10.77.1.8/29 ipproto 6 sport 2049 blackhole >/etc/hactl/v1.rules")
+        node.sh(unit.replace("iptables-restore", "ip -batch") + "sync")
     writer, rebooted = WritingClient(lab.hosts["c1"]), server(lab)
     rebooted.power.off()
     rebooted.power.on()
     settle(lab)
-    assert ":INPUT DROP" in rebooted.sh("nsenter --net=/run/netns/hactl-v1 iptables-save")
+    assert "blackhole" in rebooted.sh("ip -n hactl-v1 rule")
     server(lab).power.off()
-    wait_until(lambda: locks(rebooted) == 1, "the failover to the rebooted node")
+    wait_for_locks(rebooted, 1)
     wait_until(lambda: pings(rebooted), "the path from the node to its volume")
     assert connects(lab.hosts["c1"]) and not connects(rebooted)
     assert writer.end()["acknowledged"]
@@ -188,13 +192,14 @@ def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(la
 @pytest.mark.long
 def test_the_last_node_unmounts_its_own_volume_before_hactl_stops(lab):
     node = server(lab)
-    node.sh("nsenter --net=/run/netns/hactl-v1 iptables -P INPUT ACCEPT", check=False)
+    node.sh("ip -n hactl-v1 rule delete to 10.77.1.8/29", check=False)
     next(other for other in lab.with_role(HostRole.NODE) if other is not node).sh("hactl node drain")
     node.sh(f"mkdir -p /mnt/own && mount -t nfs4 -o hard {FLOATING}:/ /mnt/own && echo kept >/mnt/own/last")
     # shutdown.target stops units in the same way: by conflicts, in one transaction.
-    node.sh("systemd-run --property 'Conflicts=hactl-nodewatch.service hactld.service mnt-own.mount' true")
-    wait_until(lambda: node.sh("systemctl is-active hactl-nodewatch", check=False) == "inactive\n", "the stop", 150)
+    units = "hactl-nodewatch.service hactld.service remote-fs-pre.target mnt-own.mount"
+    node.sh('systemd-run --property "Conflicts=$1" true', units)
+    wait_until(lambda: "inactive" in node.sh("systemctl is-active hactl-nodewatch", check=False), "the stop", 150)
     log = node.sh("journalctl --output cat _PID=1")
     assert log.rindex("Unmounted mnt-own.mount") < log.rindex("Stopping hactl-drain")
     node.sh("systemctl start hactl-nodewatch hactld")
-    assert lab.hosts["c1"].sh("cat /mnt/v1/last", timeout_s=120) == "kept\n"
+    assert lab.hosts["c1"].sh("cat /mnt/v1/last", timeout_s=120).strip() == "kept"

@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import socket
 import subprocess
+import textwrap
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
@@ -102,8 +103,10 @@ def _as_host(story: Callable[[str], None], directory: Path, kind: str) -> str | 
         on_host(HOST)
         for each in _kinds._MODES if story is the_kind_changes_only_when_no_volume_is_served else [kind]:
             on_host(f"link add name trial link eth1 type {each}", "link delete trial")
-    except (PermissionError, subprocess.CalledProcessError) as error:
-        return f"this machine lacks namespaces or a kind of link: {error}"
+        if story is the_rules_of_the_manual_filter_the_volume:
+            subprocess.run(["iptables", "--policy", "FORWARD", "DROP"], check=True)
+    except (PermissionError, FileNotFoundError, subprocess.CalledProcessError) as error:
+        return f"this machine lacks namespaces, a kind of link or iptables: {error}"
     _namespace._RUN_NETNS = directory
     with ThreadPoolExecutor(1) as thread:
         thread.submit(story, kind).result()
@@ -213,6 +216,22 @@ def the_kind_changes_only_when_no_volume_is_served(kind: str) -> None:
     assert kind_after_restart() == kind
 
 
+def the_rules_of_the_manual_filter_the_volume(kind: str) -> None:
+    manual = (Path(__file__).parents[3] / "docs/manual/networks.md").read_text()
+    rules = textwrap.dedent(manual.split("v1.rules <<'END'\n")[1].split("   END")[0])
+    Volume(kind).serve("192.0.2.11")
+
+    def connects(port: int) -> bool:
+        with socket.create_server(("", port)), _kinds.visiting(_kinds.HOST_NAMESPACE), socket.socket() as client:
+            client.settimeout(1)
+            return client.connect_ex(("192.0.2.50", port)) == 0
+
+    subprocess.run(["iptables-restore"], input=rules, text=True, check=True)
+    assert not connects(2049)
+    subprocess.run(["iptables-restore"], input=rules.replace("10.77.1.16", "192.0.2.0"), text=True, check=True)
+    assert (connects(2049), connects(7749), connects(22)) == (True, True, False)
+
+
 def a_busy_parent_is_named(kind: str) -> None:
     on_host("link add br0 type bridge", "link set eth0 master br0")
     with pytest.raises(NotPossible, match=f"{kind} on eth0.*part of a bridge"):
@@ -231,6 +250,7 @@ def a_busy_parent_is_named(kind: str) -> None:
         the_host_path_follows_the_address_of_the_host,
         an_idle_link_follows_the_address_to_another_parent,
         the_kind_changes_only_when_no_volume_is_served,
+        the_rules_of_the_manual_filter_the_volume,
         a_busy_parent_is_named,
     ],
 )
