@@ -49,7 +49,7 @@ def observe(service: VolumeService) -> dict[str, object]:
         "device_free": is_free(service.spec.device),
         "tracking": service._tracker.state().value,
         "nfsd_threads": service._server.threads(),
-        "responder": bool(service._responder._channels),
+        "responder": bool(service.exports._channels),
         "address_left_s": service._address.left_s(),
     }
 
