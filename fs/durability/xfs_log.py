@@ -12,6 +12,8 @@ from collections.abc import Callable
 SECTOR_BYTES = 512
 _RECORD_MAGIC = b"\xfe\xed\xba\xbe"
 _UNMOUNT_FLAG = 0x20
+_BYTES_PER_HEADER = 32 << 10
+"""A record has one sector of header for each such part of the log buffer."""
 _WINDOW = 64
 """The search for the log's end stops at so many sectors, which are then read at once."""
 RECORD_SECTORS_MAX = 520
@@ -35,8 +37,9 @@ def ends_cleanly(read: SectorReader, record_sectors: int = _WINDOW) -> bool:
     headers = [number for number, sector in enumerate(written[:-1]) if sector.startswith(_RECORD_MAGIC)]
     if not headers:
         return False
-    (operations,) = struct.unpack_from(">I", written[headers[-1]], 40)
-    return bool(operations == 1 and written[headers[-1] + 1][9] & _UNMOUNT_FLAG)
+    operations, buffer_bytes = struct.unpack_from(">40xI276xI", written[headers[-1]])
+    body = headers[-1] + max(1, -(-buffer_bytes // _BYTES_PER_HEADER))
+    return bool(operations == 1 and body < len(written) and written[body][9] & _UNMOUNT_FLAG)
 
 
 def _log_place(superblock: bytes) -> tuple[int, int]:

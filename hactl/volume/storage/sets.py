@@ -67,7 +67,7 @@ def gather(disks: Iterable[Disk], cluster_uuid: str) -> tuple[dict[str, LunSet],
     members: dict[str, list[tuple[Disk, Label]]] = {}
     unused: dict[str, str] = {}
     disks = list(disks)
-    adopted = adopted_luns(disks)
+    adopted = adopted_luns(disk for disk in disks if getattr(disk.label, "cluster_uuid", None) == cluster_uuid)
     for disk in (disk for disk in disks if disk.wwid not in adopted):
         label = disk.label
         if disk.problem or isinstance(label, FencingError):

@@ -13,6 +13,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from click.testing import CliRunner, Result
 
 from fencing import _format
 from fencing.acquisition.acquire import acquire
@@ -29,7 +30,10 @@ from fencing.testing.faulty import Crash, Fault, faulty_lun, run_with
 from fs.mount.adoption._old_server import OldClients
 from fs.mount.adoption.layout import DataLayout, LunPlace, MapSegment
 from fs.mount.superblock import SuperBlock
+from hactl.cli import options
+from hactl.cli.volume import adopt as cli
 from hactl.cluster.messages import ORDER_NONE
+from hactl.doctor import _host
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.volumes import StopState
@@ -273,17 +277,17 @@ def test_the_label_store_of_a_data_lun_cannot_write(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("found", "options", "advice"),
+    ("found", "given", "advice"),
     [
         (EXT4, ("usrquota",), "tune2fs"),
         (replace(EXT4, fstype="xfs", quotas=frozenset({"pqnoenforce"})), (), "prjquota"),
     ],
 )
-def test_quotas_must_stay_as_they_are(site: Site, found: SuperBlock, options: tuple[str, ...], advice: str) -> None:
+def test_quotas_must_stay_as_they_are(site: Site, found: SuperBlock, given: tuple[str, ...], advice: str) -> None:
     site.file_system = found
     adoption = Adoption.find("v1", "vg/lv", "m", CONFIG, overwrite=False)
     with pytest.raises(HaError, match=advice):
-        adoption.label(replace(NEW, mount_options=options), scope="old", old_lease_s=90)
+        adoption.label(replace(NEW, mount_options=given), scope="old", old_lease_s=90)
 
 
 def test_a_node_needs_the_data_luns_and_ignores_what_looks_like_a_label_there(site: Site) -> None:
@@ -294,6 +298,68 @@ def test_a_node_needs_the_data_luns_and_ignores_what_looks_like_a_label_there(si
     assert (list(luns.devices), luns.gone, unused) == (["a", "m", "z"], "", {})
     [luns] = gather(map(site.disk, "am"), CLUSTER)[0].values()
     assert luns.gone.endswith(": z")
+
+
+def test_the_label_of_another_cluster_cannot_hide_a_volume(site: Site) -> None:
+    site.adopt()
+    theirs = replace(site.label, cluster_uuid="other", wwids=("x",), data_wwids=("m",))
+    disks = [*map(site.disk, site.units), Disk(device="x", wwid="x", size_bytes=1, label=theirs)]
+    assert [luns.gone for luns in gather(disks, CLUSTER)[0].values()] == [""]
+
+
+def test_doctor_never_lists_a_data_lun_as_empty(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_host, "disks", lambda: list(map(site.disk, site.units)))
+    monkeypatch.setattr(_host, "look_at", site.disk)
+    monkeypatch.setattr(_host, "_foreign", lambda device: "")
+    assert [disk.contents for disk in _host._disks()] == ["", "unknown data", "unknown data"]
+    site.adopt()
+    assert {(disk.contents, disk.problem) for disk in _host._disks()} == {("volume v1", "")}
+
+
+def command(site: Site, monkeypatch: pytest.MonkeyPatch, *words: str) -> Result:
+    """Runs `hactl volume adopt` in a cluster that has no objection."""
+    config = SimpleNamespace(identity=NODES[1], cluster=SimpleNamespace(uuid=CLUSTER, name="demo"), numbers={"n1": 1})
+    monkeypatch.setattr(cli, "load", lambda path: config)
+    monkeypatch.setattr(cli, "_checked_in_cluster", lambda new, adoption: new)
+    monkeypatch.setattr(cli, "accepted_risk", lambda *_, **__: "")
+    for name in ("refuse_known", "call", "_wait_until_served"):
+        monkeypatch.setattr(cli, name, lambda *_: None)
+    monkeypatch.setattr(adopt, "in_use", lambda device: "")
+    monkeypatch.setattr(options, "_disks", lambda: [("m", "m")])
+    fixed = ("v1", "vg/lv", "--label-disk", "m", "--address", "10.77.1.50/24", "--scope", "old", "--no-probe")
+    return CliRunner().invoke(cli.volume_adopt, [*fixed, *words])
+
+
+@pytest.mark.parametrize(
+    ("words", "mounted", "why"),
+    [
+        ("--clients 10.77.1.0/24", True, "is mounted on some host"),
+        ("--clients 10.77.1.0/24 --plan", True, "cannot be adopted yet"),
+        ("--clients 10.77.1.0/24 --wait 9 --state {tmp}", True, "is outdated"),
+        ("--clients 10.77.1.0/24 --state {tmp}/absent", False, "does not exist"),
+        ("--exports {tmp}/exports", False, "give either"),
+        ("--exports {tmp}/exports --mount-point /srv/data", False, "/other is not below /srv/data"),
+        ("--clients 10.77.1.0/24 --scope \x1b", False, "not a host name"),
+    ],
+)
+def test_a_refused_command_changes_nothing(
+    site: Site, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, words: str, mounted: bool, why: str
+) -> None:
+    (tmp_path / "exports").write_text("/srv/data/a *(ro)\n/other *(ro)\n")
+    site.file_system = replace(EXT4, dirty=mounted)
+    assert why in str(command(site, monkeypatch, *words.format(tmp=tmp_path).split()).exception)
+    assert not any(unit.generation for unit in site.units.values())
+
+
+def test_other_data_on_the_luns_needs_consent(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    shared = replace(ForeignData.find("vg/lv"), neighbours=("partition 2 of a",))
+    monkeypatch.setattr(ForeignData, "find", lambda name: shared)
+    words = "--clients", "10.77.1.0/24"
+    assert "partition 2 of a" in str(command(site, monkeypatch, *words).exception)
+    assert "no host can use partition 2 of a" in command(site, monkeypatch, *words, "--whole-luns", "--plan").output
+    assert not any(unit.generation for unit in site.units.values())
+    assert command(site, monkeypatch, *words, "--whole-luns").exit_code == 0
+    assert site.label.wanted == "started"
 
 
 def served(site: Site, in_grace: bool) -> Any:
