@@ -30,6 +30,8 @@ _LEASE = "nfsv4leasetime"
 _MODULES = ("nfsd",)
 # For the whole host. nfsd reads it whenever it could give a delegation.
 _LEASES = Path("/proc/sys/fs/leases-enable")
+_ORPHAN_RETRIES = Path("/proc/sys/net/ipv4/tcp_orphan_retries")
+"""This setting belongs to the namespace, and also applies to IPv6."""
 
 
 class Server:
@@ -41,6 +43,7 @@ class Server:
         self.control = self.run / "nfsd"
         self.pipefs = self.run / "pipefs"
         self._listener: socket.socket | None = None
+        self._orphans_limited = False
 
     def prepare(self) -> None:
         """Loads modules and mounts the control file systems."""
@@ -52,6 +55,17 @@ class Server:
         for source, path, fstype in missing:
             path.mkdir(parents=True, exist_ok=True)
             _libc.mount(source, str(path), fstype, _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOEXEC)
+        if not self._orphans_limited:
+            self._limit_orphans()
+
+    def _limit_orphans(self) -> None:
+        """Makes the kernel give up a closed connection after 1.4 s without an answer, instead of 100 s.
+
+        A connection that nfsd closes after the floating IP is gone cannot finish. A Linux client reconnects to the next
+        primary from the same port. If the volume then returned, the old socket would ignore the client's segments
+        instead of resetting the connection, and the client would hang until that socket had expired."""
+        _ORPHAN_RETRIES.write_text("2\n")
+        self._orphans_limited = True
 
     def threads(self) -> int:
         return int(self._read("threads") or 0)

@@ -38,3 +38,12 @@ def test_hundreds_of_clients_may_connect_at_once_where_the_kernel_has_a_limit(
     server.configure()
     assert (limit.read_text() if limit.exists() else None) == after
     assert (server.control / "nfsv4leasetime").read_text() == f"{spec.lease_s}\n"
+
+
+def test_closed_connections_of_a_prepared_server_expire_soon(
+    spec: VolumeSpec, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_nfsd, "_ORPHAN_RETRIES", tmp_path / "tcp_orphan_retries")
+    monkeypatch.setattr(_nfsd.mountinfo, "at", lambda present, path: True)
+    _nfsd.Server(spec).prepare()
+    assert (tmp_path / "tcp_orphan_retries").read_text() == "2\n"
