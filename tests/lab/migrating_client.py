@@ -3,7 +3,7 @@
 Usage: migrating_client.py NAME RIVAL READ_ONLY_FILE DIRECTORY...
 
 The first line of input starts the attempts on the rival's locks. Each line is answered by a line of JSON that covers
-the time since the previous one. The end of input stops the writers, and is answered too.
+the time since the previous one. The line "stop" ends all activity first. The locks are kept until the end of input.
 """
 
 import errno
@@ -53,7 +53,7 @@ def writer(directory: str) -> threading.Thread:
     return repeat(write, 0.03)
 
 
-def contender(directory: str) -> None:
+def contender(directory: str) -> threading.Thread:
     file = os.open(f"{directory}/{rival}", os.O_RDWR)
 
     def contend() -> None:
@@ -66,7 +66,7 @@ def contender(directory: str) -> None:
         else:
             raise OSError(f"{name} got the lock of {rival} in {directory}")
 
-    repeat(contend, 0.3)
+    return repeat(contend, 0.3)
 
 
 def reader() -> None:
@@ -86,15 +86,15 @@ def report() -> None:
     refused.clear()
 
 
-writers = [writer(directory) for directory in directories]
+threads = [writer(directory) for directory in directories]
 reader()
 print("locked", flush=True)
-for number, _ in enumerate(sys.stdin):
-    for directory in directories if number == 0 else ():
-        contender(directory)
+for number, line in enumerate(sys.stdin):
+    if number == 0:
+        threads += map(contender, directories)
+    if line == "stop\n":
+        ending.set()
+        for thread in threads:
+            thread.join()
+        os.sync()
     report()
-ending.set()
-for thread in writers:
-    thread.join()
-os.sync()
-report()

@@ -115,12 +115,12 @@ class MigratingClient:
         self._process = host.command.start(argv, stdin=subprocess.PIPE)
         assert self._process.stdout is not None and self._process.stdout.readline() == b"locked\n"
 
-    def _report(self) -> Any:
+    def _report(self, line: bytes = b"\n") -> Any:
         assert self._process.stdin is not None and self._process.stdout is not None
-        self._process.stdin.write(b"\n")
+        self._process.stdin.write(line)
         self._process.stdin.flush()
         report = json.loads(self._process.stdout.readline())
-        assert not report["errors"], self.host.name
+        assert not report["errors"], f"{self.host.name}: {report}"
         return report
 
     def pause_s(self) -> float:
@@ -138,10 +138,12 @@ class MigratingClient:
         wait_until(works, f"{self.host.name} to write, and to be refused the locks of its rival", 150, every_s=1)
         return float(max(report["pause_s"] for report in reports))
 
-    def end(self) -> dict[str, int]:
-        report = json.loads(self._process.communicate(timeout=60)[0])
-        assert not report["errors"]
-        return dict(report["written"])
+    def stop(self) -> dict[str, int]:
+        """Returns the number of records in each directory. It keeps its locks, which its rival may still try."""
+        return dict(self._report(b"stop\n")["written"])
+
+    def end(self) -> None:
+        self._process.communicate(timeout=60)
 
 
 def remove(lab: Lab) -> None:
@@ -199,7 +201,9 @@ def test_clients_keep_their_mounts_locks_and_writes_through_the_migration_and_a_
     pauses("afterwards")
     assert lab.hosts["c1"].command.run(["touch", "/mnt/archive/new"], check=False).status != 0
 
-    written = {client.host.name: client.end() for client in clients}
+    written = {client.host.name: client.stop() for client in clients}
+    for client in clients:
+        client.end()
     n1.sh(give_back, timeout_s=120)
     old.sh(resume, timeout_s=120)
     for name, counts in written.items():
