@@ -173,7 +173,9 @@ class Server:
         self._write("threads", str(count))
 
     def release_nlm_locks(self, address: str) -> None:
-        """Frees the NFSv3 locks that were taken through this floating IP."""
+        """Frees the NFSv3 locks that were taken through this floating IP. The kernel refuses an IPv6 address here."""
+        if ":" in address:
+            return
         with contextlib.suppress(FileNotFoundError):  # The volume was never prepared.
             self._write("unlock_ip", address)
 

@@ -31,7 +31,7 @@ def statd(node: Host) -> dict:
 
 
 def has_lock(node: Host, path: str = "/srv/v1/export/records") -> bool:
-    return "WRITE" in node.sh('grep -F ":$(stat -c %i "$1") " /proc/locks', path, check=False)
+    return "WRITE" in node.sh('inode=$(stat -c %i "$1") && grep -F ":$inode " /proc/locks', path, check=False)
 
 
 def another(lab: Lab, node: Host) -> Host:

@@ -47,3 +47,14 @@ def test_closed_connections_of_a_prepared_server_expire_soon(
     monkeypatch.setattr(_nfsd.mountinfo, "at", lambda present, path: True)
     _nfsd.Server(spec).prepare()
     assert (tmp_path / "tcp_orphan_retries").read_text() == "2\n"
+
+
+def test_nlm_locks_are_released_only_by_an_address_that_the_kernel_accepts(
+    spec: VolumeSpec, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_nfsd, "RUN", tmp_path)
+    server = _nfsd.Server(spec)
+    server.control.mkdir(parents=True)
+    for address in ("192.0.2.50", "2001:db8::50"):
+        server.release_nlm_locks(address)
+    assert (server.control / "unlock_ip").read_text() == "192.0.2.50\n"
