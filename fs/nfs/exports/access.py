@@ -237,8 +237,8 @@ def chosen(text: str) -> str:
         if "fsid" in (word.partition("=")[0] for word in words):
             raise ValueError("the option 'fsid' belongs to an export; see `hactl export set --help`")
         given = options_of(["rw", *sorted(words, key=lambda word: word.startswith("sec="))])
-        best_first = iter([flavor for flavor in FLAVORS if flavor in given])
-        access = Access.of(client, (next(best_first) if option in FLAVORS else option for option in given))
+        best_first = [flavor for flavor in FLAVORS if flavor in given]
+        access = Access.of(client, (best_first.pop(0) if option in FLAVORS else option for option in given))
         if access.kind is ClientKind.HOST and access.network is None and "." not in client:
             raise ValueError("a host name must be fully qualified here")
     except ValueError as error:

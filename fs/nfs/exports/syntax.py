@@ -190,7 +190,7 @@ def doubts(table: ExportTable) -> Iterator[str]:
         for first, later in _hidden_rules(export):
             yield f"{export.path}: the rule for {later.client} never applies, because {first.client} comes first"
         if export.inherit and not table.is_mount(export.path):
-            outer = next(table.around(dirname(export.path)))
+            outer, *_ = table.around(dirname(export.path))
             if set(outer.access) != set(export.access):
                 yield f"NFSv4 clients of {outer.path} keep its rules in {export.path}, as on a plain kernel server"
 

@@ -123,7 +123,7 @@ class RpcServer:
 
     def _admit(self, writer: asyncio.StreamWriter) -> None:
         if len(self._remote) >= CONNECTIONS_MAX:
-            oldest = next(iter(self._remote))
+            oldest, *_ = self._remote
             del self._remote[oldest]
             oldest.transport.abort()
         self._remote[writer] = None
