@@ -39,7 +39,7 @@ from hactl.protocol import changes
 from hactl.protocol.volumes import StopState
 from hactl.storage_checks import fitness
 from hactl.volume import admin
-from hactl.volume.offline import adopt, disks
+from hactl.volume.offline import adopt, disks, stopped
 from hactl.volume.offline.adopt import Adoption
 from hactl.volume.offline.foreign import ForeignData
 from hactl.volume.offline.stopped import StoppedVolume
@@ -151,6 +151,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     )
     monkeypatch.setattr(ForeignData, "find", lambda name: data)
     monkeypatch.setattr(ForeignData, "file_system", lambda _: made.file_system)
+    monkeypatch.setattr(stopped, "SETTLE_S", 0)  # Fake disks have no writes in flight.
     monkeypatch.setattr(disks, "STABLE", tmp_path)
     monkeypatch.setattr(disks, "wwid_of", lambda device: device)
     monkeypatch.setattr(_discover, "disks", lambda: map(made.disk, made.units))
