@@ -254,6 +254,7 @@ def test_the_data_is_fenced_and_comes_back_unchanged(lab: Lab, layout: str) -> N
     remove(lab)
     assert "NO registered reservation keys" in old.sh('sg_persist --in --read-keys "$1"', disk)
     assert old.sh(outside) == metadata
+    old.sh("udevadm settle")  # udev reads the partitions anew after sg_persist has closed the disk.
     old.sh('mount "$1" /srv/data && echo second >>/srv/data/home/file && sync', device)
     assert old.sh(describe, "/srv/data") == before
     assert old.sh("cat /srv/data/home/file").split() == ["first", "second"]
