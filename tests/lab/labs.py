@@ -67,7 +67,8 @@ def install(hosts: list[Host], packages: list[str], work: Path) -> None:
         host.command.put(files)
         host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/debs/*.deb && rm -r /root/debs", timeout_s=500)
 
-    in_parallel(unpack, hosts)
+    if debs:
+        in_parallel(unpack, hosts)
 
 
 def steps(recipe: str) -> list[str]:
