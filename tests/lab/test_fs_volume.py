@@ -394,7 +394,7 @@ def test_async_holes_mounts_without_sync_and_such_a_mount_is_adopted(lab: Lab, f
 
 
 @pytest.mark.long
-def test_services_follow_symbolic_links_but_the_export_does_not(fresh: Callable[[str], Start]) -> None:
+def test_services_follow_symbolic_links_but_the_export_does_not(lab: Lab, fresh: Callable[[str], Start]) -> None:
     server = fresh("ext4")()
     server.do("mount")
     assert server.node.sh("cd /srv/v1 && echo data > f && ln -s f g && cat g") == "data"
@@ -402,6 +402,9 @@ def test_services_follow_symbolic_links_but_the_export_does_not(fresh: Callable[
     assert "not a directory" in server.ask("mount")["text"]
     server.do("start_tracking")
     server.do("start_nfsd")
+    server.do("open")
+    # The kernel gets an entry for the export only when a client asks for it.
+    lab.hosts["c1"].sh("mkdir -p /mnt/v1; timeout -s KILL 15 mount -t nfs4 10.77.1.50:/ /mnt/v1", check=False)
     exported = server.node.sh("nsenter --net=/run/netns/hactl-v1 cat /proc/net/rpc/nfsd.export/content")
     assert "/srv/v1/export" in exported and "/srv/v1/real" not in exported
 
@@ -431,5 +434,6 @@ def test_a_copy_of_the_mount_does_not_delay_the_unmount_and_other_users_are_name
         user.communicate(b"\n")
     server.do("unmount")
     assert server.do("observe")["device_free"] is True
-    assert server.node.sh("ls -A /srv /srv/v1").split() == ["/srv:", "v1", "/srv/v1:", "covered"]
+    assert set(server.node.sh("ls -A /srv").split()) <= {"v1", "v2"}  # An earlier test may have used v2.
+    assert server.node.sh("ls -A /srv/v1") == "covered"
     monitor.communicate(b"\n")
