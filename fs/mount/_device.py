@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from fs import _libc
 from fs.errors import Busy
-from fs.mount import _io_stats, mountinfo
+from fs.mount import _io_stats, mountinfo, superblock
 
 T = TypeVar("T")
 
@@ -208,3 +208,9 @@ class _Search:
             return ""
         numbers = [found.st_dev] + ([found.st_rdev] if stat.S_ISBLK(found.st_mode) else [])
         return target if any(self._number == _number(each) for each in numbers) else ""
+
+
+def read_superblock(device: str) -> superblock.SuperBlock | None:
+    """Reads through the cache, so no other node may have written the device since this one last opened it."""
+    with open(device, "rb", buffering=0) as disk:
+        return superblock.parse(disk.read(superblock.BYTES_NEEDED))

@@ -143,8 +143,7 @@ class MountPoint:
     def allow_options(self, wanted: tuple[str, ...]) -> None:
         """Raises NotPossible if the next mount would fail with these options, or would not enforce their quotas."""
         if needed := mount_options.features(self.spec.fstype, wanted):
-            with open(self.spec.device, "rb", buffering=0) as disk:
-                found = superblock.parse(disk.read(superblock.BYTES_NEEDED))
+            found = _device.read_superblock(self.spec.device)
             if found is None or needed - found.quotas:
                 stop = f"run `hactl volume stop {self.spec.name}`, repeat this command, and start the volume again"
                 raise NotPossible(self.spec.name, "ext4 can get quotas only while it is not mounted", stop)

@@ -13,6 +13,7 @@ from fs.durability import mount_options
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.model import VolumeSpec
 from fs.mount import _device, mountinfo, snapshots, superblock
+from fs.mount._device import read_superblock
 from fs.mount._mount import SRV
 from fs.mount.snapshots import Group
 from fs.stack import Stack, is_lower
@@ -212,6 +213,5 @@ def _xfs_quotas(device: str, fstype: str) -> frozenset[str]:
     """XFS refuses a read-only device unless the options name the quotas that it counted (`xfs_qm_newmount`)."""
     if fstype != "xfs":
         return frozenset()
-    with open(device, "rb", buffering=0) as disk:
-        found = superblock.parse(disk.read(superblock.BYTES_NEEDED))
+    found = read_superblock(device)
     return found.quotas if found is not None else frozenset()

@@ -22,7 +22,7 @@ from posixpath import basename, dirname
 
 from fs import _libc
 from fs.errors import NotConfirmed, NotPossible
-from fs.mount import superblock
+from fs.mount._device import read_superblock
 from fs.mount._mount import MountPoint
 from fs.nfs.exports.access import new_owner
 from fs.nfs.exports.channel import ServedExports, handle_key, quote, split
@@ -109,8 +109,7 @@ class ExportTree:
         return handle_key(served.identity(node), None if whole else found.st_ino)
 
     def _uuid(self) -> bytes:
-        with open(self._mount.spec.device, "rb", buffering=0) as device:
-            found = superblock.parse(device.read(superblock.BYTES_NEEDED))
+        found = read_superblock(self._mount.spec.device)
         if found is None:
             raise NotPossible(self._volume, "its superblock cannot be read", f"run `hactl volume check {self._volume}`")
         return found.uuid
