@@ -119,7 +119,7 @@ class Namespace:
             self.set_up(each.name)
 
     def find_parents(self, interfaces: Iterable[Interface]) -> None:
-        """Creates the links anew if the host's addresses have moved to other interfaces."""
+        """Creates the links again if the host's addresses have moved to other interfaces."""
         try:
             moved = any(self.parent(link.interfaces[0]) != link.parent for link in self.links)
         except NotPossible:  # The host has lost its address, which the links do not need.
@@ -131,7 +131,7 @@ class Namespace:
     def follow_parents(self) -> None:
         """Gives each link the MTU of its parent, and reads its MAC address again, which ipvlan takes from the parent.
 
-        By itself, macvlan only lowers its MTU, and ipvlan changes its MTU without telling IPv6."""
+        Without this, macvlan only lowers its MTU, and ipvlan changes its MTU without telling IPv6."""
         links = []
         for link in self.links:
             found, parent = get_link(self.netlink, link.index), get_link(self.host_netlink, link.parent)

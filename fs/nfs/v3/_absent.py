@@ -43,4 +43,4 @@ class NoNfs3:
         return self
 
     def close(self) -> None:
-        """hactld ends, and NFSv3 locking goes on. May be called by any thread."""
+        """hactld ends, and NFSv3 locking continues. May be called by any thread."""
