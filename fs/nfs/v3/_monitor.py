@@ -47,8 +47,8 @@ class StatusMonitor:
         hosts, silent = tuple(sorted(self._monitored.cookies)), tuple(sorted(self._silent))
         self._publish(StatdReport(os.getpid(), hosts, bool(self._monitored.awaited), silent, self._acknowledged_s))
 
-    async def _change(self, change: Callable[[Monitored], Monitored]) -> bool:
-        """Returns False if a new host could not be recorded (V1).
+    async def _change(self, change: Callable[[Monitored], Monitored], *, durable: bool = False) -> bool:
+        """Returns False if a new host (V1), or a change that must be `durable`, could not be recorded.
 
         Other changes take effect even if the write fails, because the disk then merely lists too many hosts. Refusing
         a host that is listed would make its client give up the locks that it is reclaiming."""
@@ -60,7 +60,7 @@ class StatusMonitor:
                 await asyncio.to_thread(self._record.write, changed)
             except OSError as error:
                 self._log(f"cannot record the hosts that have NFSv3 locks: {error}")
-                if not changed.hosts <= self._monitored.hosts:
+                if durable or not changed.hosts <= self._monitored.hosts:
                     return False
             self._monitored = changed
             self.report()
@@ -141,10 +141,11 @@ class StatusMonitor:
             within_s = min(2 * within_s, _RETRY_S_MAX)
 
     async def end_grace(self) -> None:
-        """The awaited hosts are forgotten first, so that none can reclaim a lock that another has taken since."""
+        """The awaited hosts are forgotten first, so that none can reclaim a lock that another has taken since.
+        If that cannot be recorded, the grace period goes on, and hactld asks again."""
         self._stop_notifying()
         for host in sorted(self._silent):
             self._log(f"{host} did not acknowledge the failover, and has lost any NFSv3 locks that it did not reclaim")
         self._silent.clear()
-        await self._change(lambda monitored: monitored._replace(awaited=frozenset()))
-        _lockd.end_grace()
+        if await self._change(lambda monitored: monitored._replace(awaited=frozenset()), durable=True):
+            _lockd.end_grace()

@@ -222,6 +222,21 @@ def test_the_end_of_grace_forgets_the_hosts_that_did_not_reclaim(room):
     assert _lockd.END_GRACE.read_text() == "Y\n"
 
 
+def test_grace_goes_on_until_the_hosts_that_did_not_reclaim_are_forgotten_on_the_disk(room, monkeypatch):
+    MonitorRecord(room).replace(Monitored(3, frozenset({"192.0.2.7"})))
+    monitor = monitor_on(room)
+
+    def fail(self, content):
+        raise OSError(errno.EIO, "the disk is gone")
+
+    with monkeypatch.context() as broken:
+        broken.setattr(Record, "write", fail)
+        asyncio.run(monitor.end_grace())
+    assert not _lockd.END_GRACE.exists()
+    asyncio.run(monitor.end_grace())
+    assert _lockd.END_GRACE.exists() and not MonitorRecord(room).read().awaited
+
+
 def test_a_host_that_lockd_unmonitors_is_forgotten_unless_lockd_is_stopping(room, monkeypatch):
     monkeypatch.setattr(_monitor, "FORGET_AFTER_S", 0)
     monitor = monitor_on(room)
