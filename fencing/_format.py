@@ -13,12 +13,14 @@ import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from itertools import pairwise
 from typing import Protocol
 
 from fencing.acquisition._threads import Threads
-from fencing.acquisition.acquire import Intent, Settle, fence, offer, stamp
+from fencing.acquisition.acquire import Intent, Settle, drained_epoch, fence, offer, stamp
 from fencing.acquisition.handle import Handle, labelled, read_labels, require_data_luns
+from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.ownership import foreign_keys
 from fencing.acquisition.timing import Stopwatch
 from fencing.acquisition.witness import WITNESS_FS
@@ -85,6 +87,13 @@ Join = Callable[[str, tuple[str, ...]], JoinedDisks]
 """(uuid of the volume, data partitions in the order of WWIDs) -> what joins them."""
 
 
+def wait_for_writes() -> None:
+    time.sleep(SETTLE_S)
+
+
+fence_and_wait = partial(fence, settle=wait_for_writes)
+
+
 def format_volume(
     devices: Sequence[str],
     new: VolumeSettings,
@@ -122,7 +131,9 @@ def format_volume(
             for key in foreign_keys(lun.port.read().keys, identity.tag):
                 say(f"preempting a key of another owner on {lun.wwid}, as forced: {describe_key(key)}")
         highest = max(floor, *old_epochs)
-        handle = fence(luns, identity, floor=highest, intent=intent, stopwatch=stopwatch, spread=spread, force=force)
+        handle = fence_and_wait(
+            luns, identity, floor=highest, intent=intent, stopwatch=stopwatch, spread=spread, force=force
+        )
         say(f"fenced {some([lun.wwid for lun in luns])} with key {handle.key}")
         label = _first_label(replace(new, stack="") if legs else new, identity, luns, handle.epoch)
         try:
@@ -163,7 +174,7 @@ def relabel_volume(device: str, new: VolumeSettings, identity: Identity, *, floo
             raise _refused(device, f"the label of volume {old.volume} is readable", "use the volume as it is")
         if not os.path.exists(partition(device, 2)):
             raise _refused(device, "it has no second partition", "format it if you do not need its data")
-        handle = fence([lun], identity, floor=floor, intent=intent, stopwatch=stopwatch)
+        handle = fence_and_wait([lun], identity, floor=floor, intent=intent, stopwatch=stopwatch)
         label = _first_label(new, identity, [lun], handle.epoch)
         erase_labels(lun)
         stamp(handle, label, stopwatch=stopwatch)
@@ -220,8 +231,9 @@ def stopped_volume(
             intent=intent,
             stopwatch=stopwatch,
             spread=spread,
-            settle=settle,
+            settle=settle or wait_for_writes,
             served=before.epoch if settle else None,
+            drained=drained_epoch(read_labels(luns, spread, stopwatch)),
         )
         label, writable = read()
         if label.epoch != before.epoch:

@@ -8,7 +8,7 @@ from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
-from fencing._format import _opened, _refused, erase_labels, refuse_full
+from fencing._format import _opened, _refused, erase_labels, fence_and_wait, refuse_full
 from fencing._joining import refuse_misfit
 from fencing.acquisition import set_change
 from fencing.acquisition._threads import Threads
@@ -55,7 +55,7 @@ def replace_lost(
         if not begun and added.wwid not in before.loose:
             refuse_full(new, added, 0)
         floor = max(floor, before.epoch)
-        handle = fence(luns, identity, floor=floor, intent=intent, stopwatch=stopwatch, spread=spread)
+        handle = fence_and_wait(luns, identity, floor=floor, intent=intent, stopwatch=stopwatch, spread=spread)
         label = read()
         if label.epoch != before.epoch:  # so its owner had the lost LUN, too, and what it wrote last may be there alone
             raise _refused(
@@ -146,7 +146,7 @@ def cancel_unserved(
             return label
 
         read()
-        handle = fence(
+        handle = fence_and_wait(
             luns, identity, floor=max(floor, agreed.epoch), intent=intent, stopwatch=stopwatch, spread=spread
         )
         read()

@@ -84,6 +84,11 @@ class NotDelivered(PortError):
 
     DEFAULT_ACTION = "try again; if the error persists, check the path to the device"
 
+    @property
+    def unanswered(self) -> bool:
+        """The device itself reported no error, so the kernel lets reads and writes wait instead of failing them."""
+        return self.sense not in _REPORTED
+
 
 class Refused(PortError):
     """The device refused it: a conflict, a wrong key, an unknown operation. Nothing changed."""
@@ -97,6 +102,11 @@ class Refused(PortError):
 
 
 CONFLICT = "reservation conflict"
+NOT_READY, DEVICE_ERROR = "not ready", "medium or hardware error"
+ON_STANDBY = "the target port is in the ALUA state standby"
+PORT_UNAVAILABLE = "the target port is in the ALUA state unavailable"
+NO_COMMUNICATION = "logical unit communication failure"
+_REPORTED = frozenset({NOT_READY, DEVICE_ERROR, ON_STANDBY, PORT_UNAVAILABLE, NO_COMMUNICATION})
 
 
 class OutcomeUnknown(PortError):

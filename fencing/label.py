@@ -70,6 +70,7 @@ SINCE = {
     "fs_uuid": 8,
     "scope": 8,
     "old_lease_s": 8,
+    "drained": 8,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
@@ -141,6 +142,7 @@ class Label(VolumeSettings):
     room for its file system, `copy_mb_s` how fast a leg may catch up.
     An adopted file system `fs_uuid` lies on the LUNs `data_wwids`, where `data_map` says; `wwids` is then the label's
     LUN alone. `scope` is the old server's name, and `old_lease_s` its NFS lease until the first grace period has ended.
+    `drained` is an epoch whose owner has finished writing, on storage that cannot abort (`acquisition/in_flight.py`).
     `round` shows a LUN that was restored (`acquisition/restored.py`). It is stored in the header, where older releases
     ignore it, and may differ between the LUNs of a volume.
     """
@@ -169,6 +171,7 @@ class Label(VolumeSettings):
     fs_uuid: str = ""
     scope: str = ""
     old_lease_s: int = 0
+    drained: int = 0
     round: int = field(default=0, compare=False)
 
     def __post_init__(self) -> None:

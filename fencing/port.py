@@ -12,10 +12,11 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
+from fencing.errors import Refused
 from fencing.label import FoundLabel, Label
-from fencing.model import Capabilities, PrType, ReservationState
+from fencing.model import OUR_TYPE, Capabilities, PrType, ReservationState
 
-READS = ("read", "capabilities")
+READS = ("read", "capabilities", "confirm")
 """Operations that change nothing."""
 T = TypeVar("T")
 
@@ -39,10 +40,19 @@ class ReservationPort(Protocol):
     def capabilities(self) -> Capabilities: ...
 
     def register(self, old: int, new: int) -> None:
-        """Register this nexus (old 0), change its key, or remove it (new 0); persistent through power loss (APTPL).
+        """Register this nexus (old 0), change its key, or remove it (new 0). The registration persists through a power
+        loss (APTPL) if the device supports that.
 
         Refused (conflict) unless `old` is what this nexus has registered. The holder's reservation goes with its
         registration, and stays when only the key changes.
+        """
+        ...
+
+    def confirm(self, key: int) -> bool:
+        """Returns whether this nexus is still registered with the key, which `read` does not show.
+
+        Some targets tie a registration to the session, and a virtual machine may move to another port. The device is
+        asked only if something like that may have happened.
         """
         ...
 
@@ -55,7 +65,7 @@ class ReservationPort(Protocol):
 
         With `abort` the victim's commands in flight end before this returns, or are never carried out. Victim 0 means
         all others, and only while the reservation is of an all-registrants type. Refused (conflict) if this nexus is
-        not registered with `key`, or if nobody is with `victim`.
+        not registered with `key`, or if nobody is with `victim`. Refused (no conflict) if the device cannot abort.
         """
         ...
 
@@ -68,6 +78,18 @@ class ReservationPort(Protocol):
         ...
 
     def close(self) -> None: ...
+
+
+def evict(port: ReservationPort, key: int, victim: int) -> bool:
+    """Preempts the victim in the strongest way that the device offers. Returns whether its commands were aborted."""
+    try:
+        port.preempt(key, victim, OUR_TYPE, abort=True)
+    except Refused as error:
+        if error.conflict:
+            raise
+        port.preempt(key, victim, OUR_TYPE, abort=False)
+        return False
+    return True
 
 
 class ForwardingPort(ABC):
@@ -84,6 +106,9 @@ class ForwardingPort(ABC):
 
     def register(self, old: int, new: int) -> None:
         self._forward("register", lambda port: port.register(old, new))
+
+    def confirm(self, key: int) -> bool:
+        return self._forward("confirm", lambda port: port.confirm(key))
 
     def reserve(self, key: int, type: PrType) -> None:
         self._forward("reserve", lambda port: port.reserve(key, type))

@@ -39,6 +39,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import assert_never
@@ -87,7 +88,7 @@ from fencing.errors import (
 )
 from fencing.label import COPIES, RESTORED, FoundLabel, Label, age, common_label
 from fencing.model import OUR_TYPE, PROBE_EPOCH, Identity, ReservationState
-from fencing.port import Lun
+from fencing.port import Lun, evict
 
 Intent = Callable[[int], None]
 Settle = Callable[[], None]
@@ -130,6 +131,7 @@ def acquire(
         spread=spread,
         settle=settle,
         served=label.epoch,
+        drained=drained_epoch(found),
     )
     found = read_labels(ordered, spread, stopwatch)
     try:
@@ -142,6 +144,11 @@ def acquire(
     stamp(handle, replace(label, epoch=handle.epoch, owner=identity.node_name, seq=label.seq + 1), stopwatch=stopwatch)
     must_be_good(handle)
     return handle
+
+
+def drained_epoch(found: Mapping[str, FoundLabel | None]) -> int:
+    """Returns the epoch that has finished writing according to all these labels, or 0."""
+    return min((each.label.drained if each else 0 for each in found.values()), default=0)
 
 
 def _give_back(handle: Handle, before: Label, found: Mapping[str, FoundLabel | None]) -> None:
@@ -164,9 +171,9 @@ def fence(
     spread: Spread = in_turn,
     settle: Settle | None = None,
     served: int | None = None,
+    drained: int = 0,
 ) -> Handle:
-    """The part of `acquire` that is about reservations. `served`: the epoch in the labels, None if they do not
-    count."""
+    """The part of `acquire` that is about reservations. `served` and `drained`: see `EarlierWrites`."""
     ordered = in_order(luns)
     seen = _survey(ordered, identity, stopwatch, force, spread)
     try:
@@ -175,7 +182,7 @@ def fence(
         raise InvariantBroken(f"no epoch is left: {error}", device=ordered[0].wwid) from error
     intent(epoch)
     handle = Handle(key=identity.key(epoch), luns=ordered, label=None, spread=spread, timings=stopwatch.timings)
-    first, *others = [Contest(lun, handle, stopwatch, force, served=served) for lun in ordered]
+    first, *others = [Contest(lun, handle, stopwatch, force, served=served, drained=drained) for lun in ordered]
     first.run()
     spread([contest.run for contest in others])
     unsettled = [contest.wwid for contest in (first, *others) if not contest.earlier.over]
@@ -306,12 +313,14 @@ class Contest:
         force: bool,
         limit: int | None = None,
         served: int | None = None,
+        drained: int = 0,
     ) -> None:
-        """`limit`: the highest epoch of a holder that may be replaced; None = any lower than mine. `served`: see
-        `EarlierWrites`."""
+        """`limit`: the highest epoch of a holder that may be replaced; None = any lower than mine. `served` and
+        `drained`: see `EarlierWrites`."""
         self.wwid = lun.wwid
-        self.earlier = EarlierWrites(handle.key, served)
+        self.earlier = EarlierWrites(handle.key, served, drained)
         self._lun = lun
+        self._handle = handle
         self._key = handle.key
         self._stopwatch = stopwatch
         self._force = force
@@ -320,6 +329,8 @@ class Contest:
         self._tried: Counter[Action] = Counter()
         self._failure: PortError | None = None
         self._unsure_of_entry: OutcomeUnknown | None = None
+        self._unsure = False
+        """A command had an unknown outcome, so it may still be carried out."""
 
     def run(self) -> None:
         while True:
@@ -356,6 +367,7 @@ class Contest:
         """Carry out one step. Its failure is not raised: what the device shows next decides."""
         self._tried[step] += 1
         if self._tried[step] > REPEATS_MAX:
+            self._withdraw(state)
             raise self._failure or self._no_effect(step, state)
         self._failure = None
         try:
@@ -364,13 +376,21 @@ class Contest:
             self._failure = error
             return
         except OutcomeUnknown as error:
-            self._failure = error
+            self._failure, self._unsure = error, True
             if isinstance(step, Register):
                 self._unsure_of_entry = error
             if isinstance(step, Preempt):
                 self.earlier.preempted(answered=False)
         # also after an unknown outcome: a key that may have been registered must not come back
         self._entered = self._entered or isinstance(step, Register)
+
+    def _withdraw(self, state: ReservationState) -> None:
+        """Removes the key of an attempt that gives up. A key that holds the reservation, or may get it through a late
+        command, must stay: without it the device would be open to every host."""
+        key = self._key.value
+        if key in state.keys and key not in state.holders and not self._unsure:
+            with suppress(PortError):  # The next acquisition preempts it.
+                self._lun.port.register(key, 0)
 
     def _act(self, step: Action, state: ReservationState) -> None:
         port, key = self._lun.port, self._key.value
@@ -385,7 +405,9 @@ class Contest:
             case Preempt():
                 # LIO takes this node's own commands for the victim's: a PREEMPT AND ABORT that meets one never ends.
                 with self._lun.quiet():
-                    port.preempt(key, step.victim, OUR_TYPE, abort=True)
+                    aborted = evict(port, key, step.victim)
+                self.earlier.preempted(answered=aborted)
+                self._handle.unaborted |= not aborted
             case Unregister():
                 port.register(key, 0)
             case _ as unreachable:

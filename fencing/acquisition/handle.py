@@ -32,7 +32,7 @@ from fencing.errors import (
 )
 from fencing.label import FoundLabel, Label, newest_label
 from fencing.model import OUR_TYPE, Identity, Key, ReservationState, show_key
-from fencing.port import Lun
+from fencing.port import Lun, evict
 
 REPEATS_MAX = 3
 """Attempts at one step on a device. If it is still needed then, it has no effect there."""
@@ -53,6 +53,7 @@ class Handle:
     """The right to write a volume, from one acquisition; `lost` is why it ended.
 
     `timings` is how long each step of the acquisition took; `spread` runs what is done to all devices.
+    `unaborted` is set if a device refused PREEMPT AND ABORT, and accepted PREEMPT.
     """
 
     key: Key
@@ -61,6 +62,7 @@ class Handle:
     spread: Spread = in_turn
     lost: Lost | None = None
     timings: list[StepTime] = field(default_factory=list)
+    unaborted: bool = False
 
     @property
     def epoch(self) -> int:
@@ -78,11 +80,11 @@ def verify(handle: Handle) -> Good | Lost:
     def look(lun: Lun) -> None:
         try:
             state = lun.port.read()
+            loss = _loss(lun, state, handle.key) or _unregistered(lun, handle.key)
         except PortError as error:
             silent.append(error)
             return
         strangers.update(key for key in state.keys if key != handle.key.value)
-        loss = _loss(lun, state, handle.key)
         if loss is not None:
             losses[lun.wwid] = loss
 
@@ -109,6 +111,13 @@ def _loss(lun: Lun, state: ReservationState, key: Key) -> Lost | None:
     return None
 
 
+def _unregistered(lun: Lun, key: Key) -> Lost | None:
+    if lun.port.confirm(key.value):
+        return None
+    reason = "this node's path is no longer registered, perhaps after a new login"
+    return Lost(rival=None, reason=reason, device=lun.wwid)
+
+
 def must_be_good(handle: Handle) -> None:
     """`verify`, with LostRace instead of Lost."""
     verdict = verify(handle)
@@ -117,8 +126,8 @@ def must_be_good(handle: Handle) -> None:
 
 
 def expel(handle: Handle, lasting: Container[int] = ()) -> tuple[int, ...]:
-    """Remove every stray registration (`ownership.strays`) beside the owner's, and abort its commands. Returns the
-    keys.
+    """Remove every stray registration (`ownership.strays`) beside the owner's, and abort its commands if the
+    device can. Returns the keys.
 
     PortError if one may still be there: then another node may write, and the volume must not be served.
     """
@@ -131,7 +140,7 @@ def expel(handle: Handle, lasting: Container[int] = ()) -> tuple[int, ...]:
             removed.update(found)
             for key in found:
                 with suppress(Refused):  # it went by itself, or this handle was lost meanwhile
-                    lun.port.preempt(handle.key.value, key, OUR_TYPE, abort=True)
+                    evict(lun.port, handle.key.value, key)
         else:
             raise NoEffect(
                 f"{', '.join(map(show_key, found))} can write in addition to the owner, and preempting it has no "

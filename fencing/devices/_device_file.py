@@ -5,9 +5,11 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
-from fencing.errors import InvalidResponse, NotDelivered, OutcomeUnknown, PortError
+from fencing.errors import InvalidResponse, NotDelivered, OutcomeUnknown, PortError, Refused
+from fencing.model import Capabilities
 
 NEVER_SENT = frozenset((errno.ENODEV, errno.ENXIO, errno.EBADF, errno.ENOTTY, errno.EPERM, errno.EACCES))
 """Errors of a system call whose command did not leave this host."""
@@ -27,6 +29,7 @@ class DeviceFile:
         """
         self.device = device
         self.generation: int | None = None
+        self._persists = True
         self._fd = os.open(device, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
 
     def close(self) -> None:
@@ -49,6 +52,20 @@ class DeviceFile:
         except OSError as error:
             kind = NotDelivered if error.errno in never_sent else OutcomeUnknown
             raise self.error(operation, (error.strerror or str(error)).lower(), kind, own_key) from error
+
+    def register_persistently(self, send: Callable[[bool], None], capabilities: Callable[[], Capabilities]) -> None:
+        """Sends a registration with the request for persistence, unless the device refuses that and reports that it
+        lacks persistence. The last registration decides for all, so no other refusal may drop the request."""
+        try:
+            send(self._persists)
+        except Refused as error:
+            if error.conflict or not self._persists:
+                raise
+            with suppress(Refused):
+                self._persists = capabilities().persists
+            if self._persists:
+                raise
+            send(False)
 
     def error(self, operation: str, sense: str, kind: type[PortError], own_key: int | None = None) -> PortError:
         """An error to raise; `sense` is the device's answer in the terms of SPC."""

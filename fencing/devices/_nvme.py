@@ -104,7 +104,14 @@ class NvmePort(Passthrough):
         return self.parse(lambda got: nvme.parse_capabilities(got, active=active), identify)
 
     def register(self, old: int, new: int) -> None:
-        self._change("register", nvme.register(old, new), new or old)
+        def send(persist: bool) -> None:
+            self._change("register", nvme.register(old, new, persist=persist), new or old)
+
+        self.register_persistently(send, self.capabilities)
+
+    def confirm(self, key: int) -> bool:
+        """The registration belongs to the host, so it outlasts every connection."""
+        return True
 
     def reserve(self, key: int, type: PrType) -> None:
         self._change("reserve", nvme.reserve(key, type), key)

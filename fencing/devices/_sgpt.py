@@ -12,6 +12,8 @@ import os
 import re
 from typing import Any
 
+from fencing.devices import scsi
+
 COMMAND_TIMEOUT_S = 60
 
 _LIBRARY_VERSION = re.compile(r"-(\d+\.\d+)\.so")
@@ -39,7 +41,15 @@ _SIGNATURES: dict[str, tuple[Any, tuple[Any, ...]]] = {
 }
 
 # SG_LIB_CAT_* (sg_lib.h), which all of sg3_utils exit with.
-NO_SENSE, RECOVERED, TIMEOUT, TRANSPORT_ERROR, OTHER = 20, 21, 33, 35, 99
+STANDBY, UNAVAILABLE, RECOVERED, TIMEOUT, TRANSPORT_ERROR, OTHER = 12, 13, 21, 33, 35, 99
+TRANSITIONING, COMMUNICATION_FAILURE = 1001, 1002
+_BY_SENSE = {
+    (0x2, 0x04, 0x0A): TRANSITIONING,
+    (0x2, 0x04, 0x0B): STANDBY,
+    (0x2, 0x04, 0x0C): UNAVAILABLE,
+    (0xB, 0x08, 0x00): COMMUNICATION_FAILURE,
+}
+"""Sense key, ASC and ASCQ that the library does not tell apart, or does only since release 1.48."""
 _CHECK_CONDITION = 0x02
 _STATUSES = {0x08: 26, 0x18: 24, 0x28: 27, 0x30: 28, 0x40: 29}
 """SCSI status (SAM-5 table 48) -> category; 0x18 is RESERVATION CONFLICT."""
@@ -98,7 +108,7 @@ class SgCommands:
         status = self._library.get_scsi_pt_status_response(command)
         if status == _CHECK_CONDITION:
             found = int(self._library.sg_err_category_sense(sense, self._library.get_scsi_pt_sense_len(command)))
-            return 0 if found in (NO_SENSE, RECOVERED) else found or OTHER
+            return 0 if found == RECOVERED else _BY_SENSE.get(scsi.sense_codes(sense.raw), found or OTHER)
         if status:
             return _STATUSES.get(status, OTHER)
         return TRANSPORT_ERROR if self._library.get_scsi_pt_transport_err(command) else 0

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import ctypes
+import math
+import os
+import time
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 
-from fencing.devices import scsi
+from fencing import errors
+from fencing.devices import _sgpt, scsi
 from fencing.devices._device_file import DeviceFile
+from fencing.devices._device_mapper import attribute
 from fencing.devices._sgpt import TIMEOUT, TRANSPORT_ERROR, SgCommands
 from fencing.errors import CONFLICT, NotDelivered, OutcomeUnknown, PortError, Refused
 from fencing.model import Capabilities, PrType, ReservationState
@@ -18,6 +24,8 @@ READS_MAX = 8
 """Attempts to read keys and reservation without a change in between."""
 LIST_BYTES = 2048
 """Room for some twenty iSCSI registrants; a longer list is requested again."""
+CONFIRM_EVERY_S = 10.0
+"""Some paths count errors all the time, for example those on standby. A REGISTER makes the target save its state."""
 
 _UNTOUCHED = b"\xff"
 _HEADER_BYTES = 8
@@ -28,14 +36,19 @@ _HEADER_BYTES = 8
 # could not save it. Everything not listed is unknown, too.
 UNIT_ATTENTION = 6
 _MEANINGS: dict[int, tuple[str, type[PortError]]] = {
-    2: ("not ready", OutcomeUnknown),
-    3: ("medium or hardware error", OutcomeUnknown),
+    2: (errors.NOT_READY, OutcomeUnknown),
+    3: (errors.DEVICE_ERROR, OutcomeUnknown),
     5: ("illegal request", Refused),
     UNIT_ATTENTION: ("unit attention", NotDelivered),
     7: ("data protect", Refused),
     9: ("invalid command operation code", Refused),
     11: ("aborted command", OutcomeUnknown),
+    _sgpt.STANDBY: (errors.ON_STANDBY, NotDelivered),
+    _sgpt.UNAVAILABLE: (errors.PORT_UNAVAILABLE, NotDelivered),
+    16: (errors.NOT_READY, OutcomeUnknown),
     17: ("illegal request", Refused),
+    19: ("illegal request", Refused),
+    20: ("an error without sense data", OutcomeUnknown),
     24: (CONFLICT, Refused),
     26: ("busy", NotDelivered),
     27: ("task set full", NotDelivered),
@@ -43,6 +56,8 @@ _MEANINGS: dict[int, tuple[str, type[PortError]]] = {
     29: ("task aborted", OutcomeUnknown),
     TIMEOUT: ("timeout", OutcomeUnknown),
     TRANSPORT_ERROR: ("transport error", OutcomeUnknown),
+    _sgpt.TRANSITIONING: ("the target port is changing its ALUA state", NotDelivered),
+    _sgpt.COMMUNICATION_FAILURE: (errors.NO_COMMUNICATION, OutcomeUnknown),
 }
 
 
@@ -54,6 +69,11 @@ class SgPort(DeviceFile):
         super().__init__(device)
         self._commands = commands or SgCommands()
         self._lists_keys_only = False
+        self._name = os.path.basename(os.path.realpath(device))
+        self._key = 0
+        self._errors: str | None = None
+        """The kernel's count of failed commands when this nexus was last known to have `_key`."""
+        self._asked_s = -math.inf
 
     def read(self) -> ReservationState:
         state = None if self._lists_keys_only else self._full_status()
@@ -66,8 +86,37 @@ class SgPort(DeviceFile):
         return self.parse(scsi.parse_capabilities, self._in(scsi.IN_REPORT_CAPABILITIES, 8))
 
     def register(self, old: int, new: int) -> None:
-        parameters = scsi.out_parameters(old, new, aptpl=True)
-        self._out("register", scsi.OUT_REGISTER, PrType(1), parameters, new or old)
+        def send(aptpl: bool) -> None:
+            self._out("register", scsi.OUT_REGISTER, PrType(1), scsi.out_parameters(old, new, aptpl=aptpl), new or old)
+
+        self.register_persistently(send, self.capabilities)
+        self._key, self._errors = new, self._error_count()
+
+    def confirm(self, key: int) -> bool:
+        """A new nexus answers its first command with a UNIT ATTENTION, which the kernel counts, whoever sent it."""
+        now_s = time.monotonic()
+        if key == self._key and (self._errors == self._error_count() or now_s < self._asked_s + CONFIRM_EVERY_S):
+            return True
+        try:
+            self.register(key, key)
+        except Refused as error:
+            if not error.conflict:
+                raise
+            self._key = 0
+            return False
+        self._asked_s = now_s
+        return True
+
+    def on_standby(self) -> bool:
+        """Returns whether the target port accepts reservation commands but no reads and writes (SPC-4 5.16.2.4.4)."""
+        try:
+            self._run("read", lambda fd: self._commands.receive(fd, scsi.TEST_UNIT_READY, None, 0))
+        except PortError as error:
+            return error.sense == errors.ON_STANDBY
+        return False
+
+    def _error_count(self) -> str:
+        return attribute(self._name, "device/ioerr_cnt")
 
     def reserve(self, key: int, type: PrType) -> None:
         self._out("reserve", scsi.OUT_RESERVE, type, scsi.out_parameters(key, 0), key)
@@ -141,3 +190,14 @@ class SgPort(DeviceFile):
         if category:
             unnamed = f"unnamed failure (libsgutils2 category {category})", OutcomeUnknown
             raise self.error(operation, *_MEANINGS.get(category, unnamed), own_key)
+
+
+def on_standby(device: str) -> bool:
+    """Returns whether this path leads to an ALUA standby port. It may wait for the device."""
+    if not os.path.basename(device).startswith("sd"):
+        return False
+    try:
+        with closing(SgPort(device)) as port:
+            return port.on_standby()
+    except OSError:
+        return False

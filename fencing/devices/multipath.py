@@ -23,6 +23,9 @@ the reservation; with "registrants only" all of them may write. The rules that f
    moves the reservation to a nexus that works, which can release it.
 7. A path gets one command at a time, and no other until it is answered. So only the last command that was sent there
    can still be on its way, and none on a path that came back, since that is a new device.
+8. A path may lose its registration with a new login. It is retired as in rule 1, and returns under rule 2. It is not
+   registered in place: if another node had just taken over, this node's queued writes would pass.
+9. Some arrays keep one registration for all their ports. The first path then registers or unregisters all of them.
 
 Late commands. A command whose answer was lost may be carried out at any later time, also after a takeover. This is what
 each can do to the new owner with key O; K is an older key, V one older still:
@@ -62,8 +65,8 @@ from typing import Protocol, TypeVar
 
 from fencing.acquisition.nexus import enter, has_key
 from fencing.errors import NotDelivered, OutcomeUnknown, PortError, Refused, is_shortage
-from fencing.model import OUR_TYPE, Capabilities, Key, PrType, Registrant, ReservationState
-from fencing.port import ReservationPort
+from fencing.model import Capabilities, Key, PrType, Registrant, ReservationState
+from fencing.port import ReservationPort, evict
 
 ROUNDS_MAX = 5
 """The group is listed again if a path appeared while the others were registered, at most so often."""
@@ -107,6 +110,8 @@ class MultipathPort:
         """Paths that the owner's register did not reach and that are still in use."""
         self._unsettled = False
         """No path said that the owner's register succeeded."""
+        self._confirmed: list[PathPort] | None = None
+        """Paths that were seen registered. Any other one may be new, and about to be registered (rule 2)."""
         self._last: list[str] = []
         """Devices of paths that failed, the latest failure last."""
 
@@ -135,6 +140,23 @@ class MultipathPort:
             joined, _ = self._on_each(lambda path: path.register(old, new))
             self._key, self._joined, self._unsettled = new, joined, False
 
+    def confirm(self, key: int) -> bool:
+        """Rule 8. Returns False if no path has the key any more. A silent path is asked the next time."""
+        paths = self._group.paths()
+        having: list[PathPort] = []
+        lacking: list[PathPort] = []
+        for path in paths:
+            with suppress(PortError):
+                (having if path.confirm(key) else lacking).append(path)
+        before = paths if self._confirmed is None else self._confirmed
+        lost = [path for path in lacking if path in before]
+        if lost and len(lacking) == len(paths):
+            return False
+        self._unfit += lost
+        self._confirmed = [path for path in paths if path in having or (path in before and path not in lost)]
+        self._take_out()
+        return True
+
     def reserve(self, key: int, type: PrType) -> None:
         self._through_any(self._registered(key), lambda path: path.reserve(key, type))
 
@@ -148,7 +170,7 @@ class MultipathPort:
             return
         if errors and isinstance(self._worst(errors, "release"), Refused):
             raise self._worst(errors, "release")
-        self.preempt(key, key, type)  # rule 6
+        self.preempt(key, key, type, abort=False)  # rule 6
         self._on_each(lambda path: path.release(key, type))
 
     def clear(self, key: int) -> None:
@@ -214,18 +236,21 @@ class MultipathPort:
     def _leave(self, key: int) -> None:
         """Unregister every nexus that has the key, also those that are gone: the last live one preempts them."""
         last, *others = self._registered(key)
-        self._joined = set()
+        self._joined, unregistered = set(), False
         for path in others:
             try:
                 path.register(key, 0)
+                unregistered = True
             except PortError:
                 self._failed(path)
         left = self._with_key(key)
         if len(left) > 1 and not any(registrant.holder for registrant in left):
-            last.preempt(key, key, OUR_TYPE)
-            if not self._with_key(key):
-                return  # it took its own registration along, as LIO does
-        last.register(key, 0)
+            evict(last, key, key)
+            left = self._with_key(key)  # LIO removes the sender's registration too.
+            if not left:
+                return
+        if left or not unregistered:  # rule 9
+            last.register(key, 0)
 
     def _with_key(self, key: int) -> list[Registrant]:
         return [registrant for registrant in self.read().registrants if registrant.key == key]

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 
-from fencing.errors import CONFLICT, NotDelivered, OutcomeUnknown, PortError, Refused
+from fencing.errors import CONFLICT, NOT_READY, NotDelivered, OutcomeUnknown, PortError, Refused
 from fencing.model import KEY_MAX, Capabilities, PrType, Registrant, ReservationState
 
 TYPES = {
@@ -74,12 +74,12 @@ _RESCAP_PERSISTS = 1 << 0
 """Bit 0; the bits after it are the types, in the order of their codes."""
 
 
-def register(old: int, new: int) -> Command:
-    """Always asks that it persist through power loss (CPTPL), as our SCSI does."""
+def register(old: int, new: int, *, persist: bool = True) -> Command:
+    """`persist` asks for persistence through a power loss (CPTPL). Otherwise that setting stays as it is."""
     action = _REPLACE if old else _REGISTER
     if new == 0:  # a replace by key 0, which the kernel's PR_REGISTER sends, would leave a registrant with that key
         action = _UNREGISTER
-    return Command(opcode=Opcode.REGISTER, cdw10=action | _PERSIST, data=_keys(old, new))
+    return Command(opcode=Opcode.REGISTER, cdw10=action | (_PERSIST if persist else 0), data=_keys(old, new))
 
 
 def reserve(key: int, kind: PrType) -> Command:
@@ -135,6 +135,7 @@ def parse_report(answer: bytes, *, extended: bool = True) -> ReservationState:
     """REPORT: registrants by host identifier, holder and type, all of one moment.
 
     A host that is connected through several controllers has one entry for each of them; here they are one registrant.
+    Controllers with the identifier 0 are different hosts.
     Without `extended`, host identifiers have 8 bytes. A key of 0 is possible (the kernel's PR_REGISTER leaves one where
     it should unregister), and is nobody's of ours.
     """
@@ -144,13 +145,13 @@ def parse_report(answer: bytes, *, extended: bool = True) -> ReservationState:
     kind = TYPES[code] if code else None
     if needed(answer, extended=extended) > len(answer):
         raise ValueError(f"a report of {len(answer)} bytes that claims {count} registrants")
-    registrants: dict[bytes, Registrant] = {}
+    registrants: dict[tuple[bytes, int], Registrant] = {}
     for number in range(count):
         entry = _entry(answer, number, extended)
-        known = registrants.setdefault(entry.nexus, entry)
+        known = registrants.setdefault((entry.nexus, 0 if any(entry.nexus) else number), entry)
         if known != entry:
             raise ValueError(f"host {entry.nexus.hex()} with two keys, or holding and not holding")
-    found = tuple(registrants[nexus] for nexus in sorted(registrants))
+    found = tuple(registrants[host] for host in sorted(registrants))
     holders = sum(entry.holder for entry in found)
     if kind is not None and not kind.all_registrants and holders > 1:
         raise ValueError(f"{holders} holders of a reservation of type {code}")
@@ -218,7 +219,8 @@ _STATUS: dict[int, tuple[str, type[PortError]]] = {
     0x00B: ("invalid namespace", Refused),
     0x018: (OTHER_HOST_ID, Refused),
     0x020: ("data protect", Refused),
-    0x082: ("not ready", OutcomeUnknown),
+    0x027: ("the host identifier is not set; set it with `nvme set-feature --feature-id 0x81`", Refused),
+    0x082: (NOT_READY, OutcomeUnknown),
     0x083: (CONFLICT, Refused),
     0x301: ("no access through this path (persistent loss)", NotDelivered),
     0x302: ("no access through this path", NotDelivered),

@@ -22,6 +22,8 @@ OUT_CLEAR = 0x03
 OUT_PREEMPT = 0x04
 OUT_PREEMPT_AND_ABORT = 0x05
 
+TEST_UNIT_READY = bytes(6)
+
 SCOPE_LU = 0
 LENGTH_MAX = 0xFFFF
 """The allocation length of PERSISTENT RESERVE IN has 16 bits."""
@@ -65,6 +67,13 @@ def out_parameters(key: int, service_action_key: int, *, aptpl: bool = False) ->
         if not 0 <= value <= KEY_MAX:
             raise ValueError(f"{value:#x} is not a 64-bit key")
     return _OUT_PARAMETERS.pack(key, service_action_key, _APTPL if aptpl else 0)
+
+
+def sense_codes(sense: bytes) -> tuple[int, int, int]:
+    """Returns the sense key, ASC and ASCQ of sense data in the descriptor or the fixed format (SPC-4 4.5)."""
+    if sense[0] & 0x7E == 0x72:
+        return sense[1] & 0x0F, sense[2], sense[3]
+    return sense[2] & 0x0F, sense[12], sense[13]
 
 
 def needed(answer: bytes) -> int:

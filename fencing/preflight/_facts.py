@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from fencing.devices._disk import is_called, size_bytes
-from fencing.preflight.facts import DeviceFacts, NodeFacts, PathFacts
+from fencing.devices._sgutils import on_standby
+from fencing.preflight.facts import STANDBY, DeviceFacts, NodeFacts, PathFacts
 
 SYSFS = Path("/sys")
 # Only names in use count: one that is merely configured in a file harms nobody.
@@ -52,12 +53,17 @@ def _device(paths: list[str]) -> DeviceFacts:
             PathFacts(
                 name=path,
                 via=_via(os.path.basename(path)),
-                state=_text(SYSFS / "class/block" / os.path.basename(path) / "device/state"),
+                state=_state(path),
                 size_bytes=size_bytes(path),
             )
             for path in paths
         ),
     )
+
+
+def _state(path: str) -> str:
+    state = _text(SYSFS / "class/block" / os.path.basename(path) / "device/state")
+    return STANDBY if state == "running" and on_standby(path) else state
 
 
 def _via(disk: str) -> str:

@@ -16,7 +16,7 @@ from fencing.devices._disk import DiskLabels, RawDisk, in_use, is_nvme, label_on
 from fencing.devices._nvme_paths import NvmePaths
 from fencing.devices._partitions import contents
 from fencing.devices._scsi_paths import identity_of
-from fencing.devices._sgutils import SgPort
+from fencing.devices._sgutils import SgPort, on_standby
 from fencing.errors import CONFLICT
 from fencing.model import cluster_tag
 from fencing.port import ReservationPort
@@ -50,7 +50,8 @@ class ScratchDisk:
         self._paths = path_names(name)
         if not self._paths:
             raise OSError(errno.ENODEV, f"no disk with the WWID {name} on this node")
-        self._head = head_of(self._paths)
+        self._active = [path for path in self._paths if not on_standby(path)] or self._paths
+        self._head = head_of([*self._active, *self._paths])
         self._ports: dict[tuple[str, str], ReservationPort] = {}
         self._disks = {path: RawDisk(path, name) for path in self._paths}
         self._flood: _Flood | None = None
@@ -74,7 +75,7 @@ class ScratchDisk:
         used = in_use(self._head)
         if used:
             return used
-        labels = DiskLabels(self._paths[0], self._wwid)
+        labels = DiskLabels(self._active[0], self._wwid)
         try:
             label, what = label_on(labels)
         finally:
@@ -91,7 +92,7 @@ class ScratchDisk:
         if not found:
             return ""
         others = [at for at in range(0, CHECKED_BYTES, MIB) if at != SCRATCH_OFFSET]
-        path = self._paths[0]
+        path = self._active[0]
         if not any(any(self._read(path, at, MIB)) for at in others) and only_stamps(self.read_scratch(path)):
             return ""
         return f"it is not empty: {', '.join(found)}"
@@ -127,7 +128,7 @@ class ScratchDisk:
 
     def flood(self, paths: Sequence[str], stamp: bytes) -> None:
         self.flood_end(0)
-        self._flood = _Flood([self._disks[path].writer() for path in paths], stamp)
+        self._flood = _Flood([self._disks[path].writer() for path in paths if path in self._active], stamp)
 
     def flooded(self) -> int:
         return self._flood.acknowledged if self._flood else 0

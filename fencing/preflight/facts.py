@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from fencing.preflight.promises import Evidence, StoragePromise
 
 PATHS_MAX = 256
+STANDBY = "standby"
+"""The state of a path to an ALUA standby port, which accepts reservation commands but no reads and writes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -184,8 +184,9 @@ class DeviceTester:
                 port.preempt(own, self._scratch_key(args, "victim"), OUR_TYPE, args.get("abort") != "no")
             case "overrun":
                 # overwritten immediately with a new stamp: anything else found there afterwards was written late
-                victim, data = self._scratch_key(args, "victim"), self._stamp(args) * BLOCKS
-                port.preempt(own, victim, OUR_TYPE, True)
+                data = self._stamp(args) * BLOCKS
+                if args.get("abort") != "no":  # Otherwise the victim was preempted before.
+                    port.preempt(own, self._scratch_key(args, "victim"), OUR_TYPE, True)
                 return {"error": disk.write(path, 0, data)}
             case "check":
                 return {"checks": [(each.name, each.ok, each.detail) for each in check_device(port, self._key)]}

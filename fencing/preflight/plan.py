@@ -6,6 +6,7 @@ path. A refused write proves something only if the same write succeeds while nob
 Only the order distinguishes a write that lands late from one that landed in time: the old owner keeps writing to the
 scratch area until it is refused; the new one overwrites the whole area as soon as its preempt-and-abort returned. What
 does not carry the new owner's stamp once the old owner's last write has ended, landed late.
+On a device that cannot abort, the old owner's writes must end within the time that a failover waits for them.
 
 A stage whose preparation fails proves nothing, and its promise is "not tested". Each stage begins with a device that
 nobody has registered with.
@@ -16,12 +17,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from fencing.acquisition.in_flight import SETTLE_S
 from fencing.preflight.device_check import ABSENT_NODE
 from fencing.preflight.facts import NodeFacts, compare_devices, compare_names
 from fencing.preflight.node_acts import NEVER_REFUSED
 from fencing.preflight.promises import Finding, StoragePromise, promise_of
 from fencing.preflight.scratch_area import BLANK
-from fencing.preflight.shared_device import PathOfNode, SharedDevice, Unprepared, answered
+from fencing.preflight.shared_device import ActResult, PathOfNode, SharedDevice, Unprepared, answered
 
 FLOOD_WRITES_MIN = 32
 """Acknowledged writes of the old owner before it is fenced: with so many there are always some in flight."""
@@ -73,6 +75,8 @@ def run_preflight(
         _run(StoragePromise.CAPABILITIES, [lambda device, options: device.clear(), _capabilities], device, options)
         _run(StoragePromise.PATHS, [_long_reads, _free_writes], device, options)
     skipped = "run it without --read-only" if options.read_only else FREE_IT
+    if hindrance:
+        evidence.skipped(StoragePromise.ABORT, hindrance, skipped)
     for promise, stage, nodes_min in (
         (StoragePromise.OPERATIONS, _operations, 1),
         (StoragePromise.ROOM, _room, 1),
@@ -145,6 +149,9 @@ def _long_reads(device: SharedDevice, options: PreflightOptions) -> None:
     """One path of each node at a time."""
     for index in range(max(map(len, device.paths_of.values()))):
         batch = [paths[index] for paths in device.paths_of.values() if index < len(paths)]
+        for path in device.standby.intersection(batch):
+            batch.remove(path)
+            device.evidence.good(StoragePromise.PATHS, f"{path}: ALUA standby, so it gets only reservation commands")
         for path, done in zip(batch, device.do_all(batch, "read", mib=str(options.read_mib)), strict=True):
             error = answered(done).error or done.result["error"]
             if error:
@@ -161,7 +168,7 @@ def _long_reads(device: SharedDevice, options: PreflightOptions) -> None:
 def _free_writes(device: SharedDevice, options: PreflightOptions) -> None:
     """Without this a refused write would prove nothing later."""
     device.clear()
-    for path in device.paths:
+    for path in (path for path in device.paths if path not in device.standby):
         error = device.write(path)
         what = f"{path}: a write while no node is registered: {error or 'done'}"
         device.evidence.note(StoragePromise.PATHS, not error, what)
@@ -175,8 +182,9 @@ def _operations(device: SharedDevice, options: PreflightOptions) -> None:
             device.evidence.bad(StoragePromise.OPERATIONS, f"{path}: {done.error}")
             continue
         for name, ok, detail in done.result["checks"]:
-            if not ok:
-                device.evidence.bad(promise_of(name), f"{path}: {name}: {detail}")
+            if not ok or promise_of(name) is StoragePromise.ABORT:
+                device.evidence.note(promise_of(name), ok, f"{path}: {name}: {detail}")
+    device.aborts = not device.evidence.broken(StoragePromise.ABORT)
     for node in device.nodes:
         _operations_seen_by_all(device, node)
 
@@ -218,7 +226,11 @@ def _room(device: SharedDevice, options: PreflightOptions) -> None:
                 StoragePromise.ROOM, f"{path} could not be registered together with the others: {done.error}"
             )
             return
-    if device.expect_keys(StoragePromise.ROOM, "registering all", [device.key(path.node) for path in device.paths]):
+    for path in device.paths:
+        key = device.key(path.node)
+        if error := device.do(path, "rekey", old=key, new=key).error:
+            device.evidence.bad(StoragePromise.ROOM, f"{path} did not stay registered: {error}")
+    if device.expect_keys(StoragePromise.ROOM, "registering all", [device.key(node) for node in device.nodes]):
         what = f"{len(device.paths)} registrants of {len(device.nodes)} nodes at the same time"
         device.evidence.good(StoragePromise.ROOM, what)
 
@@ -245,7 +257,7 @@ def _fence(device: SharedDevice, options: PreflightOptions) -> None:
     """Each node is preempted by the next one, with and without abort, while all are registered."""
     for turn in range(max(2, len(device.nodes))):
         owner, taker = _pair(device, turn)
-        abort = turn % 2 == 0
+        abort = device.aborts and turn % 2 == 0
         device.own(owner)
         for node in device.nodes:
             if node != owner:
@@ -272,7 +284,9 @@ def _preempt(device: SharedDevice, taker: str, victims: list[str], abort: bool, 
         done = device.do(path, "preempt", victim=device.key(victim), abort="yes" if abort else "no")
         if done.error:
             return device.evidence.note(StoragePromise.FENCE, False, f"{how}: {done.error}")
-    return device.expect_keys(StoragePromise.FENCE, how, [key] * len(device.paths_of[taker]), key)
+    if abort:
+        device.evidence.good(StoragePromise.ABORT, how)
+    return device.expect_keys(StoragePromise.FENCE, how, [key], key)
 
 
 def _late_writes(device: SharedDevice, options: PreflightOptions) -> None:
@@ -283,8 +297,7 @@ def _late_writes(device: SharedDevice, options: PreflightOptions) -> None:
         device.register(taker)
         writes += _flood(device, owner)
         number, path = device.next_round(), device.paths_of[taker][0]
-        done = device.do(path, "overrun", victim=device.key(owner), round=str(number))
-        ended = device.do(device.paths_of[owner][0], "flood-end", wait_s=str(FLOOD_END_S))
+        done, ended = (_overrun if device.aborts else _wait_and_overrun)(device, owner, taker, number)
         after = device.do(path, "stamps")
         if done.error or done.result["error"]:
             error = done.error or done.result["error"]
@@ -292,7 +305,7 @@ def _late_writes(device: SharedDevice, options: PreflightOptions) -> None:
         if ended.error or after.error:
             raise Unprepared(f"the result of the writes of {owner} is unknown: {ended.error or after.error}")
         if NEVER_REFUSED in ended.result["ended"]:
-            what = f"{owner} kept writing for {FLOOD_END_S} s after {taker} fenced it"
+            what = f"{owner} kept writing for {FLOOD_END_S if device.aborts else SETTLE_S} s after {taker} fenced it"
             device.evidence.bad(StoragePromise.FENCE, what)
         mine = [device.numbers[taker], number]
         sectors = sum(count for node, round, count in after.result["stamps"] if [node, round] != mine)
@@ -308,6 +321,23 @@ def _late_writes(device: SharedDevice, options: PreflightOptions) -> None:
             f"{takeovers} takeovers from a node that was writing ({writes} writes before them): no write arrived late"
         )
         device.evidence.good(StoragePromise.LATE_WRITES, what)
+
+
+def _overrun(device: SharedDevice, owner: str, taker: str, number: int) -> tuple[ActResult, ActResult]:
+    """Returns the result of the taker's write, and how the owner's writers ended."""
+    done = device.do(device.paths_of[taker][0], "overrun", victim=device.key(owner), round=str(number))
+    return done, device.do(device.paths_of[owner][0], "flood-end", wait_s=str(FLOOD_END_S))
+
+
+def _wait_and_overrun(device: SharedDevice, owner: str, taker: str, number: int) -> tuple[ActResult, ActResult]:
+    path = device.paths_of[taker][0]
+    preempted = device.do(path, "preempt", victim=device.key(owner), abort="no")
+    began_s = device.cluster.now_s()
+    ended = device.do(device.paths_of[owner][0], "flood-end", wait_s=str(SETTLE_S))
+    if not preempted.error and (took_s := device.cluster.now_s() - began_s) >= SETTLE_S:
+        what = f"the writes of {owner} were still in flight {took_s:.0f} s after {taker} had fenced it"
+        device.evidence.bad(StoragePromise.LATE_WRITES, what)
+    return preempted if preempted.error else device.do(path, "overrun", abort="no", round=str(number)), ended
 
 
 def _flood(device: SharedDevice, owner: str) -> int:
@@ -346,8 +376,7 @@ def _persistence(device: SharedDevice, options: PreflightOptions) -> None:
             raise Unprepared(f"the target {why} within {options.restart_s} s")
     cluster.say(f"{device.wwid}: the target is back")
     key = device.key(owner)
-    keys = [key] * len(device.paths_of[owner])
-    if device.expect_keys(StoragePromise.PERSISTENCE, "after the restart", keys, key, states):
+    if device.expect_keys(StoragePromise.PERSISTENCE, "after the restart", [key], key, states):
         for path in device.paths:
             device.expect_write(StoragePromise.PERSISTENCE, path, owner=owner)
 

@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 
+from fencing.acquisition.in_flight import SETTLE_S
+
 
 class Verdict(StrEnum):
     KEPT = "kept"
@@ -39,6 +41,7 @@ class StoragePromise(Enum):
     FENCE = "fence"
     LATE_WRITES = "late-writes"
     PERSISTENCE = "persistence"
+    ABORT = "abort"
 
     @property
     def text(self) -> PromiseText:
@@ -102,6 +105,12 @@ _TEXTS = {
         to_do="enable persistence (APTPL) on the target, backed by non-volatile storage; otherwise keep fenced hosts "
         "powered off",
     ),
+    StoragePromise.ABORT: PromiseText(
+        promise="the device supports PREEMPT AND ABORT, which ends the writes that a fenced node has in flight",
+        broken_means=f"each failover waits {SETTLE_S} s for those writes, and one that takes the storage longer can "
+        "overwrite data of the new primary",
+        to_do="update the target, or accept the risk if the storage finishes or fails every write within that time",
+    ),
 }
 
 
@@ -113,6 +122,8 @@ _OF_CHECKS = {
     "PR OUT reaches the device": StoragePromise.CAPABILITIES,
     "persistence through power loss": StoragePromise.PERSISTENCE,
     "persistence through power loss is active": StoragePromise.PERSISTENCE,
+    "preempt and abort": StoragePromise.ABORT,
+    "host identifier": StoragePromise.NAMES,
 }
 TRY_AGAIN = "fix what prevented the test, and run the preflight again"
 
@@ -120,6 +131,11 @@ TRY_AGAIN = "fix what prevented the test, and run the preflight again"
 def promise_of(check: str) -> StoragePromise:
     """The promise that is broken if a check of `device_check.py` fails, by the name of the check."""
     return _OF_CHECKS.get(check, StoragePromise.OPERATIONS)
+
+
+def is_accepted(promise: StoragePromise, risk: str) -> bool:
+    """`risk` lists broken promises as a label does."""
+    return promise.value in map(str.strip, risk.split(","))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,14 +5,13 @@ What the stages of `plan.py` are made of: acts of single nodes (`node_acts.py`),
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from fencing.errors import CONFLICT
 from fencing.model import OUR_TYPE, PROBE_EPOCH, Key, show_key
-from fencing.preflight.facts import NodeFacts
+from fencing.preflight.facts import STANDBY, NodeFacts
 from fencing.preflight.node_acts import ActReply
 from fencing.preflight.promises import Evidence, StoragePromise
 from fencing.preflight.scratch_area import BLOCKS, ROUND_MAX
@@ -83,13 +82,22 @@ class SharedDevice:
         self.evidence = Evidence()
         self.speeds: dict[str, float] = {}
         self.left: list[str] = []
+        seen = {node: each.devices[wwid].paths for node, each in facts.items() if wwid in each.devices}
+        self.standby = {
+            PathOfNode(node, path.name)
+            for node, paths in seen.items()
+            for path in paths
+            if path.state == STANDBY and any(other.state != STANDBY for other in paths)
+        }
+        """These paths get only reservation commands, and come last."""
         self.paths_of = {
-            node: [PathOfNode(node, path.name) for path in each.devices[wwid].paths]
-            for node, each in facts.items()
-            if wwid in each.devices
+            node: sorted((PathOfNode(node, path.name) for path in paths), key=self.standby.__contains__)
+            for node, paths in seen.items()
         }
         self.nodes = list(self.paths_of)
         self.paths = [path for each in self.paths_of.values() for path in each]
+        self.aborts = True
+        """False once the device has refused PREEMPT AND ABORT."""
         self._tag = tag
         self._round = 0
 
@@ -167,16 +175,17 @@ class SharedDevice:
         holder: str = "",
         states: Sequence[ActResult] | None = None,
     ) -> bool:
-        """Every path reads these registrants (one key each) and this holder, with our type. `states`: what they read,
-        if that is known."""
-        expected = Counter(keys), [holder] if holder else [], OUR_TYPE.value if holder else 0
+        """Every path reads these keys and this holder, with our type. `states`: what they read, if that is known.
+
+        Registrations are not counted, because some arrays keep one for all their ports."""
+        expected = set(keys), [holder] if holder else [], OUR_TYPE.value if holder else 0
         good = True
         for path, answer in zip(self.paths, states or self.read(self.paths), strict=True):
             if answer.error:
                 good = self.evidence.note(promise, False, f"{path}, {after}: {answer.error}")
                 continue
             state = answer.result["state"]
-            if (Counter(state["registrants"]), list(state["holders"]), state["type"]) != expected:
+            if (set(state["registrants"]), list(state["holders"]), state["type"]) != expected:
                 wanted = f"{', '.join(sorted(keys)) or 'nobody'} registered" + (f", {holder} holding" if holder else "")
                 good = self.evidence.note(promise, False, f"{path} reads, {after}: {state['text']}; expected: {wanted}")
         return good
@@ -184,6 +193,8 @@ class SharedDevice:
     def expect_write(self, promise: StoragePromise, path: PathOfNode, *, owner: str) -> None:
         """A write through this path succeeds if it is the owner's; else it is refused and changes nothing. Every path
         can read."""
+        if path in self.standby:
+            return
         error = self.write(path)
         number = self._round
         area = self.do(path, "stamps")

@@ -17,7 +17,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import asdict
 
-from fencing.devices._disk import RawDisk, is_nvme, open_port, wwid
+from fencing.devices._device_mapper import attribute
+from fencing.devices._disk import RawDisk, block_name, is_nvme, open_port, wwid
 from fencing.errors import FencingError
 from fencing.testing.contract import (
     CASES,
@@ -30,9 +31,11 @@ from fencing.testing.contract import (
 )
 from fencing.testing.fake import FakeLogicalUnit
 from fencing.testing.fake_nvme import FakeNamespace
+from fencing.testing.fake_tgt import FakeTgtUnit
 
 SPARE_OFFSET = 3 << 20
 BLOCK_BYTES = 4096
+TGT_VENDOR = "IET"
 
 
 def real_rig(devices: Sequence[str]) -> Rig:
@@ -43,13 +46,14 @@ def real_rig(devices: Sequence[str]) -> Rig:
         ports=[open_port(device) for device in devices],
         may_write=lambda nexus: may_write(devices[nexus], nexus),
         nvme=is_nvme(devices[0]),
+        tgt=attribute(block_name(devices[0]), "device/vendor") == TGT_VENDOR,
     )
 
 
-def fake_rig(nvme: bool = False) -> Rig:
-    unit = FakeNamespace() if nvme else FakeLogicalUnit()
+def fake_rig(nvme: bool = False, tgt: bool = False) -> Rig:
+    unit = FakeNamespace() if nvme else FakeTgtUnit() if tgt else FakeLogicalUnit()
     ports = [unit.connect(name) for name in (b"1", b"2", b"3")]
-    return Rig(ports=ports, may_write=lambda nexus: unit.may_write(str(nexus + 1).encode()), nvme=nvme)
+    return Rig(ports=ports, may_write=lambda nexus: unit.may_write(str(nexus + 1).encode()), nvme=nvme, tgt=tgt)
 
 
 def may_write(device: str, nexus: int) -> bool:
@@ -85,7 +89,7 @@ def compare(real: Rig, fake: Rig, operations: Iterator[Operation]) -> Iterator[d
         if there != here:
             yield {
                 "number": number,
-                "explained": explanation(operation, there, here, fake.nvme),
+                "explained": explanation(operation, there, here, fake.nvme or fake.tgt),
                 "before": before,
                 "operation": {name: str(value) for name, value in asdict(operation).items()},
                 "real": str(there),
@@ -109,7 +113,10 @@ def main(arguments: Sequence[str]) -> int:
         rig.reset()
         failed = [result for result in results if not result["ok"]]
     else:
-        results = list(compare(rig, fake_rig(rig.nvme), random_operations(options.seed, options.count)))
+        # tgt keeps using a freed registration when the first holder of an all-registrants reservation is preempted.
+        drawn = random_operations(options.seed, options.count)
+        operations = (each for each in drawn if not (rig.tgt and each.type.all_registrants))
+        results = list(compare(rig, fake_rig(rig.nvme, rig.tgt), operations))
         failed = [result for result in results if not result["explained"]]
     for result in results:
         print(json.dumps(result), flush=True)

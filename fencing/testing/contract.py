@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from fencing.acquisition.nexus import register_over
 from fencing.errors import CONFLICT, OutcomeUnknown, PortError, Refused
@@ -28,6 +28,8 @@ class Rig:
     ports: Sequence[ReservationPort]
     may_write: Callable[[int], bool]
     nvme: bool = False
+    tgt: bool = False
+    """The device cannot abort or persist, and lists only keys."""
 
     def reset(self) -> None:
         """Back to a device that nobody has registered with, whatever a case left."""
@@ -42,7 +44,7 @@ class Rig:
         assert states[0] == states[1] == states[2], "nexuses read different states"
         registrants = states[0].registrants
         nexuses = {registrant.nexus for registrant in registrants} - {b""}
-        assert len(nexuses) == len(registrants), f"registrants without a nexus of their own: {registrants}"
+        assert self.tgt or len(nexuses) == len(registrants), f"registrants without a nexus of their own: {registrants}"
         return states[0]
 
 
@@ -88,7 +90,7 @@ registering
     = B C
 
 unregistering
-    1 register 0 0: no change (NVMe: conflict)
+    1 register 0 0: no change (NVMe: conflict) (tgt: done)
     1 register 0 A
     1 reserve A
     2 register 0 B
@@ -113,7 +115,7 @@ two nexuses with one key
 reserving
     1 reserve A: refused
     1 register 0 A
-    1 reserve B: conflict
+    1 reserve B: conflict (tgt: done)
     1 reserve A
     = A*
     1 reserve A: no change
@@ -248,8 +250,15 @@ def _parse(command: str) -> Operation:
 
 
 def _expect_outcome(rig: Rig, operation: Operation, expected: str) -> None:
-    usual, _, nvme = expected.removesuffix(")").partition(" (NVMe: ")
-    expected = nvme if nvme and rig.nvme else usual
+    exceptions = dict(re.findall(r" \((\w+): ([^)]+)\)", expected))
+    expected = exceptions.get("NVMe" if rig.nvme else "tgt" if rig.tgt else "", expected.partition(" (")[0])
+    if rig.tgt and operation.what == "preempt" and operation.abort:
+        _expect_answer(rig, operation, "illegal request")
+        operation = replace(operation, abort=False)
+    _expect_answer(rig, operation, expected)
+
+
+def _expect_answer(rig: Rig, operation: Operation, expected: str) -> None:
     before, answer = rig.state(), ""
     try:
         operation.run(rig.ports[operation.nexus])
@@ -278,13 +287,13 @@ def _expect_state(rig: Rig, words: list[str]) -> None:
     assert sorted(each.key for each in state.registrants) == sorted(KEYS[key.rstrip("*")] for key in keys), str(state)
     assert state.holders == tuple(holders) and state.type is (kind if holders else None), str(state)
     holding = sum(each.holder for each in state.registrants)
-    assert holding == len(holders), f"{holding} nexuses hold"
+    assert rig.tgt or holding == len(holders), f"{holding} nexuses hold"
 
 
 def _expect_capabilities(rig: Rig) -> None:
     found = rig.ports[0].capabilities()
     assert not found.types or OUR_TYPE in found.types, str(found)
-    assert rig.nvme or (found.persists and found.persistence_active), str(found)  # nvmet forgets
+    assert rig.nvme or found.persists == found.persistence_active == (not rig.tgt), str(found)  # nvmet forgets
 
 
 # -- comparison -------------------------------------------------------------------------------------------------

@@ -1,7 +1,8 @@
 """A logical unit in memory: the rules of SPC-4 5.13 as LIO applies them, for any number of nexuses.
 
 tests/contract/test_reservation_port.py holds it to what real devices do. Its switches make it
-a worse device: without persistence, without draining, or reporting success for a preempt that it ignored.
+a worse device: without persistence, without abort, without draining, or reporting success for a preempt that it
+ignored.
 """
 
 from __future__ import annotations
@@ -66,6 +67,8 @@ class FakeLogicalUnit:
     name: str = "fake"
     size_bytes: int = 0
     can_persist: bool = True
+    can_abort: bool = True
+    """Without it PREEMPT AND ABORT is refused, as by tgt."""
     drains: bool = True
     ignores_preempt: bool = False
     generation: int = 0
@@ -169,6 +172,9 @@ class FakePort:
             unit.drop(self.nexus)
         unit.generation += 1
 
+    def confirm(self, key: int) -> bool:
+        return self.unit.registrations.get(self.nexus) == key
+
     def reserve(self, key: int, type: PrType) -> None:
         self._must_be_registered("reserve", key)
         if self.unit.type is None:
@@ -177,6 +183,7 @@ class FakePort:
             raise self._refused("reserve", key, CONFLICT)
 
     def preempt(self, key: int, victim: int, type: PrType, abort: bool = True) -> None:
+        self._must_know_abort(key, abort)
         self._must_be_registered("preempt", key)
         if self.unit.ignores_preempt:
             return
@@ -217,6 +224,10 @@ class FakePort:
 
     def _holds(self) -> bool:
         return self.unit.holds(self.nexus)
+
+    def _must_know_abort(self, key: int, abort: bool) -> None:
+        if abort and not self.unit.can_abort:
+            raise self._refused("preempt", key, INVALID_FIELD)
 
     def _must_be_registered(self, operation: str, key: int) -> None:
         if self.unit.registrations.get(self.nexus) != key:

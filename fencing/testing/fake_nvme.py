@@ -43,6 +43,7 @@ class FakeNvmePort(FakePort):
         unit.generation += 1
 
     def preempt(self, key: int, victim: int, type: PrType, abort: bool = True) -> None:
+        self._must_know_abort(key, abort)
         self._must_be_registered("preempt", key)
         if self.unit.ignores_preempt:
             return

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import time
 import uuid
 from functools import partial
@@ -11,14 +13,17 @@ import click
 
 from fencing.preflight.plan import PreflightOptions
 from fencing.preflight.promises import Verdict
+from hactl import __version__
 from hactl.cli import render
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import DISK, config_option, json_option
 from hactl.config.settings import load
+from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus
 from hactl.storage_checks.preflight import DeviceReport, PreflightRun
 from hactl.storage_checks.relay import trial
+from hactl.storage_checks.sendable import sendable, storage_model
 from hactl.volume.offline.disks import named_wwid
 
 EXITS = {Verdict.BROKEN: Exit.DEGRADED, Verdict.NOT_TESTED: Exit.UNKNOWN, Verdict.KEPT: Exit.OK}
@@ -43,6 +48,13 @@ _SUMMARY = {
     help="Seconds to wait for the restart of the target.",
 )
 @click.option("--read-only", is_flag=True, help="Change nothing. Most requirements then remain untested.")
+@click.option(
+    "--report",
+    "report_file",
+    type=click.Path(dir_okay=False, writable=True, path_type=Path),
+    metavar="FILE",
+    help="Also write a report without host names or addresses, which you can send to others.",
+)
 @click.option("--verbose", "-v", is_flag=True, help="Also show details of the requirements that are met.")
 @config_option
 @json_option
@@ -53,6 +65,7 @@ def preflight(
     restart_target: bool,
     restart_timeout: int,
     read_only: bool,
+    report_file: Path | None,
     verbose: bool,
     config: Path,
     json_wanted: bool,
@@ -68,6 +81,8 @@ def preflight(
 
     Example: hactl preflight /dev/sdb
     """
+    if report_file is not None and not os.access(report_file.parent, os.W_OK):
+        fail(f"{report_file}: its directory does not exist, or is not writable", Exit.USAGE)
     named = _wwids(devices)
     cluster = load(config)
     state = call(GetStatus())
@@ -93,7 +108,18 @@ def preflight(
     verdict = next(each for each in EXITS if each in [report.verdict for report in reports])
     shown = {"schema": 1, "verdict": verdict.value, "devices": [report.to_json() for report in reports]}
     render.show(shown, "\n\n".join(describe(report, verbose) for report in reports), json_wanted)
+    if report_file is not None:
+        _write_report(report_file, reports)
     raise SystemExit(int(EXITS[verdict]))
+
+
+def _write_report(file: Path, reports: list[DeviceReport]) -> None:
+    devices = [sendable(report, storage_model(report.wwid)) for report in reports]
+    whole = {"schema": 1, "hactl": __version__, "kernel": os.uname().release, "devices": devices}
+    try:
+        file.write_text(json.dumps(whole, indent=1) + "\n")
+    except OSError as error:
+        raise HaError(f"{file}: the report was not written: {error.strerror}") from error
 
 
 def _wwids(devices: tuple[str, ...]) -> dict[str, str]:

@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import assert_never
 
-from fencing.preflight.promises import StoragePromise
+from fencing.preflight.promises import StoragePromise, is_accepted
 
 CONFIRMED, PENDING = "confirmed", "pending"
 
@@ -50,8 +50,7 @@ NEEDED_TO_FENCE = (
 
 def reservations_hold(risk: str) -> bool:
     """`risk`: the broken promises that were accepted when the volume was made, as its label lists them."""
-    accepted = {name.strip() for name in risk.split(",")}
-    return not any(promise.value in accepted for promise in NEEDED_TO_FENCE)
+    return not any(is_accepted(promise, risk) for promise in NEEDED_TO_FENCE)
 
 
 class Power(StrEnum):

@@ -17,6 +17,7 @@ import time
 from dataclasses import asdict, dataclass
 
 from fencing.devices import _device_mapper
+from fencing.devices._sgutils import on_standby
 
 MIB = 1 << 20
 PAUSE_S = 0.005
@@ -79,7 +80,8 @@ def read_here(path: str, from_mb: int, count_mb: int, slow_ms: int) -> PathRead:
                 done, at = done + 1, at + 1
                 time.sleep(PAUSE_S)
     except OSError as error:
-        return PathRead(trouble=f"{path}: {error.strerror} at {at} MiB", read_mb=done, next_mb=at)
+        trouble = "" if on_standby(path) else f"{path}: {error.strerror} at {at} MiB"
+        return PathRead(trouble=trouble, read_mb=done, next_mb=at)
     trouble = f"{path}: reading 1 MiB took {slowest_ms:.0f} ms, more than {slow_ms}" if slowest_ms > slow_ms else ""
     return PathRead(trouble=trouble, read_mb=done, slowest_ms=round(slowest_ms), next_mb=at)
 

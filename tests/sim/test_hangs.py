@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from fencing.acquisition.in_flight import SETTLE_S
 from hactl.cluster.messages import Assign, Report
 from hactl.cluster.updates import Updates
 from hactl.volume.state_machine import Volume, VolumePhase
-from hactl.volume.storage.fenced_disk import SETTLE_S
 
 from .cluster import Cluster, seams
 from .disk import Command

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from fencing._joining import refuse_misfit
 from fencing._lost_luns import cancel_unserved, force_leg, refuse_other_change, replace_lost
+from fencing.acquisition.in_flight import SETTLE_S
 from fencing.devices import _discover
 from fencing.devices._partitions import partition
 from fencing.label import MIRROR, Label
@@ -24,7 +25,6 @@ from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.volume.offline import rules
 from hactl.volume.offline.disks import epochs, named_wwid, seen_luns
-from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.storage.sets import LunSet
 
 

@@ -12,6 +12,7 @@ from fencing._format import opened_data, remove_volume, stopped_volume
 from fencing.acquisition import restored
 from fencing.acquisition.adoption import has_our_key
 from fencing.acquisition.handle import Handle, label_of, read_labels, update_label
+from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.timing import Stopwatch
 from fencing.devices._partitions import extend_data, partition, wipe
 from fencing.errors import some
@@ -33,7 +34,6 @@ from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
 from hactl.volume.settings import with_settings
 from hactl.volume.storage.adopted import mapping_of
-from hactl.volume.storage.fenced_disk import SETTLE_S
 from hactl.volume.storage.sets import LunSet
 
 

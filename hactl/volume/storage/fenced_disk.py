@@ -13,18 +13,21 @@ from fencing.acquisition import acquire as acquiring
 from fencing.acquisition import handle as handles
 from fencing.acquisition._threads import Threads
 from fencing.acquisition.handle import Handle
+from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.nexus import refuse_shared
 from fencing.acquisition.ownership import Lost, foreign_keys
 from fencing.acquisition.restored import ROUND_EVERY_S, next_round, refuse_restored
 from fencing.acquisition.spread import in_turn
 from fencing.acquisition.timing import StepTime
 from fencing.devices._partitions import ask_for_size, follow_growth
-from fencing.errors import FencingError, LabelError, LabelProblem, LostRace, SharedNexus
+from fencing.devices.multipath import MultipathPort
+from fencing.errors import FencingError, LabelError, LabelProblem, LostRace, NotDelivered, SharedNexus
 from fencing.foreign import describe_key
-from fencing.label import COPIES, FoundLabel, Label, common_label
+from fencing.label import COPIES, MIRROR, FoundLabel, Label, common_label
 from fencing.model import PROBE_EPOCH, Identity, Key
 from fencing.port import Lun
 from fencing.preflight.device_check import probe_pr_out
+from fencing.preflight.promises import StoragePromise, is_accepted
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records
 from hactl.volume.state_machine import Volume
@@ -32,10 +35,6 @@ from hactl.volume.timeline import HostClock
 
 _log = logging.getLogger(__name__)
 
-SETTLE_S = 15
-"""How long a device gets to finish the writes of an old owner, where nothing shows their end
-(`fencing/acquisition/in_flight.py`). This is an assumption about storage, the only one of its kind: writes that a
-device has begun take milliseconds."""
 TAKEOVER_S = 10.0
 """A node that is registered beside the owner for longer is not about to take the volume over."""
 
@@ -93,6 +92,10 @@ class FencedDisk:
         assert handle.label is not None, "acquire writes the labels"
         if handle.label.wanted != "started":
             handles.update_label(handle, lambda label: replace(label, wanted="started"))
+        if handle.unaborted and not is_accepted(StoragePromise.ABORT, handle.label.risk):
+            # An earlier release created the volume without that test.
+            risk = ", ".join(filter(None, (handle.label.risk, StoragePromise.ABORT.value)))
+            handles.update_label(handle, lambda label: replace(label, risk=risk))
         self._hold(handle)
         self.handle = handle
         with suppress(OSError):  # the mount finds that a partition is too small
@@ -154,6 +157,13 @@ class FencedDisk:
             raise HandleLost(f"{verdict.device or self.volume}: {verdict.reason}")
         if verdict.strangers or self._beside:
             self._expel(self.handle, verdict.strangers)
+
+    def is_unreachable(self, error: Exception) -> bool:
+        """Returns whether this error of `verify` means only that the storage is away, so that I/O waits for it. Below
+        dm-multipath, an error that the device reports fails the path instead of the I/O."""
+        if not isinstance(error, NotDelivered) or error.operation not in ("read", "confirm"):
+            return False
+        return error.unanswered or all(isinstance(lun.port, MultipathPort) for lun in self._opened)
 
     def _expel(self, handle: Handle, strangers: tuple[int, ...]) -> None:
         """Remove and report registrations that came after the acquisition; only report those of other tools."""
@@ -237,9 +247,21 @@ class FencedDisk:
             copies=1,
         )
 
-    def forget(self) -> None:
+    @property
+    def notes_draining(self) -> bool:
+        """Whether `forget` may write to the label, so that the next owner should wait for it."""
+        label = self.handle.label if self.handle is not None else None
+        return label is not None and label.stack != MIRROR and is_accepted(StoragePromise.ABORT, label.risk)
+
+    def forget(self, *, drained: bool = False) -> None:
+        """`drained`: the file system was unmounted in order. On storage that cannot abort, the label then spares the
+        next owner its wait. The record goes BEFORE that, so that no restarted hactld mounts under this epoch again."""
+        handle = self.handle if drained and self.notes_draining else None
         self.handle = None
         self.records.forget(self.volume)
+        if handle is not None and not any(lun.in_use() for lun in handle.luns):
+            with self._writing_labels, suppress(FencingError):  # Without the note, the next owner waits.
+                handles.update_label(handle, lambda label: replace(label, drained=handle.epoch))
 
     def check(self) -> Label:
         """The label, if this node could acquire the volume now: every disk is unused, has a readable label and answers

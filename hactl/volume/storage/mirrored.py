@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
+from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.ownership import Lost
 from fencing.acquisition.timing import StepTime
 from fencing.devices._disk import LABEL_AREA_END, RECORDS_OFFSET
@@ -29,7 +30,7 @@ from fs.mount.mirror import CopyProgress
 from fs.stack import KINDS
 from hactl.background import Background
 from hactl.volume.executor import Executor
-from hactl.volume.storage.fenced_disk import SETTLE_S, FencedDisk, HandleLost
+from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.keeper import MirrorKeeper
 from nodewatch._host import NOTICE
 
@@ -167,7 +168,7 @@ class MirroredDisk(FencedDisk):
     def disassemble(self) -> None:
         self.device.disassemble()
 
-    def forget(self) -> None:
+    def forget(self, *, drained: bool = False) -> None:
         keeper, self._keeper, self.copy = self._keeper, None, None
         if keeper is not None:
             keeper.close()

@@ -165,3 +165,10 @@ def test_no_damage_to_a_good_answer_crashes_a_parser() -> None:
 def test_commands_are_as_spc_draws_them() -> None:
     assert scsi.in_cdb(scsi.IN_READ_FULL_STATUS, 0x1234).hex() == "5e030000000000123400"
     assert scsi.out_cdb(scsi.OUT_PREEMPT_AND_ABORT, OUR_TYPE, 24).hex() == "5f050500000000001800"
+
+
+@pytest.mark.parametrize(
+    "sense", ["70 00 02 00000000 0a 00000000 04 0b", "f1 00 02 00000000 0a 00000000 04 0b", "72 02 04 0b"]
+)
+def test_sense_codes_are_read_in_both_formats(sense: str) -> None:
+    assert scsi.sense_codes(bytes.fromhex(sense).ljust(64, b"\0")) == (2, 4, 0x0B)

@@ -3,6 +3,7 @@ import errno
 import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -98,6 +99,43 @@ def test_register_asks_for_persistence_and_others_do_not(port) -> None:
     assert library_of(made).parameters == scsi.out_parameters(0x11, 0x33)
 
 
+ILLEGAL = 5
+
+
+def capabilities(*, persists: bool) -> bytes:
+    return struct.pack(">HBBH2x", 8, persists, 0, 0)
+
+
+def test_a_device_that_lacks_aptpl_is_registered_without_it_from_then_on(port) -> None:
+    made = port(ILLEGAL, capabilities(persists=False), 0, 0)
+    for old, new in ((0, 0x11), (0x11, 0x22)):
+        made.register(old, new)
+        assert library_of(made).parameters == scsi.out_parameters(old, new, aptpl=False)
+    assert not library_of(made).answers
+
+
+@pytest.mark.parametrize("answer", [capabilities(persists=True), ILLEGAL])
+def test_no_other_refusal_switches_persistence_off(port, answer) -> None:
+    made = port(ILLEGAL, answer, 0)
+    with pytest.raises(Refused):
+        made.register(0, 0x11)
+    made.register(0, 0x11)
+    assert library_of(made).parameters == scsi.out_parameters(0, 0x11, aptpl=True)
+
+
+def test_a_registration_is_confirmed_only_after_an_error_and_not_at_every_check(port, monkeypatch) -> None:
+    kernel = {"errors": "0x1", "now_s": 0.0}
+    monkeypatch.setattr("fencing.devices._sgutils.attribute", lambda name, path: kernel["errors"])
+    monkeypatch.setattr("fencing.devices._sgutils.time", SimpleNamespace(monotonic=lambda: kernel["now_s"]))
+    made = port(0, 0, CONFLICT)
+    made.register(0, 0x11)
+    seen = []
+    for errors, now_s in (("0x1", 1.0), ("0x2", 2.0), ("0x3", 3.0), ("0x3", 12.5)):
+        kernel.update(errors=errors, now_s=now_s)
+        seen.append((made.confirm(0x11), len(library_of(made).asked)))
+    assert seen == [(True, 1), (True, 2), (True, 2), (False, 3)]
+
+
 def test_each_call_has_its_service_action(port) -> None:
     made = port(*[0] * 8)
     made.register(1, 2)
@@ -115,6 +153,11 @@ def test_each_call_has_its_service_action(port) -> None:
         (CONFLICT, Refused),
         (5, Refused),
         (9, Refused),
+        (19, Refused),
+        (12, NotDelivered),
+        (13, NotDelivered),
+        (16, OutcomeUnknown),
+        (20, OutcomeUnknown),
         (26, NotDelivered),
         (27, NotDelivered),
         (2, OutcomeUnknown),

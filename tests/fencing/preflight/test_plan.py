@@ -650,3 +650,37 @@ def test_evidence_of_both_kinds_is_broken_and_none_is_not_tested() -> None:
     assert all(each.means and each.to_do for each in judged.values())
     untested = named(judged.values(), Verdict.NOT_TESTED).split(", ")
     assert untested[:2] == ["same-device", "unique-names"] and "room" not in untested
+
+
+def test_a_device_that_cannot_abort_breaks_only_that_promise() -> None:
+    bench = Bench(units=good_unit(can_abort=False))
+    findings = bench.preflight()
+    assert broken(findings) == {StoragePromise.ABORT}
+    assert findings[StoragePromise.LATE_WRITES].verdict is findings[StoragePromise.FENCE].verdict is Verdict.KEPT
+    bench.assert_left_as_it_was()
+
+
+def test_without_abort_writes_that_outlast_the_wait_of_a_failover_are_late() -> None:
+    bench = Bench(units=good_unit(can_abort=False))
+    bench.spoil = lambda act, nth: bench.sleep(float(act.args["wait_s"])) if act.act == "flood-end" else None
+    assert broken(bench.preflight()) == {StoragePromise.ABORT, StoragePromise.LATE_WRITES}
+
+
+def test_a_standby_path_is_registered_but_neither_read_nor_written() -> None:
+    bench = Bench()
+    for node, facts in bench.facts.items():
+        first, second = facts.devices[WWID].paths
+        device = replace(facts.devices[WWID], paths=(replace(first, state="standby"), second))
+        bench.facts[node] = replace(facts, devices={WWID: device})
+    assert worst(bench.preflight().values()) is Verdict.KEPT
+    on_standby = {act.act for act in bench.acts if act.args["path"] == PATHS[0]}
+    assert "register" in on_standby and not on_standby & {"read", "write", "stamps", "overrun", "blank"}
+
+
+def test_an_array_with_one_registration_for_all_ports_keeps_its_promises() -> None:
+    bench = Bench()
+    for node, unit in bench.units.items():
+        bench.disks[node] = FakeDisk(unit, dict.fromkeys(PATHS, node.encode()))
+        bench.testers[node] = DeviceTester(bench.disks[node], Key(cluster_tag=TAG, node=NUMBERS[node], epoch=0))
+    assert worst(bench.preflight().values()) is Verdict.KEPT
+    bench.assert_left_as_it_was()
