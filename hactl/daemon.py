@@ -58,7 +58,7 @@ from hactl.volume.clients import LOOK_EVERY_S, Clients, agents
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes
 from hactl.volume.health.state_check import StateCheck
-from hactl.volume.health.upkeep import PathWatch
+from hactl.volume.health.upkeep import POLL_EVERY_S, PathWatch
 from hactl.volume.inventory import Inventory
 from hactl.volume.local import NodeContext
 from hactl.volume.record import Records
@@ -289,6 +289,7 @@ class Hactld:
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
             repeat("recording the boot of this node", self._record_reboot, EXCHANGE_S),
             repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),
+            repeat("reading the timeouts of the disks", paths.follow_timeouts, POLL_EVERY_S),
             repeat("checking the disk paths", paths.count, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
         ]

@@ -36,7 +36,7 @@ from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import SERVED, LeaseChanged, VolumeStep
+from hactl.volume.state_machine import LeaseChanged, VolumeStep
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
@@ -117,7 +117,7 @@ class Node:
         opened = [name for name, state in view.gates.items() if state == "open" and self._gates.get(name) == "closed"]
         self._gates = dict(view.gates)
         for runtime in self.volumes.running():
-            if runtime.name in opened and runtime.machine.phase in SERVED:
+            if runtime.name in opened and runtime.machine.takes_requests:
                 runtime.wake()
         # The lease decides, not how many nodes are reachable: with the witness's vote that need not be a majority.
         lease = view.lease_left_ms > 0 and not view.revoked

@@ -71,7 +71,8 @@ class Inspector:
             self._file_system_due = 0 if found else _FILE_SYSTEM_EVERY
             faults.update(found)
         self._file_system_due -= 1
-        return ServiceCheck(faults=faults, io_done=self._io_done() if ServiceFault.NO_REPLY in faults else 0)
+        waits = ServiceFault.NO_REPLY in faults
+        return ServiceCheck(faults=faults, io_done=self._io_done() if waits else 0, no_free_thread=self._nfs.waiting)
 
     def _server_faults(self) -> Iterator[Finding]:
         if not self._tracker.works():

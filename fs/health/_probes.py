@@ -34,6 +34,10 @@ class NfsProbe:
         self._missing_bytes = 0
         self._sent_s = 0.0
 
+    @property
+    def waiting(self) -> bool:
+        return self._missing_bytes > 0
+
     def wait_s(self) -> float | None:
         """Sends a request unless one is waiting. Returns how long its reply took, or None if that has not arrived."""
         earlier = bool(self._missing_bytes)

@@ -37,3 +37,5 @@ class ServiceCheck:
     faults: Mapping[ServiceFault, str] = field(default_factory=dict)
     io_done: int = 0
     """Changes while the disks complete I/O. It is read only while an NFS request is waiting."""
+    no_free_thread: bool = False
+    """Not even a request that needs no disk is answered, so clients cannot renew their NFS leases."""

@@ -178,6 +178,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
         owner=label.owner or None,
         snapshot_age_s=_age_s(report, facts) if report is not None else None,
         replay_ms=report.replay_ms if report is not None else None,
+        storage_pause_s=report.patience_s if report is not None else None,
         nfs=_clients(report.nfs) if report is not None and report.nfs is not None else None,
         mirror=dict(report.mirror) if report is not None else {},
         copy=convert(CopyStatus, report.copy) if report is not None and report.copy is not None else None,
@@ -227,6 +228,8 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
         problems.append(f"its failover or move is not complete: it is in the phase {held.phase} on {server}")
     if server and facts.nodes[server].daemon != "ok":
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
+    if held is not None and held.lost_the_disk(held.order) and not others:
+        problems.append("no node reaches its storage, so it stays where it is and resumes when the storage returns")
     if wanted == "started" and not others:
         problems.append(NO_BACKUP)
     elif wanted == "started" and server and (domain := facts.shared_domain(server, others[0])):

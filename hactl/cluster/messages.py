@@ -135,6 +135,14 @@ class VolumeReport(FromAnyRelease):
     """The cause of failures or repairs that keep recurring on this node."""
     unchecked: bool = False
     """It serves the volume, and no health check has reached a verdict since it began."""
+    patience_s: int | None = None
+    """For how long a pause of the storage it would keep its clients connected. None: not known yet."""
+    waiting: bool = False
+    """Its present check of the disks is overdue, so `ready` may rest on an answer from before a pause."""
+
+    def lost_the_disk(self, order: OrderNumber) -> bool:
+        """Returns whether it cannot serve under this assignment, because the disk does not answer."""
+        return self.phase in ("suspended", "adopting") and self.failed == order
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,13 +10,15 @@ import os
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict, replace
 from pathlib import Path
 
+from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
 from fencing.devices._discover import disks, look_at
 from fencing.errors import FencingError, LabelError, LabelProblem
-from fencing.label import Disk, Label
+from fencing.label import MIRROR, Disk, Label
 from fencing.preflight._facts import node_facts
 from hactl import __version__
 from hactl.config.settings import Paths, read_cluster
@@ -24,6 +26,7 @@ from hactl.doctor.rules import DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
+from hactl.volume.storage.io_timeouts import FOREVER_S, queueing_s
 from hactl.volume.storage.sets import adopted_luns
 from nodewatch.config.cluster import IPVLAN
 from nodewatch.lease import _filter
@@ -37,6 +40,7 @@ SILENCE_MS = 3000
 
 def collect() -> HostFacts:
     state_mb, state_problem = _state_directory()
+    read = _read_disks()
     return HostFacts(
         version=__version__,
         kernel=os.uname().release,
@@ -49,7 +53,7 @@ def collect() -> HostFacts:
         # Debian starts one on every host with the programs that hactl needs: no matter while it exports nothing.
         nfs_threads=int(_text("/proc/fs/nfsd/threads") or 0) if _text("/var/lib/nfs/etab") else 0,
         names=_names(),
-        iscsi_stall_s=_iscsi_stall_s(),
+        iscsi_stall_s=max((each for disk, _ in read for each in _iscsi_stalls_s(disk)), default=None),
         queueing=_queueing(),
         nvme_policies=tuple(
             _text(path / "iopolicy")
@@ -57,7 +61,7 @@ def collect() -> HostFacts:
             if len(list(path.glob("nvme*[0-9]"))) > 1
         ),
         silent_links=tuple((node, address) for node, address in _unheard() if _output(*PING, address)),
-        disks=_disks(),
+        disks=_disks(read),
         gate_refusal=_filter.refused(),
     )
 
@@ -126,19 +130,26 @@ def _names() -> dict[str, tuple[str, ...]]:
     return names
 
 
-def _iscsi_stall_s() -> int | None:
-    """How long until a session is found lost, and its commands fail: the longest of all."""
-    stalls = []
-    for session in Path("/sys/class/iscsi_session").glob("session*"):
-        [connection, *_] = [*Path("/sys/class/iscsi_connection").glob(f"connection{session.name[7:]}:*"), None]
-        asked = [_text(connection / name) for name in ("ping_tmo", "recv_tmo")] if connection else []
-        stalls.append(sum(int(text) for text in [*asked, _text(session / "recovery_tmo")] if text.isdigit()))
-    return max(stalls, default=None)
+def _iscsi_stalls_s(disk: Disk) -> Iterator[int]:
+    """Yields how long I/O waits for each iSCSI path of the disk, before it uses another path or the other leg of a
+    mirror. A disk that has neither should wait."""
+    name = os.path.basename(disk.device)
+    leg, multipath = isinstance(disk.label, Label) and disk.label.stack == MIRROR, is_multipath(name)
+    queued_s = queueing_s([disk.device])[disk.device] if leg and multipath else 0
+    for path in paths_of(name) if multipath else [name] if leg else []:
+        for session in (part for part in (SYS_BLOCK / path / "device").resolve().parts if part.startswith("session")):
+            connections = Path("/sys/class/iscsi_connection").glob(f"connection{session[7:]}:*")
+            files = [each / timeout for each in connections for timeout in ("ping_tmo", "recv_tmo")]
+            texts = map(_text, [*files, Path("/sys/class/iscsi_session", session, "recovery_tmo")])
+            yield queued_s + sum(int(text) for text in texts if text.isdigit())
 
 
 def _queueing() -> tuple[str, ...]:
+    """The kernel queues for any `no_path_retry` but `fail`. Only multipathd knows whether it will end that."""
     lines = _output("dmsetup", "table", "--target", "multipath").splitlines()
-    return tuple(line.partition(":")[0] for line in lines if "queue_if_no_path" in line)
+    names = [line.partition(":")[0] for line in lines if "queue_if_no_path" in line]
+    found = queueing_s(f"/dev/mapper/{name}" for name in names)
+    return tuple(name for name in names if not 0 < found[f"/dev/mapper/{name}"] < FOREVER_S)
 
 
 def _unheard() -> list[tuple[str, str]]:
@@ -154,18 +165,21 @@ def _unheard() -> list[tuple[str, str]]:
     ]
 
 
-def _disks() -> tuple[DiskFacts, ...]:
+def _read_disks() -> list[tuple[Disk, str]]:
     """A disk that does not answer in time is listed without contents."""
     listed = disks()
     pool = ThreadPoolExecutor(max(1, len(listed)))
     asked = [pool.submit(_disk, disk.device) for disk in listed]
     wait(asked, timeout=DISK_S)
-    read = [
+    return [
         answer.result()
         if answer.done() and answer.exception() is None
         else (replace(disk, problem=disk.problem or "it does not answer"), "")
         for disk, answer in zip(listed, asked, strict=True)
     ]
+
+
+def _disks(read: list[tuple[Disk, str]]) -> tuple[DiskFacts, ...]:
     adopted = adopted_luns(disk for disk, _ in read)
     return tuple(_disk_facts(disk, contents, adopted.get(disk.wwid)) for disk, contents in read)
 

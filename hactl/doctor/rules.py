@@ -9,8 +9,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
 
+from fencing.preflight.promises import StoragePromise, is_accepted
 from fs.model import interfaces
 from hactl.protocol.status import VolumeStatus
+from hactl.volume.storage.io_timeouts import MARGIN_S
+from nodewatch.config.cluster import STORAGE_PAUSE_S
 
 STATE_MB_LOW = 64
 STALL_S_MAX = 30
@@ -68,7 +71,7 @@ class HostFacts:
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """How it names itself to storage, by kind of name."""
     iscsi_stall_s: int | None = None
-    """So long may I/O stand still when an iSCSI path is lost; None without sessions."""
+    """How long I/O may wait for a lost iSCSI path although another path or mirror leg works; None if there is none."""
     queueing: tuple[str, ...] = ()
     """Multipath devices that queue I/O for ever when the last path is lost."""
     nvme_policies: tuple[str, ...] = ()
@@ -90,7 +93,8 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "module in /etc/modprobe.d",
         "program": "install the package that provides {what}",
         "state-directory": "free up space there, or repair the file system; until then this node cannot take a volume",
-        "multipath-queue": "set `no_path_retry fail` in multipath.conf, then run `multipathd reconfigure`",
+        "multipath-queue": "set `no_path_retry 24` in the section `overrides` of multipath.conf, then run `multipathd "
+        "reconfigure`: docs/manual/storage.md",
         "twins": "give each host a unique name (/etc/iscsi/initiatorname.iscsi, /etc/nvme/hostid and hostnqn), and "
         "reconnect to the targets",
         "heartbeats": "open hactl's UDP port (`port` in hactl.toml) in both directions between all nodes, and check "
@@ -104,7 +108,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "gate": "allow bpf(2): check whether the kernel is locked down (`cat /sys/kernel/security/lockdown`) or "
         "older than 5.7. Safety is not affected",
         "nfs-server": "run `systemctl disable --now nfs-server`, unless you need these exports",
-        "iscsi-timeouts": "shorten noop_out_interval, noop_out_timeout and replacement_timeout: docs/manual/storage.md",
+        "iscsi-timeouts": "shorten the timeouts of multipath LUNs and mirror legs: docs/manual/storage.md#timeouts",
         "nvme-policy": "choose round-robin or queue-depth: docs/manual/storage.md",
         "versions": "finish the upgrade, one node at a time",
         "disk-not-seen": "check zoning, masking (ACLs) and sessions, then rescan; its volume cannot move here",
@@ -114,6 +118,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
     },
     Weight.NOTE: {
         "idle-client": "install hactl-clerk on that client, or evict it if it is switched off: docs/manual/clients.md",
+        "storage-pause": "if the array pauses for a controller failover, let I/O wait: docs/manual/storage.md#timeouts",
         "disk-in-use": "nothing, if this is intended; `hactl volume add` refuses the disk",
         "volume-busy": "upgrade hactl on that node, or run `fuser -vm /srv/VOLUME` there",
     },
@@ -141,6 +146,7 @@ def findings(
     found += _links(hosts)
     found += _addresses(hosts, volumes)
     found += _idle_clients(volumes)
+    found += _short_timeouts(volumes)
     found += _disks(hosts)
     found += _busy_volumes(blockers or {})
     return worst_first(found)
@@ -243,6 +249,14 @@ def _idle_clients(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
         for reason in volume.nfs.delaying if volume.nfs else ():
             says = f"after a failover of {volume.name}, all clients may wait several seconds, because {reason}"
             yield _finding(Weight.NOTE, "idle-client", [volume.server or ""], says)
+
+
+def _short_timeouts(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
+    for volume in volumes:
+        pause_s, exempt = volume.storage_pause_s, volume.mirror or is_accepted(StoragePromise.PERSISTENCE, volume.risk)
+        if pause_s is not None and pause_s < STORAGE_PAUSE_S - MARGIN_S and not exempt:
+            says = f"a storage pause of over {pause_s or MARGIN_S} s disconnects the clients of {volume.name}"
+            yield _finding(Weight.NOTE, "storage-pause", [volume.server or ""], says)
 
 
 def _disks(hosts: Hosts) -> Iterator[HostFinding]:

@@ -89,6 +89,7 @@ class VolumeStatus(Payload):
     owner: str | None
     snapshot_age_s: int | None = None
     replay_ms: int | None = None
+    storage_pause_s: int | None = None
     nfs: NfsStatus | None = None
     mirror: Mapping[str, str] = field(default_factory=dict)
     copy: CopyStatus | None = None

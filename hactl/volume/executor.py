@@ -102,6 +102,8 @@ class Executor:
         self._grace_look: asyncio.Future[bool] | None = None
         self._long_calls: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
+        self._in_order = False
+        """The volume is being left without force, and without an error so far."""
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
@@ -114,7 +116,8 @@ class Executor:
         except Exception as failed:
             lost, damaged = isinstance(failed, HandleLost), isinstance(failed, FileSystemDamaged)
             text = str(failed) if lost or damaged else f"{type(failed).__name__}: {failed}"
-            return StepFailed(step=run.step, text=text, lost=lost, damaged=damaged)
+            away = self.disk.is_unreachable(failed)
+            return StepFailed(step=run.step, text=text, lost=lost, damaged=damaged, unreachable=away)
         return StepDone(step=run.step, settled=settled)
 
     async def _run(self, run: RunStep) -> bool:
@@ -149,6 +152,7 @@ class Executor:
                 await self._gate.shut(self._volume)
                 return await self.on_service(lambda service: service.reset())
             case VolumeStep.SHUT:
+                self._in_order = not run.forced
                 if not run.forced:
                     await self._finish_long_calls()
                     await self.on_service(lambda service: service.thaw())
@@ -169,15 +173,17 @@ class Executor:
             case VolumeStep.SEAL:
                 await self._finish_long_calls()
                 with self.timeline.time(run.step):
-                    return not self.disk.assembles and await self.on_service(lambda service: service.seal())
+                    writes_later = self.disk.assembles or self.disk.notes_draining
+                    return not writes_later and await self.on_service(lambda service: service.seal())
             case VolumeStep.UNMOUNT:
                 await self._finish_long_calls()
-                await self._timed(run.step, lambda service: service.unmount(force=run.forced or service.damaged()))
+                await self._timed(run.step, lambda service: self._unmount(service, force=run.forced))
                 await self.on_service(lambda _: self.disk.disassemble())
             case VolumeStep.RELEASE:
                 await self.on_disk(self.disk.release)
             case VolumeStep.FORGET:
-                await self.on_disk(self.disk.forget)
+                drained, self._in_order = self._in_order, False
+                await self.on_disk(lambda: self.disk.forget(drained=drained))
             case _ as unreachable:
                 assert_never(unreachable)
         return True
@@ -411,6 +417,11 @@ class Executor:
         if self._records_apart():  # A crash may have interrupted the import after the label was written.
             service.remove_legacy_records()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)
+
+    def _unmount(self, service: VolumeService, *, force: bool) -> None:
+        force = force or service.damaged()
+        self._in_order &= not force
+        service.unmount(force=force)
 
     async def _import_records(self) -> None:
         """The records are durable beside the label BEFORE the label says so, and the label says so BEFORE the old

@@ -30,6 +30,8 @@ from hactl.volume.timeline import HostClock
 READY_S = state_machine.GIVE_UP_MS / 1000
 """So long does the answer to "could this node take the volume?" count. A primary gives a silent disk up after the same
 time: when its volume goes to another node, one whose disk fell silent with the primary's is not taken for ready."""
+OVERDUE_S = 1.0
+"""A check that takes longer is reported, so that the leader learns of a common pause before a primary gives up."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -73,6 +75,9 @@ class LocalVolume:
     """When the last check that has ended began."""
     awaits: str = ""
     """What the check under way waits for."""
+    waiting: bool = False
+    """The check under way has taken longer than `OVERDUE_S`."""
+    timeouts_due_s: float = 0.0
     why: str = "not checked yet"
     """Why the last check found that this node could not take the volume; "" = it could."""
     gone: str = ""
@@ -98,6 +103,11 @@ class LocalVolume:
         """The newest known epoch. An acquisition writes the labels on the disks before `label` is read again."""
         handle = self.storage.disk.handle
         return max(self.label.epoch, handle.epoch if handle else 0)
+
+    def note_waiting(self, waiting: bool) -> None:
+        if waiting != self.waiting:
+            self.waiting = waiting
+            self.node.changed()
 
     def relabel(self, label: Label) -> None:
         if label.volume == self.label.volume:
@@ -197,6 +207,8 @@ class LocalVolume:
             hand_over=machine.holding and health.verdict.hand_over,
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
             copy=self.storage.copy,
+            patience_s=machine.patience_ms // 1000 if self.timeouts_due_s else None,
+            waiting=idle and self.waiting,
         )
 
     def _fault(self) -> tuple[str, str]:

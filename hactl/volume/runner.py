@@ -103,6 +103,8 @@ class VolumeRuntime:
 
     def _note_failures(self, before: Volume, event: VolumeEvent) -> None:
         after = self.machine
+        if after.doubt_ms is not None:  # Clients have been waiting since the disk was asked.
+            self._interrupted_ms = min(self._interrupted_ms or after.doubt_ms, after.doubt_ms)
         if after.phase is before.phase:
             return
         if after.phase in (VolumePhase.SERVING, VolumePhase.STANDBY):

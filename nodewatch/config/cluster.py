@@ -15,6 +15,7 @@ from nodewatch.config.timing import Timing
 
 BUILTIN, COROSYNC = ENGINES = ("builtin", "corosync")
 IPVLAN, MACVLAN = LINK_KINDS = ("ipvlan", "macvlan")
+STORAGE_PAUSE_S = 60
 VOTERS = 7
 """They survive the loss of three. More would add heartbeats, and little else."""
 
@@ -68,6 +69,8 @@ class ClusterConfig:
     metrics_listen: str | None
     floating_ip_link: str = MACVLAN
     """Nodes may differ in it, so it is not part of the digest."""
+    storage_pause_s: int = STORAGE_PAUSE_S
+    """How long this node keeps clients connected while its storage does not answer. Not part of the digest."""
     version: int = 1
     """Counts the changes made while the cluster ran, see `membership.py`."""
     previous: str = ""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from nodewatch.config.cluster import BUILTIN, ENGINES, LINK_KINDS, MACVLAN
+from nodewatch.config.cluster import BUILTIN, ENGINES, LINK_KINDS, MACVLAN, STORAGE_PAUSE_S
 from nodewatch.config.options import LEVELS, OPTION, OURS, RESERVATION, Wrong, parse_window
 from nodewatch.config.timing import Timing
 
@@ -120,6 +120,7 @@ SECTIONS: Mapping[str, Mapping[str, Rule]] = {
         ),
         "engine": text("|".join(ENGINES), f"one of {', '.join(ENGINES)}", BUILTIN),
         "floating_ip_link": text("|".join(LINK_KINDS), " or ".join(LINK_KINDS), MACVLAN),
+        "storage_pause_s": number(0, 3600, STORAGE_PAUSE_S),
     },
     "node": {
         "name": text(_NAME, "letters, digits, - . _"),

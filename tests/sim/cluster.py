@@ -80,6 +80,8 @@ class Cluster:
         volumes: int = 1,
         writers: int = 2,
         persists: bool = True,
+        aborts: bool = True,
+        queue_s: int = 0,
         timing: Timing | None = None,
         make_watch: type[NodeWatch] = NodeWatch,
     ) -> None:
@@ -87,6 +89,10 @@ class Cluster:
         self.config = cluster_config(nodes, timing, links, non_voters)
         self.make_watch = make_watch
         self.writers = writers
+        self.queue_s = queue_s
+        """How long the hosts let I/O wait for lost storage, at least."""
+        self._aborts = aborts
+        self._risk = ", ".join(name for name, kept in (("persistence", persists), ("abort", aborts)) if not kept)
         self.volumes = [f"v{index}" for index in range(1, volumes + 1)]
         self.renamed: dict[str, str] = {}
         """New name -> the one in `volumes`, by which everything here knows it."""
@@ -106,7 +112,7 @@ class Cluster:
         self.outages = Outages(self)
 
     def _unit(self, name: str, persists: bool) -> Unit:
-        return Unit(self.world, self.checker, name, persists=persists)
+        return Unit(self.world, self.checker, name, persists=persists, aborts=self._aborts)
 
     def _host(self, number: int, drift: float) -> Host:
         host = Host(self.world, number, drift)
@@ -146,6 +152,7 @@ class Cluster:
             lease_s=10,
             grace_s=10,
             seq=1,
+            risk=self._risk,
             records_apart=True,
         )
 
@@ -340,6 +347,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
             "hactl.volume.health.upkeep.retired": list,
             "hactl.volume.health.upkeep.path_states": lambda devices: {device: {device: ""} for device in devices},
+            "hactl.volume.health.upkeep.queueing_s": lambda luns: dict.fromkeys(luns, process().host.cluster.queue_s),
             "hactl.volume.storage.disks.disks": disks,
             "hactl.volume.storage.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
             "hactl.volume.wiring.open_lun": lambda device, labelled: open_lun(process().host, device),

@@ -48,8 +48,8 @@ def unpack(data: bytes | None) -> tuple[int, int]:
 class Unit(FakeLogicalUnit):
     """One disk. `opened`: it lost its reservation with its power."""
 
-    def __init__(self, world: World, checker: Checker, name: str, *, persists: bool) -> None:
-        super().__init__(name=name, can_persist=persists)
+    def __init__(self, world: World, checker: Checker, name: str, *, persists: bool, aborts: bool = True) -> None:
+        super().__init__(name=name, can_persist=persists, can_abort=aborts)
         self.world = world
         self.checker = checker
         self.opened = False
@@ -185,7 +185,8 @@ class Write(Command):
                 path.world.after(1, self.arrive)
 
         draw = path.world.random
-        path.world.after(draw.uniform(5, 60) if draw.random() < 0.05 else draw.uniform(0.05, 0.5), finish)
+        slowest_ms = 60 if unit.can_abort else 2500  # Some writes must outlast a failover that does not wait.
+        path.world.after(draw.uniform(5, slowest_ms) if draw.random() < 0.05 else draw.uniform(0.05, 0.5), finish)
 
     def lost(self) -> None:
         self.healed()
@@ -239,7 +240,9 @@ class Path:
         return self.world.random.uniform(200, 1500)
 
     def cut(self, why: str, give_up_ms: float | None) -> None:
-        """Commands hang; after `give_up_ms` they fail, and new ones, too. None: they hang until it heals."""
+        """Commands hang; after `give_up_ms` they fail, and new ones, too. None: they hang until it heals. No path
+        gives up before the time that hactld was told."""
+        give_up_ms = give_up_ms and max(give_up_ms, self.host.cluster.queue_s * 1000 / self.host.rate)
         self.cuts.add(why)
         session = self.session
 
@@ -286,6 +289,7 @@ class SimPort:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._registered_as = b""
 
     @property
     def device(self) -> str:
@@ -298,7 +302,16 @@ class SimPort:
         return self._path.run("capabilities", False, lambda: self._path.port.capabilities())
 
     def register(self, old: int, new: int) -> None:
+        nexus = self._path.nexus
         self._change("register", lambda port: port.register(old, new))
+        self._registered_as = nexus
+
+    def confirm(self, key: int) -> bool:
+        """As `SgPort`, it asks only after a new login."""
+        nexus = self._path.nexus
+        if nexus != self._registered_as and self._path.run("confirm", False, lambda: self._path.port.confirm(key)):
+            self._registered_as = nexus
+        return nexus == self._registered_as
 
     def reserve(self, key: int, type: PrType) -> None:
         self._change("reserve", lambda port: port.reserve(key, type))

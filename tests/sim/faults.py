@@ -34,6 +34,8 @@ GIVE_UP_MS = (None, 5000.0, 8000.0)
 SERVICE_FACTOR = 2
 """Faults of the service last longer than others, so that many exceed the time in which they must be reported."""
 
+PAUSE_FACTOR = 3
+
 MOMENT_WAIT_MS = 4000.0
 """A fault that waits for a moment strikes after this time all the same."""
 
@@ -81,6 +83,7 @@ KINDS = {
     "blind-takeover": 4,
     "interrupted-takeover": 4,
     "power-off-target": 2,
+    "pause-array": 3,
     "log-in-anew": 1,
     "slow-files": 2,
     "move": 3,
@@ -413,6 +416,15 @@ class Faults:
         for path in paths:
             path.cut("target", give_up_ms)
             self._after(lasts, path.target_is_back)
+
+    def _pause_array(self, host: Host, lasts: float, dice: random.Random) -> None:
+        """No node reaches the storage. Afterwards they log in again at different times."""
+        give_up_ms = dice.choice(GIVE_UP_MS)
+        for each in self._cluster.hosts.values():
+            back_ms = lasts * PAUSE_FACTOR + dice.choice((0, dice.uniform(0, 3000)))
+            for path in each.paths.values():
+                path.cut("pause", give_up_ms)
+                self._after(back_ms, lambda path=path: path.heal("pause"))
 
     def _log_in_anew(self, host: Host, lasts: float, dice: random.Random) -> None:
         """With another port identifier: to the disk, an I_T nexus that never registered, while the old one is still

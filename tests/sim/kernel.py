@@ -265,7 +265,8 @@ class SimVolumeService:
             faults[ServiceFault.MOUNT] = "the file system is no longer mounted"
         elif mount.frozen:
             faults[ServiceFault.FROZEN] = "the file system is frozen, and writes wait"
-        return ServiceCheck(faults=faults, io_done=self.io_done() if ServiceFault.NO_REPLY in faults else 0)
+        waits = ServiceFault.NO_REPLY in faults
+        return ServiceCheck(faults=faults, io_done=self.io_done() if waits else 0, no_free_thread=waits)
 
     def reset(self) -> bool:
         if self._name not in self._kernel.exported:

@@ -36,6 +36,8 @@ class Setup:
     persists: bool
     timing: Timing
     non_voters: int
+    aborts: bool
+    queue_s: int
 
 
 def draw_setup(seed: int) -> Setup:
@@ -48,6 +50,8 @@ def draw_setup(seed: int) -> Setup:
         persists=dice.random() < 0.85,
         timing=dice.choice(TIMINGS),
         non_voters=dice.choice((0, nodes - 3)),
+        aborts=dice.random() < 0.85,
+        queue_s=dice.choice((0, 0, 12, 120)),
     )
 
 

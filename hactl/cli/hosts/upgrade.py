@@ -59,11 +59,11 @@ def _check_downgrade(version: str, names: list[str]) -> None:
     """Release 0.1.0 does not start with a setting that it does not know."""
     if not version.startswith("0.1."):
         return
-    count = f"grep --count '^[[:space:]]*floating_ip_link' {Paths.config} || true"
+    count = f"grep --count -E '^[[:space:]]*(floating_ip_link|storage_pause_s)' {Paths.config} || true"
     if unfit := [name for name in names if Remote(name).run(count).strip() != "0"]:
         fail(
-            f"hactl {version} cannot read the setting floating_ip_link in hactl.toml of {', '.join(unfit)}. Nothing "
-            "was installed; see docs/manual/upgrade.md#downgrade",
+            f"hactl {version} cannot read floating_ip_link or storage_pause_s in hactl.toml of {', '.join(unfit)}. "
+            "Nothing was installed; see docs/manual/upgrade.md#downgrade",
             Exit.REFUSED,
         )
 

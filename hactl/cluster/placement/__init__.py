@@ -24,6 +24,8 @@ Rules
   P8  A revoked node is restored only when it reports that it follows every order that names another node, or none. That
       it holds nothing is not enough: an older order to take a volume may still wait for it. Once node watch was asked
       to restore it, its revocation clears nothing until a view shows what came of that.
+  P9  A node whose disk is silent is revoked only if another node reaches that disk. Otherwise the storage pauses, and
+      the volume stays. Nodes log in again at different times, so after a pause the primary gets `RETURN_MS` more.
 """
 
 from hactl.cluster.placement.decision import begin, decide

@@ -1,4 +1,4 @@
-"""Computes the next plan from the facts, one volume at a time. The rules P1 to P8 are in `__init__.py`."""
+"""Computes the next plan from the facts, one volume at a time. The rules P1 to P9 are in `__init__.py`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from dataclasses import replace
 from hactl.cluster.levels import Level
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import HANDED_OVER, Assignment
+from hactl.cluster.placement.pause import note_pauses
 from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign, release, wanted
 from hactl.cluster.placement.progress import stall_timers, stalled, withdraw
 from hactl.cluster.placement.ranking import candidates
@@ -33,7 +34,7 @@ def decide(plan: PlacementPlan, facts: ClusterFacts) -> PlacementPlan:
         plan = begin(facts.term, facts, plan.kept_out)
     volumes = facts.volumes()
     plan = _weigh(_forget_renamed(plan, volumes, facts), facts)
-    plan = replace(plan, power=frozenset(), stalls=stall_timers(plan, facts))
+    plan = replace(plan, power=frozenset(), stalls=stall_timers(plan, facts), pauses=note_pauses(plan, facts))
     blocked: dict[str, str] = {}
     for volume in volumes:
         plan, why = _place(plan, volume, facts)

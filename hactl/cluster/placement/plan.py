@@ -47,6 +47,8 @@ class PlacementPlan:
     """From how many nodes it was withdrawn since it was last served."""
     stalls: Mapping[str, StallTimer] = field(default_factory=dict)
     """For each volume for which some node has something to do."""
+    pauses: Mapping[str, int] = field(default_factory=dict)
+    """For a volume whose primary does not reach the disk: when no other node could take it either (P9)."""
     outages: Mapping[str, int] = field(default_factory=dict)
     """Since when a volume that is being taken over has not been served. For the history."""
     kept_out: frozenset[str] = frozenset()

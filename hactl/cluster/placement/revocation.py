@@ -1,9 +1,10 @@
-"""Which nodes the leader asks node watch to revoke or to restore (P6, P8)."""
+"""Which nodes the leader asks node watch to revoke or to restore (P6, P8, P9)."""
 
 from __future__ import annotations
 
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import Report
+from hactl.cluster.placement.pause import cut_off_nodes, silent_volumes
 from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, wanted
 from hactl.cluster.placement.progress import stalled
 from hactl.cluster.placement.ranking import candidates
@@ -20,7 +21,7 @@ def nodes_to_revoke(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]
     """
     assigned = {current.node for current in plan.table.values()}
     patient = facts.now_ms - plan.begun_ms < RETRY_MS
-    clinging = _clinging(plan, facts)
+    failing = _clinging(plan, facts) | cut_off_nodes(plan, facts)
 
     def unusable(name: str, node: MemberFacts) -> bool:
         if not node.alive or not (node.deaf or node.daemon in ("hung", "absent")):
@@ -33,8 +34,7 @@ def nodes_to_revoke(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]
     return tuple(
         name
         for name, node in sorted(facts.nodes.items())
-        if not node.revoked
-        and (name in plan.kept_out or name in clinging or unusable(name, node) or _disk_silent(plan, name, node))
+        if not node.revoked and (name in plan.kept_out or name in failing or unusable(name, node))
     )
 
 
@@ -51,18 +51,6 @@ def _clinging(plan: PlacementPlan, facts: ClusterFacts) -> frozenset[str]:
     )
 
 
-def _disk_silent(plan: PlacementPlan, name: str, node: MemberFacts) -> bool:
-    """Does it report that it cannot serve a volume assigned to it, because the disk does not answer?"""
-    reports = node.report.volumes if node.report else {}
-    return any(
-        current.node == name
-        and volume in reports
-        and reports[volume].phase in ("suspended", "adopting")
-        and reports[volume].failed == current.order
-        for volume, current in plan.table.items()
-    )
-
-
 def _follows(plan: PlacementPlan, name: str, report: Report) -> bool:
     """P8. An assignment to nobody is not followed for another volume of the same name."""
     orders = ((plan.table[volume], each) for volume, each in report.volumes.items() if volume in plan.table)
@@ -75,12 +63,13 @@ def _follows(plan: PlacementPlan, name: str, report: Report) -> bool:
 def nodes_to_restore(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]:
     """Revoked nodes that are back and released all that was assigned to others. Not one that would be revoked again at
     once, because its disk is silent and no other node could take its volume."""
+    silent = {plan.table[volume].node for volume in silent_volumes(plan, facts)}
 
     def clean(name: str, node: MemberFacts) -> bool:
         if not (node.alive and node.revoked and node.report is not None and node.daemon == "ok"):
             return False
         held = [volume for volume, report in node.report.volumes.items() if report.holding]
         theirs = all(volume in plan.table and plan.table[volume].node == name for volume in held)
-        return theirs and _follows(plan, name, node.report) and not _disk_silent(plan, name, node)
+        return theirs and _follows(plan, name, node.report) and name not in silent
 
     return tuple(n for n, node in sorted(facts.nodes.items()) if n not in plan.kept_out and clean(n, node))

@@ -54,7 +54,7 @@ class HealthMonitor:
 
     async def _check(self) -> None:
         before = self.runtime.machine
-        served, restarting = before.phase in SERVED, self._restarting
+        served, restarting = before.takes_requests, self._restarting
         checking = asyncio.ensure_future(self.runtime.executor.check_service(served))
         while not (await asyncio.wait([checking], timeout=REPORT_MS / 1000))[0]:
             self._judge(ServiceCheck(faults={ServiceFault.UNCHECKED: "the health check does not finish"}))
@@ -63,7 +63,7 @@ class HealthMonitor:
         except Exception as error:
             check = ServiceCheck(faults={ServiceFault.UNCHECKED: f"the health check failed: {error}"})
         after = self.runtime.machine
-        if served and (after.phase not in SERVED or after.progress != before.progress):
+        if served and (not after.takes_requests or after.progress != before.progress):
             # The state machine took the service apart meanwhile.
             network = check.faults.get(ServiceFault.NETWORK)
             check, served = ServiceCheck(faults={ServiceFault.NETWORK: network} if network else {}), False
@@ -72,7 +72,11 @@ class HealthMonitor:
     def _judge(self, check: ServiceCheck, *, served: bool = False, restarting: bool = False) -> None:
         runtime, before = self.runtime, self.health.verdict
         outage = self.health.long_fault
-        self.health = health = self.health.after(check, runtime.now_ms(), restarting=restarting)
+        paused = runtime.machine.paused
+        self.health = health = self.health.after(check, runtime.now_ms(), restarting=restarting, paused=paused)
+        if paused and health.leases_at_risk:
+            _log.warning("volume=%s nfsd has no free thread; clients will reclaim after the pause", runtime.name)
+            runtime.feed(RepairWanted(served_ms=health.renewing_ms))
         if outage and health.verdict.fault is None:
             runtime.resumed_ms = health.now_ms
         if served and (not health.faults or health.verdict.fault is not None):

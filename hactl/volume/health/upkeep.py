@@ -13,13 +13,15 @@ from fencing.devices._disk import path_states
 from fencing.devices._scsi_paths import bring_back, retired
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.errors import HaError
-from hactl.volume.local import READY_S, LocalVolume
-from hactl.volume.state_machine import VolumePhase
+from hactl.volume.local import OVERDUE_S, READY_S, LocalVolume
+from hactl.volume.state_machine import PatienceChanged, VolumePhase
+from hactl.volume.storage.io_timeouts import patience_ms, queueing_s
 from hactl.volume.storage.redundancy import PathCounter
 
 _log = logging.getLogger(__name__)
 
 POLL_EVERY_S = 2.0
+TIMEOUTS_EVERY_S = 60.0
 TAKING = frozenset({VolumePhase.MOUNTING, VolumePhase.EXPORTING, VolumePhase.WAITING})
 """Phases with a handle in which the state machine does not check the disk."""
 
@@ -32,11 +34,13 @@ async def poll(volume: LocalVolume) -> None:
             if volume.runtime.machine.phase is VolumePhase.STANDBY:
                 volume.replay = RecentReplays()
                 # The previous result expires if this check takes too long, and that must be reported.
-                expiry = asyncio.get_running_loop().call_later(READY_S - POLL_EVERY_S, node.changed)
+                later = asyncio.get_running_loop().call_later
+                timers = later(READY_S - POLL_EVERY_S, node.changed), later(OVERDUE_S, volume.note_waiting, True)
                 try:
                     await _check_readiness(volume)
                 finally:
-                    expiry.cancel()
+                    for timer in timers:
+                        timer.cancel()
             elif volume.served:
                 volume.why, volume.checked_s = "", node.clock.monotonic_s()  # The state machine checks the disk.
                 with suppress(Exception):
@@ -72,6 +76,7 @@ async def _check_readiness(volume: LocalVolume) -> None:
             node.scan_due.set()  # The volume may have other LUNs now.
     before = volume.unready(), volume.label
     volume.why, volume.checked_s, volume.awaits = why, began_s, ""
+    volume.note_waiting(False)
     if label is not None and not volume.runtime.machine.holding:
         volume.relabel(label)
     if (volume.unready(), volume.label) != before:
@@ -93,6 +98,24 @@ class PathWatch:
     volumes: Mapping[str, LocalVolume]
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "paths"))
     _counter: PathCounter = field(default_factory=PathCounter)
+
+    async def follow_timeouts(self) -> None:
+        """Tells each state machine how long I/O would wait for its disks. During a pause, multipathd shows only the
+        time that is left, so nothing is read then."""
+        due = [
+            volume
+            for volume in self.volumes.values()
+            if volume.node.clock.monotonic_s() >= volume.timeouts_due_s and volume.runtime.machine.doubt_ms is None
+        ]
+        if not due:
+            return
+        devices = [list(volume.storage.luns.devices.values()) for volume in due]
+        found = await asyncio.to_thread(queueing_s, {device for each in devices for device in each})
+        for volume, own in zip(due, devices, strict=True):
+            volume.timeouts_due_s = volume.node.clock.monotonic_s() + TIMEOUTS_EVERY_S
+            limit_s = volume.node.config.cluster.storage_pause_s
+            patience = patience_ms(volume.label, (found[device] for device in own), limit_s)
+            volume.runtime.feed(PatienceChanged(patience_ms=patience))
 
     async def bring_back(self) -> None:
         """Restores the paths that an acquisition took out of use, once their transport is up. It may wait forever."""

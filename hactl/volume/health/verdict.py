@@ -10,6 +10,8 @@ Rules
       reported.
   H5  A server that does not reply while its disks complete I/O is overloaded. Another node would be no faster, so this
       is only reported. After `STALLED_MS` without a reply and without I/O, the node asks for a handover.
+  H6  While the storage pauses, requests that wait are no fault of the service. But if nfsd has no free thread for
+      `REPORT_MS`, NFS leases may expire, so the clients must reclaim their state afterwards.
 """
 
 from __future__ import annotations
@@ -63,6 +65,7 @@ POLICIES = {
     ServiceFault.GATE: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.UNCHECKED: FaultPolicy(0, Remedy.REPORT),
 }
+_WAITING = (ServiceFault.NO_REPLY, ServiceFault.FROZEN)
 REPAIRABLE = tuple(
     fault for fault, policy in POLICIES.items() if policy.remedy in (Remedy.REPAIR, Remedy.REPAIR_OR_HAND_OVER)
 )
@@ -91,17 +94,19 @@ class Health:
     io_done: int = 0
     io_ms: int = 0
     """When `io_done` last changed, or no request was waiting."""
+    renewing_ms: int = 0
+    """When nfsd was last known to have a free thread."""
     repairs: tuple[tuple[int, str], ...] = ()
     """The time and the cause of each repair within `REPAIR_WINDOW_MS`."""
     network_losses: int = 0
     network_down_ms: int | None = None
     """When the client network was last seen down."""
 
-    def after(self, check: ServiceCheck, now_ms: int, *, restarting: bool = False) -> Health:
+    def after(self, check: ServiceCheck, now_ms: int, *, restarting: bool = False, paused: bool = False) -> Health:
         """Returns the state after this check. The caller must carry out a repair that the verdict asks for.
 
         `restarting`: an earlier repair was still starting the client-tracking daemon during the check."""
-        faults = check.faults
+        faults = {fault: text for fault, text in check.faults.items() if not (paused and fault in _WAITING)}
         if ServiceFault.UNCHECKED in faults and ServiceFault.NETWORK in self.faults:
             faults = {**self.faults, **faults}  # An unknown outcome does not bring the network back.
         stalled = ServiceFault.NO_REPLY in faults and ServiceFault.FROZEN not in faults
@@ -113,6 +118,7 @@ class Health:
             since_ms={fault: self.since_ms.get(fault, now_ms) for fault in faults},
             healthy_ms=now_ms if reachable else self.healthy_ms,
             io_done=check.io_done,
+            renewing_ms=self.renewing_ms if check.no_free_thread or ServiceFault.UNCHECKED in faults else now_ms,
             io_ms=self.io_ms if stalled and check.io_done == self.io_done else now_ms,
             repairs=tuple(repair for repair in self.repairs if now_ms - repair[0] < REPAIR_WINDOW_MS),
         )
@@ -129,6 +135,10 @@ class Health:
         """How long to wait for the next check: less than usual if that can confirm a fault."""
         left_ms = (since_ms + POLICIES[fault].confirm_ms - self.now_ms for fault, since_ms in self.since_ms.items())
         return min([CHECK_EVERY_MS, *(each for each in left_ms if each > 0)])
+
+    @property
+    def leases_at_risk(self) -> bool:
+        return self.now_ms - self.renewing_ms >= REPORT_MS
 
     @property
     def long_fault(self) -> bool:

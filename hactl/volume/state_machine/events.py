@@ -61,12 +61,14 @@ class StepDone:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepFailed:
-    """`lost`: the disk itself reported that the handle is gone. `damaged`: the file system shut itself down."""
+    """`lost`: the disk itself reported that the handle is gone. `damaged`: the file system shut itself down.
+    `unreachable`: the disk gave no answer, and nothing else is wrong."""
 
     step: VolumeStep
     text: str
     lost: bool = False
     damaged: bool = False
+    unreachable: bool = False
 
     @property
     def silent(self) -> bool:
@@ -109,8 +111,23 @@ class NetworkChanged:
     served_ms: int
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PatienceChanged:
+    """How long the floating IP may stay open while the disk does not answer (`storage/io_timeouts.py`)."""
+
+    patience_ms: int
+
+
 VolumeEvent = (
-    Assigned | StepDone | StepFailed | LeaseChanged | TimePassed | NoticeReceived | RepairWanted | NetworkChanged
+    Assigned
+    | StepDone
+    | StepFailed
+    | LeaseChanged
+    | TimePassed
+    | NoticeReceived
+    | RepairWanted
+    | NetworkChanged
+    | PatienceChanged
 )
 
 

@@ -32,6 +32,9 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      still does when it ends is undone by rule 4; what it still writes, the disk refuses.
  10. A broken service (`health/verdict.py`) is repaired behind a closed gate, and opened again under rules 2 and 3. It
      stays closed while the client network is down: clients cannot renew their NFS leases then, so rule 3 must apply.
+ 11. Rule 6 shuts the address only to spare clients I/O errors. As long as the kernel lets I/O wait for the disk, there
+     are none, so the volume is only `paused`: its clients stay connected, renew their NFS leases and keep their state.
+     The doubt is reported all the same. Another node can take over only after this node's lease has ended.
 """
 
 from __future__ import annotations
@@ -46,6 +49,7 @@ from hactl.volume.state_machine.events import (
     LeaseChanged,
     NetworkChanged,
     NoticeReceived,
+    PatienceChanged,
     RepairWanted,
     RunStep,
     StepDone,
@@ -144,6 +148,9 @@ class Volume:
     suspended_ms: int = 0
     doubt_ms: int | None = None
     """Since when the disk was asked about the handle and has not confirmed it."""
+    patience_ms: int = 0
+    paused: bool = False
+    """The volume is suspended with its address open (rule 11)."""
     failed: OrderNumber = ORDER_NONE
     failure: str = ""
     now_ms: int = 0
@@ -167,9 +174,21 @@ class Volume:
         """The address may be open, or opens without a newer order."""
         return self.exposed or (self.mine and self.phase is not VolumePhase.STANDBY)
 
+    @property
+    def takes_requests(self) -> bool:
+        return self.phase in SERVED or self.paused
+
     def step(self, event: VolumeEvent) -> tuple[Volume, tuple[RunStep, ...]]:
         """The new state, and what to run. An event that comes too late changes nothing."""
+        after, runs = self._take(event)
+        if after.paused and not (after.phase is VolumePhase.SUSPENDED and after._may_pause()):
+            return replace(after, paused=False), (RunStep(step=VolumeStep.DOUBT), *runs)
+        return after, runs
+
+    def _take(self, event: VolumeEvent) -> tuple[Volume, tuple[RunStep, ...]]:
         match event:
+            case PatienceChanged():
+                return replace(self, patience_ms=event.patience_ms), ()
             case TimePassed():
                 return replace(self, now_ms=event.now_ms)._waited()._watch_the_disk()
             case LeaseChanged():
@@ -237,17 +256,22 @@ class Volume:
         if self.phase not in DOUBTED_PHASES or self.running is None:
             return self._proceed()
         if self.doubt_ms is None and self.now_ms - self.asked_ms >= DOUBT_MS:
-            return self._doubt("the disk does not answer")
+            return self._doubt("the disk does not answer", unreachable=True)
         return self._give_up_late(), ()
 
-    def _doubt(self, why: str) -> tuple[Volume, tuple[RunStep, ...]]:
+    def _may_pause(self) -> bool:
+        in_time = self.doubt_ms is not None and self.now_ms - self.doubt_ms < self.patience_ms
+        return in_time and self.lease and self.mine and self.broken_ms is None
+
+    def _doubt(self, why: str, *, unreachable: bool) -> tuple[Volume, tuple[RunStep, ...]]:
         since = self.asked_ms if self.doubt_ms is None else self.doubt_ms
         doubting = replace(self, doubt_ms=since, failure=why)
         if self.phase is VolumePhase.ADOPTING:
             doubting = replace(doubting, suspended_ms=self.now_ms)
         elif self.phase is not VolumePhase.SUSPENDED:
             doubting = doubting._suspended(self.now_ms + VERIFY_EVERY_MS)
-        return doubting._give_up_late(), (RunStep(step=VolumeStep.DOUBT),)
+        paused = unreachable and (self.paused or self.phase is VolumePhase.SERVING) and doubting._may_pause()
+        return replace(doubting, paused=paused)._give_up_late(), () if paused else (RunStep(step=VolumeStep.DOUBT),)
 
     def _give_up_late(self) -> Volume:
         """After a doubt that lasts: let the leader know that this node cannot serve."""
@@ -325,6 +349,8 @@ class Volume:
             return self._left(event)
         if self.phase in DOUBTED_PHASES and self.doubt_ms is not None:
             return replace(self, doubt_ms=None, failure="", failed=ORDER_NONE)._go_on(event)  # the handle is good
+        if self.paused:
+            return replace(self, phase=VolumePhase.SERVING, paused=False)._proceed()
         if not self.mine:
             return self._proceed()
         match self.phase, event.step:
@@ -405,7 +431,7 @@ class Volume:
                 again = replace(failed, open_failures=self.open_failures + 1)
                 return again._suspended(self.now_ms + VERIFY_EVERY_MS), ()
             case VolumePhase.RECLAIMING | VolumePhase.SERVING | VolumePhase.SUSPENDED if event.silent:
-                return failed._doubt(failed.failure)
+                return failed._doubt(failed.failure, unreachable=event.unreachable)
             case VolumePhase.LISTENING:
                 return failed._again(LISTEN_EVERY_MS), ()
             case _:
@@ -432,4 +458,6 @@ def check(volume: Volume) -> list[str]:
         broken.append(f"the phase is standby, but {volume.running} is running")
     if volume.phase is VolumePhase.LEAVING and volume.running is None:
         broken.append("the phase is leaving, but no step is running")
+    if volume.paused and not (volume.phase is VolumePhase.SUSPENDED and volume.lease):
+        broken.append("the volume is paused without being suspended, or without a node lease")
     return broken

@@ -252,11 +252,20 @@ def test_a_node_with_a_silent_disk_is_not_restored_and_revoked_in_turn_while_nob
     order = plan.table["v1"].order
     silent = node(volume("suspended", order=order, failed=order))
     unready = node(volume(ready=False, why="its disk does not answer"))
-    assert decide(facts(n1=silent, n2=unready, n3=unready), plan).revokes == ("n1",)
+    assert decide(facts(n1=silent, n2=unready, n3=unready), plan).revokes == ()
     revoked = replace(silent, revoked=True, confirmed=True)
     assert decide(facts(n1=revoked, n2=unready, n3=unready), plan).restores == ()
     answers = replace(node(volume("suspended", order=order)), revoked=True, confirmed=True)
     assert decide(facts(n1=answers, n2=unready, n3=unready), plan).restores == ("n1",)
+
+
+def test_a_node_with_a_silent_disk_is_revoked_only_if_another_one_has_a_recent_answer() -> None:
+    plan = decide(facts(**SERVED))
+    order = plan.table["v1"].order
+    silent, waiting = node(volume("suspended", order=order, failed=order)), node(volume(waiting=True))
+    plan = decide(facts(n1=silent, n2=waiting, n3=waiting), plan)
+    assert plan.revokes == ()
+    assert decide(facts(n1=silent, n2=waiting, n3=node()), plan).revokes == ("n1",)
 
 
 def test_an_owner_whose_daemon_hangs_is_revoked_though_its_host_is_heard() -> None:

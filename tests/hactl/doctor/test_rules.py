@@ -82,3 +82,18 @@ def test_a_node_that_may_not_serve_a_volume_needs_no_way_to_its_address() -> Non
 def test_a_node_that_gives_no_facts_is_the_first_finding() -> None:
     found = findings(hosts(clock="hpet"), {"n4": "it is not heard"}, [VOLUME])
     assert [each.check for each in found] == ["answers", "clock"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "noted"),
+    [
+        ({"storage_pause_s": 0}, True),
+        ({"storage_pause_s": 12}, True),
+        ({"storage_pause_s": 57}, False),
+        ({"storage_pause_s": 0, "risk": "persistence"}, False),
+        ({"storage_pause_s": 0, "mirror": {"naa.1": "complete"}}, False),
+    ],
+)
+def test_timeouts_that_are_too_short_for_a_pause_of_the_storage_are_noted(changes: dict, noted: bool) -> None:
+    found = findings(hosts(), {}, [replace(VOLUME, **changes)])
+    assert [(each.check, each.weight) for each in found] == [("storage-pause", Weight.NOTE)] * noted

@@ -312,9 +312,9 @@ def test_doctor_never_lists_a_data_lun_as_empty(site: Site, monkeypatch: pytest.
     monkeypatch.setattr(_host, "disks", lambda: list(map(site.disk, site.units)))
     monkeypatch.setattr(_host, "look_at", site.disk)
     monkeypatch.setattr(_host, "_foreign", lambda device: "")
-    assert [disk.contents for disk in _host._disks()] == ["", "unknown data", "unknown data"]
+    assert [disk.contents for disk in _host._disks(_host._read_disks())] == ["", "unknown data", "unknown data"]
     site.adopt()
-    assert {(disk.contents, disk.problem) for disk in _host._disks()} == {("volume v1", "")}
+    assert {(disk.contents, disk.problem) for disk in _host._disks(_host._read_disks())} == {("volume v1", "")}
 
 
 def command(site: Site, monkeypatch: pytest.MonkeyPatch, *words: str) -> Result:

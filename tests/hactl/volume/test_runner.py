@@ -73,7 +73,12 @@ class Ports:
     def release(self) -> None:
         self._call("release")
 
-    def forget(self) -> None:
+    notes_draining = False
+
+    def is_unreachable(self, error: Exception) -> bool:
+        return False
+
+    def forget(self, *, drained: bool) -> None:
         self._call("forget")
 
     def prepare(self) -> None:

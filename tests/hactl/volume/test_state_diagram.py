@@ -21,6 +21,7 @@ from hactl.volume.state_machine import (
     LeaseChanged,
     NetworkChanged,
     NoticeReceived,
+    PatienceChanged,
     RepairWanted,
     StepDone,
     StepFailed,
@@ -50,6 +51,8 @@ def possible_events(volume: Volume) -> Iterator[VolumeEvent]:
     yield NetworkChanged(connected=not volume.connected, served_ms=now_ms)
     yield RepairWanted(served_ms=now_ms)
     yield NoticeReceived(now_ms=now_ms)
+    if volume.phase is VolumePhase.SERVING:
+        yield PatienceChanged(patience_ms=3 * GIVE_UP_MS)
     for pause_ms in (VERIFY_EVERY_MS, 2 * GIVE_UP_MS):
         yield TimePassed(now_ms=now_ms + pause_ms)
     if (step := volume.running) is not None:
@@ -66,6 +69,8 @@ def situation(volume: Volume) -> tuple[object, ...]:
     if not volume.mine or volume.phase in (LEAVING, VolumePhase.STUCK):
         return basic
     recently_served = volume.now_ms - volume.suspended_ms < REGRACE_MS
+    if volume.phase in (VolumePhase.SERVING, VolumePhase.SUSPENDED):
+        basic = (*basic, volume.patience_ms, volume.paused)
     return (*basic, volume.lease, volume.connected, volume.stale, volume.broken_ms is None, recently_served)
 
 

@@ -15,6 +15,7 @@ from hactl.volume.state_machine import (
     LeaseChanged,
     NetworkChanged,
     NoticeReceived,
+    PatienceChanged,
     RepairWanted,
     RunStep,
     StepDone,
@@ -667,3 +668,37 @@ def test_random_histories_keep_the_order_of_handle_mount_and_address(seed: int) 
                 assert world.verified_since_lease, "opening without a look at the disk since the lease came back"
         assert check(volume) == []
         assert volume.may_serve or not world.open, "reports that it can't serve, and the address is open"
+
+
+UNREACHABLE = StepFailed(step=Step.VERIFY, text="no path", unreachable=True)
+
+
+def paused() -> Volume:
+    volume, _ = feed(serving(), PatienceChanged(patience_ms=60_000), TimePassed(now_ms=9000))
+    volume, runs = volume.step(UNREACHABLE)
+    assert volume.paused and not runs
+    return volume
+
+
+def test_a_paused_volume_reports_its_disk_and_resumes_without_touching_the_service() -> None:
+    volume, _ = feed(paused(), TimePassed(now_ms=50_000), TimePassed(now_ms=50_500))
+    assert volume.failed == volume.order
+    volume, runs = volume.step(StepDone(step=Step.VERIFY))
+    assert (volume.phase, volume.paused, volume.failed == volume.order, runs) == (Phase.SERVING, False, False, ())
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        TimePassed(now_ms=69_000),
+        LeaseChanged(held=False),
+        others(),
+        StepFailed(step=Step.VERIFY, text="another node may write"),
+        StepFailed(step=Step.VERIFY, text="preempted", lost=True),
+    ],
+)
+def test_anything_but_a_silent_disk_ends_a_pause_and_closes_the_address(event) -> None:
+    volume, _ = feed(paused(), TimePassed(now_ms=20_000))
+    volume, runs = volume.step(event)
+    assert not volume.paused and runs[0].step is Step.DOUBT
+    assert not volume.step(UNREACHABLE)[0].paused
