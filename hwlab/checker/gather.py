@@ -114,10 +114,11 @@ def reservations(watched: Iterable[Row]) -> tuple[Reservation, ...]:
     return things(Reservation, rows)
 
 
-def target_watch(watched: Sequence[Row]) -> TargetWatch | None:
+def target_watch(watched: Sequence[Row], frozen: Sequence[tuple[float, float]] = ()) -> TargetWatch | None:
     """Over all boots of the target: the first observer's start, the last one's end, the longest gap.
 
-    What a target without power does not show is no gap: nothing is written meanwhile.
+    What a target without power does not show is no gap: nothing is written meanwhile. The same holds for the times from
+    and to which it was `frozen`.
     """
     if not watched:
         return None
@@ -125,8 +126,14 @@ def target_watch(watched: Sequence[Row]) -> TargetWatch | None:
     return TargetWatch(
         started_ms=watched[0]["at_ms"],
         ended_ms=last["at_ms"] if last["t"] == "final" else None,
-        gap_ms_max=max(row.get("gap_ms", 0.0) for row in watched),
+        gap_ms_max=max((_gap_ms(row, frozen) for row in watched if "gap_ms" in row), default=0.0),
     )
+
+
+def _gap_ms(row: Row, frozen: Sequence[tuple[float, float]]) -> float:
+    """A gap of a second or more is reported as soon as it ends."""
+    end_ms, gap_ms = float(row["at_ms"]), float(row["gap_ms"])
+    return gap_ms - sum(max(0.0, min(end_ms, to_ms) - max(end_ms - gap_ms, from_ms)) for from_ms, to_ms in frozen)
 
 
 def recoveries(entries: Iterable[Row], after_epoch: int, hosts: dict[str, HostClocks]) -> tuple[Recovery, ...]:

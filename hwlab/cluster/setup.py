@@ -255,8 +255,8 @@ def add_volume(lab: Lab, volume: LabVolume, nodes: Sequence[Host], log: LogFunct
     argv += ["--fs", volume.fs, "--address", volume.address]
     for cidr in volume.clients:
         argv += ["--clients", cidr]
-    # nvmet forgets reservations when it loses power: `volume add` refuses that, unless an administrator accepts it.
-    argv += ["--accept-risk"] if lab.topology.transport == NVME else []
+    # nvmet and tgt forget reservations when they lose power: `volume add` refuses that, unless it is accepted.
+    argv += ["--accept-risk"] if lab.topology.transport == NVME or lab.topology.tgt else []
     argv += ["--lease-s", str(volume.lease_s), "--grace-s", str(volume.grace_s), "--format"]
     once(nodes, volume.name, argv, log)
 

@@ -8,6 +8,8 @@
 #   hwlab.routes=default,10.77.1.1;…                 destinations and their gateways
 #   hwlab.role=router                                the host forwards packets
 #   hwlab.initiator=iqn.…                            iSCSI initiator name of a node
+#   hwlab.queue=120                                  seconds for which I/O waits for a lost iSCSI target
+#   hwlab.standby=2                                  the portal that is on ALUA standby
 #   hwlab.hostid=UUID                                NVMe host id, which also gives the host's NQN
 #   hwlab.key=BASE64                                 ssh key that may log in
 #
@@ -31,6 +33,12 @@ for item in $cmdline; do
     hwlab.routes=*) routes=${item#*=} ;;
     hwlab.role=router) echo 1 | tee /proc/sys/net/ipv[46]/conf/all/forwarding ;;
     hwlab.initiator=*) initiator=${item#*=} ;;
+    hwlab.queue=*)
+        sed -i "s/replacement_timeout = .*/replacement_timeout = ${item#*=}/; s/Time2Wait = .*/Time2Wait = 0/" \
+            /etc/iscsi/iscsid.conf
+        sed -i "s/no_path_retry .*/no_path_retry ${item#*=}/" /etc/multipath.conf
+        ;;
+    hwlab.standby=*) sed -i "s/policy multibus/policy group_by_prio/; s/prio const/prio alua/" /etc/multipath.conf ;;
     hwlab.hostid=*) hostid=${item#*=} ;;
     hwlab.key=*) echo "ssh-ed25519 ${item#*=}" >/root/.ssh/authorized_keys ;;
     esac

@@ -1,9 +1,12 @@
 #!/usr/bin/python3
-"""Build the lab's target from the kernel command line: LIO, or nvmet where the transport is NVMe (nvmet.py).
+"""Build the lab's target from the kernel command line: LIO, tgt (tgt.py), or nvmet for NVMe (nvmet.py).
 
     hwlab.transport=iscsi|nvme
     hwlab.target=IQN,PORTAL,…        one target, one portal group for each portal: as many target ports
     hwlab.lun=NAME,SERIAL,DEVICE     once per logical unit, in the order of LUN numbers; of NVMe the UUID
+    hwlab.tgt=1                      tgt instead of LIO
+    hwlab.standby=N                  the portal, counted from 1, that is in the ALUA state standby
+    hwlab.sector=BYTES               the sector size of all logical units
     hwlab.slow=MS                    delay of each write to the area of the drills' stamps
     hwlab.saved=DIRECTORY            of the machine below, for the saved reservations (User-Mode Linux)
     hwlab.initiators=IQN,IQN,…       the lab's nodes; other initiators are accepted too
@@ -33,6 +36,7 @@ from typing import Any
 PR_DIR = Path("/etc/target/pr")
 NOPIN_S = "3"
 """Seconds without traffic until LIO pings a session, and then without an answer until it drops it: its minimum."""
+IMPLICIT, STANDBY = 1, 2
 VOLATILE = PR_DIR.parent / "volatile"
 """While this file exists, a restart loses all reservations, as on a target without APTPL (fault `volatile`)."""
 
@@ -75,6 +79,7 @@ def make_group(rtslib_fb: Any, target: Any, tag: int, portal: str, stores: list[
             acl.set_attribute("nopin_response_timeout", NOPIN_S)
         for lun in luns:
             rtslib_fb.MappedLUN(acl, lun.lun, lun)
+    group.set_parameter("DefaultTime2Wait", "0")  # The initiator's value then decides.
     group.set_attribute("authentication", "0")
     group.set_attribute("demo_mode_write_protect", "0")
     group.set_attribute("generate_node_acls", "1")
@@ -93,10 +98,24 @@ def main() -> int:
         [[hostid]] = arguments("hwlab.hostid")
         nvmet.build(name, portals, luns, hostid)
         return 0
-    return build_lio(name, portals, luns)
+    [[sector_bytes]] = arguments("hwlab.sector")
+    if arguments("hwlab.tgt"):
+        import tgt  # type: ignore[import-not-found]
+
+        tgt.build(name, luns, sector_bytes)
+        return 0
+    return build_lio(name, portals, luns, sector_bytes)
 
 
-def build_lio(iqn: str, portals: "list[str]", luns: "list[tuple[str, str, str]]") -> int:
+def put_on_standby(rtslib_fb: Any, group: Any) -> None:
+    """The state is implicit, so no initiator can change it."""
+    for lun in group.luns:
+        ports = rtslib_fb.ALUATargetPortGroup(lun.storage_object, "standby", tag=2)
+        ports.alua_access_type, ports.alua_access_state = IMPLICIT, STANDBY
+        lun.alua_tg_pt_gp_name = ports.name
+
+
+def build_lio(iqn: str, portals: "list[str]", luns: "list[tuple[str, str, str]]", sector_bytes: str) -> int:
     PR_DIR.mkdir(parents=True, exist_ok=True)
     folders = arguments("hwlab.saved")
     if folders:
@@ -119,7 +138,11 @@ def build_lio(iqn: str, portals: "list[str]", luns: "list[tuple[str, str, str]]"
 
     target = rtslib_fb.Target(rtslib_fb.FabricModule("iscsi"), iqn)
     stores = [rtslib_fb.BlockStorageObject(name, dev=device, wwn=serial) for name, serial, device in luns]
+    for store in stores:
+        store.set_attribute("block_size", sector_bytes)
     groups = [make_group(rtslib_fb, target, tag, portal, stores) for tag, portal in enumerate(portals, start=1)]
+    for [number] in arguments("hwlab.standby"):
+        put_on_standby(rtslib_fb, groups[int(number) - 1])
     for group in groups:
         group.enable = True
     return 0

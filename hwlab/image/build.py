@@ -45,6 +45,7 @@ PLACES: Mapping[str, tuple[str, int]] = {
     "nvme-connect.sh": ("usr/lib/hwlab/nvme-connect.sh", 0o755),
     "nvmet.py": ("usr/lib/hwlab/nvmet.py", 0o644),
     "target.py": ("usr/lib/hwlab/target.py", 0o755),
+    "tgt.py": ("usr/lib/hwlab/tgt.py", 0o644),
     "multipath.conf": ("etc/multipath.conf", 0o644),
     "iscsid.conf": ("etc/iscsi/iscsid.conf", 0o600),
     "mdadm.conf": ("etc/mdadm/mdadm.conf", 0o644),

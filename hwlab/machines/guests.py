@@ -117,7 +117,12 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         arguments += [f"hwlab.hostid={identity}", f"hwlab.keepalive={topology.keep_alive_s}"]
     else:
         arguments.append(f"hwlab.initiator={IQN_PREFIX}:{spec.name}")
+    if topology.queue_s:
+        arguments.append(f"hwlab.queue={topology.queue_s}")
+    if topology.standby:
+        arguments.append(f"hwlab.standby={topology.sans.index(topology.standby) + 1}")
     if spec.role is HostRole.TARGET:
+        arguments += [f"hwlab.sector={topology.sector_bytes}", *(["hwlab.tgt=1"] if topology.tgt else [])]
         # A target whose kernel failed half way never answers a reservation command again: let it boot.
         arguments.append("oops=panic")
         initiators = [f"{IQN_PREFIX}:{node.name}" for node in topology.with_role(HostRole.NODE)]

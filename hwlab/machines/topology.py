@@ -180,6 +180,14 @@ class Topology:
     """Of NVMe connections: after so long without traffic either end takes the other for lost."""
     multipath: bool = False
     """Whether nodes run multipathd, so that the paths to a LUN become one dm device."""
+    tgt: bool = False
+    """Whether the iSCSI target is tgt instead of LIO."""
+    standby: str = ""
+    """The storage network whose port of LIO is in the ALUA state standby."""
+    sector_bytes: int = 512
+    """Of the LUNs of an iSCSI target."""
+    queue_s: int = 0
+    """If it is set, I/O waits that long for a lost iSCSI target: `replacement_timeout`, or `no_path_retry`."""
     one_mac: bool = False
     """Whether each node's switch port on `lan` passes only the MAC address of the node's interface."""
     vlan: int = 0
@@ -269,6 +277,7 @@ def _identified(topology: Topology, lun: LunSpec, where: str) -> LunSpec:
         return lun
     if not (lun.size_mb and re.fullmatch(r"[0-9a-fA-F]{12,}", lun.serial)):
         raise TopologyError(f"{where}: lun {lun.name} needs size_mb, and a serial of 12 or more hexadecimal digits")
+    # tgt is given the same identifier as LIO makes.
     return replace(lun, wwid=f"uuid.{lun.uuid}" if topology.transport == NVME else lio_wwid(lun.serial))
 
 
@@ -368,6 +377,8 @@ def _check_wiring(topology: Topology, where: str) -> None:
         raise TopologyError(f"{where}: `one_mac`, `vlan` and `observes` are for emulated hosts")
     if not 0 <= topology.vlan < 4095 or (topology.vlan and topology.one_mac):
         raise TopologyError(f"{where}: `vlan` must be from 1 to 4094, and cannot be combined with `one_mac`")
+    if topology.standby and (topology.standby not in topology.sans or topology.tgt or not topology.multipath):
+        raise TopologyError(f"{where}: `standby` must name a storage network, and needs LIO and `multipath`")
     for host in hosts:
         _unique(where, f"{host.name}'s network", host.networks)
         for gateway in host.routes.values():

@@ -355,7 +355,7 @@ class DrillRun:
             disk_writes=gather.things(history.DiskWrite, watched, "writes"),
             stamp_writes=gather.things(history.StampWrite, observers.stamper_events(), "stamps"),
             epochs=gather.things(history.LabelEpoch, watched, "label"),
-            target_watch=gather.target_watch(watched),
+            target_watch=gather.target_watch(watched, self._frozen(stage.target)),
             conditions=tuple(self._conditions),
             recoveries=self._recoveries(),
             notices=self._notices() if self._drill.end.told_by else None,
@@ -363,6 +363,11 @@ class DrillRun:
             marks=tuple(self._marks),
             lost=(*self._kernel_failures(), *self._lost),
         )
+
+    def _frozen(self, host: str) -> list[tuple[float, float]]:
+        pauses = (mark.at_ms for mark in self._marks if mark.what == f"pause {host}")
+        resumes = (mark.until_ms or mark.at_ms for mark in self._marks if mark.what == f"resume {host}")
+        return list(zip(pauses, resumes, strict=False))
 
     def _output(self, host: str, *argv: str, timeout_s: float = 30.0) -> str | None:
         """What a command printed; None if it failed or the host does not answer."""

@@ -1,8 +1,8 @@
 """What a disk tells of its reservations to a host that sees it and never registers. Standard library only: runs there.
 
-For storage that nobody can log in to; and for nvmet, which shows nothing of reservations in configfs: such a target is
-connected to itself over the loop transport, with a host id of its own (hwlab/guest/nvmet.py). A disk answers at once
-also while a preempt-and-abort waits for writes in flight. Every command here is one that reads.
+For storage that nobody can log in to; and for nvmet and tgt, which show nothing of their reservations: such a target is
+connected to itself under a name of its own (hwlab/guest/nvmet.py and tgt.py). A disk answers at once also while a
+preempt-and-abort waits for writes in flight. Every command here is one that reads.
 """
 
 import ctypes
@@ -15,11 +15,12 @@ import time
 
 APPEARS_S = 10.0
 NVMET = "/run/hwlab/nvmet"
+TGT = "/run/hwlab/tgt"
 
 SG_IO = 0x2285
 SG_READ = -3
-READ_FULL_STATUS = 3
-"""Service action of PERSISTENT RESERVE IN, the command 5Eh."""
+READ_KEYS, READ_RESERVATION, READ_FULL_STATUS = 0, 1, 3
+"""Service actions of PERSISTENT RESERVE IN, the command 5Eh."""
 TIMEOUT_MS = 10_000
 # Of the reply: generation and length; of each registration: key, flags, scope and type, length of what names the port.
 STATUS_HEAD = struct.Struct(">II")
@@ -103,17 +104,20 @@ class SeenDisk:
 
     def read(self) -> "tuple[bytes, ...]":
         """The state, to be compared with the one before: without the generation, which alone is no change."""
-        status = self._report() if self._nvme else self._full_status()
+        return (self._ask(READ_FULL_STATUS)[4:],)
+
+    def _ask(self, action: int) -> bytes:
+        status = self._report() if self._nvme else self._reserve_in(action)
         if status:
             raise OSError(f"{self.wwid}: the command that reads its reservations ended with status 0x{status:x}")
-        return (self._reply.raw[4:],)
+        return self._reply.raw
 
     def describe(self) -> "dict[str, object]":
         """The state that was read last, as fields of a `pr` event."""
         return (parse_report if self._nvme else parse_status)(self._reply.raw)
 
-    def _full_status(self) -> int:
-        cdb = ctypes.create_string_buffer(struct.pack(">BB5xHx", 0x5E, READ_FULL_STATUS, REPLY_BYTES), 10)
+    def _reserve_in(self, action: int) -> int:
+        cdb = ctypes.create_string_buffer(struct.pack(">BB5xHx", 0x5E, action, REPLY_BYTES), 10)
         command = SgIo(
             interface_id=ord("S"), dxfer_direction=SG_READ, cmd_len=10, dxfer_len=REPLY_BYTES, timeout=TIMEOUT_MS,
             dxferp=ctypes.addressof(self._reply), cmdp=ctypes.addressof(cdb),
@@ -128,6 +132,38 @@ class SeenDisk:
         # Only with a buffer that may change does Python return the status.
         status: int = fcntl.ioctl(self._fd, NVME_IOCTL_IO_CMD, bytearray(command))
         return status
+
+
+class KeysOnlyDisk(SeenDisk):
+    """A disk without READ FULL STATUS."""
+
+    def __init__(self, wwid: str, backing: str) -> None:
+        super().__init__(wwid, backing)
+        self.name, self.interval_ms = f"tgt/{wwid}", 25.0
+        self._lists = b"", b""
+
+    def read(self) -> "tuple[bytes, ...]":
+        while True:
+            self._lists = keys, reservation = self._list(READ_KEYS), self._list(READ_RESERVATION)
+            if keys[:4] == reservation[:4]:  # They are of one generation.
+                return keys[4:], reservation[4:]
+
+    def describe(self) -> "dict[str, object]":
+        keys, reservation = (each[STATUS_HEAD.size :] for each in self._lists)
+        return {
+            "generation": STATUS_HEAD.unpack_from(self._lists[0])[0],
+            "type": reservation[13] & 0xF if reservation else 0,
+            "holder": int.from_bytes(reservation[:8], "big") or None,
+            "registrants": [key for (key,) in struct.iter_unpack(">Q", keys)],
+        }
+
+    def _list(self, action: int) -> bytes:
+        data = self._ask(action)
+        return data[: STATUS_HEAD.size + STATUS_HEAD.unpack_from(data)[1]]
+
+
+def tgt_disks() -> "list[SeenDisk]":
+    return [KeysOnlyDisk(os.path.basename(link), os.readlink(link)) for link in sorted(glob.glob(f"{TGT}/*"))]
 
 
 def nvmet_disks() -> "list[SeenDisk]":

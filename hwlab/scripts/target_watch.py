@@ -22,7 +22,7 @@ import time
 from typing import Any
 
 from hwlab.scripts.events import report, stopped
-from hwlab.scripts.seen_disk import SeenDisk, lio_wwid, nvmet_disks
+from hwlab.scripts.seen_disk import SeenDisk, lio_wwid, nvmet_disks, tgt_disks
 from hwlab.scripts.stamps import BLOCK, LABEL_OFFSETS, STAMP_BASE
 from hwlab.scripts.write_order import write_order
 
@@ -30,7 +30,8 @@ CORE = "/sys/kernel/config/target/core"
 LABEL_HEADER_BYTES = 64
 """Before the JSON (docs/internals/disk-format.md). It ends with a checksum, so any byte may be in it, also a brace."""
 STAMP_EVERY_NS = 250_000_000
-FOLLOW_NS = 15_000_000_000
+FOLLOW_NS = 20_000_000_000
+"""Longer than a new owner waits for writes in flight before it writes the label."""
 ALIVE_EVERY_NS = 1_000_000_000
 PR_FILES = ("res_pr_registered_i_pts", "res_holder", "res_pr_generation", "res_pr_type")
 """What LIO shows of a LUN's reservation; the first two are sampled."""
@@ -213,6 +214,7 @@ def main(numbers: "list[int]", luns: "list[str]", run: str = "", interval_ms: fl
     own: list[LioTable | SeenDisk] = [
         *(LioTable(os.path.dirname(path)) for path in glob.glob(f"{core}/*/*/pr")),
         *nvmet_disks(),
+        *tgt_disks(),
     ]
     found = {table.wwid: table for table in own}
     tables: list[LioTable | SeenDisk] = [found.get(wwid) or SeenDisk(wwid) for wwid in luns]

@@ -1,4 +1,4 @@
-"""Runs `hactl preflight` on a cluster of two nodes without a volume."""
+"""Runs `hactl preflight` on a cluster without a volume."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ class Report(dict[str, Any]):
         return {each["promise"]: each["verdict"] for each in self["promises"]}
 
 
-def start_two_nodes(lab: Lab) -> None:
+def start_nodes(lab: Lab) -> None:
     nodes = start_cluster(lab, print)
     wait_for_leader(nodes)
-    wait_until(lambda: nodes[0].sh("hactl node list").count("alive") == 2, "both nodes to be alive", 240)
+    wait_until(lambda: nodes[0].sh("hactl node list").count("alive") == len(nodes), "all nodes to be alive", 240)
 
 
 def preflight(node: Host, device: str, *options: str) -> tuple[int, dict[str, str], Report]:

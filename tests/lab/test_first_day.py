@@ -139,7 +139,9 @@ def found(node: Host) -> dict[str, str]:
     done = node.command.run(["hactl", "doctor", "--json"], timeout_s=60, check=False)
     findings = json.loads(done.stdout)["findings"]
     print(*findings, sep="\n")
-    return {each["check"]: " ".join(each["nodes"]) for each in findings}
+    checks = {each["check"]: " ".join(each["nodes"]) for each in findings}
+    assert checks.pop("storage-pause"), "the lab's iSCSI timeouts are too short for a pause of the storage"
+    return checks
 
 
 def test_the_doctor_finds_each_planted_fault_and_nothing_else(lab: Lab) -> None:

@@ -16,7 +16,7 @@ from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import status, wait_until
 from hwlab.machines.protocols import Lab
 from tests.lab.labs import fresh_lab, power_cycle
-from tests.lab.preflight import Report, preflight, start_two_nodes
+from tests.lab.preflight import Report, preflight, start_nodes
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -77,7 +77,7 @@ class Bench:
 @pytest.fixture(scope="module")
 def bench() -> Iterator[Bench]:
     with fresh_lab("preflight", "small") as lab:
-        start_two_nodes(lab)
+        start_nodes(lab)
         made = Bench(lab)
         # Data beyond what preflight reads: a write there would show.
         made.sh("n1", f"dd if=/dev/urandom of={DEVICE} bs=1M seek=8 count=24 oflag=direct", timeout_s=120)

@@ -9,7 +9,7 @@ import pytest
 
 from hwlab.machines.protocols import Lab
 from tests.lab.labs import fresh_lab
-from tests.lab.preflight import preflight, start_two_nodes
+from tests.lab.preflight import preflight, start_nodes
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -22,7 +22,7 @@ def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
     topology = tmp_path / "pair.toml"
     topology.write_text(f'name = "pair"\nbase = "nvmepair"\nkernel = "{request.param}"\n')
     with fresh_lab("preflightnvme", str(topology)) as made:
-        start_two_nodes(made)
+        start_nodes(made)
         yield made
 
 
