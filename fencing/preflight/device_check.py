@@ -19,7 +19,7 @@ ABSENT_NODE = 4095
 SUCCESS = "reported success"
 _HELPER = (
     "; in a KVM guest, qemu-pr-helper answers this for a LUN that the host reaches through dm-multipath: log in to "
-    "the storage from within the guest, or pass each path through by itself"
+    "the storage from within the guest, or pass each path through separately"
 )
 
 

@@ -142,7 +142,7 @@ class StatusMonitor:
 
     async def end_grace(self) -> None:
         """The awaited hosts are forgotten first, so that none can reclaim a lock that another has taken since.
-        If that cannot be recorded, the grace period goes on, and hactld asks again."""
+        If that cannot be recorded, the grace period continues, and hactld asks again."""
         self._stop_notifying()
         for host in sorted(self._silent):
             self._log(f"{host} did not acknowledge the failover, and has lost any NFSv3 locks that it did not reclaim")

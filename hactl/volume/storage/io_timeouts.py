@@ -69,8 +69,10 @@ def _multipathd(*command: str) -> str:
 
 def _disk_s(name: str) -> int:
     if name.startswith("nvme"):
-        folders = [SYS_CLASS / "nvme" / controller for controller in controllers(f"/dev/{name}")]
-        return min((_shortest_s(folder, "fast_io_fail_tmo", "ctrl_loss_tmo") for folder in folders), default=0)
+        directories = [SYS_CLASS / "nvme" / controller for controller in controllers(f"/dev/{name}")]
+        return min(
+            (_shortest_s(directory, "fast_io_fail_tmo", "ctrl_loss_tmo") for directory in directories), default=0
+        )
     retried_s = _SCSI_RETRIES * int(attribute(name, "device/timeout") or 0)
     for part in (SYS_BLOCK / name / "device").resolve().parts:
         if part.startswith("session"):
@@ -80,9 +82,9 @@ def _disk_s(name: str) -> int:
     return 0
 
 
-def _shortest_s(folder: Path, *timeouts: str) -> int:
+def _shortest_s(directory: Path, *timeouts: str) -> int:
     try:
-        texts = [(folder / timeout).read_text().strip() for timeout in timeouts]
+        texts = [(directory / timeout).read_text().strip() for timeout in timeouts]
         return min(FOREVER_S if text in ("off", "-1") else int(text) for text in texts)
     except (OSError, ValueError):
         return 0
