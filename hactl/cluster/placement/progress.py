@@ -40,7 +40,7 @@ def stall_timers(plan: PlacementPlan, facts: ClusterFacts) -> dict[str, StallTim
         left = not report.holding and report.order >= current.order
         if report.phase in ("serving", "reclaiming") if current.node else left:
             continue
-        silent = report.lost_the_disk(current.order)  # P9 decides about that.
+        silent = bool(current.node) and report.lost_the_disk(current.order)  # P9 decides about that.
         if silent or timer is None or (timer.order, timer.progress) != (current.order, report.progress):
             timer = StallTimer(order=current.order, progress=report.progress, since_ms=facts.now_ms)
         found[volume] = timer
