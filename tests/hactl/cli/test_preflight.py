@@ -82,9 +82,9 @@ def test_one_reason_for_several_promises_is_told_once(command: Any) -> None:
     cluster = tagged()
     own(cluster.units["naa.1"], b"n2", 0x77)
     output = command(cluster).output
-    # and once more for persistence, which has more lines
-    assert output.count("the device is not free for testing") == output.count("Do: repair or free") == 2
-    assert output.count("as above") == output.count("NOT TESTED") - 2 == 4
+    # Persistence has more lines, so the reason is repeated for it and for the promise after it.
+    assert output.count("the device is not free for testing") == output.count("Do: repair or free") == 3
+    assert output.count("as above") == output.count("NOT TESTED") - 3 == 4
 
 
 def test_a_look_alone_is_exit_code_3_and_is_no_verdict_to_keep(command: Any) -> None:

@@ -33,6 +33,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
     assert names() == [
         "array-and-node",
         "array-loss",
+        "array-pause",
         "array-replace",
         "array-return",
         "client-network-down",
@@ -75,6 +76,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "switch-of-two",
         "target-power-loss",
         "target-power-loss-volatile",
+        "tgt-kill-primary",
         "two-failovers",
         "two-node-split",
         "volume-stays",
