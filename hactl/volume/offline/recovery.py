@@ -6,13 +6,12 @@ an error if the operation is not possible. `carry_out` fences the LUNs that are 
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 
+from fencing._format import wait_for_writes
 from fencing._joining import refuse_misfit
 from fencing._lost_luns import cancel_unserved, force_leg, refuse_other_change, replace_lost
-from fencing.acquisition.in_flight import SETTLE_S
 from fencing.devices import _discover
 from fencing.devices._partitions import partition
 from fencing.label import MIRROR, Label
@@ -117,4 +116,4 @@ class ForcedLeg:
         return cls(name=name, device=device, label=disk.label, loss=loss)
 
     def carry_out(self, cluster: Config) -> None:
-        force_leg(self.device, self.label, cluster.identity, **epochs(self.name), settle=lambda: time.sleep(SETTLE_S))
+        force_leg(self.device, self.label, cluster.identity, **epochs(self.name), settle=wait_for_writes)
