@@ -93,7 +93,7 @@ class SgPort(DeviceFile):
         self._key, self._errors = new, self._error_count()
 
     def confirm(self, key: int) -> bool:
-        """A new nexus answers its first command with a UNIT ATTENTION, which the kernel counts, whoever sent it."""
+        """A new nexus answers its first command with a UNIT ATTENTION, which the kernel counts for any sender."""
         now_s = time.monotonic()
         if key == self._key and (self._errors == self._error_count() or now_s < self._asked_s + CONFIRM_EVERY_S):
             return True

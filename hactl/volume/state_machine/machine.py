@@ -32,7 +32,7 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      still does when it ends is undone by rule 4; what it still writes, the disk refuses.
  10. A broken service (`health/verdict.py`) is repaired behind a closed gate, and opened again under rules 2 and 3. It
      stays closed while the client network is down: clients cannot renew their NFS leases then, so rule 3 must apply.
- 11. Rule 6 shuts the address only to spare clients I/O errors. As long as the kernel lets I/O wait for the disk, there
+ 11. Rule 6 blocks the address only to spare clients I/O errors. As long as the kernel lets I/O wait for the disk, there
      are none, so the volume is only `paused`: its clients stay connected, renew their NFS leases and keep their state.
      The doubt is reported all the same. Another node can take over only after this node's lease has ended.
 """
