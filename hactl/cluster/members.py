@@ -128,6 +128,10 @@ def contested(reports: Mapping[str, Report]) -> dict[str, str]:
     return {name: _explain(claims) for name, claims in sorted(seen.items()) if len(claims) > 1}
 
 
+def _disk_is_silent(report: VolumeReport) -> bool:
+    return report.waiting or report.lost_the_disk(report.order)
+
+
 def _explain(claims: Mapping[str, list[tuple[str, str, bool]]]) -> str:
     volumes = "; ".join(
         f"UUID {uuid}: "
@@ -250,17 +254,19 @@ class MemberReports:
         return replace(report, volumes={**report.volumes, **refused}) if refused else report
 
     def _counted(self, name: str, node: NodeView) -> Report:
-        """What the node's report says of names that are claimed twice. Of a node that is silent now only the volumes
-        that it took count, for those are what clients knew: other disks that it saw may be gone."""
+        """What the node's report says of names that are claimed twice. If the node or its storage is silent, only the
+        volumes that it took count, because clients knew those. Other disks that it saw may be gone."""
         report = self._reports[name][1]
-        if name == self.me or (node.state == "alive" and node.daemon == "ok" and self._of_this_life(name, node)):
+        works = name == self.me or (node.state == "alive" and node.daemon == "ok" and self._of_this_life(name, node))
+        silent = [volume for volume, each in report.volumes.items() if not works or _disk_is_silent(each)]
+        if not silent:
             return report
-        taken = {
-            name: replace(each, claims={each.uuid: each.claims.get(each.uuid, "")})
-            for name, each in report.volumes.items()
-            if each.holding or each.epoch_meant
-        }
-        return replace(report, volumes=taken)
+        counted = dict(report.volumes)
+        for volume in silent:
+            each = counted.pop(volume)
+            if each.holding or each.epoch_meant:
+                counted[volume] = replace(each, claims={each.uuid: each.claims.get(each.uuid, "")})
+        return replace(report, volumes=counted)
 
     def _deaf(self, name: str, node: NodeView, now_ms: int) -> bool:
         """Has it reported for `overdue_ms` that it hears us on no link? One heartbeat is not enough: just after a cut

@@ -180,6 +180,16 @@ def test_a_disk_that_only_a_node_saw_which_is_not_heard_now_keeps_no_volume_from
     assert facts.contested == {} and placement.candidates(PlacementPlan(), "v1", facts)[0] == "n2"
 
 
+@pytest.mark.parametrize(("taken", "contested"), [(0, False), (4, True)])
+def test_a_node_whose_storage_is_silent_claims_only_the_volume_that_it_took(taken, contested):
+    members = MemberReports(me="n2", overdue_ms=800)
+    silent = volume("standby", uuid="u-new", claims={**NEW, **OLD}, waiting=True, epoch_meant=taken)
+    for name, seen in {"n2": volume("standby", uuid="u-old", claims=OLD), "n3": silent}.items():
+        members.add(name, 7, Report(boot="b", term=3, standby=False, volumes={"v1": seen}))
+    facts = members.facts({"n2": HEARD, "n3": HEARD}, term=3, seen_ms=0, now_ms=0, now_unix_ms=0)
+    assert ("v1" in facts.contested) is contested
+
+
 # -- a volume with a new name ------------------------------------------------------------------------------------------
 
 
