@@ -1,7 +1,8 @@
 """The invariant that no outage is silent.
 
 Whenever clients cannot use a volume for more than `SILENT_MS`, `hactl status --check` must fail and name the volume, on
-every node whose hactld can answer. A volume that an administrator stopped is exempt. The status is computed only during
+every node whose hactld can answer. A volume that an administrator stopped is exempt. A reinstalled node that has not
+rejoined the cluster must fail the check too, but it may never have heard the name. The status is computed only during
 such an outage.
 """
 
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 
 SILENT_MS = 5000
 LOOK_EVERY_MS = 100
+REINSTALLED = "has no record of its votes and promises"
 
 
 def complaints(host: Host) -> list[str] | None:
@@ -77,7 +79,7 @@ class Outages:
             if lines is None:
                 continue
             words = {self._cluster.first_name(word) for line in lines for word in re.findall(r"[\w-]+", line)}
-            if volume not in words:
+            if volume not in words and not any(REINSTALLED in line for line in lines):
                 self._world.fail(
                     f"clients cannot use {volume} for {outage_ms:.0f} ms, "
                     f"and the status on {host.name} does not name it: {lines or 'nothing is wrong'}"
