@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from functools import partial
 
@@ -90,7 +90,7 @@ class VolumeService:
         self._nfs3 = nfs3_of(spec, self._server, self.exports, self._background, self._mount.path)
         self._units = Units(spec.name)
         self._governor = Governor(self._server, self.io_done)
-        self._inspector = Inspector(spec, self._server, self._tracker, self._mount, self.io_done, self._governor)
+        self._inspector = Inspector(spec, self._server, self._tracker, self._mount, self._disks, self._governor)
         self._peers: frozenset[TcpPeer] = frozenset()
         self._peers_before: frozenset[TcpPeer] = frozenset()
         """One look earlier: the last one may have come after nfsd closed all connections."""
@@ -156,7 +156,10 @@ class VolumeService:
     def io_done(self) -> int:
         """How many reads and writes of the volume's partitions have ended, which shows that a long mount makes
         progress. No disk I/O. Any thread."""
-        return io_done(self._assembly.stack.members)
+        return io_done(self._disks())
+
+    def _disks(self) -> Iterable[str]:
+        return self._assembly.stack.members
 
     def mount(self, *, expect_clean: bool = False) -> str:
         """The caller holds the reservation of every disk. Replays the journal; returns a note on what was done.

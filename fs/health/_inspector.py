@@ -11,6 +11,7 @@ from fs.health._network import Finding
 from fs.health._probes import NfsProbe, WriteProbe
 from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import Mounted, VolumeSpec
+from fs.mount._device import io_done, pending_io
 from fs.mount._mount import MountPoint
 from fs.nfs._nfsd import Server
 from fs.nfs.load._governor import Governor
@@ -27,14 +28,15 @@ class Inspector:
         server: Server,
         tracker: Tracker,
         mount: MountPoint,
-        io_done: Callable[[], int],
+        disks: Callable[[], Iterable[str]],
         governor: Governor,
     ) -> None:
         self.exported = spec.exported
         self._server = server
         self._tracker = tracker
         self._mount = mount
-        self._io_done = io_done
+        self._disks = disks
+        self._pending: set[tuple[str, int]] = set()
         self._governor = governor
         self._namespace = Namespace(spec.name, spec.first_name)
         self._nfs = NfsProbe(spec.interface.version, int(spec.versions[-1][0]))
@@ -71,8 +73,15 @@ class Inspector:
             self._file_system_due = 0 if found else _FILE_SYSTEM_EVERY
             faults.update(found)
         self._file_system_due -= 1
-        waits = ServiceFault.NO_REPLY in faults
-        return ServiceCheck(faults=faults, io_done=self._io_done() if waits else 0, no_free_thread=self._nfs.waiting)
+        faults.update(self._disk_faults())
+        done = io_done(self._disks()) if ServiceFault.NO_REPLY in faults else 0
+        return ServiceCheck(faults=faults, io_done=done, no_free_thread=self._nfs.waiting)
+
+    def _disk_faults(self) -> Iterator[Finding]:
+        """A few clients that wait for the disk leave nfsd enough threads to answer the probe."""
+        before, self._pending = self._pending, pending_io(self._disks())
+        if before & self._pending:
+            yield ServiceFault.DISK_WAIT, "a disk does not complete its I/O, so clients wait; check its paths"
 
     def _server_faults(self) -> Iterator[Finding]:
         if not self._tracker.works():

@@ -24,6 +24,8 @@ class ServiceFault(StrEnum):
     """A request for write access to the file system is waiting."""
     NO_REPLY = "no-reply"
     """An NFS request to the volume's own server is waiting."""
+    DISK_WAIT = "disk-wait"
+    """A data device has requests in flight, and has completed none since the previous check."""
     GATE = "gate"
     """Node watch blocks the floating IP."""
     UNCHECKED = "unchecked"

@@ -93,6 +93,12 @@ def io_done(devices: Iterable[str]) -> int:
     return sum(_io_stats.sectors_done(number) for number in map(device_number, devices) if number)
 
 
+def pending_io(devices: Iterable[str]) -> set[tuple[str, int]]:
+    """Returns the devices with requests in flight, each with its progress so far. No disk I/O. Any thread."""
+    progress = {number: _io_stats.progress_if_busy(number) for number in map(device_number, devices) if number}
+    return {(number, done) for number, done in progress.items() if done is not None}
+
+
 def io_times(device: str) -> dict[str, tuple[int, float]]:
     """By direction, the number of completed requests and their total duration. No disk I/O. Any thread."""
     number = device_number(device)

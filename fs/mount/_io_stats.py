@@ -28,7 +28,7 @@ RECORDER_IO = Path("/run/hactl/recorder-io")
 """The recorder is a separate process. It publishes its own I/O here, in one file for each namespace."""
 SECTOR_BYTES = 512
 _READS, _SECTORS_READ, _WRITES, _SECTORS_WRITTEN, _BUSY_MS = 0, 2, 4, 6, 9
-_READ_MS, _WRITE_MS = 3, 7
+_READ_MS, _WRITE_MS, _IN_FLIGHT, _DISCARDS = 3, 7, 8, 11
 _PUBLISHED = struct.Struct("=QQ")
 
 
@@ -94,6 +94,12 @@ def times(number: str) -> dict[str, tuple[int, float]]:
     counters = _counters(number)
     fields = {"read": (_READS, _READ_MS), "write": (_WRITES, _WRITE_MS)} if counters else {}
     return {direction: (counters[done], counters[ms] / 1000) for direction, (done, ms) in fields.items()}
+
+
+def progress_if_busy(number: str) -> int | None:
+    """Returns a value that changes whenever a read, a write or a discard completes, or None if none is in flight."""
+    counters = _counters(number)
+    return sectors_done(number) + counters[_DISCARDS] if len(counters) > _DISCARDS and counters[_IN_FLIGHT] else None
 
 
 def _counters(number: str) -> list[int]:

@@ -62,10 +62,11 @@ POLICIES = {
     ServiceFault.MOUNT: FaultPolicy(CHECK_EVERY_MS, Remedy.HAND_OVER),
     ServiceFault.FROZEN: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.NO_REPLY: FaultPolicy(REPORT_MS, Remedy.REPORT),
+    ServiceFault.DISK_WAIT: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.GATE: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.UNCHECKED: FaultPolicy(0, Remedy.REPORT),
 }
-_WAITING = (ServiceFault.NO_REPLY, ServiceFault.FROZEN)
+_WAITING = (ServiceFault.NO_REPLY, ServiceFault.FROZEN, ServiceFault.DISK_WAIT)
 REPAIRABLE = tuple(
     fault for fault, policy in POLICIES.items() if policy.remedy in (Remedy.REPAIR, Remedy.REPAIR_OR_HAND_OVER)
 )

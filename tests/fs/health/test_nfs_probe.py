@@ -38,6 +38,14 @@ def test_hanging_threads_are_a_fault_although_a_free_one_answers(spec, tmp_path,
     monkeypatch.setattr(NfsProbe, "wait_s", lambda self: 0.0004)
     waits = []
     governor, tracker = SimpleNamespace(stuck=stuck, probed=waits.append), SimpleNamespace(works=lambda: True)
-    inspector = Inspector(spec, None, tracker, SimpleNamespace(path=tmp_path), lambda: 0, governor)
+    inspector = Inspector(spec, None, tracker, SimpleNamespace(path=tmp_path), list, governor)
     assert [fault for fault, _ in inspector._server_faults()] == [ServiceFault.NO_REPLY] * stuck
     assert waits == [0.0004]
+
+
+def test_a_disk_that_completes_none_of_its_requests_is_a_fault(spec, tmp_path, monkeypatch):
+    samples = iter([set(), {("8:2", 5)}, {("8:2", 9)}, {("8:2", 9), ("8:18", 1)}, {("8:2", 9), ("8:18", 2)}, set()])
+    monkeypatch.setattr("fs.health._inspector.pending_io", lambda disks: next(samples))
+    inspector = Inspector(spec, None, None, SimpleNamespace(path=tmp_path), list, None)
+    found = [[fault for fault, _ in inspector._disk_faults()] for _ in range(6)]
+    assert found == [[], [], [], [ServiceFault.DISK_WAIT], [ServiceFault.DISK_WAIT], []]

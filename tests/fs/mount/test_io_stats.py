@@ -171,3 +171,15 @@ def test_the_time_of_a_request_leaves_out_the_queue(sysfs: Sysfs) -> None:
     assert _device.request_ms("8:2") is None
     (sysfs.root / "block/sda/sda2/stat").write_text("100 0 800 900 300 0 2400 50000 0 600 50900\n")
     assert _device.request_ms("8:2") == 1.5
+
+
+def test_a_device_with_requests_in_flight_shows_whether_it_completes_any(sysfs):
+    sysfs.add("block/sda", DATA)
+
+    def pending(*, in_flight, written=0, discards=0):
+        (sysfs.root / "block/sda/stat").write_text(f"0 0 0 0 0 0 {written} 0 {in_flight} 0 0 {discards} 0 0 0 0 0\n")
+        return _device.pending_io([DATA])
+
+    assert not pending(in_flight=0)
+    assert pending(in_flight=1) & pending(in_flight=2)
+    assert not pending(in_flight=1) & (pending(in_flight=1, written=8) | pending(in_flight=1, discards=1))
