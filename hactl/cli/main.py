@@ -20,8 +20,8 @@ TASKS = {
     },
     "Check hosts and storage": {
         "doctor": ("hosts.doctor", "Check the setup of all nodes and list their shared disks."),
-        "preflight": ("preflight", "Test from all nodes that disks support fencing."),
-        "check": ("disk", "Test the reservation commands of one disk from this node."),
+        "preflight": ("disks.preflight", "Test from all nodes that disks support fencing."),
+        "check": ("disks.check", "Test the reservation commands of one disk from this node."),
     },
     "See what is happening": {
         "status": ("show.status", "Show the volumes, the nodes and any problems."),
@@ -29,7 +29,7 @@ TASKS = {
         "explain": ("show.explain", "Explain where a volume is and where it would fail over."),
         "history": ("show.history", "List past failovers, node failures, elections and commands."),
         "events": ("show.history", "Print node and volume events for applications."),
-        "keys": ("keys", "List and explain the reservation keys on disks."),
+        "keys": ("disks.keys", "List and explain the reservation keys on disks."),
         "timing": ("cluster", "Show the best and worst case of each failover phase."),
     },
     "Manage volumes and clients": {

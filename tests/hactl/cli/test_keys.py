@@ -17,7 +17,7 @@ from fencing.errors import NotDelivered
 from fencing.model import Identity, Key, cluster_tag
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, own, seed_label
 from fencing.testing.faulty import Fault, faulty_lun
-from hactl.cli import keys as keyscmd
+from hactl.cli.disks import keys as keyscmd
 from hactl.cli.main import main
 from hactl.storage_checks import _device_keys
 from tests.fencing.conftest import CLUSTER, label_for

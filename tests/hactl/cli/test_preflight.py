@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 
 from fencing.preflight.promises import StoragePromise, Verdict
 from fencing.testing.fake import own
-from hactl.cli import preflight
+from hactl.cli.disks import preflight
 from hactl.cli.main import main
 from hactl.storage_checks.preflight import DeviceReport
 from hactl.volume.offline import disks
