@@ -26,6 +26,7 @@ from nodewatch._host import StartError, clock_ms, enable_realtime, notify_system
 from nodewatch.config import keyring
 from nodewatch.config.cluster import COROSYNC, ClusterConfig, ConfigError, NodeConfig
 from nodewatch.config.parser import parse_config
+from nodewatch.config.text import BYTES_MAX, BadText, decoded
 from nodewatch.consensus._stable import StableFile, StableWriter
 from nodewatch.consensus.membership import Change, ChangeRefused, change_from
 from nodewatch.consensus.stable import next_generation
@@ -68,17 +69,17 @@ def read_keys(path: str, wanted: tuple[str, ...]) -> tuple[bytes, ...]:
 def read_config(path: str, node: str | None) -> tuple[ClusterConfig, NodeConfig]:
     """The configuration and which node this is. Raises StartError."""
     try:
-        with open(path, encoding="utf-8") as file:
-            config = parse_config(file.read())
+        with open(path, "rb") as file:
+            config = parse_config(decoded(file.read(BYTES_MAX + 1)))
         if node is None:
             return config, config.me(socket.gethostname())
         me = config.node(node)
         if me is None:
             raise StartError(f"{path}: there is no [[node]] {node!r}")
         return config, me
-    except ConfigError as error:
+    except (ConfigError, BadText) as error:
         raise StartError(f"{path}: {error}") from error
-    except (OSError, UnicodeDecodeError) as error:
+    except OSError as error:
         raise StartError(f"{path}: {error}; `hactl init` writes it") from error
 
 

@@ -26,6 +26,7 @@ from hactl.cluster.history.events import subscribe
 from hactl.cluster.history.store import COMMAND, TAKEOVER
 from hactl.cluster.messages import Rescan
 from hactl.cluster.witness import Witness
+from hactl.config.review import misspelled_volumes
 from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
 from hactl.protocol.codec import RootRequest, convert
@@ -155,6 +156,7 @@ class Handlers:
             *[why if why.startswith(f"{device}:") else f"{device}: {why}" for device, why in unusable],
             *[text for text in (node.changes.removed, node.changes.trouble, node.state_check.low) if text],
             *config_changes.problems(view, node.config.cluster),
+            *misspelled_volumes(node.config.cluster),
             *view.conflict,
             *node.background.problems(),
             *(self.exerciser.problems() if self.exerciser is not None else []),

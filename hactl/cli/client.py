@@ -42,6 +42,11 @@ class CommandGroup(click.Group):
         ctx.fail(f"No such command {name!r}.{hint}")
 
 
+def harmless(text: str, *, keep: str = "\n") -> str:
+    """Escapes what a terminal would act on. Names of disks, the output of other hosts and the like may contain that."""
+    return "".join(each if each.isprintable() or each in keep else ascii(each)[1:-1] for each in text)
+
+
 def fail(text: str, code: Exit) -> NoReturn:
     raise CommandFailed(text, code)
 
@@ -62,7 +67,7 @@ def progress(step: str) -> None:
     context, now = click.get_current_context(), time.monotonic()
     after_s = now - context.meta.setdefault("hactl.first_step_at", now)
     if step != context.meta.get("hactl.last_step"):
-        click.echo(f"  {after_s:4.1f} s  {step}", err=True)
+        click.echo(f"  {after_s:4.1f} s  {harmless(step)}", err=True)
     context.meta["hactl.last_step"] = step
 
 

@@ -10,10 +10,11 @@ import click
 
 from hactl.cli import render
 from hactl.cli.client import named, wait_until
-from hactl.cli.options import NODE, config_option, json_option, yes_option
+from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
 from hactl.cluster.history.forecast import forecast
 from hactl.cluster.levels import CONFIRMED, Level
 from hactl.cluster.placement import progress_table
+from hactl.config.review import mistakes
 from hactl.config.settings import read_cluster
 from hactl.errors import HaError
 from hactl.protocol.client import call
@@ -40,6 +41,8 @@ def timing(config: Path, json_wanted: bool) -> None:
     how often this node fell back to it.
     """
     cluster = read_cluster(config)
+    for mistake in mistakes(cluster):
+        click.echo(f"warning: {config}: {mistake}", err=True)
     rows = timing_rows(cluster)
     with suppress(HaError):
         rows += client_rows(call(GetStatus(), 2.0).volumes, call(GetHistory(), 5.0))
@@ -104,7 +107,7 @@ def client_rows(volumes: Sequence[VolumeStatus], takeovers: Sequence[HistoryEntr
 @click.command()
 @click.argument("node", type=NODE)
 @click.option("--level", type=click.Choice(LEVELS), help="Also use this fencing level and wait for confirmation.")
-@click.option("--timeout", "timeout_s", default=180.0, show_default=True, help="Seconds to wait, with --level.")
+@timeout_option(180.0, "for --level")
 @yes_option
 def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
     """Exclude a node from serving volumes.

@@ -8,7 +8,7 @@ from inspect import cleandoc
 import click
 
 from hactl import __version__
-from hactl.cli.client import CommandGroup, Exit
+from hactl.cli.client import CommandGroup, Exit, harmless
 from hactl.errors import HaError
 
 TASKS = {
@@ -83,7 +83,7 @@ class Lazy(CommandGroup):
         except BrokenPipeError:
             raise  # nobody reads the output any more, and click ends the command without a word
         except expected() as wrong:
-            click.echo(f"hactl: {wrong}", err=True)
+            click.echo(f"hactl: {harmless(str(wrong))}", err=True)
             raise SystemExit(getattr(wrong, "code", int(Exit.REFUSED))) from wrong
 
     def list_commands(self, ctx: click.Context) -> list[str]:

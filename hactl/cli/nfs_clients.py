@@ -10,7 +10,7 @@ import click
 from fs.nfs.clients import printable
 from hactl.cli import render
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
-from hactl.cli.options import VOLUME, json_option, yes_option
+from hactl.cli.options import VOLUME, json_option, timeout_option, yes_option
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
 from hactl.protocol.status import GetStatus
@@ -46,7 +46,7 @@ def client_list(volume: str | None, json_wanted: bool) -> None:
 @click.argument("volume", type=VOLUME)
 @click.argument("name", metavar="CLIENT")
 @yes_option
-@click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait until VOLUME is served.")
+@timeout_option(what="until VOLUME is served")
 def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     """Release the locks of a dead client immediately.
 

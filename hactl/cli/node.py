@@ -10,10 +10,10 @@ import click
 
 from hactl.cli import render
 from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, wait_until
-from hactl.cli.options import NODE, config_option, json_option, yes_option
+from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
 from hactl.cluster.config_changes import addition
 from hactl.config.files import changed, for_node
-from hactl.config.settings import read_cluster
+from hactl.config.settings import read_cluster, read_text
 from hactl.protocol.client import call
 from hactl.protocol.nodes import (
     AddNode,
@@ -66,7 +66,7 @@ def node_show(name: str, json_wanted: bool) -> None:
 
 
 @node.command("drain")
-@click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for success.")
+@timeout_option()
 def node_drain(timeout_s: float) -> None:
     """Move all volumes off this node for maintenance.
 
@@ -126,9 +126,7 @@ def _held(state: ClusterStatus) -> list[VolumeStatus]:
     return [volume for volume in state.volumes if volume.phases.get(state.me, "standby") != "standby"]
 
 
-_timeout = click.option(
-    "--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait until every node has the change."
-)
+_timeout = timeout_option(what="until every node has the change")
 _force = click.option("--force", is_flag=True, help="Skip availability checks; safety checks still apply.")
 _number = click.option("--number", required=True, type=click.IntRange(1, 4095), help="Node number; never reuse one.")
 _address = click.option(
@@ -249,7 +247,7 @@ def key_rotate(timeout_s: float, json_wanted: bool) -> None:
 def prepared(config: Path, request: AddNode) -> str:
     """The new node's hactl.toml."""
     change = addition(read_cluster(config), request)
-    return for_node(changed(config.read_text(), change)[0], request.node)
+    return for_node(changed(read_text(config), change)[0], request.node)
 
 
 def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:

@@ -3,15 +3,91 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from fractions import Fraction
 from pathlib import Path
+from typing import Any
 
 import click
 from click.shell_completion import CompletionItem
 
-from hactl.cli.client import Exit, fail
+from hactl.cli.client import Exit, fail, harmless
+from hactl.config.notation import duration_s, size_bytes
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus
+
+
+class Seconds(click.types.FloatParamType):
+    """A duration. A number without a unit means seconds."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return float(value if re.fullmatch(r"[-+\d.e]+|inf", str(value), re.ASCII) else duration_s(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
+class Quantity(click.IntRange):
+    """A whole number of the option's unit. `read` converts a value that is written with a unit."""
+
+    def __init__(self, name: str, read: Callable[[str], Fraction], low: int, high: int | None = None) -> None:
+        super().__init__(low, high)
+        self.name, self._read = name, read
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and not re.fullmatch(r"[-+]?\d+", value.strip(), re.ASCII):
+            try:
+                amount = self._read(value)
+            except ValueError as error:
+                self.fail(str(error), param, ctx)
+            if amount.denominator != 1 and self.name != "size":
+                self.fail(f"{value!r} is finer than this option allows; round it", param, ctx)
+            value = round(amount)
+        return super().convert(value, param, ctx)
+
+
+def whole_seconds(low: int = 0, high: int | None = None) -> Quantity:
+    return Quantity("duration", duration_s, low, high)
+
+
+def milliseconds(low: int = 0, high: int | None = None) -> Quantity:
+    return Quantity("duration", lambda text: duration_s(text) * 1000, low, high)
+
+
+def megabytes(low: int, high: int, *, base: int) -> Quantity:
+    return Quantity("size", lambda text: size_bytes(text, base) / base**2, low, high)
+
+
+def _percent(text: str) -> Fraction:
+    if not re.fullmatch(r"\d{1,3} ?%", text, re.ASCII):
+        raise ValueError(f"{text!r} is not a percentage such as 20 or 20%")
+    return Fraction(text.rstrip(" %"))
+
+
+def timeout_option(default_s: float = 60.0, what: str = "for success") -> Callable[[Any], Any]:
+    text = f"Seconds to wait {what}."
+    return click.option("--timeout", "timeout_s", type=Seconds(), default=default_s, show_default=True, help=text)
+
+
+def _networks(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    """Splits a list of networks. The options after it apply to all of them."""
+    rules = []
+    for value in values:
+        listed = re.sub(r"^([^(]+)\((.*)\)$", r"\1,\2", value.strip())
+        first, *words = (word.strip() for word in listed.split(","))
+        further = [word for word in words if re.fullmatch(r"[\dA-Fa-f.:]+[.:][\dA-Fa-f]*(/[\d.]+)?", word)]
+        rules += [",".join([client, *(word for word in words if word not in further)]) for client in (first, *further)]
+        if re.fullmatch(r"[\d.]+\.0", first):
+            click.echo(f"warning: {first} is a single host; for a network, add a prefix length such as /24", err=True)
+    return tuple(rules)
+
+
+def _nodes(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(name for value in values for name in re.split(r"[,;\s]+", value.strip()))
+
 
 json_option = click.option("--json", "json_wanted", is_flag=True, help="Print JSON instead of a table.")
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -28,11 +104,16 @@ clients_option = click.option(
     "--clients",
     metavar="NETWORK[,OPTION...]",
     multiple=True,
+    callback=_networks,
     help="Network (CIDR) that may mount the volume; repeatable. The options are those of exports(5), such as ro, "
     "no_root_squash, insecure, sec=krb5p or xprtsec=tls. Without them, clients may write and root is mapped to nobody.",
 )
 nodes_option = click.option(
-    "--node", "nodes", multiple=True, help="Node that may serve the volume; repeatable, best first. Default: all."
+    "--node",
+    "nodes",
+    multiple=True,
+    callback=_nodes,
+    help="Node that may serve the volume; repeatable, best first. Default: all.",
 )
 probe_option = click.option(
     "--no-probe", is_flag=True, help="Accept the floating IP even if a host answers for it, as with proxy ARP."
@@ -69,24 +150,26 @@ mount_options_option = click.option(
 snapshot_space_option = click.option(
     "--snapshot-space",
     "snapshot_percent",
-    type=click.IntRange(0, 90),
+    type=Quantity("percent", _percent, 0, 90),
     metavar="PERCENT",
     help="Percentage of the disks to reserve for snapshots. Requires LVM.",
 )
 
 
 class DiskName(click.ParamType):  # type: ignore[type-arg]
-    """A disk by its device file or its WWID; what the command gets is a device file."""
+    """A disk by any of its names. The command gets a device file."""
 
     name = "disk"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        if "/" in value:
-            return value
-        found = [device for device, wwid in _disks() if wwid == value]
-        if not found:
-            self.fail(f"no disk with the WWID {value} on this node; `hactl doctor` lists the shared disks", param, ctx)
-        return found[0]
+        from hactl.volume.offline.disks import device_named
+
+        if re.fullmatch(r"[\d.]+/\d+(,.*)?|[\da-f]*:[\da-f:]*/\d+(,.*)?", value):
+            self.fail(f"{value!r} is a network, not a disk; repeat --clients before each network", param, ctx)
+        try:
+            return device_named(value, _disks)
+        except HaError as error:
+            self.fail(str(error), param, ctx)
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
         return [CompletionItem(wwid, help=device) for device, wwid in _disks() if wwid.startswith(incomplete)]
@@ -115,7 +198,7 @@ def _disks() -> list[tuple[str, str]]:
 
 def say(line: str) -> None:
     """Prints one step of a command's progress."""
-    click.echo(f"  {line}")
+    click.echo(f"  {harmless(line)}")
 
 
 def confirm(question: str) -> None:

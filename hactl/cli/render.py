@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from hactl.cli.client import harmless
 from hactl.protocol.codec import encode
 from hactl.protocol.status import NO_BACKUP
 
@@ -20,14 +21,14 @@ if TYPE_CHECKING:
 
 
 def show(value: object, text: str, json_wanted: bool) -> None:
-    click.echo(json.dumps(encode(value), indent=2) if json_wanted else text)
+    click.echo(json.dumps(encode(value), indent=2) if json_wanted else harmless(text))
 
 
 def table(keys: str, rows: Iterable[object]) -> str:
     """A column for each of these keys of the rows' JSON, under its name."""
     columns = keys.split()
     heading = [key.upper().replace("_", " ") for key in columns]
-    cells = [heading, *[[plain(row.get(key)) for key in columns] for row in map(encode, rows)]]
+    cells = [heading, *[[harmless(plain(row.get(key)), keep="") for key in columns] for row in map(encode, rows)]]
     widths = [max(len(text) for text in column) for column in zip(*cells, strict=True)]
     lines = ["  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)) for row in cells]
     return "\n".join(line.rstrip() for line in lines)
@@ -55,7 +56,7 @@ def status(state: ClusterStatus) -> str:
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
         nodes(state),
         *([witness(state.witness)] if state.witness else []),
-        "\n  ".join(["Wrong:", *lines]) if lines else "Nothing is wrong.",
+        "\n  ".join(["Wrong:", *(harmless(line, keep="") for line in lines)]) if lines else "Nothing is wrong.",
     ]
     return "\n\n".join(parts)
 
@@ -194,4 +195,4 @@ def without(found: Explanation, lost: Iterable[str]) -> str:
 
 def event(entry: ClusterEvent | LogLine) -> str:
     when = datetime.fromtimestamp(entry.unix_ms / 1000)
-    return f"{when:%H:%M:%S}.{entry.unix_ms % 1000:03d}  {entry.text}"
+    return f"{when:%H:%M:%S}.{entry.unix_ms % 1000:03d}  {harmless(entry.text, keep='')}"

@@ -22,6 +22,7 @@ from fencing.errors import LostRace
 from fencing.model import Key, ReservationState
 from fencing.port import Lun
 from hactl.background import Background
+from hactl.config.review import misspelled_wwid
 from hactl.config.settings import Config
 from hactl.protocol.codec import decode
 from hactl.protocol.status import WitnessLunStatus, WitnessStatus
@@ -67,7 +68,7 @@ class WitnessLun:
     async def run(self, device: str | None, work: Callable[[Lun], T]) -> T:
         """On its thread. TimeoutError when it takes too long; until that work ends, more of it fails at once."""
         if device is None:
-            raise OSError("this node does not see it")
+            raise OSError(misspelled_wwid(self.wwid) or "this node does not see it")
         if self.busy:
             raise TimeoutError("its last command has not completed yet")
         self.busy = True

@@ -19,7 +19,7 @@ from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import AoT, Table
 
 from fs._atomic_file import write_atomic
-from hactl.config.settings import Config
+from hactl.config.settings import Config, read_text
 from hactl.errors import ConfigFileError
 from nodewatch.config import keyring
 from nodewatch.config.cluster import ClusterConfig, ConfigError, NodeConfig
@@ -46,12 +46,12 @@ class ConfigFile:
 
     def next(self, change: Change) -> ClusterConfig:
         """The configuration after the change. Raises ConfigFileError; changes nothing."""
-        return changed(_read(self._path), change)[1]
+        return changed(read_text(self._path), change)[1]
 
     def make(self, change: Change) -> None:
         """Durable when this returns. Raises ConfigFileError or OSError, and then the old version is still in force. The
         keys that the change names must be in the key file."""
-        text, cluster = changed(_read(self._path), change)
+        text, cluster = changed(read_text(self._path), change)
         keyring.choose(self.keys(), cluster.keys)
         kept = sorted({**self.changes, change.version: change}.items())[-CHANGES_KEPT:]
         write_atomic(self._changes_path, json.dumps([each.to_plain() for _, each in kept]), stable=True)

@@ -10,6 +10,7 @@ from fencing.model import Identity
 from hactl.errors import ConfigFileError
 from nodewatch.config.cluster import ClusterConfig, ConfigError
 from nodewatch.config.parser import parse_config
+from nodewatch.config.text import BYTES_MAX, BadText, decoded
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,15 +55,24 @@ class Config:
         return frozenset(node.name for node in self.cluster.nodes if node.votes_only)
 
 
-def read_cluster(path: Path) -> ClusterConfig:
-    """Read and check the whole file. Raises ConfigFileError with the file, the place and what to do."""
+def read_text(path: Path) -> str:
+    """Returns the text of hactl.toml. Raises ConfigFileError."""
     try:
-        return parse_config(path.read_text())
+        with path.open("rb") as file:
+            return decoded(file.read(BYTES_MAX + 1))
     except OSError as missing:
         raise ConfigFileError(
             f"{path}: {missing.strerror}. Create it with `hactl init` on one node and copy it to the others"
         ) from missing
-    except (UnicodeDecodeError, ConfigError) as wrong:
+    except BadText as wrong:
+        raise ConfigFileError(f"{path}: {wrong}") from wrong
+
+
+def read_cluster(path: Path) -> ClusterConfig:
+    """Read and check the whole file. Raises ConfigFileError with the file, the place and what to do."""
+    try:
+        return parse_config(read_text(path))
+    except ConfigError as wrong:
         raise ConfigFileError(f"{path}: {wrong}") from wrong
 
 

@@ -9,13 +9,14 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, tzinfo
 from pathlib import Path
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+from zoneinfo import ZoneInfo
 
 from fs._atomic_file import write_atomic
 from hactl.background import Background
 from hactl.cluster.history.store import History
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement import PlacementPlan
+from hactl.config.review import unknown_zone
 from hactl.errors import HaError, RequestRefused
 from hactl.file_thread import FileThread
 from hactl.protocol.codec import convert
@@ -55,12 +56,9 @@ class Exerciser:
 
     def __post_init__(self) -> None:
         """Raises HaError for a time zone that this host does not know."""
-        try:
-            self._zone = UTC if self.config.zone == "UTC" else ZoneInfo(self.config.zone)
-        except (ZoneInfoNotFoundError, ValueError) as unknown:
-            raise HaError(
-                f"[exercise] zone {self.config.zone!r} is not known on this host; check that tzdata is installed"
-            ) from unknown
+        if mistake := unknown_zone(self.config.zone):
+            raise HaError(mistake)
+        self._zone = UTC if self.config.zone == "UTC" else ZoneInfo(self.config.zone)
 
     async def run(self) -> None:
         """For ever."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import tomllib
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -15,9 +14,11 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from hactl.config.notation import as_wwid
 from hwlab.errors import TopologyError
 from hwlab.paths import PACKAGE_DIR
 from hwlab.scripts.seen_disk import lio_wwid
+from nodewatch.config.text import BYTES_MAX, BadText, decoded, tables
 from nodewatch.decode import CONVERTER, DecodeError, structure
 
 TOPOLOGY_DIR = PACKAGE_DIR / "topologies"
@@ -35,6 +36,7 @@ Subnet = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 # A tap device is named HOST-NETWORK and an interface's name may have 15 bytes.
 _NAME = re.compile(r"[a-z][a-z0-9]{0,7}")
+_HOST_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,62}")
 
 
 class HostRole(StrEnum):
@@ -247,7 +249,10 @@ def _read(name_or_path: str) -> str:
     if path.suffix != ".toml":
         path = TOPOLOGY_DIR / f"{name_or_path}.toml"
     try:
-        return path.read_text()
+        with path.open("rb") as file:
+            return decoded(file.read(BYTES_MAX + 1))
+    except BadText as error:
+        raise TopologyError(f"{path}: {error}") from error
     except OSError as error:
         raise TopologyError(
             f"no topology {name_or_path!r}: take one of {', '.join(available())}, or a path that ends in .toml"
@@ -257,8 +262,8 @@ def _read(name_or_path: str) -> str:
 def parse(text: str, where: str) -> Topology:
     """Topology from TOML text; TopologyError names `where`, the place in it, and what is wrong."""
     try:
-        topology = structure(Topology, _with_base(_from_first_format(tomllib.loads(text))))
-    except (tomllib.TOMLDecodeError, DecodeError) as error:
+        topology = structure(Topology, _with_base(_from_first_format(tables(text)), (where,)))
+    except (BadText, DecodeError) as error:
         raise TopologyError(f"{where}: {error}") from error
     hosts = {
         name: replace(host, name=name, driver=host.driver or topology.driver) for name, host in topology.hosts.items()
@@ -272,6 +277,7 @@ def parse(text: str, where: str) -> Topology:
 def _identified(topology: Topology, lun: LunSpec, where: str) -> LunSpec:
     """With the WWID that an emulated unit gets."""
     if topology.driver == SSH:
+        lun = replace(lun, wwid=as_wwid(lun.wwid) or lun.wwid)
         if not re.fullmatch(r"(naa|eui|uuid)\.[0-9a-f-]{16,}", lun.wwid):
             raise TopologyError(f"{where}: lun {lun.name}: wwid must be as `hactl doctor` shows it, such as naa.6001…")
         return lun
@@ -299,12 +305,18 @@ def _from_first_format(table: dict[str, Any]) -> dict[str, Any]:
     return table
 
 
-def _with_base(table: dict[str, Any]) -> dict[str, Any]:
+def _with_base(table: dict[str, Any], above: tuple[str, ...]) -> dict[str, Any]:
     """The table, merged into that of the topology named as its `base`; `without` names what of that is left out."""
     base, without = table.pop("base", None), table.pop("without", ())
     if base is None:
         return table
-    below = _with_base(_from_first_format(tomllib.loads(_read(base))))
+    if not isinstance(base, str) or not isinstance(without, list | tuple):
+        raise DecodeError(("base",), "must be the name of a topology, and `without` a list")
+    beside = Path(above[-1]).parent / base
+    base = str(beside.resolve()) if beside.suffix == ".toml" and beside.is_file() else base
+    if base in above[1:]:
+        raise DecodeError(("base",), f"{base} is its own base; name another topology, or remove `base`")
+    below = _with_base(_from_first_format(tables(_read(base))), (*above, base))
     for owner in (below, *(value for value in below.values() if isinstance(value, dict))):
         for name in without:
             owner.pop(name, None)
@@ -326,8 +338,10 @@ def _check(topology: Topology, where: str) -> None:
     _unique(where, "lun identity", [lun.wwid for lun in topology.luns.values()])
     _unique(where, "address", [address for host in topology.hosts.values() for address in host.addresses.values()])
     for name in (*topology.networks, *topology.hosts):
-        if not _NAME.fullmatch(name):
+        existing = topology.driver == SSH and name in topology.hosts and _HOST_NAME.fullmatch(name)
+        if not existing and not _NAME.fullmatch(name):
             raise TopologyError(f"{where}: name {name!r} must be 1 to 8 of a-z and 0-9, a letter first")
+    _check_values(topology, where)
     for host in topology.hosts.values():
         if MGMT not in host.addresses:
             raise TopologyError(f"{where}: host {host.name} has no address on `{MGMT}`: ssh needs it")
@@ -353,6 +367,21 @@ def _check(topology: Topology, where: str) -> None:
         if name not in topology.luns:
             raise TopologyError(f"{where}: there is no lun {name!r}")
     _unique(where, "lun", used)
+
+
+def _check_values(topology: Topology, where: str) -> None:
+    """These mistakes would otherwise show only when the lab runs."""
+    volume = topology.volume
+    choices = [
+        ("power", topology.power, ("on", "off", "state")),
+        ("volume: fs", [volume.fs] if volume else [], ("ext4", "xfs")),
+        *((f"{host.name}: interfaces", host.interfaces, tuple(topology.networks)) for host in topology.hosts.values()),
+    ]
+    for place, given, known in choices:
+        if wrong := sorted(set(given) - set(known)):
+            raise TopologyError(f"{where}: {place}: {wrong[0]!r} is not one of {', '.join(known)}")
+    if volume and "/" not in volume.address:
+        raise TopologyError(f"{where}: volume: address {volume.address!r} needs a prefix length, such as /24")
 
 
 def _check_drivers(topology: Topology, where: str) -> None:

@@ -4,15 +4,16 @@ Files are TOML in `hwlab/drills/`; docs/testing/drill-formats.md describes them.
 an error that names the file and the key, since a misspelt expectation would otherwise never be checked.
 """
 
-import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, Literal, get_args
 
 from hwlab.checker.history import DrillRole, ExpectedOutcome
+from hwlab.cluster.faults import FAULTS
 from hwlab.errors import PreconditionError
 from hwlab.paths import PACKAGE_DIR
+from nodewatch.config.text import BadText, decoded, tables
 from nodewatch.decode import CONVERTER, DecodeError, structure
 
 FOLDER = PACKAGE_DIR / "drills"
@@ -120,7 +121,9 @@ DrillStep = (
 def _step(table: Any, _: Any) -> Any:
     """Each kind of step has a key of its own: its first field."""
     kinds = [kind for kind in get_args(DrillStep) if isinstance(table, dict) and fields(kind)[0].name in table]
-    return CONVERTER.structure(table, kinds[0] if kinds else WatchStep)
+    if not kinds:
+        raise ValueError(f"needs one of the keys {', '.join(fields(kind)[0].name for kind in get_args(DrillStep))}")
+    return CONVERTER.structure(table, kinds[0])
 
 
 CONVERTER.register_structure_hook_func(lambda kind: kind == DrillStep, _step)
@@ -171,8 +174,8 @@ def load_drill(name: str, folder: Path = FOLDER, duration_s: float | None = None
     if not path.is_file():
         raise DrillError(f"there is no drill {name!r}; there are: {', '.join(names(folder))}")
     try:
-        table = tomllib.loads(path.read_text())
-    except tomllib.TOMLDecodeError as error:
+        table = tables(decoded(path.read_bytes()))
+    except BadText as error:
         raise DrillError(f"{path.name}: {error}") from error
     return parse(table, path.name, duration_s)
 
@@ -189,6 +192,9 @@ def parse(table: dict[str, Any], where: str, duration_s: float | None = None) ->
     starts = sum(1 for step in flat(drill.step) if isinstance(step, (FaultStep, CommandStep, FlapStep)) and step.start)
     if starts != 1:
         raise DrillError(f"{where}: one step must have `start = true`, {starts} have it")
+    for step in (*drill.prepare, *flat(drill.step)):
+        if isinstance(step, FaultStep) and step.fault not in FAULTS:
+            raise DrillError(f"{where}: there is no fault {step.fault!r}; `hwlab list` shows the faults")
     if f"{drill.name}.toml" != where:
         raise DrillError(f"{where}: name is {drill.name!r}; it must be the file's name")
     return drill

@@ -111,11 +111,16 @@ class ClusterConfig:
 
     def me(self, host_name: str) -> NodeConfig:
         """The node that this host is: [cluster] this, else the one named like the host (with or without its
-        domain)."""
+        domain, in any case)."""
         for candidate in (self.this,) if self.this else (host_name, host_name.partition(".")[0]):
             found = self.node(candidate)
             if found is not None:
                 return found
+        short = host_name.partition(".")[0].lower()
+        spellings = {short, host_name.lower()}
+        alike = [node for node in self.nodes if spellings & {node.name.lower(), _short_name(node, host_name)}]
+        if len(alike) == 1:
+            return alike[0]
         names = ", ".join(node.name for node in self.nodes)
         raise ConfigError(
             line=0,
@@ -159,3 +164,8 @@ class ClusterConfig:
                 f"majority of {count} is {count // 2 + 1}; add a [witness], or use an odd number of nodes"
             ]
         return []
+
+
+def _short_name(node: NodeConfig, host_name: str) -> str:
+    """A host with a domain of its own is not the node of the same short name in another domain."""
+    return (node.name if "." in host_name else node.name.partition(".")[0]).lower()

@@ -131,7 +131,8 @@ def agent_options(section: str, index: int, given: Mapping[str, object]) -> dict
 
 
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
-_WINDOW = re.compile(r"(daily|[A-Z][a-z]{2}(?:,[A-Z][a-z]{2})*) ([01]\d|2[0-3]):([0-5]\d)-([01]\d|2[0-3]):([0-5]\d)")
+_TIME = r"([01]?\d|2[0-3]):([0-5]\d)"
+_WINDOW = re.compile(rf"([A-Za-z][A-Za-z, -]*) {_TIME} ?- ?{_TIME}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -161,8 +162,15 @@ def parse_window(text: str) -> Window:
     found = _WINDOW.fullmatch(text)
     if found is None:
         raise ValueError(text)
-    names = DAYS if found[1] == "daily" else tuple(found[1].split(","))
+    days = [day for words in found[1].split(",") for day in _days(words.strip().title())]
     begin, end = int(found[2]) * 60 + int(found[3]), int(found[4]) * 60 + int(found[5])
-    if len(set(names)) < len(names) or begin == end:
+    if len(set(days)) < len(days) or begin == end:
         raise ValueError(text)
-    return Window(days=frozenset(DAYS.index(name) for name in names), begin=begin, end=end, text=text)
+    return Window(days=frozenset(days), begin=begin, end=end, text=text)
+
+
+def _days(words: str) -> list[int]:
+    """Reads "Daily", one day or a range such as "Fri-Mon". Raises ValueError."""
+    first, dash, last = ("Mon-Sun" if words == "Daily" else words).partition("-")
+    begin, end = DAYS.index(first), DAYS.index(last if dash else first)
+    return [(begin + later) % 7 for later in range((end - begin) % 7 + 1)]

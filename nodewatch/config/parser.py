@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Mapping
 from typing import Any
 
 from nodewatch.config.cluster import BUILTIN, VOTERS, ClusterConfig, ConfigError, NodeConfig
 from nodewatch.config.options import Agent, Exercise, Fencing, Wrong, agent_options, check_fencing
 from nodewatch.config.rules import SECTIONS, heading, read_table, read_tables
+from nodewatch.config.text import BadText, tables
 from nodewatch.config.timing import PatientTiming, Timing
 
 NODES_MAX = 64
@@ -21,13 +21,9 @@ WITNESS_LUNS_MAX = 5
 def parse_config(text: str) -> ClusterConfig:
     """The whole file. Raises ConfigError for the first thing that is wrong; nothing is guessed."""
     try:
-        document = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        found = re.search(r"at line (\d+)", str(error))
-        line = int(found.group(1)) if found else 0
-        raise ConfigError(
-            line=line, field="file", problem=f"not valid TOML: {error}", action="correct the syntax"
-        ) from None
+        document = tables(text)
+    except BadText as error:
+        raise ConfigError(line=error.line, field="file", problem=error.problem, action=error.action) from None
     try:
         config = _read(document)
         _check_nodes(config, document["node"], text)
@@ -48,7 +44,7 @@ def _read(document: Mapping[str, Any]) -> ClusterConfig:
     known = [section for section in SECTIONS if "." not in section]
     for section in document:
         if section not in known:
-            action = f"valid sections are {', '.join(f'[{name}]' for name in known)}; remove or rename it"
+            action = f"valid sections are {', '.join(map(heading, known))}; remove or rename it"
             raise Wrong(section, None, "there is no such section", action)
     if "cluster" not in document:
         raise Wrong("cluster", None, "the section is missing", "add [cluster]; `hactl init` writes it")
@@ -90,16 +86,16 @@ def _fencing(levels: tuple[str, ...], agent: object, distrust: tuple[str, ...], 
     )
 
 
-def _agents(section: str, host: str, tables: object) -> tuple[Agent, ...]:
+def _agents(section: str, host: str, written: object) -> tuple[Agent, ...]:
     """`host`: the key that names it."""
     found = []
-    for index, values in enumerate(read_tables(section, tables)):
+    for index, values in enumerate(read_tables(section, written)):
         options = agent_options(section, index, values.pop("options"))
         found.append(Agent(node=values.pop(host), options=options, **values))
     return tuple(found)
 
 
-def _check_nodes(config: ClusterConfig, tables: list[dict[str, Any]], text: str) -> None:
+def _check_nodes(config: ClusterConfig, written: list[dict[str, Any]], text: str) -> None:
     """Names, numbers and addresses are unique; position = link: as many on every node, and one family per link."""
     nodes = config.nodes
     if len(nodes) > NODES_MAX:
@@ -107,7 +103,7 @@ def _check_nodes(config: ClusterConfig, tables: list[dict[str, Any]], text: str)
     if config.this and config.node(config.this) is None:
         action = f"it must be one of {', '.join(node.name for node in nodes)}"
         raise Wrong("cluster", "this", f"{config.this!r} is not valid", action)
-    keys = ["addresses" if "addresses" in table else "address" for table in tables]
+    keys = ["addresses" if "addresses" in table else "address" for table in written]
     first: dict[object, tuple[int, str]] = {}
     for index, node in enumerate(nodes):
         values = [("name", node.name), ("number", node.number), *((keys[index], each) for each in node.addresses)]

@@ -22,11 +22,12 @@ VERSION_MAX = 0xFFFFFFFF
 REQUIRED: Any = object()
 
 _NAME = r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?"
+_NAME_WANTED = "1 to 63 of A-Z, a-z, 0-9, - . _, beginning and ending with a letter or digit"
 _UUID = r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"
 _DIGEST = r"[0-9a-f]{16}"
 _WWID = r"[A-Za-z0-9][A-Za-z0-9._:+/ -]{0,127}"
 _PATH = r"/[^\0]*"
-_ADDRESS = "an IPv4 or IPv6 address, not a host name"
+_ADDRESS = "an IPv4 or IPv6 address, not a host name, and without a prefix length"
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +110,7 @@ _AGENT = {
 }
 SECTIONS: Mapping[str, Mapping[str, Rule]] = {
     "cluster": {
-        "name": text(_NAME, "letters, digits, - . _"),
+        "name": text(_NAME, _NAME_WANTED),
         "uuid": text(_UUID, "a uuid in lower case, as `uuidgen` prints it"),
         "key_file": text(_PATH, "an absolute path"),
         "this": text(_NAME, "the name of a [[node]]", None),
@@ -123,13 +124,13 @@ SECTIONS: Mapping[str, Mapping[str, Rule]] = {
         "storage_pause_s": number(0, 3600, STORAGE_PAUSE_S),
     },
     "node": {
-        "name": text(_NAME, "letters, digits, - . _"),
+        "name": text(_NAME, _NAME_WANTED),
         "number": number(1, NUMBER_MAX),
         "address": Rule(_address, _ADDRESS, None),
         "addresses": Rule(_addresses, f"a list of 1 to {LINKS_MAX}, one for each heartbeat link: {_ADDRESS}", None),
         "votes_only": flag(),
         "voter": flag(True),
-        "domain": text(_NAME, "letters, digits, - . _", ""),
+        "domain": text(_NAME, _NAME_WANTED, ""),
     },
     "timing": {entry.name: number(0, 10_000_000, entry.default) for entry in fields(Timing)},
     "network": {"port": number(1, 65535, DEFAULT_PORT)},
@@ -187,7 +188,10 @@ def _read(section: str, index: int, key: str, rule: Rule, table: Mapping[str, An
     try:
         return rule.read(table[key])
     except (ValueError, TypeError, AttributeError):
-        raise Wrong(section, key, f"{table[key]!r} is not valid", f"it must be {rule.wanted}", index=index) from None
+        value, action = table[key], f"it must be {rule.wanted}"
+        if isinstance(value, str) and rule.wanted.startswith(("a number", "true or false")):
+            action += ", without quotes"
+        raise Wrong(section, key, f"{value!r:.200} is not valid", action, index=index) from None
 
 
 def read_tables(section: str, tables: Any) -> list[dict[str, Any]]:

@@ -7,6 +7,7 @@ process may be stopped or killed.
 from __future__ import annotations
 
 import errno
+import io
 from collections.abc import Iterator
 from enum import Enum
 from typing import TYPE_CHECKING
@@ -96,6 +97,9 @@ class SimPath:
             return self.files.present[self.name]
         except KeyError:
             raise FileNotFoundError(self.name) from None
+
+    def open(self, mode):
+        return io.BytesIO(self.read_text().encode())
 
     def unlink(self) -> None:
         self.read_text()

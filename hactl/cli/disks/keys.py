@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import click
@@ -11,10 +10,11 @@ from hactl.cli import render
 from hactl.cli.options import DISK, config_option, json_option
 from hactl.config.settings import load
 from hactl.protocol.client import call
+from hactl.protocol.status import GetStatus
 from hactl.protocol.volumes import GetKeys
 from hactl.storage_checks._device_keys import keys_of_device
-
-_WWID = re.compile(r"(naa|eui|t10|uuid|nvme)\..+")
+from hactl.volume.offline.disks import DEVICE_FOLDERS
+from hactl.volume.settings import NAME
 
 
 @click.command()
@@ -24,13 +24,21 @@ _WWID = re.compile(r"(naa|eui|t10|uuid|nvme)\..+")
 def keys(what: str | None, config: Path, json_wanted: bool) -> None:
     """List and explain the reservation keys on disks.
 
-    Without an argument, the command lists the keys of all volumes. With a DEVICE (a path that begins with /) or a WWID,
+    Without an argument, the command lists the keys of all volumes. With a DEVICE or a WWID,
     it reads that disk directly and does not need hactld.
 
     Example: hactl keys v1
     """
-    if what and (what.startswith("/") or _WWID.fullmatch(what)):
+    if what and not _is_volume(what):
         each = keys_of_device(DISK.convert(what, None, None), load(config))
     else:
         each = call(GetKeys(volume=what or ""))
     render.show(each, render.table("volume device key holder meaning", each), json_wanted)
+
+
+def _is_volume(name: str) -> bool:
+    """A name such as sdb can be that of a volume too, which then takes precedence."""
+    if not NAME.fullmatch(name):
+        return False
+    is_disk = any((folder / name).is_block_device() for folder in DEVICE_FOLDERS)
+    return not is_disk or name in [volume.name for volume in call(GetStatus()).volumes]

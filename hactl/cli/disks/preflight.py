@@ -16,7 +16,7 @@ from fencing.preflight.promises import Verdict
 from hactl import __version__
 from hactl.cli import render
 from hactl.cli.client import Exit, fail
-from hactl.cli.options import DISK, config_option, json_option
+from hactl.cli.options import DISK, config_option, json_option, megabytes, whole_seconds
 from hactl.config.settings import load
 from hactl.errors import HaError
 from hactl.protocol.client import call
@@ -38,11 +38,13 @@ _SUMMARY = {
 @click.command()
 @click.argument("devices", metavar="DISKS...", nargs=-1, required=True, type=DISK)
 @click.option("--rounds", type=click.IntRange(1, 100), default=3, show_default=True, help="Test failovers per node.")
-@click.option("--read-mib", type=click.IntRange(1, 65536), default=64, show_default=True, help="MiB to read per path.")
+@click.option(
+    "--read-mib", type=megabytes(1, 65536, base=1024), default=64, show_default=True, help="MiB to read per path."
+)
 @click.option("--restart-target", is_flag=True, help="Wait for you to restart the target, then test what persists.")
 @click.option(
     "--restart-timeout",
-    type=click.IntRange(10, 86400),
+    type=whole_seconds(10, 86400),
     default=600,
     show_default=True,
     help="Seconds to wait for the restart of the target.",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import uuid
 from dataclasses import replace
@@ -14,9 +15,12 @@ import click
 
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts import over_ssh
-from hactl.cli.options import config_option
+from hactl.cli.options import config_option, milliseconds
 from hactl.config.files import node_table, write_file
+from hactl.config.review import mistakes
+from hactl.config.settings import read_text
 from hactl.errors import HaError
+from hactl.volume.offline.disks import wwid_or_name
 from nodewatch.config import keyring
 from nodewatch.config.cluster import BUILTIN, COROSYNC, ENGINES, IPVLAN, LINK_KINDS, VOTERS, ConfigError, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES
@@ -29,7 +33,7 @@ EVEN = (
 )
 ADD_VOLUME = "list the shared disks with `hactl doctor`, then create a volume with `hactl volume add`."
 INVITE = "`hactl invite`, once for each additional node."
-_token = click.IntRange(corosync.TOKEN_MIN_MS, 60_000)
+_token = milliseconds(corosync.TOKEN_MIN_MS, 60_000)
 _directory = partial(
     click.option, "--dir", "directory", type=click.Path(path_type=Path), show_default=True, help="Output directory."
 )
@@ -87,6 +91,7 @@ def init(
         fail("name the hosts with --ssh, or each node with --node", Exit.USAGE)
     if engine == COROSYNC and not nodes:
         fail("--engine corosync requires --node; see docs/manual/corosync.md", Exit.USAGE)
+    witness = tuple(map(wwid_or_name, witness))
     remotes = [over_ssh.Remote(host) for host in hosts or [os.uname().nodename]]
     config, key = directory / "hactl.toml", directory / "cluster.key"
     text = f"""\
@@ -120,9 +125,10 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     if witness:
         text += f"\n[witness]\nwwids = [{', '.join(map(json.dumps, witness))}]\n"
     try:
-        parse_config(text)
+        for mistake in mistakes(parse_config(text)):
+            fail(f"{mistake}. Nothing was written", Exit.USAGE)
     except ConfigError as wrong:
-        fail(str(wrong), Exit.USAGE)
+        fail(f"{wrong.field}: {wrong.problem}; {wrong.action}", Exit.USAGE)
     if sum(each.voter for each in members) % 2 == 0 and not witness:
         click.echo(EVEN.format(len(members)), err=True)
     secret = secrets.token_bytes(KEY_BYTES).hex() + "\n"
@@ -159,7 +165,7 @@ def _node(text: str) -> NodeConfig:
     """`text`: NAME=NUMBER,ADDRESS[,ADDRESS...]"""
     name, _, rest = text.partition("=")
     number, *addresses = rest.split(",")
-    if not (name and addresses and all(addresses) and number.isdigit()):
+    if not (name and addresses and all(addresses) and re.fullmatch(r"[0-9]{1,9}", number)):
         raise click.BadParameter(f"{text!r}: expected NAME=NUMBER,ADDRESS, as in n1=1,192.0.2.11")
     return NodeConfig(name=name, number=int(number), address=addresses[0], further=tuple(addresses[1:]))
 
@@ -181,7 +187,7 @@ def corosync_conf(config: Path, directory: Path, token: int | None, force: bool)
     Run this command on every node.
     """
     try:
-        cluster = parse_config(config.read_text())
+        cluster = parse_config(read_text(config))
         key = keyring.choose(keyring.parse(Path(cluster.key_file).read_text()), cluster.keys)[0]
     except (OSError, ConfigError, keyring.BadKeys) as wrong:
         fail(f"{config}: {wrong}", Exit.USAGE)

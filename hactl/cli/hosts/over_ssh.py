@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import secrets
 import shlex
 import subprocess
 import time
@@ -53,21 +54,25 @@ class Remote:
         self.target = target
         # Without SSH_CONNECTION, which says by which way the administrator came.
         here = ("env", "--unset=SSH_CONNECTION", "sh", "-c")
-        there = ("ssh", *(f"-o{option}" for option in SSH_OPTIONS), target)
+        there = ("ssh", *(f"-o{option}" for option in SSH_OPTIONS), "--", target)
         self._argv = here if target == os.uname().nodename else there
 
     def run(self, script: str, stdin: bytes = b"", timeout_s: float = 60.0) -> str:
-        """Raises HaError with what the host said."""
+        """Returns the output of the script, without what the shell prints at login or logout. Raises HaError with what
+        the host said."""
+        mark = f"hactl-{secrets.token_hex(8)}"
+        marked = shlex.join(["sh", "-c", f"printf {mark}; ({script}\n); status=$?; printf {mark}; exit $status"])
         try:
             done = subprocess.run(
-                [*self._argv, script], input=stdin, capture_output=True, timeout=timeout_s, check=False
+                [*self._argv, marked], input=stdin, capture_output=True, timeout=timeout_s, check=False
             )
         except subprocess.TimeoutExpired:
             raise HaError(f"{self.target} did not finish within {timeout_s:g} s") from None
-        if done.returncode != 0:
-            said = (done.stderr or done.stdout).decode(errors="replace").strip().splitlines()[-3:]
+        login, *parts = done.stdout.decode(errors="replace").split(mark)
+        if done.returncode != 0 or not parts:
+            said = (done.stderr.decode(errors="replace") or (parts[0] if parts else login)).strip().splitlines()[-3:]
             raise HaError(f"{self.target}: {'; '.join(said) or f'exit status {done.returncode}'}")
-        return done.stdout.decode(errors="replace")
+        return parts[0]
 
     def look(self) -> Found:
         name, address, version, state = self.run(LOOK).split()
@@ -75,8 +80,8 @@ class Remote:
 
     def put(self, path: Path, content: str) -> None:
         """Whole or not at all, and readable by root alone."""
-        new = shlex.quote(f"{path}.new")
-        script = f"umask 077; mkdir -p {shlex.quote(str(path.parent))} && cat >{new} && sync {new} && mv {new} {path}"
+        folder, new, file = (shlex.quote(str(each)) for each in (path.parent, f"{path}.new", path))
+        script = f"umask 077; mkdir -p -- {folder} && cat >{new} && sync -- {new} && mv -- {new} {file}"
         self.run(script, stdin=content.encode())
 
     def install(self, package: Path) -> None:

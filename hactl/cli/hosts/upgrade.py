@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from functools import partial
 from pathlib import Path
 
@@ -39,7 +40,7 @@ def upgrade(package: Path | None, check: bool) -> None:
         return
     here = Remote(os.uname().nodename)
     try:
-        version = here.run(f"dpkg-deb --field {package.resolve()} Version").strip()
+        version = here.run(shlex.join(["dpkg-deb", "--field", str(package.resolve()), "Version"])).strip()
         _check_downgrade(version, order(state))
         for name in order(state):
             host = Remote(name)

@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 import json
-import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime, timedelta
 from pathlib import Path
 
 import click
 
 from hactl.cli import render
-from hactl.cli.client import CommandGroup, Exit, fail
+from hactl.cli.client import CommandGroup, Exit, fail, named
 from hactl.cli.options import VOLUME, json_option
+from hactl.config.notation import duration_s
 from hactl.protocol.client import call, stream
 from hactl.protocol.codec import encode
 from hactl.protocol.history import GetEvents, GetHistory, HistoryEntry, TimedStep
-
-SECONDS = {"m": 60, "h": 3600, "d": 86_400}
+from hactl.protocol.status import GetStatus
 
 
 @click.command()
@@ -48,12 +47,14 @@ class Since(click.ParamType):  # type: ignore[type-arg]
     name = "time"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if ago := re.fullmatch(r"(\d+)([mhd])", value):
-            return (time.time() - int(ago[1]) * SECONDS[ago[2]]) * 1000
+        with suppress(ValueError):
+            return (time.time() - float(duration_s(value.removeprefix("-").removesuffix("ago")))) * 1000
+        days_ago = {"today": 0, "yesterday": 1}.get(value.lower())
         try:
-            return datetime.fromisoformat(value).timestamp() * 1000
-        except ValueError:
-            self.fail(f"{value!r} is not a time such as 30m, 2h, 7d, 2026-12-23 or '2026-12-23 03:00'", param, ctx)
+            moment = value if days_ago is None else str(date.today() - timedelta(days=days_ago))
+            return datetime.fromisoformat(moment).timestamp() * 1000
+        except (ValueError, OverflowError):
+            self.fail(f"{value[:40]!r} is not a time such as 30m, 2h, 7d, 2026-12-23 or '2026-12-23 03:00'", param, ctx)
 
 
 html_option = click.option(
@@ -77,6 +78,8 @@ def history(ctx: click.Context, volume: str, since: float | None, html: Path | N
     """
     if ctx.invoked_subcommand is None:
         entries = call(GetHistory(kind="all", volume=volume))
+        if volume and not entries:
+            named("volume", volume, call(GetStatus()).volumes)
         _show([entry for entry in entries if entry.unix_ms >= (since or 0)], html, json_wanted)
 
 

@@ -25,6 +25,7 @@ from hactl.cli.options import (
     threads_option,
     versions_option,
     weight_option,
+    whole_seconds,
 )
 from hactl.cli.volume.change import whereabouts
 from hactl.cli.volume.create import SettingOptions, checked_address, refuse_known, refuse_older_nodes
@@ -67,7 +68,7 @@ _SCOPE = re.compile(r"[!-~]{1,64}")
 )
 @click.option(
     "--old-lease-s",
-    type=click.IntRange(TIME_S_MIN, TIME_S_MAX),
+    type=whole_seconds(TIME_S_MIN, TIME_S_MAX),
     default=90,
     show_default=True,
     help="NFS lease time of the old server. The first grace period may last that long.",
@@ -76,7 +77,7 @@ _SCOPE = re.compile(r"[!-~]{1,64}")
     "--wait",
     "wait_s",
     metavar="SECONDS",
-    type=click.IntRange(0),
+    type=whole_seconds(),
     default=0,
     help="Make all checks first, then wait this long for the old server to stop.",
 )
@@ -85,8 +86,8 @@ _SCOPE = re.compile(r"[!-~]{1,64}")
 @nodes_option
 @weight_option
 @threads_option
-@click.option("--lease-s", default=10, show_default=True, help="NFS lease time in seconds.")
-@click.option("--grace-s", type=int, help="Seconds that a failover waits for clients. Default: the NFS lease time.")
+@click.option("--lease-s", type=whole_seconds(), default=10, show_default=True, help="NFS lease time in seconds.")
+@click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients. Default: --lease-s.")
 @probe_option
 @click.option("--whole-luns", is_flag=True, help="Accept that everything else on the LUNs of DEVICE becomes unusable.")
 @click.option("--force", is_flag=True, help="Overwrite a label disk that is not empty. ALL DATA ON IT IS LOST.")

@@ -25,8 +25,10 @@ from hactl.cli.options import (
     nodes_option,
     probe_option,
     threads_option,
+    timeout_option,
     versions_option,
     weight_option,
+    whole_seconds,
 )
 from hactl.cli.volume.create import SettingOptions, checked_address
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
@@ -58,7 +60,7 @@ STEPS = {
 }
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
-_timeout = click.option("--timeout", "timeout_s", default=60.0, show_default=True, help="Seconds to wait for success.")
+_timeout = timeout_option()
 
 
 @click.command("list")
@@ -115,11 +117,11 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
 @threads_option
 @versions_option
 @mount_options_option
-@click.option("--grace-s", type=int, help="Seconds that a failover waits for clients to reclaim their state.")
+@click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients to reclaim state.")
 @click.option("--address", help="New floating IP with prefix length. The old one stays until --drop-address.")
 @probe_option
 @click.option("--drop-address", metavar="ADDRESS", help="Remove one of the volume's two floating IPs.")
-@click.option("--lease-s", type=int, help="NFS lease time in seconds.")
+@click.option("--lease-s", type=whole_seconds(), help="NFS lease time in seconds.")
 @plan_option
 @force_option
 @_timeout

@@ -25,6 +25,7 @@ from hactl.cli.options import (
     threads_option,
     versions_option,
     weight_option,
+    whole_seconds,
 )
 from hactl.config.settings import load
 from hactl.protocol.changes import ChangeSettings
@@ -73,7 +74,7 @@ class SettingOptions(TypedDict):
 @click.option(
     "--fs",
     "fstype",
-    type=click.Choice(list(FILE_SYSTEMS)),
+    type=click.Choice(list(FILE_SYSTEMS), case_sensitive=False),
     default="ext4",
     show_default=True,
     help="File system. On xfs, a crash can bring back old data at the edges of a punched hole or truncation.",
@@ -84,8 +85,8 @@ class SettingOptions(TypedDict):
 @threads_option
 @versions_option
 @mount_options_option
-@click.option("--lease-s", default=10, show_default=True, help="NFS lease time in seconds.")
-@click.option("--grace-s", type=int, help="Seconds that a failover waits for clients. Default: the NFS lease time.")
+@click.option("--lease-s", type=whole_seconds(), default=10, show_default=True, help="NFS lease time in seconds.")
+@click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients. Default: --lease-s.")
 @click.option("--format", "formatting", is_flag=True, help="Confirm that the disks are to be formatted.")
 @click.option("--force", is_flag=True, help="Overwrite disks that are not empty. ALL DATA ON THEM IS LOST.")
 @click.option("--accept-risk", is_flag=True, help="Accept storage that failed `hactl preflight` or `hactl check`.")

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from hactl.cli.client import Exit, fail
-from hactl.cli.options import DISK, VOLUME, config_option, confirm, yes_option
+from hactl.cli.options import DISK, VOLUME, config_option, confirm, megabytes, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.create import refuse_older_nodes
 from hactl.cli.volume.luns import change_mirror
@@ -82,7 +82,7 @@ def _plan_with_move(name: str, step: str, planning: bool) -> VolumeStatus:
 @click.command("set-mirror")
 @click.argument("name", type=VOLUME)
 @click.option("--site", "sites", nargs=2, multiple=True, metavar="DISK DOMAIN", help="Nodes in DOMAIN read from DISK.")
-@click.option("--copy-mb-s", type=click.IntRange(1, 100_000), help="Copy rate limit in MB/s (initially 100).")
+@click.option("--copy-mb-s", type=megabytes(1, 100_000, base=1000), help="Copy rate limit in MB/s (initially 100).")
 @plan_option
 def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: int | None, planning: bool) -> None:
     """Set the sites of a mirror's legs or its copy rate.

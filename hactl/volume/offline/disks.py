@@ -15,6 +15,7 @@ from fencing.devices._disk import wwid as wwid_of
 from fencing.devices._partitions import known_data_bytes
 from fencing.label import Disk, Label
 from fencing.mirror.members import COMPLETE
+from hactl.config.notation import as_wwid, matching_wwids
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.protocol.status import VolumeStatus
@@ -24,6 +25,8 @@ from hactl.volume.storage.sets import LunSet, adopted_luns, devices_of, gather
 
 STABLE, BOOT = Path("/var/lib/hactl"), Path("/run/hactl")
 Say = Callable[[str], None]
+
+DEVICE_FOLDERS = (Path("/dev/mapper"), Path("/dev"), Path("/dev/disk/by-id"))
 
 
 class NoDisksSeen(RequestRefused):
@@ -54,9 +57,31 @@ def named_wwid(device: str) -> str:
         raise InvalidSetting(f"{device}: {error.strerror or error}") from error
 
 
+def device_named(name: str, listed: Callable[[], list[tuple[str, str]]] = visible_disks) -> str:
+    """Returns the device file of a disk that is named by a path, a WWID in any form, or a name such as sdb or mpatha.
+    Raises InvalidSetting."""
+    name = name.strip()
+    if "/" in name:
+        return name
+    devices = {wwid: device for device, wwid in reversed(listed())}
+    matches = matching_wwids(name, devices)
+    if len(matches) > 1:
+        raise InvalidSetting(f"{name!r} matches several disks: {', '.join(matches)}; give the whole WWID")
+    files = (str(path) for folder in DEVICE_FOLDERS if (path := folder / name[:255]).is_block_device())
+    if (device := devices[matches[0]] if matches else next(files, None)) is None:
+        raise InvalidSetting(f"no disk with the WWID or name {name!r} on this node; `hactl doctor` lists the disks")
+    return device
+
+
 def wwid_or_name(disk: str) -> str:
-    """Accepts a device file, or the WWID of a disk that may be gone."""
-    return named_wwid(disk) if "/" in disk else disk
+    """Accepts any name of a disk, or the WWID of a disk that may be gone."""
+    if "/" in disk:
+        return named_wwid(disk)
+    if wwid := as_wwid(disk):
+        return wwid
+    with suppress(InvalidSetting):
+        return named_wwid(device_named(disk))
+    return disk
 
 
 def read_disks() -> list[Disk]:
