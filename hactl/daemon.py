@@ -44,6 +44,7 @@ from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.requests import Messenger
 from hactl.cluster.updates import Updates
 from hactl.cluster.witness import Witness
+from hactl.config.directives import Directives
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError
@@ -175,6 +176,7 @@ class Hactld:
             changes=Changes(
                 files=ConfigFile(config, paths.config, paths.stable), watch=nodewatch, send=send, taken=self._configured
             ),
+            directives=Directives(paths.stable / "directives.json", self._files),
         )
 
     def _build_router(self, messenger: Messenger) -> Router:
@@ -286,6 +288,7 @@ class Hactld:
         paths = PathWatch(node.volumes.seen)
         work = [
             repeat("restoring disk paths", paths.bring_back, REPEAT_S),
+            repeat("storing drains and maintenance mode", node.store_directives, REPEAT_S),
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
             repeat("recording the boot of this node", self._record_reboot, EXCHANGE_S),
             repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),

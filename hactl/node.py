@@ -28,6 +28,7 @@ from hactl.cluster.members import ClusterFacts, MemberReports
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.updates import Updates, can_wait
+from hactl.config.directives import MAINTENANCE, Directives, drain_of
 from hactl.config.settings import Config
 from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
@@ -69,7 +70,9 @@ class Node:
     fencer: Fencer
     leader: Leader
     changes: Changes
+    directives: Directives
     standby: bool = False
+    """This node was drained until hactld restarts."""
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     _assign: Assign | None = None
@@ -140,6 +143,8 @@ class Node:
             case Report():
                 node = self.view.nodes.get(sender)
                 self.replica.heard(sender, message.history)
+                if self.directives.learn(message.directives or {}):
+                    self.dirty.set()
                 if node is not None and self.members.add(sender, node.generation, message):
                     self.dirty.set()
             case Assign():
@@ -248,7 +253,8 @@ class Node:
             boot=self.boot,
             term=term,
             base=assign.base if assign is not None and assign.term == term else 0,
-            standby=self.standby or self.view.waits_for is not None,  # without state its node watch gives it no lease
+            # Without state, its node watch gives it no lease.
+            standby=self.standby or self.config.me in self.drained or self.view.waits_for is not None,
             unfit=self.state_check.trouble,
             volumes=self.volumes.reports(self.state_check.trouble),
             version=__version__,
@@ -256,6 +262,8 @@ class Node:
             history=self._history,
             deltas=True,
             unseen=self.expected.unseen(self.volumes.seen),
+            directives=self.directives.known,
+            directives_stored=self.directives.are_stored,
         )
 
     def restore(self, name: str) -> None:
@@ -280,7 +288,29 @@ class Node:
             now_ms=self.clock.now_ms(),
             now_unix_ms=int(self.clock.unix_ms()),
         )
-        return replace(self.fencer.add_proofs(seen), domains=self.config.domains, restoring=self._restoring)
+        facts = self.fencer.add_proofs(seen)
+        drained = {  # A node that was away reports before it has learned that.
+            name: replace(node, report=replace(node.report, standby=True))
+            for name in self.drained
+            if (node := facts.nodes.get(name)) is not None and node.report is not None
+        }
+        return replace(
+            facts,
+            nodes={**facts.nodes, **drained},
+            domains=self.config.domains,
+            restoring=self._restoring,
+            maintenance=self.directives[MAINTENANCE].in_force(facts.now_unix_ms),
+        )
+
+    @property
+    def drained(self) -> list[str]:
+        numbers = self.config.numbers if self.directives.known else {}
+        return [name for name, number in numbers.items() if self.directives[drain_of(number)].on]
+
+    async def store_directives(self) -> None:
+        if not self.directives.are_stored:
+            await self.directives.store()
+            self.dirty.set()
 
     @property
     def fenced(self) -> dict[str, dict[str, str]]:

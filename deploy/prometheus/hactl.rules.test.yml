@@ -329,3 +329,17 @@ tests:
             exp_annotations:
               summary: "Node n1 repaired the service of volume v1; the cause was: nfsd"
               action: "Run `journalctl -t hactld -g fault=` on that node, and find out what changed the service."
+
+  - name: maintenance mode is on for a while
+    interval: 5s
+    input_series:
+      - {series: 'hactl_maintenance{instance="n1"}', values: "1x24 0x24"}
+    alert_rule_test:
+      - eval_time: 90s
+        alertname: HactlMaintenance
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "Maintenance mode is on, so no volume fails over"
+              action: "Run `hactl maintenance off` when the work is done. `hactl status` shows who switched it on."
+      - {eval_time: 3m, alertname: HactlMaintenance}

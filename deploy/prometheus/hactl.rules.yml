@@ -55,6 +55,13 @@ groups:
         annotations:
           summary: "Volume {{ $labels.volume }} has no backup node that is ready"
           action: "Run `hactl node list` to see why each node is not ready."
+      - alert: HactlMaintenance
+        expr: max by (cluster) (hactl_maintenance) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Maintenance mode is on, so no volume fails over"
+          action: "Run `hactl maintenance off` when the work is done. `hactl status` shows who switched it on."
       - alert: HactlPathLost
         expr: max by (cluster, node) (hactl_volume_paths{state="lost"}) > 0
         for: 30s

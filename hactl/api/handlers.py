@@ -14,6 +14,7 @@ from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
 from hactl.api import aliases
+from hactl.api.directives import maintenance_status
 from hactl.api.metrics import TakeoverCounts
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
 from hactl.api.recent_log import RecentLog
@@ -32,7 +33,17 @@ from hactl.node import Node
 from hactl.protocol.codec import RootRequest, convert
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
-from hactl.protocol.nodes import DrainNode, ForceWitness, GetNodes, NodeDetail, ResumeNode, RunTrial, StartWithout
+from hactl.protocol.nodes import (
+    DrainNode,
+    ForceWitness,
+    GetNodes,
+    NodeDetail,
+    ResumeNode,
+    RunTrial,
+    SetDrained,
+    SetMaintenance,
+    StartWithout,
+)
 from hactl.protocol.placement import Explain
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
 from hactl.protocol.volumes import (
@@ -99,6 +110,8 @@ class Handlers:
             GetClients: self.clients,
             EvictClient: self.clients,
             **dict.fromkeys(FOR_LEADER.values(), self.router.ask_leader),
+            SetDrained: self.router.direct,
+            SetMaintenance: self.router.direct,
             Explain: self.router.explain,
             RunTrial: self.router.run_trial,
             SetVolume: self.router.set_volume,
@@ -120,7 +133,8 @@ class Handlers:
             if not isinstance(error, RequestRefused):
                 self._record(request, str(error))
             raise
-        self._record(request, "")
+        if getattr(reply, "changed", True):
+            self._record(request, "")
         return reply
 
     def _record(self, request: RootRequest[object], outcome: str) -> None:
@@ -145,6 +159,8 @@ class Handlers:
         )
         exercise = self.exerciser.show() if self.exerciser is not None else None
         witness = self.witness.show(view.witness) if view.witness else None
+        nodes = tuple(replace(row, drained=True) if row.name in node.drained else row for row in state.nodes)
+        state = replace(state, nodes=nodes, maintenance=maintenance_status(node, facts))
         return aliases.of_status(replace(state, exercise=exercise, witness=witness))
 
     def _problems(self) -> list[str]:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TypeVar, get_args
 
+from hactl.api import directives
 from hactl.api.errands import Errands
 from hactl.cluster import placement
 from hactl.cluster.explain import explain
@@ -31,8 +32,8 @@ from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
 from hactl.protocol.changes import VolumeChange
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, convert, decode
-from hactl.protocol.nodes import ConfigRequest, RunTrial
-from hactl.protocol.placement import Explain, Explanation, PlacementReply, PlacementRequest
+from hactl.protocol.nodes import ConfigRequest, DirectiveIssued, DirectiveRequest, RunTrial
+from hactl.protocol.placement import ConfirmOff, Explain, Explanation, PlacementReply, PlacementRequest
 from hactl.protocol.status import VolumeStatus
 from hactl.protocol.volumes import (
     RECORD_STOP_S,
@@ -52,7 +53,7 @@ from hactl.volume.clients import Clients
 from nodewatch.decode import structure
 
 R = TypeVar("R")
-FOR_LEADER = {kind.VERB: kind for kind in get_args(PlacementRequest | ConfigRequest | Explain)}
+FOR_LEADER = {kind.VERB: kind for kind in get_args(PlacementRequest | ConfigRequest | DirectiveRequest | Explain)}
 """The requests that the leader carries out, by their verbs."""
 COMMAND_S = 10.0
 """How long the leader may take to answer."""
@@ -82,6 +83,11 @@ class Router:
             raise HaError("there is no leader now, so nothing can be changed; see `hactl status`")
         message = LeaderRequest(ident=_new_ident(), verb=request.VERB, args=request.to_args())
         return request.parse_reply(await self.messenger.request(leader, message, COMMAND_S))
+
+    async def direct(self, request: DirectiveRequest) -> DirectiveIssued:
+        issued = await self.ask_leader(request)
+        await directives.await_stored(self.node, issued)
+        return issued
 
     async def explain(self, request: Explain) -> Explanation:
         """Only the leader knows what was tried. Without a leader, this node answers from what it knows."""
@@ -171,6 +177,9 @@ class Router:
     def place(self, request: PlacementRequest) -> PlacementReply:
         """Carries out a request of the leader's own hactld."""
         self._require_leadership()
+        seen = self.node.view.nodes.get(request.node) if isinstance(request, ConfirmOff) else None
+        if seen is not None and seen.state != "alive" and seen.reachable_from:
+            raise RequestRefused(f"it is not off: {', '.join(seen.reachable_from)} can reach it. Nothing was changed")
         return self.node.leader.request(request, self.node.facts())
 
     def _lead(self, message: LeaderRequest) -> object:
@@ -182,6 +191,8 @@ class Router:
             return self._explain_here(request)
         if isinstance(request, ConfigRequest):
             return self.node.changes.request(request, self.node.view, self.node.facts())
+        if isinstance(request, DirectiveRequest):
+            return directives.issue(self.node, request)
         return self.place(request)
 
     def _require_leadership(self) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import named, wait_until
 from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
 from hactl.cluster.history.forecast import forecast
@@ -109,6 +110,7 @@ def client_rows(volumes: Sequence[VolumeStatus], takeovers: Sequence[HistoryEntr
 @click.option("--level", type=click.Choice(LEVELS), help="Also use this fencing level and wait for confirmation.")
 @timeout_option(180.0, "for --level")
 @yes_option
+@changing
 def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
     """Exclude a node from serving volumes.
 
@@ -121,7 +123,7 @@ def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
     Example: hactl fence n2 --level power
     """
     state = call(GetStatus())
-    named("node", node, state.nodes)
+    before = named("node", node, state.nodes)
     click.echo(f"{node} will lose its node lease and serve no volume until `hactl unfence {node}`.")
     if level == Level.POWER:
         click.echo(f"  it will be powered OFF, and stays off until `hactl unfence {node} --power-on`")
@@ -130,7 +132,9 @@ def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
             click.echo(f"  volume {each.name} will move to {each.next or 'NO NODE, because no other is ready'}")
     if not yes:
         click.confirm("Continue?", abort=True)
-    call(FenceNode(node=node, level=level or ""))
+    repeated = call(FenceNode(node=node, level=level or "")).unchanged
+    if repeated and (level is None or (before.fenced or {}).get(level) == CONFIRMED):
+        unchanged(f"{node} is already fenced")
     if level is None:
         click.echo(f"{node} is being fenced; `hactl status` shows the progress")
         return
@@ -147,10 +151,13 @@ def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
 @click.command()
 @click.argument("node", type=NODE)
 @click.option("--power-on", is_flag=True, help="Also power the node on through its fence agent.")
+@changing
 def unfence(node: str, power_on: bool) -> None:
     """Allow a fenced node to serve volumes again.
 
     Example: hactl unfence n2 --power-on
     """
-    call(UnfenceNode(node=node, level=Level.POWER if power_on else ""))
+    repeated = call(UnfenceNode(node=node, level=Level.POWER if power_on else "")).unchanged
+    if repeated and (not power_on or named("node", node, call(GetStatus()).nodes).state == "alive"):
+        unchanged(f"{node} is not fenced")
     click.echo(f"{node} may serve again once it has released its volumes")

@@ -40,6 +40,7 @@ TASKS = {
     },
     "Manage nodes": {
         "node": ("node", "List, add, remove and drain nodes."),
+        "maintenance": ("maintenance", "Suspend and resume automatic failovers."),
         "fence": ("cluster", "Exclude a node from serving volumes."),
         "unfence": ("cluster", "Allow a fenced node to serve volumes again."),
         "witness": ("witness", "Manage the quorum witness."),

@@ -9,6 +9,7 @@ import click
 
 from fs.nfs.clients import printable
 from hactl.cli import render
+from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, json_option, timeout_option, yes_option
 from hactl.protocol.client import call
@@ -47,6 +48,7 @@ def client_list(volume: str | None, json_wanted: bool) -> None:
 @click.argument("name", metavar="CLIENT")
 @yes_option
 @timeout_option(what="until VOLUME is served")
+@changing
 def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     """Release the locks of a dead client immediately.
 
@@ -64,6 +66,8 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
         hint=lambda _: "If it is served, its primary runs an older release; see `hactl upgrade --check`",
     )
     asked_s, rows = time.monotonic(), _clients(volume)
+    if not _matching(name, rows) and in_history(EvictClient.VERB, volume, *f"name={name}".split()):
+        unchanged(f"{name} is already evicted from {volume}")
     one = _chosen(name, rows)
     heard = "not seen since the failover" if one.silent_s is None else f"last seen {one.silent_s} s ago"
     had = "" if one.opens is None else f", open files: {one.opens}, locks: {one.locks}"
@@ -75,7 +79,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     if not yes and not click.confirm(f"Is {one.name} powered off?"):
         fail("nothing was changed", Exit.REFUSED)
     silent_s = (one.silent_s or 0) + time.monotonic() - asked_s - ROUNDED_S
-    call(EvictClient(volume=volume, client=one.id, silent_s=round(max(silent_s, 0.0), 1)))
+    call(EvictClient(volume=volume, client=one.id, name=name, silent_s=round(max(silent_s, 0.0), 1)))
     click.echo(f"{one.name} is evicted from {volume}: its open files and locks are released")
 
 
@@ -85,8 +89,12 @@ def _clients(volume: str) -> list[VolumeClient]:
     return [row if row.name == printable(row.name) else replace(row, name=printable(row.name)) for row in rows]
 
 
+def _matching(name: str, rows: list[VolumeClient]) -> list[VolumeClient]:
+    return [row for row in rows if name in (row.name, row.address, row.id)]
+
+
 def _chosen(name: str, rows: list[VolumeClient]) -> VolumeClient:
-    found = [row for row in rows if name in (row.name, row.address, row.id)]
+    found = _matching(name, rows)
     if len(found) != 1:
         which = ", ".join(f"{row.name} ({row.address or '-'})" for row in found or rows) or "none"
         fail(f"{len(found) or 'no'} clients match {name!r}; there are: {which}. Nothing was changed", Exit.USAGE)

@@ -9,7 +9,9 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, wait_until
+from hactl.cli.changes import changing, in_history, unchanged
+from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
+from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
 from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
 from hactl.cluster.config_changes import addition
 from hactl.config.files import changed, for_node
@@ -18,17 +20,12 @@ from hactl.protocol.client import call
 from hactl.protocol.nodes import (
     AddNode,
     ConfigRequest,
-    DrainNode,
     GetNodes,
     RemoveNode,
-    ResumeNode,
     RotateKey,
     StartWithout,
 )
-from hactl.protocol.status import ClusterStatus, ConfigProgress, GetStatus, VolumeStatus
-
-OTHERS_S = 2.0
-"""A drain is refused when no other node becomes ready within this time."""
+from hactl.protocol.status import ConfigProgress, GetStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,9 +34,10 @@ class ConfigChanged:
     version: int
     seconds: float
     unheard: tuple[str, ...]
+    changed: bool = True
 
 
-@click.group(cls=CommandGroup)
+@click.group(cls=CommandGroup, commands=[node_drain, node_resume, node_confirm_off])
 def node() -> None:
     """List, add, remove and drain nodes."""
 
@@ -65,42 +63,10 @@ def node_show(name: str, json_wanted: bool) -> None:
     render.show(one, render.node(one), json_wanted)
 
 
-@node.command("drain")
-@timeout_option()
-def node_drain(timeout_s: float) -> None:
-    """Move all volumes off this node for maintenance.
-
-    The node gets no volumes until you run `hactl node resume` or hactld restarts. A node is also drained automatically
-    when hactl-nodewatch stops, for example at shutdown.
-
-    Example: hactl node drain
-    """
-    began = time.monotonic()
-    stuck_since: float | None = None
-    call(DrainNode())
-    while left := _held(state := call(GetStatus())):
-        now = time.monotonic()
-        stuck_since = (stuck_since or now) if any(volume.next is None for volume in left) else None
-        names = ", ".join(volume.name for volume in left)
-        if stuck_since is not None and now - stuck_since >= OTHERS_S:
-            call(ResumeNode())
-            fail(f"no other node is ready to take {names}: {state.me} keeps them. See `hactl status`", Exit.REFUSED)
-        if now - began >= timeout_s:
-            fail(f"{state.me} still holds {names} and stays on standby; see `hactl status`", Exit.UNKNOWN)
-        time.sleep(POLL_S)
-    click.echo(f"{state.me} is on standby and has no volume, after {time.monotonic() - began:.1f} s")
-
-
-@node.command("resume")
-def node_resume() -> None:
-    """Allow this node to take volumes again after a drain."""
-    call(ResumeNode())
-    click.echo("this node may take volumes again")
-
-
 @node.command("start-without")
 @click.argument("names", metavar="NODE...", type=NODE, nargs=-1, required=True)
 @yes_option
+@changing
 def node_start_without(names: tuple[str, ...], yes: bool) -> None:
     """Start this node without waiting for nodes that are off.
 
@@ -110,7 +76,9 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
 
     Example: hactl node start-without n3
     """
-    listed = ", ".join(names)
+    listed, state = ", ".join(names), call(GetStatus())
+    if state.lease_left_ms and in_history("start-without", ",".join(names)):
+        unchanged(f"{state.me} has already joined the cluster")
     click.echo(
         f"If {listed} is still running, two nodes may serve the same volume, and clients may read old data.\n"
         f"Make sure that {listed} is powered off or was never installed."
@@ -119,11 +87,6 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
         fail("nothing was changed", Exit.REFUSED)
     call(StartWithout(nodes=names))
     click.echo("Done. `hactl status` shows when this node has joined the cluster.")
-
-
-def _held(state: ClusterStatus) -> list[VolumeStatus]:
-    """The volumes that this node holds, or is about to take or release."""
-    return [volume for volume in state.volumes if volume.phases.get(state.me, "standby") != "standby"]
 
 
 _timeout = timeout_option(what="until every node has the change")
@@ -166,6 +129,9 @@ def node_add(
     Example: hactl node add n4 --number 4 --address 192.0.2.14 --prepare
     """
     request = AddNode(node=name, number=number, addresses=addresses, votes_only=votes_only, domain=domain, force=force)
+    if not prepare and _is_member(config, request):
+        _show(_as_it_is(f"{name} is already a node"), json_wanted)
+        return
     text = prepared(config, request)
     if prepare:
         click.echo(text, nl=False)
@@ -191,6 +157,9 @@ def node_remove(name: str, force: bool, timeout_s: float, json_wanted: bool) -> 
 
     Example: hactl node remove n4
     """
+    if name not in [each.name for each in call(GetStatus()).nodes] and in_history(RemoveNode.VERB, name):
+        _show(_as_it_is(f"{name} is already removed"), json_wanted)
+        return
     result = change_members(RemoveNode(node=name, force=force), timeout_s)
     click.echo(f"If {name} is still running, run `systemctl disable --now hactl-nodewatch hactld` there", err=True)
     _show(result, json_wanted)
@@ -215,12 +184,19 @@ def node_replace(
     Example: hactl node replace n3 n4 --number 4 --address 192.0.2.14
     """
     cluster = read_cluster(config)
-    alive = named("node", old, call(GetStatus()).nodes).state == "alive"
-    add_first = alive and (old in cluster.non_voters or not cluster.has_all_voters)
     add, remove = AddNode(node=new, number=number, addresses=addresses), RemoveNode(node=old, force=True)
-    prepared(config, add)
+    steps: list[ConfigRequest] = [] if _is_member(config, add) and old != new else [add]
+    if steps:
+        prepared(config, add)
+    if cluster.node(old) or not in_history(RemoveNode.VERB, old):
+        alive = named("node", old, call(GetStatus()).nodes).state == "alive"
+        add_first = alive and (old in cluster.non_voters or not cluster.has_all_voters)
+        steps.insert(len(steps) if add_first else 0, remove)
+    if not steps:
+        _show(_as_it_is(f"{new} has already replaced {old}"), json_wanted)
+        return
     began = time.monotonic()
-    for request in (add, remove) if add_first else (remove, add):
+    for request in steps:
         result = change_members(request, timeout_s)
     seconds = round(time.monotonic() - began, 1)
     _show(replace(result, what=f"replace {old} by {new} (number {number})", seconds=seconds), json_wanted)
@@ -242,6 +218,18 @@ def key_rotate(timeout_s: float, json_wanted: bool) -> None:
     """
     # The result's `what` describes only the first of the three changes, in which the old key still encrypts.
     _show(change_members(RotateKey(), timeout_s), json_wanted, title="replace the cluster key")
+
+
+def _is_member(config: Path, request: AddNode) -> bool:
+    cluster = read_cluster(config)
+    wanted, known = addition(cluster, request).add, cluster.node(request.node)
+    return wanted is not None and known is not None and replace(wanted, voter=known.voter) == known
+
+
+def _as_it_is(what: str) -> ConfigChanged:
+    state = call(GetStatus()).config
+    unheard = tuple(name for name, version in state.versions.items() if version == 0)
+    return ConfigChanged(what=what, version=state.version, seconds=0.0, unheard=unheard, changed=False)
 
 
 def prepared(config: Path, request: AddNode) -> str:
@@ -284,4 +272,4 @@ def _progress(state: ConfigProgress) -> str:
 
 def _show(result: ConfigChanged, json_wanted: bool, *, title: str | None = None) -> None:
     text = f"{title or result.what}: done, version {result.version} of the configuration, after {result.seconds:g} s"
-    render.show(result, text, json_wanted)
+    render.show(result, text if result.changed else f"{result.what}; nothing was changed", json_wanted)

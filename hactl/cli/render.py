@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 import click
@@ -17,7 +17,14 @@ if TYPE_CHECKING:
     from hactl.protocol.history import ClusterEvent, HistoryEntry
     from hactl.protocol.nodes import NodeDetail
     from hactl.protocol.placement import Explanation, Succession
-    from hactl.protocol.status import ClusterStatus, LogLine, MemberStatus, VolumeStatus, WitnessStatus
+    from hactl.protocol.status import (
+        ClusterStatus,
+        LogLine,
+        MaintenanceStatus,
+        MemberStatus,
+        VolumeStatus,
+        WitnessStatus,
+    )
 
 
 def show(value: object, text: str, json_wanted: bool) -> None:
@@ -64,7 +71,7 @@ def status(state: ClusterStatus) -> str:
 def wrong(state: ClusterStatus) -> list[str]:
     """Lists each problem once. The JSON repeats a problem of a volume for every node, and among each node's reasons."""
     listed = {(row.name, problem) for row in state.volumes for problem in row.problems}
-    lines = list(state.problems)
+    lines = [*([maintenance(state.maintenance)] if state.maintenance else []), *state.problems]
     for node in state.nodes:
         for reason in node.reasons:
             volume, _, cause = reason.partition(": ")
@@ -72,6 +79,11 @@ def wrong(state: ClusterStatus) -> list[str]:
                 lines.append(f"node {node.name}: {reason}")
     names = {node.name for node in state.nodes}
     return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in _merged(row, names)]
+
+
+def maintenance(mode: MaintenanceStatus) -> str:
+    until = "until `hactl maintenance off`" if mode.left_s is None else f"for {timedelta(seconds=mode.left_s)} more"
+    return f"maintenance mode is on {until}, so no volume fails over (set by {mode.by})"
 
 
 def _merged(volume: VolumeStatus, nodes: Collection[str]) -> list[str]:

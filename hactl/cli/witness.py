@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail
 from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
 from hactl.config.settings import load
@@ -15,7 +16,7 @@ from hactl.protocol.nodes import ForceWitness
 from hactl.protocol.status import GetStatus
 from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_unfit
-from hactl.volume.offline.create import create_witness
+from hactl.volume.offline.create import create_witness, is_own_witness
 
 WARNING = """\
 This node will claim the quorum witness and serve the volumes, although another node claimed the witness last. Fencing
@@ -45,6 +46,7 @@ def witness_show(json_wanted: bool) -> None:
 @click.argument("device", type=DISK)
 @click.option("--force", is_flag=True, help="Overwrite a disk that is not empty. ALL DATA ON IT IS LOST.")
 @config_option
+@changing
 def witness_add(device: str, force: bool, config: Path) -> None:
     """Format a disk as a LUN of the quorum witness.
 
@@ -54,6 +56,8 @@ def witness_add(device: str, force: bool, config: Path) -> None:
     Example: hactl witness add /dev/sdc
     """
     cluster = load(config)
+    if not force and is_own_witness(device, cluster):
+        unchanged(f"{device} is already a witness LUN of cluster {cluster.cluster.name}")
     refuse_unfit(device, cluster, "a witness", accept=force, overwrite=force)
     label = create_witness(device, cluster, overwrite=force, say=say)
     (wwid,) = label.wwids
@@ -66,11 +70,15 @@ def witness_add(device: str, force: bool, config: Path) -> None:
 
 @witness.command("force")
 @yes_option
+@changing
 def witness_force(yes: bool) -> None:
     """Let this node serve alone after it lost the quorum witness.
 
     Use this command only if you are sure that all unreachable nodes are powered off.
     """
+    state = call(GetStatus())
+    if state.quorum and state.witness is not None and state.me in state.witness.used_by:
+        unchanged(f"{state.me} already uses the quorum witness")
     click.echo(WARNING)
     if not yes:
         confirm("Are all unreachable nodes powered off?")

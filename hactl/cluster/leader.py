@@ -16,7 +16,15 @@ from hactl.cluster.messages import Assign
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement import PlacementPlan
 from hactl.errors import RequestRefused
-from hactl.protocol.placement import FenceNode, MoveVolume, PlacementReply, PlacementRequest, StartVolume, UnfenceNode
+from hactl.protocol.placement import (
+    ConfirmOff,
+    FenceNode,
+    MoveVolume,
+    PlacementReply,
+    PlacementRequest,
+    StartVolume,
+    UnfenceNode,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -74,7 +82,10 @@ class Leader:
             raise RequestRefused(f"{what}: run `systemctl stop hactl-nodewatch` there, or cut its power")
         self.decide(facts)  # they may be newer than the last decision
         plan, volume = apply(self.plan, request, facts), ""
+        unchanged = isinstance(request, FenceNode | UnfenceNode) and plan.kept_out == self.plan.kept_out
         match request:
+            case ConfirmOff():
+                unchanged = not self.fencer.confirm_off(request.node, facts.nodes[request.node], request.by)
             case FenceNode():
                 self.fencer.fence(request.node, request.level)
             case UnfenceNode():
@@ -84,20 +95,23 @@ class Leader:
         self.plan = plan
         _log.info("leader: command %s %s", request.VERB, request.to_args())
         self.decide(facts, repeat=True)
-        return PlacementReply(target=self.plan.prefer.get(volume, ""))
+        return PlacementReply(target=self.plan.prefer.get(volume, ""), unchanged=unchanged)
 
 
 def apply(plan: PlacementPlan, request: PlacementRequest, facts: ClusterFacts) -> PlacementPlan:
     """The plan after an administrator's command. Raises RequestRefused."""
-    if isinstance(request, FenceNode | UnfenceNode):
+    if isinstance(request, FenceNode | UnfenceNode | ConfirmOff):
         node = request.node
         if node not in facts.nodes:
             raise RequestRefused(f"no node {node!r} in the configuration; it has {', '.join(sorted(facts.nodes))}")
+        if isinstance(request, ConfirmOff):
+            return plan
         kept_out = plan.kept_out | {node} if isinstance(request, FenceNode) else plan.kept_out - {node}
         return replace(plan, kept_out=kept_out)
     volume = request.volume
     if volume not in facts.volumes():
         raise RequestRefused(f"no node knows a volume {volume!r}; see `hactl volume list`")
+    plan = replace(plan, ordered=plan.ordered | {volume})
     if isinstance(request, MoveVolume):
         by = f" by {request.by}" if request.by else ""
         return _move(plan, volume, request.node, request.cause + by, facts)

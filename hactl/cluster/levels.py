@@ -14,7 +14,8 @@ Rules
       next. A proof counts whatever its place in that order, also when an administrator asked for it.
   L2  A volume whose storage holds reservations never waits for a level that failed: the disk decides.
   L3  A volume whose storage does not hold them goes to nobody before another level proved that the node stopped.
-  L4  "Off" is read back. An agent that fails, hangs or reports anything else than "off" has proved nothing.
+  L4  "Off" is read back. An agent that fails, hangs or reports anything else than "off" has proved nothing. An
+      administrator may read it instead of the agent (`hactl node confirm-off`).
   L5  An agent is run only against a node that a majority revoked: a node without quorum switches nobody off.
   L6  On storage that holds no reservations a node begins to write (takes the disk, mounts) only while its lease runs:
       an assignment that was delayed in a frozen process must not take effect after the node was taken for stopped.

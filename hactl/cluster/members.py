@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from hactl.cluster.levels import NO_PROOF, Level, Proof, reservations_hold
 from hactl.cluster.messages import Report, VolumeReport
+from hactl.protocol.status import ON_STANDBY
 from nodewatch.ipc.view import NodeView
 
 SAME_NAME = "another volume has the same name"
@@ -61,6 +62,8 @@ class ClusterFacts:
     """Names that two volumes claim, each with an explanation."""
     restoring: frozenset[str] = frozenset()
     """Nodes that node watch was asked to restore, and has shown no view since."""
+    maintenance: bool = False
+    """The leader starts no failover or move of its own (P10)."""
 
     def stays_revoked(self, name: str) -> bool:
         """It gets no new lease unless this leader asks for that later."""
@@ -304,7 +307,7 @@ def node_reasons(node: MemberFacts) -> list[str]:
     if node.report is None:
         return [*reasons, "its hactld has not reported yet"]
     if node.report.standby:
-        reasons.append("on standby")
+        reasons.append(ON_STANDBY)
     if node.report.unfit:
         reasons.append(node.report.unfit)
     for volume, report in sorted(node.report.volumes.items()):

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, get_args
 
 from fs.mount.mirror import CopyProgress
+from hactl.config.directives import Directive
 from hactl.protocol.changes import VolumeChange as VolumeChange
 from hactl.protocol.volumes import SnapshotRow
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
@@ -137,6 +138,8 @@ class VolumeReport(FromAnyRelease):
     """It serves the volume, and no health check has reached a verdict since it began."""
     patience_s: int | None = None
     """For how long a pause of the storage it would keep its clients connected. None: not known yet."""
+    move_due: bool = False
+    """Its label has settings that take effect only when a node next takes the volume."""
     waiting: bool = False
     """Its present check of the disks is overdue, so `ready` may rest on an answer from before a pause."""
 
@@ -177,6 +180,9 @@ class Report(FromAnyRelease):
     """Its release reads an `Update`, and knows non-voters."""
     unseen: tuple[str, ...] | None = None
     """The UUIDs of started volumes whose disks it does not see (`volume/health/expected.py`). None: not known."""
+    directives: dict[str, Directive] | None = None
+    """None if its release has no directives."""
+    directives_stored: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -422,6 +428,8 @@ _ADDED = {
     "cancel",
     "copy_mb_s",
     "deltas",
+    "directives",
+    "directives_stored",
     "exports",
     "grow",
     "history",

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from hactl.background import Background
 from hactl.cluster import _fence_agent, levels
 from hactl.cluster.levels import NO_PROOF, Level, Power, Proof
-from hactl.cluster.members import ClusterFacts
+from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.errors import RequestRefused
 from nodewatch.config.options import Agent, Fencing
 from nodewatch.ipc.view import NodeView
@@ -92,6 +92,23 @@ class Fencer:
             raise RequestRefused('"watchdog" is not in [fencing] levels, so nodes do not reset themselves')
         elif level not in ("", *Level):
             raise RequestRefused(f"there is no level {level!r}; the levels are {', '.join(Level)}")
+
+    def confirm_off(self, name: str, node: MemberFacts, by: str) -> bool:
+        """An administrator's word counts like an agent's "off". Returns False if that was known. Raises RequestRefused
+        before the node lease has ended, so that a mistake cannot shorten the wait for it."""
+        lost = self.revoked.get(name)
+        if node.alive:
+            raise RequestRefused(f"{name} is not off: it still sends heartbeats. Nothing was changed")
+        if lost is None or self.now_ms() < lost.lease_over_ms:
+            raise RequestRefused(f"the node lease of {name} may not have ended yet; try again in a few seconds")
+        if lost.power is Power.OFF:
+            return False
+        if lost.task is not None:
+            lost.task.cancel()
+        lost.power, lost.generation_off, lost.text = Power.OFF, lost.generation, f"confirmed by {by}"
+        _log.warning("fencing: node=%s level=power off, %s", name, lost.text)
+        self.changed()
+        return True
 
     def unfence(self, name: str, *, power_on: bool = False) -> None:
         """The node need not be off any longer; with `power_on`, its agent switches it on. Raises RequestRefused."""

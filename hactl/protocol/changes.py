@@ -41,6 +41,10 @@ class ChangeSettings:
         named = {name: getattr(self, name) for name in (*names, *added)} | {"volume": self.name}
         return {name: value for name, value in named.items() if value is not None}
 
+    @property
+    def needs_move(self) -> bool:
+        return bool(self.settings().keys() - {"nodes", "weight", "wanted"})
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grow:

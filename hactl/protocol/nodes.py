@@ -85,6 +85,36 @@ class ResumeNode(RootRequest[None]):
     VERB = "resume"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DirectiveIssued(Payload):
+    """`hactl/config/directives.py` explains the fields."""
+
+    changed: bool
+    subject: str
+    term: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetDrained(RootRequest[DirectiveIssued]):
+    """Drains any node, or ends that. Unlike `DrainNode`, it outlasts restarts."""
+
+    VERB = "set-drained"
+    node: str
+    on: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetMaintenance(RootRequest[DirectiveIssued]):
+    VERB = "maintenance"
+    on: bool
+    for_s: int = 0
+    """0 means that it does not expire."""
+
+
+DirectiveRequest = SetDrained | SetMaintenance
+
+
 class ForceWitness(RootRequest[None]):
     """Takes the quorum witness over, whichever node used it."""
 

@@ -11,6 +11,8 @@ from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
 class PlacementReply(Payload):
     target: str = ""
     """The node to which the volume is being moved, or ""."""
+    unchanged: bool = False
+    """The node was already fenced, unfenced or confirmed as requested."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +51,15 @@ class UnfenceNode(RootRequest[PlacementReply]):
     """With "power", the fence agent also switches the node on."""
 
 
-PlacementRequest = MoveVolume | StartVolume | StopVolume | FenceNode | UnfenceNode
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfirmOff(RootRequest[PlacementReply]):
+    """An administrator has seen that the node has no power."""
+
+    VERB = "confirm-off"
+    node: str
+
+
+PlacementRequest = MoveVolume | StartVolume | StopVolume | FenceNode | UnfenceNode | ConfirmOff
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 from hactl.protocol.codec import DaemonRequest, Payload
 
+ON_STANDBY = "on standby"
+"""The reason why a drained node is not ready."""
 NO_BACKUP = "no other node could take it now"
 """A problem of a volume. `hactl status` omits it for a volume that is down."""
 
@@ -29,6 +31,7 @@ class MemberStatus(Payload):
     config_version: int = 0
     fenced: Mapping[str, str] | None
     """The state of each fencing level, while the node is revoked."""
+    drained: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +71,7 @@ class VolumeStatus(Payload):
     server: str | None
     fault: str | None = None
     in_transit: bool = False
+    move_due: bool = False
     epoch: int
     key: str | None
     next: str | None
@@ -168,6 +172,12 @@ class ConfigProgress(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MaintenanceStatus(Payload):
+    by: str
+    left_s: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterStatus(Payload):
     schema: int = 1
     cluster: str
@@ -180,6 +190,7 @@ class ClusterStatus(Payload):
     volumes: tuple[VolumeStatus, ...]
     missing_volumes: tuple[MissingVolume, ...] = ()
     problems: tuple[str, ...]
+    maintenance: MaintenanceStatus | None = None
     exercise: ExerciseStatus | None = None
     witness: WitnessStatus | None = None
     lease_left_ms: int = 0

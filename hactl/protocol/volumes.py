@@ -169,4 +169,6 @@ class EvictClient(RootRequest[tuple[VolumeClient, ...]]):
     VERB = "evict"
     volume: str
     client: str
+    name: str = ""
+    """As the administrator named it, for the history."""
     silent_s: float

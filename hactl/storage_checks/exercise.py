@@ -91,6 +91,8 @@ def next_swap(
     left = [name for name, stable in served.items() if stable and name not in done]
     if not left:
         return "", ""
+    if facts.maintenance:
+        return "", "maintenance mode is on"
     for name, node in sorted(facts.nodes.items()):
         if reasons := node_reasons(node):
             return "", f"{name} is not ready: {reasons[0]}"

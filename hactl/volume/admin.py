@@ -89,6 +89,8 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings)
         return replace(with_settings(label, request), first_name=server_name if request.name else label.first_name)
 
     volume.relabel(await executor.on_disk(lambda: volume.storage.disk.update(changed, copies=1)))
+    if request.needs_move:
+        volume.move_due_epoch = volume.epoch
 
 
 async def _change_exports(volume: LocalVolume, request: changes.ChangeSettings) -> None:

@@ -92,6 +92,8 @@ class LocalVolume:
     replay: RecentReplays = field(default_factory=RecentReplays)
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
     """The health checks and the upkeep of a mirror. They are cancelled when the volume is dropped."""
+    move_due_epoch: int | None = None
+    """The epoch in which settings were written that need a move to take effect."""
     dropped: bool = False
 
     @property
@@ -208,6 +210,7 @@ class LocalVolume:
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
             copy=self.storage.copy,
             patience_s=machine.patience_ms // 1000 if self.timeouts_due_s else None,
+            move_due=self.move_due_epoch == self.epoch,
             waiting=idle and self.waiting,
         )
 

@@ -18,6 +18,7 @@ from fs.nfs.exports.syntax import table_of
 from fs.nfs.exports.table import ExportTable
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings
+from hactl.protocol.status import VolumeStatus
 from hactl.protocol.volumes import NodeNetworks
 
 S = TypeVar("S", bound=VolumeSettings)
@@ -58,6 +59,19 @@ def checked_settings(
     address = str(floating_ip) if floating_ip else None
     versions = None if given.nfs_versions is None else _checked_versions(given.nfs_versions)
     return replace(given, clients=networks or None, nodes=given.nodes or None, address=address, nfs_versions=versions)
+
+
+def differences(change: ChangeSettings, present: VolumeSettings | VolumeStatus) -> ChangeSettings:
+    """Returns the change without the settings that the volume already has."""
+    given: dict[str, Any] = change.settings()
+    same: dict[str, Any] = {name: None for name, value in given.items() if getattr(present, name, None) == value}
+    if change.nfs_versions == () and present.nfs_versions == DEFAULT_VERSIONS:
+        same["nfs_versions"] = None
+    if change.address and present.address:
+        wanted, first = ipaddress.ip_interface(change.address), interfaces(present.address)[0]
+        if wanted == first or (wanted.ip == first.ip and wanted.network.num_addresses == 1):
+            same["address"] = None
+    return replace(change, **same)
 
 
 def _checked_versions(given: tuple[str, ...]) -> tuple[str, ...]:
@@ -210,14 +224,17 @@ def check_second_address(name: str, present: str, address: str) -> None:
         raise RequestRefused(f"{what}: run `hactl volume stop {name}` first. Nothing was changed")
 
 
-def without_address(name: str, present: str, address: str) -> str:
+def has_address(present: str, address: str) -> bool:
     """Compares addresses, not their spelling: earlier releases stored them as they were typed."""
     try:
-        dropped = ipaddress.ip_interface(address).ip
+        return ipaddress.ip_interface(address).ip in [each.ip for each in interfaces(present)]
     except ValueError as error:
         raise InvalidSetting(str(error)) from error
+
+
+def without_address(name: str, present: str, address: str) -> str:
     both = present.split(",")
-    left = [each for each in both if ipaddress.ip_interface(each).ip != dropped]
+    left = [each for each in both if not has_address(each, address)]
     if len(left) == len(both) or not left:
         raise InvalidSetting(f"{address} is not one of two addresses of volume {name}: it has {' and '.join(both)}")
     return ",".join(left)

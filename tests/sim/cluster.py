@@ -343,6 +343,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.daemon.History": SimHistory,
             "hactl.daemon.Api": lambda verbs, streams: NoApi(process().host.daemon),
             "hactl.volume.record.write_atomic": files.write,
+            "hactl.config.directives.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
             "hactl.volume.health.upkeep.retired": list,

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import click
 
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts import over_ssh
 from hactl.cli.options import config_option, milliseconds
 from hactl.config.files import node_table, write_file
 from hactl.config.review import mistakes
-from hactl.config.settings import read_text
+from hactl.config.settings import read_cluster, read_text
 from hactl.errors import HaError
 from hactl.volume.offline.disks import wwid_or_name
 from nodewatch.config import keyring
@@ -61,6 +62,7 @@ _directory = partial(
     help="ipvlan uses the host's MAC address; macvlan adds one.",
 )
 @_directory(default=Path("/etc/hactl"))
+@changing
 def init(
     cluster: str,
     hosts: tuple[str, ...],
@@ -114,6 +116,8 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
 """
     by_itself = not nodes
     members = [_node(each) for each in nodes]
+    if _is_created(config, cluster, members, witness, remotes if by_itself else []):
+        unchanged(f"cluster {cluster} already exists")
     if by_itself:
         found = enumerate(over_ssh.look_at(remotes, package), start=1)
         members = [NodeConfig(name=each.name, number=number, address=each.address) for number, each in found]
@@ -155,6 +159,26 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         _advise_witness_add("Then", witness)
 
 
+def _is_created(
+    config: Path, name: str, members: list[NodeConfig], witness: tuple[str, ...], remotes: list[over_ssh.Remote]
+) -> bool:
+    """Returns whether an earlier run made this cluster. It may have gained nodes since."""
+    try:
+        known = read_cluster(config)
+    except HaError:
+        return False
+    if (known.name, set(known.witness)) != (name, set(witness)) or not Path(known.key_file).exists():
+        return False
+    listed = {(node.name, node.number, node.addresses) for node in known.nodes}
+    if not {(node.name, node.number, node.addresses) for node in members} <= listed:
+        return False
+    if not all(found.configured and known.node(found.name) for found in map(over_ssh.Remote.look, remotes)):
+        return False
+    if remotes:
+        over_ssh.wait_until_complete(remotes[0])
+    return True
+
+
 def _advise_witness_add(when: str, wwids: tuple[str, ...]) -> None:
     click.echo(f"{when}: initialize the quorum witness, on one node only. It has no vote until you run:")
     for wwid in wwids:
@@ -181,6 +205,7 @@ def refuse_foreign_conf(directory: Path, force: bool) -> None:
 @_directory(default=Path("/etc/corosync"))
 @click.option("--token", type=_token, help="Token timeout in ms. Default: the longest that the node lease allows.")
 @click.option("--force", is_flag=True, help="Replace a corosync.conf that hactl did not write.")
+@changing
 def corosync_conf(config: Path, directory: Path, token: int | None, force: bool) -> None:
     """Write corosync.conf and the corosync key from hactl.toml.
 
@@ -197,8 +222,12 @@ def corosync_conf(config: Path, directory: Path, token: int | None, force: bool)
     broken = corosync.violations(cluster.timing, corosync.recommended(token))
     if broken and cluster.engine == COROSYNC:
         fail(f"{broken[0]}. Nothing was written", Exit.USAGE)
-    write_file(key_file, corosync.auth_key(key, cluster.uuid), mode=0o400)
-    write_file(path, corosync.render_conf(cluster.name, cluster.nodes, str(key_file), token))
+    secret = corosync.auth_key(key, cluster.uuid)
+    text = corosync.render_conf(cluster.name, cluster.nodes, str(key_file), token)
+    if key_file.exists() and path.exists() and (key_file.read_bytes(), path.read_bytes()) == (secret, text.encode()):
+        unchanged(f"{path} and {key_file} are up to date")
+    write_file(key_file, secret, mode=0o400)
+    write_file(path, text)
     click.echo(f"Wrote {path} and {key_file}.")
     if cluster.engine != COROSYNC:
         click.echo(f'{config} lacks `engine = "corosync"` in [cluster]: hactl-nodewatch will not use corosync.')

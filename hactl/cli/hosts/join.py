@@ -18,6 +18,7 @@ import os
 import secrets
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,7 @@ from typing import Any
 import click
 from cryptography.fernet import Fernet, InvalidToken
 
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import Remote, start, wait_until_complete
 from hactl.cli.node import change_members, prepared
@@ -32,7 +34,9 @@ from hactl.cli.options import config_option
 from hactl.config.files import ConfigFile
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.protocol.client import call
 from hactl.protocol.nodes import AddNode
+from hactl.protocol.status import GetStatus
 from hactl.volume.offline.disks import STABLE
 from nodewatch.config.rules import DEFAULT_PORT
 
@@ -198,6 +202,7 @@ def invite(config: Path) -> None:
 @click.argument("address")
 @click.option("--token", required=True, help="The token that `hactl invite` printed.")
 @click.option("--port", default=DEFAULT_PORT, show_default=True, help="TCP port on which `hactl invite` listens.")
+@changing
 def join(address: str, token: str, port: int) -> None:
     """Join this host to a cluster.
 
@@ -206,6 +211,10 @@ def join(address: str, token: str, port: int) -> None:
     Example: hactl join 192.0.2.11 --token TOKEN
     """
     if CONFIG.exists():
+        with suppress(HaError):
+            cluster = load(CONFIG).cluster
+            if any(address in node.addresses for node in cluster.nodes) and call(GetStatus()).quorum:
+                unchanged(f"this host is already in cluster {cluster.name}")
         fail(f"{CONFIG} exists: this host is already in a cluster. Nothing was changed", Exit.USAGE)
     here = Remote(os.uname().nodename)
 

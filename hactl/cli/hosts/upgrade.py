@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import Remote, wait
 from hactl.config.settings import Paths
@@ -21,6 +22,7 @@ from hactl.protocol.status import ClusterStatus, GetStatus
 @click.command()
 @click.argument("package", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--check", is_flag=True, help="Only show each node's release and whether it can be upgraded now.")
+@changing
 def upgrade(package: Path | None, check: bool) -> None:
     """Upgrade the nodes one at a time.
 
@@ -37,8 +39,8 @@ def upgrade(package: Path | None, check: bool) -> None:
     state = call(GetStatus())
     if package is None:
         _show(state)
-        return
-    here = Remote(os.uname().nodename)
+        raise click.exceptions.Exit(0)
+    here, installed = Remote(os.uname().nodename), False
     try:
         version = here.run(shlex.join(["dpkg-deb", "--field", str(package.resolve()), "Version"])).strip()
         _check_downgrade(version, order(state))
@@ -49,10 +51,13 @@ def upgrade(package: Path | None, check: bool) -> None:
                 continue
             wait(here, partial(obstacle, name=name))
             host.install(package)
+            installed = True
             click.echo(f"  {name} has hactl {version} now")
         wait(here, partial(obstacle, name=""))
     except HaError as wrong:
         fail(f"{wrong}. Repeat the command to resume; it skips the upgraded nodes", Exit.UNKNOWN)
+    if not installed:
+        unchanged("All nodes are ready, and had this release")
     click.echo("All nodes are ready.")
 
 

@@ -13,6 +13,7 @@ from fencing.errors import some
 from fencing.label import SINCE, Label, VolumeSettings
 from fs.nfs.exports import syntax
 from fs.nfs.grace import TIME_S_MAX, TIME_S_MIN
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import (
     DISK,
@@ -95,6 +96,7 @@ _SCOPE = re.compile(r"[!-~]{1,64}")
 @click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume whose disks are permanently gone.")
 @plan_option
 @config_option
+@changing
 def volume_adopt(
     name: str,
     device: str,
@@ -138,8 +140,7 @@ def volume_adopt(
     device = DISK.convert(device, None, None)
     adoption = Adoption.find(name, device, label_disk, cluster, overwrite=force)
     if adoption.done:
-        click.echo(f"{device} has already been adopted as volume {name}; see `hactl volume show {name}`")
-        return
+        unchanged(f"{device} has already been adopted as volume {name}")
     fstype = adoption.data.file_system().fstype
     new = VolumeSettings(
         volume=name, cluster_name=cluster.cluster.name, fstype=fstype, lease_s=lease_s, grace_s=lease_s

@@ -14,6 +14,7 @@ import click
 from fencing.label import SINCE, format_of
 from fs.nfs.exports.access import as_chosen
 from hactl.cli import render
+from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, progress, wait_until
 from hactl.cli.options import (
     NODE,
@@ -43,7 +44,14 @@ from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
 from hactl.protocol.volumes import RECORD_STOP_S, RescanDisks, SetVolume, StopState, WriteStop
 from hactl.volume.offline.create import require_same_services
 from hactl.volume.offline.rules import require_stopped
-from hactl.volume.settings import check_name, check_second_address, checked_settings, without_address
+from hactl.volume.settings import (
+    check_name,
+    check_second_address,
+    checked_settings,
+    differences,
+    has_address,
+    without_address,
+)
 
 MOVE_LEAST_S = 0.4
 """No move has ended sooner. To ask meanwhile takes a processor from hactld, while clients wait for it."""
@@ -88,7 +96,9 @@ def volume_show(name: str, json_wanted: bool) -> None:
 @plan_option
 @force_option
 @_timeout
-def volume_move(name: str, node: str | None, planning: bool, force: bool, timeout_s: float) -> None:
+@click.option("--automatic", is_flag=True, hidden=True)
+@changing
+def volume_move(name: str, node: str | None, planning: bool, force: bool, timeout_s: float, automatic: bool) -> None:
     """Move a volume to another node.
 
     Without NODE, the best backup node is chosen. The command waits until the volume is served there.
@@ -96,6 +106,10 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
     Example: hactl volume move v1 n2
     """
     state, before = look(name)
+    if automatic and state.maintenance:  # hactl-move@.service
+        unchanged("maintenance mode is on")
+    if node == before.server and before.is_served:
+        unchanged(f"volume {name} is already on {node}")
     target = node or before.next
     if target is not None:
         after = backups(state, before, target)
@@ -126,6 +140,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
 @force_option
 @_timeout
 @config_option
+@changing
 def volume_set(
     name: str,
     drop_address: str | None,
@@ -153,6 +168,12 @@ def volume_set(
     if not _changed(change) and drop_address is None:
         fail("no setting was given; see `hactl volume set --help`", Exit.USAGE)
     stopped = is_stopped(before)
+    if not before.move_due:  # Otherwise an earlier command was interrupted before its move.
+        change = differences(change, before)
+        if drop_address and not has_address(before.address, drop_address) and "," not in before.address:
+            drop_address = None
+        if not _changed(change) and drop_address is None:
+            unchanged(f"volume {name} already has these settings")
     if change.address:
         if not stopped:
             check_second_address(name, before.address, change.address)
@@ -185,6 +206,7 @@ def volume_set(
 @force_option
 @_timeout
 @config_option
+@changing
 def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: float, config: Path) -> None:
     """Rename a volume.
 
@@ -194,8 +216,11 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
     Example: hactl volume rename v1 home
     """
     check_name(new)
+    names = [each.name for each in call(GetStatus()).volumes]
+    if name not in names and new in names and in_history(name):
+        unchanged(f"there is no volume {name} any more, and {new} exists")
     state, before = look(name)
-    if new in [each.name for each in state.volumes]:
+    if new in names:
         fail(f"a volume {new} already exists; choose another name", Exit.USAGE)
     nodes = [node for node in state.nodes if not node.votes_only]
     if behind := [node.name for node in nodes if node.label_format < SINCE["first_name"]]:
@@ -244,7 +269,7 @@ def _change_served(
     able = backups(state, before, server, nodes=change.nodes or (), label_format=label_format)
     steps: tuple[str, ...] = (f"{server} writes to the volume's label: {_listed(change)}",)
     target = ""
-    if _changed(change).keys() - {"nodes", "weight"}:
+    if change.needs_move:
         if not able:
             fail(
                 f"no other node is ready to take {name}, and this change requires a move; nothing was changed",
@@ -303,6 +328,7 @@ def _listed(change: ChangeSettings) -> str:
 )
 @plan_option
 @_timeout
+@changing
 def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> None:
     """Stop serving a volume.
 
@@ -311,6 +337,8 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
     Example: hactl volume stop v1
     """
     state, before = look(name)
+    if before.state == "stopped" and (known := stop_state(name)).recorded and not known.holders:
+        unchanged(f"volume {name} is already stopped")
     leave = planned_move(before, "")[0] if before.server else "a node writes the stop to the volume's label"
     stall = f"clients wait until `hactl volume start {name}`"
     Plan(steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
@@ -400,13 +428,16 @@ def volume_record_stop(name: str, force: bool, config: Path) -> None:
 @click.command("start")
 @click.argument("name", type=VOLUME)
 @_timeout
+@changing
 def volume_start(name: str, timeout_s: float) -> None:
     """Start a stopped volume on the best node.
 
     Example: hactl volume start v1
     """
-    _find(name)
-    call(StartVolume(volume=name))
+    before = _find(name)
+    call(StartVolume(volume=name))  # It also withdraws a stop that only the leader knows of.
+    if before.is_served and before.wanted == "started" and (now := _find(name)).is_served and not now.in_transit:
+        unchanged(f"volume {name} is already served by {now.server}")
     click.echo(f"volume {name} is served by {_wait(name, lambda one: one.is_served, timeout_s).server}")
 
 

@@ -12,6 +12,7 @@ import click
 from fencing.label import MIRROR, SINCE, VolumeSettings
 from fs.mount.superblock import FILE_SYSTEMS
 from fs.stack import KINDS
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import (
     DISK,
@@ -36,6 +37,7 @@ from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
 from hactl.volume.offline.create import create_volume, require_security, require_stack
+from hactl.volume.offline.disks import label_on
 
 XFS_WARNING = (
     "on XFS, a crash can bring back old data at the edges of a just-punched hole or truncation. ext4, the default, "
@@ -92,6 +94,7 @@ class SettingOptions(TypedDict):
 @click.option("--accept-risk", is_flag=True, help="Accept storage that failed `hactl preflight` or `hactl check`.")
 @click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume whose disks are permanently gone.")
 @config_option
+@changing
 def volume_add(
     name: str,
     devices: tuple[str, ...],
@@ -143,6 +146,7 @@ def volume_add(
     if snapshot_percent and not new.stack.startswith("lvm"):
         fail("--snapshot-space requires LVM: add --stack lvm", Exit.USAGE)
     require_security(new)
+    _end_if_created(new, devices)
     refuse_known(name, reuse_name)
     new = replace(new, address=checked_address(name, new.address, new.nodes, call(GetStatus()), probe=not no_probe))
     new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
@@ -153,6 +157,20 @@ def volume_add(
     click.echo(f"volume {name} is ready on {', '.join(devices)}, epoch {label.epoch}; it will be served in a moment")
     if new.clients:
         click.echo(f"on a client: {settings.mount_command(new.address)}")
+
+
+def _end_if_created(new: VolumeSettings, devices: Collection[str]) -> None:
+    """Ends the command if a volume of this name is on these disks. Other settings may have been changed since."""
+    state = call(GetStatus())
+    known = next((volume for volume in state.volumes if volume.name == new.volume), None)
+    label = label_on(known, state.me, devices) if known is not None else None
+    if label is None or len(label.all_wwids) != len(devices) or (label.fstype, label.stack) != (new.fstype, new.stack):
+        return
+    given = ChangeSettings(volume=new.volume, address=new.address, clients=new.clients)
+    if differing := settings.differences(given, label).settings():
+        what = f"volume {new.volume} already exists, with another value of {' and '.join(differing)}"
+        fail(f"{what}; use `hactl volume set`. Nothing was changed", Exit.USAGE)
+    unchanged(f"volume {new.volume} already exists on {', '.join(devices)}")
 
 
 def checked_address(name: str, address: str, nodes: Collection[str], state: ClusterStatus, *, probe: bool) -> str:

@@ -14,6 +14,7 @@ from fs.nfs.exports import syntax
 from fs.nfs.exports.access import Access, chosen
 from fs.nfs.exports.table import Export, ExportTable
 from hactl.cli import render
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, look, set_volume
@@ -63,7 +64,7 @@ def export() -> None:
     """
 
 
-def _changing(command: F) -> F:
+def _of_volume(command: F) -> F:
     return click.argument("volume", type=VOLUME)(plan_option(force_option(config_option(command))))
 
 
@@ -115,8 +116,9 @@ def _row(volume: str, one: Export) -> ExportRow:
 
 
 @export.command("add")
-@_changing
+@_of_volume
 @_describing
+@changing
 def export_add(
     volume: str,
     path: str,
@@ -147,8 +149,9 @@ def export_add(
 
 
 @export.command("set")
-@_changing
+@_of_volume
 @_describing
+@changing
 def export_set(
     volume: str,
     path: str,
@@ -202,9 +205,10 @@ def _present(table: ExportTable, path: str) -> Export:
 
 
 @export.command("remove")
-@_changing
+@_of_volume
 @click.argument("path")
 @click.argument("clients", nargs=-1, metavar="[CLIENT]...")
+@changing
 def export_remove(volume: str, path: str, clients: tuple[str, ...], **options: Unpack[ChangeOptions]) -> None:
     """Remove an export, or only some of its clients.
 
@@ -214,11 +218,13 @@ def export_remove(volume: str, path: str, clients: tuple[str, ...], **options: U
     """
 
     def edit(table: ExportTable) -> ExportTable:
-        old = _present(table, path)
+        if (old := table.at(syntax.checked_path(path))) is None:
+            _warn([f"{path} is not exported"])
+            return table
         kept = old.access if clients else ()
         for gone in (Access.of(client, ()) for client in clients):
             if not any(_same_client(rule, gone) for rule in old.access):
-                fail(f"{old.path} has no client {gone.client}. Nothing was changed", Exit.REFUSED)
+                _warn([f"{old.path} has no client {gone.client}"])
             kept = tuple(rule for rule in kept if not _same_client(rule, gone))
         left = (replace(each, access=kept) if each is old else each for each in table.exports)
         return ExportTable(each for each in left if each.access)
@@ -231,10 +237,11 @@ def _same_client(one: Access, other: Access) -> bool:
 
 
 @export.command("import")
-@_changing
+@_of_volume
 @click.argument("file", type=click.Path(allow_dash=True))
 @click.option("--mount-point", metavar="PATH", help="Where the server that had FILE mounted the volume's file system.")
 @click.option("--replace", "replacing", is_flag=True, help="Remove the exports that FILE does not have.")
+@changing
 def export_import(
     volume: str, file: str, mount_point: str | None, replacing: bool, **options: Unpack[ChangeOptions]
 ) -> None:
@@ -315,8 +322,9 @@ def _change_once(
         able = backups(state, before, server, label_format=label_format)
         Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
         set_volume(server, change)
-    if exports_digest(clients, exports) != seen:
-        _await_change(before)
+    if exports_digest(clients, exports) == seen:
+        unchanged(f"the exports of volume {name} stay as they are")
+    _await_change(before)
     click.echo("\n".join(steps))
 
 

@@ -14,6 +14,7 @@ import click
 
 from fencing.errors import some
 from fencing.label import MIRROR, SINCE
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, progress, wait_until
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume, whereabouts
@@ -29,7 +30,7 @@ from hactl.protocol.status import ClusterStatus, VolumeStatus
 from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, trial
-from hactl.volume.offline.disks import named_wwid, refuse_misfits, require_joined, served_luns, wwid_or_name
+from hactl.volume.offline.disks import label_on, named_wwid, refuse_misfits, require_joined, served_luns, wwid_or_name
 from hactl.volume.offline.recovery import Cancellation, LostLunReplacement
 from hactl.volume.offline.rules import refuse_servable, refuse_startable
 from hactl.volume.storage import mirror_cancel
@@ -46,6 +47,7 @@ MOVE_S = 60.0
 @plan_option
 @force_option
 @config_option
+@changing
 def volume_grow(
     name: str, disks: tuple[str, ...], snapshot_percent: int | None, planning: bool, force: bool, config: Path
 ) -> None:
@@ -58,22 +60,23 @@ def volume_grow(
     """
     if disks and snapshot_percent is not None:
         fail("--snapshot-space cannot be combined with DISKS; run two commands", Exit.USAGE)
+    state, before = look(name)
+    if disks and label_on(before, state.me, disks):
+        unchanged(f"volume {name} already uses {', '.join(disks)}")
     if disks:
         _change_luns(name, disks, "", planning=planning, config=config)
         click.echo(f"volume {name} now also uses {', '.join(disks)}")
         return
-    state, before = look(name)
     server = able_server(state, before)
     steps = (f"{server} reads the size of the disks, and extends the partitions and the file system",)
     able = backups(state, before, server)
     Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
     grown = decode(Grown, set_volume(server, Grow(volume=name, snapshot_percent=snapshot_percent), GROW_S))
     old, new = (f"{size / 2**30:.2f} GiB" for size in (grown.bytes_before, grown.bytes_after))
-    click.echo(
-        f"volume {name} grew from {old} to {new}"
-        if grown.bytes_after != grown.bytes_before
-        else f"volume {name} still has {new}: its LUNs did not grow, or the new space is reserved for snapshots"
-    )
+    same = f"volume {name} still has {new}: its LUNs did not grow, or the new space is reserved for snapshots"
+    if grown.bytes_after == grown.bytes_before and snapshot_percent is None:
+        unchanged(same)
+    click.echo(same if grown.bytes_after == grown.bytes_before else f"volume {name} grew from {old} to {new}")
 
 
 @click.command("replace-lun")
@@ -83,6 +86,7 @@ def volume_grow(
 @yes_option
 @plan_option
 @config_option
+@changing
 def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool, config: Path) -> None:
     """Replace a LUN of a volume while clients use it.
 
@@ -95,6 +99,8 @@ def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool,
     Example: hactl volume replace-lun v1 /dev/sdb /dev/sdd
     """
     state, one = look(name)
+    if one.is_served and (label := label_on(one, state.me, [new])) and wwid_or_name(old) not in label.all_wwids:
+        unchanged(f"volume {name} already uses {new}, and does not use {old}")
     if one.mirror:
         if not one.mirror.get(wwid_or_name(old), "").startswith("witness"):
             refuse_misfits(one, state.me, (new,), wwid_or_name(old))
@@ -225,6 +231,7 @@ def _replace_lost(one: VolumeStatus, lost: str, new: str, *, yes: bool, planning
 @yes_option
 @plan_option
 @config_option
+@changing
 def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> None:
     """Cancel an unfinished grow, replace-lun or add-leg.
 
@@ -238,11 +245,9 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
         new = []
     else:
         new = _cancel_served(state, one, one.change.what, yes=yes, planning=planning)
-    click.echo(
-        f"the change is cancelled: volume {name} does not use {some(new)}"
-        if new
-        else f"volume {name} has no change of its LUNs that can be cancelled; see `hactl volume show {name}`"
-    )
+    if not new:
+        unchanged(f"volume {name} has no change of its LUNs that can be cancelled")
+    click.echo(f"the change is cancelled: volume {name} does not use {some(new)}")
 
 
 def _cancel_served(state: ClusterStatus, one: VolumeStatus, what: str, *, yes: bool, planning: bool) -> list[str]:

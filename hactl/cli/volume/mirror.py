@@ -6,6 +6,8 @@ from pathlib import Path
 
 import click
 
+from fencing.label import Label
+from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, megabytes, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
@@ -18,7 +20,7 @@ from hactl.protocol.client import call
 from hactl.protocol.placement import StopVolume
 from hactl.protocol.status import VolumeStatus
 from hactl.protocol.volumes import RescanDisks
-from hactl.volume.offline.disks import refuse_misfits, refuse_short_partition, wwid_or_name
+from hactl.volume.offline.disks import label_on, refuse_misfits, refuse_short_partition, wwid_or_name
 from hactl.volume.offline.recovery import ForcedLeg
 from hactl.volume.offline.rules import refuse_servable
 
@@ -29,6 +31,7 @@ from hactl.volume.offline.rules import refuse_servable
 @click.option("--witness", type=DISK, required=True, help="Mirror witness: a small, empty disk on a third array.")
 @plan_option
 @config_option
+@changing
 def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: Path) -> None:
     """Convert a volume on one LUN into a mirror.
 
@@ -37,6 +40,8 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
     Example: hactl volume add-leg v1 /dev/sdc --witness /dev/sdd
     """
     state, before = look(name)
+    if before.mirror and label_on(before, state.me, (disk, witness)):
+        unchanged(f"volume {name} is already a mirror on {disk}")
     if not before.mirror and not before.change:  # else the command is repeated, perhaps since a node failed
         refuse_older_nodes()
     refuse_misfits(before, state.me, (disk,), "")
@@ -50,6 +55,7 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
 @click.argument("disk")
 @plan_option
 @config_option
+@changing
 def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> None:
     """Convert a mirror into a volume on one LUN.
 
@@ -57,8 +63,7 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
     """
     before = look(name)[1]
     if before.is_served and not before.mirror and not before.change:  # the command is repeated
-        click.echo(f"volume {name} is not a mirror with a witness: there is nothing to remove")
-        return
+        unchanged(f"volume {name} is not a mirror with a witness: there is nothing to remove")
     if wwid_or_name(disk) not in before.mirror and not before.change:
         fail(f"volume {name} is not a served mirror on {disk}; see `hactl volume show {name}`", Exit.REFUSED)
     refuse_short_partition(before.mirror, wwid_or_name(disk))
@@ -84,6 +89,7 @@ def _plan_with_move(name: str, step: str, planning: bool) -> VolumeStatus:
 @click.option("--site", "sites", nargs=2, multiple=True, metavar="DISK DOMAIN", help="Nodes in DOMAIN read from DISK.")
 @click.option("--copy-mb-s", type=megabytes(1, 100_000, base=1000), help="Copy rate limit in MB/s (initially 100).")
 @plan_option
+@changing
 def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: int | None, planning: bool) -> None:
     """Set the sites of a mirror's legs or its copy rate.
 
@@ -98,8 +104,15 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
     steps = (f"{server} writes the settings to the volume's label",)
     Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
     sites_by_wwid = {wwid_or_name(disk): site for disk, site in sites}
+    label = label_on(one, state.me, ())
+    if label and copy_mb_s in (None, label.copy_mb_s) and set(sites_by_wwid.items()) <= _sites(label):
+        unchanged(f"volume {name} already has these settings")
     set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, copy_mb_s=copy_mb_s or 0))
     click.echo(f"volume {name} is changed")
+
+
+def _sites(label: Label) -> set[tuple[str, str]]:
+    return set(zip(label.wwids, label.sites, strict=False))
 
 
 @click.command("force")
@@ -108,12 +121,15 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
 @yes_option
 @plan_option
 @config_option
+@changing
 def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -> None:
     """Recover a mirror from its only remaining leg.
 
     Use this command only if the other leg is permanently gone. ACKNOWLEDGED WRITES MAY BE LOST.
     """
-    cluster, one = load(config), look(name)[1]
+    cluster, (state, one) = load(config), look(name)
+    if (label := label_on(one, state.me, [leg])) and len(label.all_wwids) == 1 and in_history("volume", "force", name):
+        unchanged(f"volume {name} is already on {leg} alone")
     refuse_servable(one)
     forced = ForcedLeg.find(name, cluster, leg)
     steps = (f"this node makes {leg} the only LUN of volume {name}, and stops the volume", forced.loss)

@@ -9,6 +9,7 @@ import click
 
 from fencing.label import SINCE
 from hactl.cli import render
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named
 from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.stopped import find_stopped
@@ -35,6 +36,7 @@ def snapshot() -> None:
     show_default=True,
     help="Number of snapshots to keep; older ones are removed. Each gets an equal share of the snapshot space.",
 )
+@changing
 def snapshot_create(volume: str, keep: int) -> None:
     """Create a snapshot while clients use the volume.
 
@@ -77,13 +79,18 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
 @click.argument("volume", type=VOLUME)
 @click.argument("name")
 @config_option
+@changing
 def snapshot_remove(volume: str, name: str, config: Path) -> None:
     """Remove a snapshot.
 
     If the snapshot prevents the volume from starting, stop the volume first.
     """
-    if _is_stopped(volume):
-        find_stopped(volume, config).remove_snapshot(name)
+    stopped = find_stopped(volume, config) if _is_stopped(volume) else None
+    names = [each.name for each in (stopped.list_snapshots() if stopped else _ask(volume, "list").snapshots)]
+    if name not in names:
+        unchanged(f"volume {volume} has no snapshot {name!r} (it has: {', '.join(names) or 'none'})")
+    if stopped:
+        stopped.remove_snapshot(name)
     else:
         _ask(volume, "remove", name)
     click.echo(f"snapshot {name} of volume {volume} is removed")
@@ -92,21 +99,29 @@ def snapshot_remove(volume: str, name: str, config: Path) -> None:
 @snapshot.command("mount")
 @click.argument("volume", type=VOLUME)
 @click.argument("name", default="")
+@changing
 def snapshot_mount(volume: str, name: str) -> None:
     """Mount a snapshot at /srv/VOLUME.snapshot.
 
     Run this command on the primary. Without NAME, it mounts the newest snapshot. Processes that read the snapshot are
     terminated when the volume leaves this node.
     """
+    rows = _ask(volume, "list", here=True).snapshots
+    if rows and any(row.mounted and row.name == (name or rows[-1].name) for row in rows):
+        unchanged(f"snapshot {name or rows[-1].name} of volume {volume} is already mounted")
     done = _ask(volume, "mount", name, here=True)
     click.echo(f"snapshot {done.name} of volume {volume} is mounted on {done.path}")
 
 
 @snapshot.command("unmount")
 @click.argument("volume", type=VOLUME)
+@changing
 def snapshot_unmount(volume: str) -> None:
     """Unmount the snapshot of a volume on this node."""
+    mounted = any(row.mounted for row in _ask(volume, "list", here=True).snapshots)
     _ask(volume, "unmount", here=True)
+    if not mounted:
+        unchanged(f"no snapshot of volume {volume} is mounted")
     click.echo(f"no snapshot of volume {volume} is mounted")
 
 

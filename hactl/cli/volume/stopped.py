@@ -10,6 +10,7 @@ import click
 from fencing.errors import some
 from fs.mount.superblock import FILE_SYSTEMS, CheckOutcome
 from fs.stack import KINDS
+from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.plan import Plan, plan_option
@@ -93,6 +94,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
 @yes_option
 @plan_option
 @config_option
+@changing
 def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path) -> None:
     """Remove a stopped volume and release its disks.
 
@@ -107,6 +109,8 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     try:
         stopped = find_stopped(name, config)
     except NoDisksSeen:
+        if name not in [each.name for each in known] and in_history("volume", "remove", name):
+            unchanged(f"volume {name} is already removed")
         _forget(named("volume", name, known), wipe=wipe, yes=yes, planning=planning)
         return
     luns = stopped.luns
@@ -159,6 +163,7 @@ def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> 
 @click.argument("name", type=VOLUME)
 @yes_option
 @config_option
+@changing
 def accept_restore(name: str, yes: bool, config: Path) -> None:
     """Accept LUNs that were restored to an earlier state.
 
@@ -179,8 +184,8 @@ def accept_restore(name: str, yes: bool, config: Path) -> None:
     wwids = stopped.accept_restore()
     call(RescanDisks(volume=name, after="volume accept-restore"))
     if not wwids:
-        click.echo(f"No LUN of volume {name} is older than the others. No data was changed.")
-    elif copies:
+        unchanged(f"no LUN of volume {name} is older than the others")
+    if copies:
         click.echo(f"{some(wwids)} gets a full copy after `hactl volume start {name}`.")
     else:
         click.echo(f"{some(wwids)} is accepted. Unmount volume {name} on all clients, whose caches may be newer.")

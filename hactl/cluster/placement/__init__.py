@@ -26,6 +26,8 @@ Rules
       to restore it, its revocation clears nothing until a view shows what came of that.
   P9  A node whose disk is silent is revoked only if another node reaches that disk. Otherwise the storage pauses, and
       the volume stays. Nodes log in again at different times, so after a pause the primary gets `RETURN_MS` more.
+  P10 In maintenance mode, no volume is taken from a node for a fault, and no node is switched off for one. A volume
+      that lost its primary goes back to that node only. Moves that an administrator caused are completed as usual.
 """
 
 from hactl.cluster.placement.decision import begin, decide

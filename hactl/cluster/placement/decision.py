@@ -1,4 +1,4 @@
-"""Computes the next plan from the facts, one volume at a time. The rules P1 to P9 are in `__init__.py`."""
+"""Computes the next plan from the facts, one volume at a time. The rules P1 to P10 are in `__init__.py`."""
 
 from __future__ import annotations
 
@@ -74,7 +74,10 @@ def _place(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Place
         return assign(plan, volume, "", stop=True, **details), ""
     if current is not None and current.node and not _vacant(plan, volume, current, facts):
         if _on_standby(current.node, facts) and candidates(plan, volume, facts):
+            plan = replace(plan, ordered=plan.ordered | {volume})
             return release(plan, volume, current.node, f"{current.node} is on standby", facts), ""
+        if facts.maintenance and volume not in plan.ordered:
+            return shorten_wait(plan, volume, current, facts), ""
         if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):
             plan = replace(plan, prefer={**plan.prefer, volume: others[0]})  # The last owner would rank first.
             return release(plan, volume, current.node, f"{current.node} {HANDED_OVER}: {why}", facts), ""
@@ -107,6 +110,8 @@ def _note_result(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> Place
         return plan
     if report.phase in ("reclaiming", "serving") and volume in plan.outages:
         plan = replace(plan, outages={name: each for name, each in plan.outages.items() if name != volume})
+    if report.phase == "serving" and volume in plan.ordered:
+        plan = replace(plan, ordered=plan.ordered - {volume})
     if report.phase != "serving" or (not tried and volume not in plan.withdrawn and volume not in plan.prefer):
         return plan
     return replace(
@@ -142,10 +147,26 @@ def _handover_reason(volume: str, current: Assignment, facts: ClusterFacts) -> s
     return report.why or report.fault
 
 
+def _kept_for(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> str | None:
+    """Returns the only node that may get the volume in maintenance mode (P10), or None if any node may."""
+    before = plan.table.get(volume)
+    if not facts.maintenance or volume in plan.ordered or (before is not None and not before.node):
+        return None
+    last = before.node if before is not None else facts.latest(volume).owner
+    node = facts.nodes.get(last)
+    relieved = node is None or last in plan.kept_out or _on_standby(last, facts)
+    return None if relieved else last
+
+
 def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[PlacementPlan, str]:
     """Assign the volume, which no node serves, to the best node, if that is safe (P1)."""
     tried = plan.tried.get(volume, {})
     fit = candidates(plan, volume, facts)
+    if kept_for := _kept_for(plan, volume, facts):
+        fit = [name for name in fit if name == kept_for]
+        if not fit and not _revoked_holder(plan, volume, facts):
+            ways_out = f"`hactl volume start {volume}` or `hactl maintenance off` lets another node take it"
+            return plan, f"maintenance mode is on, so it waits for {kept_for}; {ways_out}"
     choice = next((name for name in fit if name not in tried), "")
     if not choice and fit and facts.now_ms - max(tried[name] for name in fit) >= RETRY_MS:
         choice = fit[0]

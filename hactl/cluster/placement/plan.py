@@ -52,6 +52,8 @@ class PlacementPlan:
     outages: Mapping[str, int] = field(default_factory=dict)
     """Since when a volume that is being taken over has not been served. For the history."""
     kept_out: frozenset[str] = frozenset()
+    ordered: frozenset[str] = frozenset()
+    """Volumes that an administrator moved or started, until they are served (P10)."""
     # What the newest decision wants done:
     power: frozenset[str] = frozenset()
     """Nodes whose power is to be switched off."""

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from fencing._format import format_volume
 from fencing.acquisition.witness import WITNESS_FS
+from fencing.devices import _discover
 from fencing.label import Label, VolumeSettings
 from fs._units import Units
 from fs.errors import FsError
@@ -63,6 +64,14 @@ def create_volume(
 
     join, record = assembly if new.stack else None, epochs(new.volume)
     return format_volume(devices, new, cluster.identity, **record, join=join, witness=witness, force=overwrite, say=say)
+
+
+def is_own_witness(device: str, cluster: Config) -> bool:
+    try:
+        label = _discover.look_at(device).label
+    except OSError:
+        return False
+    return isinstance(label, Label) and label.fstype == WITNESS_FS and label.cluster_uuid == cluster.cluster.uuid
 
 
 def create_witness(device: str, cluster: Config, *, overwrite: bool, say: Say) -> Label:

@@ -124,6 +124,12 @@ def served_luns(volume: VolumeStatus, me: str) -> LunSet | None:
     return LunSet(label=disk.label, devices=devices_of(disk.label, [disk] if complete else listed))
 
 
+def label_on(volume: VolumeStatus, me: str, devices: Collection[str]) -> Label | None:
+    """Returns the label of a volume if all these disks belong to it, and no change of its LUNs is under way."""
+    luns = served_luns(volume, me) if volume.change is None else None
+    return luns.label if luns is not None and set(map(named_wwid, devices)) <= set(luns.label.wwids) else None
+
+
 def refuse_misfits(volume: VolumeStatus, me: str, devices: Collection[str], leaving: str) -> None:
     """Checks sector size and partition size before the test of a new disk reserves it. The primary checks again."""
     luns = served_luns(volume, me) if volume.is_served else None

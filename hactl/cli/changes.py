@@ -1,0 +1,64 @@
+"""What commands that change something share: `--json`, and success without a change when they are repeated."""
+
+from __future__ import annotations
+
+import io
+import sys
+from collections.abc import Callable
+from contextlib import nullcontext, redirect_stdout
+from dataclasses import dataclass
+from functools import wraps
+from typing import Any, NoReturn
+
+import click
+
+from hactl.cli import render
+from hactl.protocol.client import call
+from hactl.protocol.history import GetHistory
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeResult:
+    changed: bool
+    output: str
+
+
+class _Relayed(io.StringIO):
+    """Collects a command's text, and also shows it on stderr, so that questions remain visible."""
+
+    def write(self, text: str) -> int:
+        sys.stderr.write(text)
+        sys.stderr.flush()
+        return super().write(text)
+
+
+def changing(command: Callable[..., None]) -> Callable[..., None]:
+    """Adds `--json`. A command that returns has changed something. One that exits with 0, as `--plan` does, has not."""
+
+    @click.option("--json", "json_wanted", is_flag=True, help="Print the result as JSON, and all text on stderr.")
+    @wraps(command)
+    def run(json_wanted: bool, **values: Any) -> None:
+        text, changed = _Relayed(), True
+        with redirect_stdout(text) if json_wanted else nullcontext():
+            try:
+                command(**values)
+            except click.exceptions.Exit as ended:
+                if ended.exit_code:
+                    raise
+                changed = False
+        if json_wanted:
+            render.show(ChangeResult(changed=changed, output=text.getvalue().strip()), "", json_wanted)
+
+    return run
+
+
+def unchanged(state: str) -> NoReturn:
+    """Ends a command successfully, because what it asks for is already true."""
+    click.echo(f"{state}; nothing was changed")
+    raise click.exceptions.Exit(0)
+
+
+def in_history(*words: str) -> bool:
+    """Returns whether a command with all these words succeeded. That tells a repeated removal from a mistyped name."""
+    done = (entry.command.split() for entry in call(GetHistory(kind="all")) if entry.command and not entry.cause)
+    return any(set(words) <= set(command) for command in done)

@@ -1,0 +1,142 @@
+"""`hactl maintenance`, and the commands of `hactl node` that take a node out of service."""
+
+from __future__ import annotations
+
+import time
+
+import click
+
+from hactl.cli import render
+from hactl.cli.changes import changing, unchanged
+from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named
+from hactl.cli.options import NODE, confirm, timeout_option, whole_seconds, yes_option
+from hactl.protocol.client import call
+from hactl.protocol.nodes import DrainNode, ResumeNode, SetDrained, SetMaintenance
+from hactl.protocol.placement import ConfirmOff
+from hactl.protocol.status import ON_STANDBY, ClusterStatus, GetStatus, VolumeStatus
+
+OTHERS_S = 2.0
+"""A drain is refused when no other node becomes ready within this time."""
+
+
+@click.command("drain")
+@click.argument("name", metavar="[NODE]", type=NODE, required=False)
+@timeout_option()
+@changing
+def node_drain(name: str | None, timeout_s: float) -> None:
+    """Move all volumes off a node, and keep them away.
+
+    NODE gets no volumes until you run `hactl node resume NODE`, even after reboots. Without NODE, this node is drained
+    only until hactld restarts. That also happens automatically when hactl-nodewatch stops, for example at shutdown.
+
+    Example: hactl node drain n2
+    """
+    began, before = time.monotonic(), call(GetStatus())
+    node = named("node", name or before.me, before.nodes)
+    if name:
+        new = call(SetDrained(node=name, on=True)).changed
+    else:
+        call(DrainNode())
+        new = ON_STANDBY not in node.reasons
+    stuck_since: float | None = None
+    while left := _held(call(GetStatus()), node.name):
+        now = time.monotonic()
+        stuck_since = (stuck_since or now) if any(volume.next is None for volume in left) else None
+        names = ", ".join(volume.name for volume in left)
+        if stuck_since is not None and now - stuck_since >= OTHERS_S:
+            if not name:
+                call(ResumeNode())
+            elif new:
+                call(SetDrained(node=name, on=False))
+            fail(f"no other node is ready to take {names}: {node.name} keeps them. See `hactl status`", Exit.REFUSED)
+        if now - began >= timeout_s:
+            fail(f"{node.name} still holds {names} and stays on standby; see `hactl status`", Exit.UNKNOWN)
+        time.sleep(POLL_S)
+    if not new and not _held(before, node.name):
+        unchanged(f"{node.name} is already on standby and has no volume")
+    click.echo(f"{node.name} is on standby and has no volume, after {time.monotonic() - began:.1f} s")
+
+
+def _held(state: ClusterStatus, name: str) -> list[VolumeStatus]:
+    """The volumes that the node holds, or is about to take or release. The last report of a lost node is outdated."""
+    if name != state.me and named("node", name, state.nodes).state != "alive":
+        return []
+    return [volume for volume in state.volumes if volume.phases.get(name, "standby") != "standby"]
+
+
+@click.command("resume")
+@click.argument("name", metavar="[NODE]", type=NODE, required=False)
+@changing
+def node_resume(name: str | None) -> None:
+    """Allow a node to take volumes again after a drain.
+
+    Without NODE, the command applies to this node. Volumes do not move back by themselves.
+
+    Example: hactl node resume n2
+    """
+    state = call(GetStatus())
+    node = named("node", name or state.me, state.nodes)
+    changed = (node.drained or node.name != state.me) and call(SetDrained(node=node.name, on=False)).changed
+    if node.name == state.me:
+        call(ResumeNode())
+    elif ON_STANDBY in node.reasons and not node.drained and node.state == "alive":
+        fail(f"{node.name} was put on standby locally; run `hactl node resume` there", Exit.REFUSED)
+    if not changed and (node.name != state.me or ON_STANDBY not in node.reasons):
+        unchanged(f"{node.name} is not drained")
+    click.echo(f"{name or 'this node'} may take volumes again")
+
+
+@click.command("confirm-off")
+@click.argument("name", metavar="NODE", type=NODE)
+@yes_option
+@changing
+def node_confirm_off(name: str, yes: bool) -> None:
+    """Confirm that a node was switched off by hand.
+
+    A volume on storage that cannot fence waits for proof that a lost node has stopped. Your word replaces that of the
+    node's fence agent. It counts until the node returns or the leader changes.
+
+    Example: hactl node confirm-off n2
+    """
+    named("node", name, call(GetStatus()).nodes)
+    click.echo(f"If {name} is still running, two nodes may write to one volume and DESTROY ITS DATA.")
+    if not yes:
+        confirm(f"Have you seen that {name} has no power?")
+    if call(ConfirmOff(node=name)).unchanged:
+        unchanged(f"{name} is already known to be off")
+    click.echo(f"{name} counts as powered off; `hactl status` shows the failover")
+
+
+@click.group(cls=CommandGroup)
+def maintenance() -> None:
+    """Suspend and resume automatic failovers.
+
+    In maintenance mode, hactl starts no failover or move of its own. If a primary fails, its clients wait until it
+    returns, until you move or start the volume, or until the mode ends.
+    """
+
+
+@maintenance.command("on")
+@click.option("--for", "for_s", type=whole_seconds(1), help="End the mode after this time, such as 30m or 2h.")
+@changing
+def maintenance_on(for_s: int | None) -> None:
+    """Switch maintenance mode on.
+
+    Example: hactl maintenance on --for 2h
+    """
+    if not call(SetMaintenance(on=True, for_s=for_s or 0)).changed:
+        unchanged("maintenance mode is already on")
+    mode = call(GetStatus()).maintenance
+    click.echo(render.maintenance(mode) if mode else "maintenance mode was on, and has already ended")
+
+
+@maintenance.command("off")
+@changing
+def maintenance_off() -> None:
+    """Switch maintenance mode off.
+
+    Volumes whose primary has failed meanwhile fail over now.
+    """
+    if not call(SetMaintenance(on=False)).changed:
+        unchanged("maintenance mode is already off")
+    click.echo("maintenance mode is off")
