@@ -20,6 +20,7 @@ import time
 import traceback
 import uuid
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -211,7 +212,12 @@ class Hactld:
         )
 
     def _configured(self, config: Config) -> None:
-        """The configuration changed by a node or a key: no served volume depends on that."""
+        """The configuration changed by a node, a key or a step of the timing."""
+        timing = config.cluster.timing
+        self.node.members.overdue_ms = self.node.freshness.silence_ms = config.cluster.silence_ms
+        self.node.gate.wait_s = timing.lease_ms / 1000 * 2
+        for runtime in self.node.volumes.running():
+            runtime.machine = replace(runtime.machine, fence_early_ms=timing.fence_early_ms)
         self.node.fencer.config = config.cluster.fencing
         self.node.config = self.node.volumes.node.config = self._witness.config = config
 

@@ -34,7 +34,7 @@ def _facts(setting: Setting) -> list[str]:
 def page() -> str:
     blocks = [wrap(paragraph) for paragraph in load("settings.toml")["introduction"]]
     blocks.append(
-        wrap("""[Change a timing value](../manual/timing.md#change-a-timing-value) shows how to restart the whole
+        wrap("""[Timing](../manual/timing.md#make-a-cluster-wide-change) shows how to restart the whole
         cluster. See also the [commented example](../examples/hactl.toml) and `man 5 hactl.toml`.""")
     )
     for section in sections():

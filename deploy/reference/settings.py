@@ -47,7 +47,7 @@ class Section:
 def sections() -> list[Section]:
     """In the order of settings.toml."""
     described = load("settings.toml")
-    require_described("settings.toml", SECTIONS, described["sections"])
+    require_described("settings.toml", SECTIONS.keys() - {"timing_next"}, described["sections"])
     return [_section(name, entry, described["changes"]) for name, entry in described["sections"].items()]
 
 

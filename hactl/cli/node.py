@@ -23,6 +23,7 @@ from hactl.protocol.nodes import (
     GetNodes,
     RemoveNode,
     RotateKey,
+    SetTiming,
     StartWithout,
 )
 from hactl.protocol.status import ConfigProgress, GetStatus
@@ -76,8 +77,8 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
 
     Example: hactl node start-without n3
     """
-    listed, state = ", ".join(names), call(GetStatus())
-    if state.lease_left_ms and in_history("start-without", ",".join(names)):
+    listed = ", ".join(names)
+    if in_history(StartWithout.VERB, ",".join(names)) and (state := call(GetStatus())).lease_left_ms:
         unchanged(f"{state.me} has already joined the cluster")
     click.echo(
         f"If {listed} is still running, two nodes may serve the same volume, and clients may read old data.\n"
@@ -247,6 +248,8 @@ def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:
     def done(state: ConfigProgress) -> bool:
         if isinstance(request, RotateKey) and (state.version < target + 2 or len(state.keys) != 1):
             return False  # two more changes follow the first
+        if isinstance(request, SetTiming) and state.version <= target:
+            return False
         return state.version >= target and state.change is None and not state.behind
 
     state = wait_until(

@@ -12,7 +12,7 @@ time, and a new leader continues where the old one stopped.
 
 A new key takes three changes: [old] -> [old, new]: all can decrypt with both; -> [new, old]: all encrypt with the new
 one; -> [new]. Each waits until every node made the one before: a node two steps behind would be locked out. The order
-of the key file tells which of the two is newer.
+of the key file tells which of the two is newer. A new timing takes two changes (M7), which wait in the same way.
 """
 
 from __future__ import annotations
@@ -20,18 +20,19 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import ChangeDetails, ChangeProposal, ChangeQuery, Message
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config
 from hactl.errors import ConfigFileError, RequestRefused
-from hactl.protocol.nodes import AddNode, ConfigChangeBegun, ConfigRequest, RemoveNode, RotateKey
+from hactl.protocol.nodes import AddNode, ConfigChangeBegun, ConfigRequest, RemoveNode, RotateKey, SetTiming
 from hactl.protocol.status import ConfigProgress
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES, BadKeys, key_id, parse
 from nodewatch.config.quorum import majority
+from nodewatch.config.timing import LIVE_SETTINGS, BridgeTiming
 from nodewatch.consensus.membership import AcceptedView, Change, ChangeRefused, change_from, next_keys
 from nodewatch.ipc._client import NodeWatchClient
 from nodewatch.ipc.view import ConfigView, View
@@ -173,6 +174,8 @@ class Changes:
             self._drive(view, config.accepted)
         elif config.must_take is not None:
             self._propose_again(*config.must_take, config)
+        elif not config.blocked and isinstance(cluster.timing, BridgeTiming) and everybody_is_here(view):
+            self._propose(replace(self._next_change(), timing=_pending_values(cluster.timing)))
         elif not config.blocked and len(cluster.keys) > 1 and everybody_is_here(view):
             # Two keys are in force: first encrypt with the newer one, then drop the older one.
             switch, drop = next_keys(cluster.keys)
@@ -240,6 +243,8 @@ class Changes:
                     change = self._removal(request.node, view, facts, bool(request.force))
                 case RotateKey():
                     change = self._new_key(view)
+                case SetTiming():
+                    change = self._new_timing(request, view, facts)
             self._propose(change)
         except _CANNOT as wrong:
             raise RequestRefused(str(wrong)) from wrong
@@ -308,6 +313,28 @@ class Changes:
         self.files.add_key(key)
         return self._next_change(keys=(key_id(present), key_id(key)))
 
+    def _new_timing(self, request: SetTiming, view: View, facts: ClusterFacts) -> Change:
+        if isinstance(self.files.cluster.timing, BridgeTiming):
+            raise RequestRefused("the timing is already being changed")
+        for name, node in sorted(view.nodes.items()):
+            report = facts.nodes[name].report if name in facts.nodes else None
+            if node.state != "alive" or report is None or report.directives is None:
+                raise RequestRefused(f"{name} is unreachable, only votes or runs an older release, so it cannot follow")
+        if any(type(value) is not int for value in request.values.values()):
+            raise RequestRefused("timing values are whole numbers")
+        present = asdict(self.files.cluster.timing)
+        new = {name: value for name, value in sorted(request.values.items()) if present.get(name) != value}
+        if not new:
+            raise RequestRefused("the timing already has these values")
+        change = replace(self._next_change(), timing=new)
+        change.applied(self.files.cluster)
+        return change
+
+
+def _pending_values(bridge: BridgeTiming) -> dict[str, int]:
+    values = {name: getattr(bridge.after, name) for name in sorted(LIVE_SETTINGS)}
+    return {name: value for name, value in values.items() if value != getattr(bridge.before, name)}
+
 
 def addition(cluster: ClusterConfig, request: AddNode) -> Change:
     """Returns the change that adds a node. Raises RequestRefused."""
@@ -347,6 +374,8 @@ def describe(change: Change, cluster: ClusterConfig) -> str:
     if change.remove:
         names = [node.name for node in cluster.nodes if node.number == change.remove]
         return f"remove {names[0] if names else f'node number {change.remove}'}"
+    if change.timing:
+        return ", ".join(f"{name} = {value}" for name, value in change.timing.items())
     if len(change.keys) == 1:
         return f"only key {change.keys[0]}"
     return f"keys {change.keys[0]} (encrypts) and {change.keys[1]}"
@@ -375,9 +404,10 @@ def problems(view: View, cluster: ClusterConfig) -> list[str]:
         how = "chosen" if state.chosen else f"accepted by {', '.join(state.accepted_by)}"
         known = f" ({how})" if state.accepted_by else ""  # by the leader alone
         lines.append(f"the configuration is being changed: {state.change}{known}")
-    elif len(cluster.keys) > 1:
+    elif len(cluster.keys) > 1 or isinstance(cluster.timing, BridgeTiming):
         away = [name for name, version in state.versions.items() if version != state.version]
-        lines.append(f"the cluster key is being changed: waiting for {', '.join(away) or 'the next step'}")
+        what = "cluster key" if len(cluster.keys) > 1 else "timing"
+        lines.append(f"the {what} is being changed: waiting for {', '.join(away) or 'the next step'}")
     lines += [
         f"{name} has version {state.versions[name]} of the configuration, not {state.version}: if this persists, copy "
         "hactl.toml and cluster.key to it, and restart hactl-nodewatch there"

@@ -139,6 +139,9 @@ def _edited(text: str, before: ClusterConfig, change: Change) -> str:
     cluster["previous"] = change.previous
     if change.keys:
         cluster["keys"] = list(change.keys)
+    if change.timing:
+        _set_timing(document, dict(change.timing))
+        return tomlkit.dumps(document)
     nodes = document["node"]
     if not isinstance(nodes, AoT):
         raise ConfigFileError("nodes must be written as [[node]] sections to be changed while the cluster runs")
@@ -148,6 +151,14 @@ def _edited(text: str, before: ClusterConfig, change: Change) -> str:
         names = [node.number for node in before.nodes]
         del nodes[names.index(change.remove)]
     return tomlkit.dumps(document)
+
+
+def _set_timing(document: Any, values: dict[str, int]) -> None:
+    """The first step adds [timing_next], and the second one moves its values to [timing]."""
+    section = "timing_next" if document.pop("timing_next", None) is None else "timing"
+    if section not in document:
+        document[section] = tomlkit.table()
+    document[section].update(values)
 
 
 def _with_places(text: str, names: tuple[str, ...]) -> str:

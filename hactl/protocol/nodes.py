@@ -173,4 +173,10 @@ class RotateKey(RootRequest[ConfigChangeBegun]):
     VERB = "key-rotate"
 
 
-ConfigRequest = AddNode | RemoveNode | RotateKey
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetTiming(RootRequest[ConfigChangeBegun]):
+    VERB = "set-timing"
+    values: Mapping[str, int]
+
+
+ConfigRequest = AddNode | RemoveNode | RotateKey | SetTiming

@@ -7,11 +7,11 @@ nodes whose digests differ do not count for each other.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass, field, fields
+from dataclasses import astuple, dataclass, field, fields
 
 from nodewatch.config import options
 from nodewatch.config.quorum import majority
-from nodewatch.config.timing import Timing
+from nodewatch.config.timing import BridgeTiming, Timing
 
 BUILTIN, COROSYNC = ENGINES = ("builtin", "corosync")
 IPVLAN, MACVLAN = LINK_KINDS = ("ipvlan", "macvlan")
@@ -133,6 +133,8 @@ class ClusterConfig:
         """8 bytes over everything that must be equal on all nodes: cluster, nodes, timing, port, engine, keys ..."""
         nodes = sorted((node.number, node.name, *node.addresses) for node in self.nodes)
         timing = [(entry.name, getattr(self.timing, entry.name)) for entry in fields(Timing)]
+        if isinstance(self.timing, BridgeTiming):
+            timing += [("before", astuple(self.timing.before)), ("after", astuple(self.timing.after))]
         history = (self.version, self.previous, self.keys)
         votes = (self.witness, sorted(node.number for node in self.nodes if node.votes_only), *sorted(self.non_voters))
         parts = (self.name, self.uuid, nodes, timing, self.port, self.engine, history, votes, *self.fencing.essence)

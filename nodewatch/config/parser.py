@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from nodewatch.config.cluster import BUILTIN, VOTERS, ClusterConfig, ConfigError, NodeConfig
 from nodewatch.config.options import Agent, Exercise, Fencing, Wrong, agent_options, check_fencing
 from nodewatch.config.rules import SECTIONS, heading, read_table, read_tables
 from nodewatch.config.text import BadText, tables
-from nodewatch.config.timing import PatientTiming, Timing
+from nodewatch.config.timing import BridgeTiming, PatientTiming, Timing
 
 NODES_MAX = 64
 VOTERS_MAX = 16
@@ -51,11 +52,14 @@ def _read(document: Mapping[str, Any]) -> ClusterConfig:
     if not document.get("node"):
         raise Wrong("node", None, "the file has no [[node]]", "describe every node with name, number and address")
     read = {section: read_table(section, document.get(section, {})) for section in ("cluster", "timing", "fencing")}
-    timing = Timing if read["cluster"]["engine"] == BUILTIN else PatientTiming
+    timing = (Timing if read["cluster"]["engine"] == BUILTIN else PatientTiming)(**read["timing"])
+    if "timing_next" in document:
+        given = read_table("timing_next", document["timing_next"]).items()
+        timing = BridgeTiming.between(timing, replace(timing, **{key: ms for key, ms in given if ms is not None}))
     return ClusterConfig(
         **read["cluster"],
         nodes=tuple(_node(index, values) for index, values in enumerate(read_tables("node", document["node"]))),
-        timing=timing(**read["timing"]),
+        timing=timing,
         port=read_table("network", document.get("network", {}))["port"],
         metrics_listen=read_table("metrics", document.get("metrics", {}))["listen"],
         watchdog=read_table("watchdog", document["watchdog"])["device"] if "watchdog" in document else None,

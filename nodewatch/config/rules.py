@@ -13,7 +13,7 @@ from typing import Any
 
 from nodewatch.config.cluster import BUILTIN, ENGINES, LINK_KINDS, MACVLAN, STORAGE_PAUSE_S
 from nodewatch.config.options import LEVELS, OPTION, OURS, RESERVATION, Wrong, parse_window
-from nodewatch.config.timing import Timing
+from nodewatch.config.timing import LIVE_SETTINGS, Timing
 
 DEFAULT_PORT = 7747
 NUMBER_MAX = 4095
@@ -133,6 +133,7 @@ SECTIONS: Mapping[str, Mapping[str, Rule]] = {
         "domain": text(_NAME, _NAME_WANTED, ""),
     },
     "timing": {entry.name: number(0, 10_000_000, entry.default) for entry in fields(Timing)},
+    "timing_next": {name: number(0, 10_000_000, None) for name in LIVE_SETTINGS},
     "network": {"port": number(1, 65535, DEFAULT_PORT)},
     "metrics": {"listen": Rule(_endpoint, '":PORT" (the node\'s own address) or "ADDRESS:PORT"', None)},
     "witness": {

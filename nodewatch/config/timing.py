@@ -6,7 +6,7 @@ The rules R1 to R11 that are named here are in `lease/own.py`.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 ROUNDING_MS = 4
 WATCHDOG_TICK_MS = 1000
@@ -278,3 +278,45 @@ class PatientTiming(Timing):
         requests ANSWER_MS / 2 before the end."""
         spared_ms = self.heartbeat_ms * 3 // 4 + 2 * (self.heartbeat_ms - self.quick_heartbeat_ms)
         return self.shut_ms - max(0, spared_ms - ANSWER_MS // 2)
+
+
+LIVE_SETTINGS = ("heartbeat_ms", "overdue_ms", "lease_ms", "daemon_hang_ms", "daemon_restart_ms", "head_start_ms")
+"""These can change while the cluster runs. The others describe the hosts' kernels and clocks."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BridgeTiming(Timing):
+    """In force between two timings, and safe beside either of them (M7 of `consensus/membership.py`).
+
+    A node takes the shorter of the two leases and is never quick. It assumes the longer lease of every other node."""
+
+    before: Timing
+    after: Timing
+
+    @classmethod
+    def between(cls, before: Timing, after: Timing) -> BridgeTiming:
+        old, new = asdict(before), asdict(after)
+        values = {name: (min if name in ("heartbeat_ms", "lease_ms") else max)(old[name], new[name]) for name in old}
+        return cls(**values, before=before, after=after)
+
+    @property
+    def guard_ms(self) -> int:
+        return max(self.before.guard_ms, self.after.guard_ms)
+
+    @property
+    def can_be_quick(self) -> bool:
+        return False
+
+    @property
+    def quick_saves_ms(self) -> int:
+        return 0
+
+    @property
+    def fence_early_ms(self) -> int:
+        return 0
+
+    def violations(self) -> list[str]:
+        return self.before.violations() + self.after.violations()
+
+    def witness_violations(self) -> list[str]:
+        return self.before.witness_violations() + self.after.witness_violations()

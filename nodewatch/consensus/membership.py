@@ -1,4 +1,4 @@
-"""Which configuration counts, and how it changes while volumes are served: one node, or one step of a key, at a time.
+"""Which configuration counts, and how it changes while volumes are served: one step at a time.
 
 Words. A configuration has a version and names the digest of the one before it, so a digest stands for a whole history.
 C(v) is the configuration of version v. A node is *at* v when C(v) is the newest that it made durable; it counts
@@ -21,6 +21,7 @@ Rules
   M5  A change is *chosen* once a majority of C(v) accepted it in the leader's term. A node moves to C(v+1) only when
       the leader knows that it was chosen guard_ms ago (or when somebody is there already), and makes it durable first.
   M6  A node never goes back to an older version.
+  M7  The timing changes in two steps, with a `BridgeTiming` in between. M5 waits for that one's guard_ms.
 
 Claims
   One successor. C(v) has one chosen successor at most: M2, M3 and E1 are Paxos with the term as ballot; who has a term
@@ -40,6 +41,9 @@ Claims
     hears of it: its promisers meet the majority of M2. So it is held by at least one of any majority of C(v+1), and
     before v+2 is proposed by a majority of C(v+1). A leader that was left behind at v-1 gets no majority of promises
     once v+1 was chosen: those who accepted it do not obey who is at v-1.
+  Timing. The proof of `lease/own.py` needs that no node assumes a shorter lease than its holder takes. The bridge takes
+    the shorter lease and assumes the longer one, so that holds beside the old timing and beside the new one. When a
+    node is at the new timing, no lease runs that was taken under the old one: see Leases, with v-1 for the old timing.
 
 Why one at a time: n1 n2 n3, and a leader that puts n4 and n5 in at once. n3 does not hear of it; n2 and n3 are a
 majority of the old three, n1 n4 n5 one of the new five. They do not meet: two leaders, two leases. The same happens
@@ -52,10 +56,11 @@ configuration, whose majorities need not meet.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, TypedDict
 
-from nodewatch.config.cluster import ClusterConfig, NodeConfig
+from nodewatch.config.cluster import BUILTIN, ClusterConfig, NodeConfig
+from nodewatch.config.timing import LIVE_SETTINGS, BridgeTiming, Timing
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
 from nodewatch.wire.heartbeat import NodeStatus
 
@@ -69,7 +74,7 @@ class ChangeRefused(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change(FromAnyRelease):
-    """One step from a configuration to the next: exactly one of `add`, `remove`, `keys`."""
+    """One step from a configuration to the next: exactly one of `add`, `remove`, `keys`, `timing`."""
 
     version: int
     """Of the configuration that it leads to."""
@@ -79,6 +84,8 @@ class Change(FromAnyRelease):
     remove: int = 0
     """Node number."""
     keys: tuple[str, ...] = ()
+    timing: Mapping[str, int] = field(default_factory=dict)
+    """The new values. Both steps of M7 carry them."""
 
     def applied(self, config: ClusterConfig) -> ClusterConfig:
         """The configuration that follows. Raises ChangeRefused."""
@@ -87,9 +94,9 @@ class Change(FromAnyRelease):
                 f"the change is from {self.previous} to version {self.version}, but this node has version "
                 f"{config.version}, {config.digest().hex()}"
             )
-        if sum((self.add is not None, bool(self.remove), bool(self.keys))) != 1:
+        if sum((self.add is not None, bool(self.remove), bool(self.keys), bool(self.timing))) != 1:
             raise ChangeRefused(
-                "a change must do exactly one thing: add a node, remove a node, or change the cluster keys"
+                "a change must do exactly one thing: add a node, remove a node, change the cluster keys or the timing"
             )
         following = replace(config, version=self.version, previous=self.previous)
         if self.add is not None:
@@ -99,12 +106,16 @@ class Change(FromAnyRelease):
             if config.witness and len(nodes) < 2:
                 raise ChangeRefused("a cluster with a quorum witness needs at least two nodes")
             return replace(following, nodes=nodes)
+        if self.timing:
+            return replace(following, timing=_next_timing(config, self.timing))
         _check_keys(config.keys, self.keys)
         return replace(following, keys=self.keys)
 
     def to_plain(self) -> dict[str, Any]:
         """As JSON; `change_from` gives it back. Without the defaults that older releases do not know."""
         plain = asdict(self)
+        if not self.timing:
+            del plain["timing"]
         if self.add is not None and not self.add.domain:
             del plain["add"]["domain"]
         if self.add is not None and self.add.voter:
@@ -132,6 +143,22 @@ def _check_keys(present: tuple[str, ...], wanted: tuple[str, ...]) -> None:
     fresh = len(wanted) == 2 and wanted[0] != wanted[1] and present in ((), wanted[:1])
     if not fresh and wanted not in next_keys(present):
         raise ChangeRefused(f"keys {list(wanted)} are not one step from {list(present)}")
+
+
+def _next_timing(config: ClusterConfig, values: Mapping[str, int]) -> Timing:
+    if fixed := sorted(values.keys() - set(LIVE_SETTINGS)):
+        raise ChangeRefused(f"{fixed[0]} cannot change while the cluster runs; only {', '.join(LIVE_SETTINGS)} can")
+    if config.engine != BUILTIN or config.watchdog_fences:
+        raise ChangeRefused("with corosync or the fencing level watchdog, the timing cannot change while nodes run")
+    present = config.timing
+    if isinstance(present, BridgeTiming):
+        if replace(present.before, **values) != present.after:
+            raise ChangeRefused("another change of the timing must finish first")
+        return present.after
+    wanted = replace(present, **values)
+    for violation in wanted.violations() or (wanted.witness_violations() if config.witness else []):
+        raise ChangeRefused(violation)
+    return BridgeTiming.between(present, wanted)
 
 
 def _with(nodes: tuple[NodeConfig, ...], new: NodeConfig) -> tuple[NodeConfig, ...]:
@@ -179,7 +206,6 @@ class Membership:
 
     def __init__(self, config: ClusterConfig, me: int, stored: Accepted | None) -> None:
         self._me = me
-        self._guard_ms = config.timing.guard_ms
         self.term = 0
         self._take(config)
         if stored is not None and stored.change.previous == self.digest.hex():
@@ -295,7 +321,7 @@ class Membership:
 
     def safe_in_ms(self, now_ms: int) -> int | None:
         """Until the chosen change may be made: 0 = now. None while it is not chosen."""
-        return None if self.chosen_ms is None else max(0, self.chosen_ms + self._guard_ms - now_ms)
+        return None if self.chosen_ms is None else max(0, self.chosen_ms + self.config.timing.guard_ms - now_ms)
 
     def may_propose(self, digest: str) -> str:
         """ "" or the reason why not."""

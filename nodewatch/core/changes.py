@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from nodewatch import events as ev
 from nodewatch.config.quorum import majority
+from nodewatch.config.timing import Timing
 from nodewatch.consensus.membership import ChangeRefused
-from nodewatch.core import prober
+from nodewatch.core import pace, prober
 from nodewatch.core.revocation import UNHEARD_PATIENCE_MS
 from nodewatch.core.state import State
 from nodewatch.wire.frames import Cipher
@@ -66,13 +69,15 @@ def look_again(state: State) -> None:
 
 
 def make(state: State, event: ev.ChangeMade) -> None:
-    """M5. Everything goes on; only who is counted changes."""
+    """M5. Everything goes on; only who is counted changes, or the timing."""
     now, peers = event.now_ms, state.peers
     try:
         config = state.membership.move(event.change)
     except ChangeRefused as error:
         state.log(f"configuration version={event.change.version} not applied: {error}", serious=True)
         return
+    if event.change.timing:
+        _follow_timing(state, config.timing)
     members = {node.number for node in config.nodes}
     voters = {*members, WITNESS}
     for number in [number for number in peers if number not in members]:
@@ -94,3 +99,13 @@ def make(state: State, event: ev.ChangeMade) -> None:
     state.log(f"configuration version={config.version} nodes={','.join(node.name for node in config.nodes)}")
     state.effects.append(ev.Configured(config=config))
     look_again(state)
+
+
+def _follow_timing(state: State, timing: Timing) -> None:
+    """M7. Leases and waits that have begun keep their ends."""
+    state.timing, state.guard_ms, state.shut_ms = timing, timing.guard_ms, timing.shut_ms
+    state.serving.lease.lease_ms = timing.lease_ms
+    state.serving.gates.timing = state.daemon.watch.timing = timing
+    state.consensus.election = replace(state.consensus.election, retry_ms=timing.overdue_ms)
+    state.consensus.arbitration.head_start_ms = timing.head_start_ms
+    pace.judge(state)

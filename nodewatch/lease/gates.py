@@ -36,7 +36,7 @@ class _Gate:
 
 class Gates:
     def __init__(self, timing: Timing) -> None:
-        self._timing = timing
+        self.timing = timing
         self.held: dict[str, _Gate] = {}
         self._forgotten_until_ms = 0
         self._batch_ms = 0
@@ -51,7 +51,7 @@ class Gates:
         before = self.held.get(volume)
         until_ms = now_ms if before is None else before.kernel_until_ms
         if not exact:
-            until_ms = now_ms + self._timing.gate_ms
+            until_ms = now_ms + self.timing.gate_ms
         self.held[volume] = _Gate(kernel_until_ms=until_ms, latched=latched, exact=exact)
 
     def forget(self, volume: str, *, closed: bool) -> None:
@@ -79,9 +79,9 @@ class Gates:
         `tight`: a renewal by lifetime might end too late, and that closes the gates. So it waits for the next
         acknowledgement while half of their lifetime is left."""
         wanted = tuple(volume for volume, gate in self.held.items() if not gate.latched)
-        pause = self._timing.heartbeat_ms * 3 // 4
+        pause = self.timing.heartbeat_ms * 3 // 4
         if tight and not self.exact(now_ms):
-            pause = self._timing.gate_lifetime_s * 1000 // 2
+            pause = self.timing.gate_lifetime_s * 1000 // 2
         due = now_ms - self._batch_ms >= pause or any(self.held[volume].tried_ms is None for volume in wanted)
         if self.exact(now_ms):
             shut = any(self.held[volume].renewed_ms is None for volume in wanted)
@@ -106,13 +106,13 @@ class Gates:
                 gate.closed = False
                 if gate.exact:
                     gate.kernel_until_ms = self._until_ms
-                elif now_ms + self._timing.gate_ms > lease_end_ms:
+                elif now_ms + self.timing.gate_ms > lease_end_ms:
                     late.append(volume)
         if any(results.values()):
             self.closes_ms = None
             for gate in self.held.values():
                 if not gate.exact:
-                    gate.kernel_until_ms = now_ms + self._timing.gate_ms
+                    gate.kernel_until_ms = now_ms + self.timing.gate_ms
         return tuple(late)
 
     def refusing(self, now_ms: int, shut_by_ms: int) -> tuple[str, ...]:
@@ -167,5 +167,5 @@ class Gates:
     def _is_open(self, gate: _Gate, now_ms: int) -> bool:
         if gate.renewed_ms is None:
             return False
-        lifetime_ms = self._timing.gate_lifetime_s * 1000
+        lifetime_ms = self.timing.gate_lifetime_s * 1000
         return now_ms < (gate.kernel_until_ms if gate.exact else gate.renewed_ms + lifetime_ms)

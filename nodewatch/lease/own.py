@@ -142,7 +142,7 @@ class OwnLease:
     def __init__(self, *, needed: int, lease_ms: int) -> None:
         """`needed`: votes that make a majority, this node's included."""
         self._needed = needed - 1
-        self._lease_ms = lease_ms
+        self.lease_ms = lease_ms
         self._sent: deque[tuple[int, int, int]] = deque()
         """(heartbeat, when it left, when a lease that rests on it ends)"""
         self._acked: dict[int, int] = {}
@@ -156,10 +156,10 @@ class OwnLease:
     def sent(self, seq: int, now_ms: int, lease_ms: int | None = None) -> None:
         """Heartbeat `seq` is about to leave; `now_ms` was read before. `lease_ms`: how long a lease lasts that rests on
         it, if less than others (R11)."""
-        end_ms = now_ms + (self._lease_ms if lease_ms is None else lease_ms)
+        end_ms = now_ms + (self.lease_ms if lease_ms is None else lease_ms)
         self._sent.append((seq, now_ms, end_ms))
         self.latest_ms = max(self.latest_ms, end_ms)
-        while self._sent and self._sent[0][1] + self._lease_ms < now_ms:
+        while self._sent and self._sent[0][1] + self.lease_ms < now_ms:
             self._sent.popleft()
         if self._needed == 0:
             self._advance(seq)

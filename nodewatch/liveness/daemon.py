@@ -14,7 +14,7 @@ from nodewatch.wire.heartbeat import DaemonStatus
 
 class DaemonWatch:
     def __init__(self, timing: Timing) -> None:
-        self._timing = timing
+        self.timing = timing
         self._beat_ms: int | None = None
         self._gone_ms: int | None = None
 
@@ -34,8 +34,8 @@ class DaemonWatch:
 
     def state(self, now_ms: int) -> DaemonStatus:
         if self._beat_ms is not None:
-            return DaemonStatus.OK if now_ms - self._beat_ms < self._timing.daemon_hang_ms else DaemonStatus.HUNG
-        if self._gone_ms is not None and now_ms - self._gone_ms < self._timing.daemon_restart_ms:
+            return DaemonStatus.OK if now_ms - self._beat_ms < self.timing.daemon_hang_ms else DaemonStatus.HUNG
+        if self._gone_ms is not None and now_ms - self._gone_ms < self.timing.daemon_restart_ms:
             return DaemonStatus.GONE
         return DaemonStatus.ABSENT
 
@@ -43,7 +43,7 @@ class DaemonWatch:
         """When the state will change by itself."""
         match self.state(now_ms):
             case DaemonStatus.OK if self._beat_ms is not None:
-                return self._beat_ms + self._timing.daemon_hang_ms
+                return self._beat_ms + self.timing.daemon_hang_ms
             case DaemonStatus.GONE if self._gone_ms is not None:
-                return self._gone_ms + self._timing.daemon_restart_ms
+                return self._gone_ms + self.timing.daemon_restart_ms
         return None

@@ -141,7 +141,7 @@ class Arbitration:
         self.needed = needed
         """Votes that make a majority. When the nodes change, what a former one reported still holds; the LUNs cannot
         change."""
-        self._head_start_ms = head_start_ms
+        self.head_start_ms = head_start_ms
         self._base = {wwid: (base[wwid], start_ms) for wwid in self.wwids if wwid in base}
         """By WWID the expected epoch, and since when this node knows that its use had ended."""
         self._start_ms = start_ms
@@ -284,7 +284,7 @@ class Arbitration:
 
     def _due_ms(self, now: Situation) -> int | None:
         assert self._half_since_ms is not None
-        wait_ms = self._head_start_ms if now.opposed and not now.serves else 0
+        wait_ms = self.head_start_ms if now.opposed and not now.serves else 0
         due = max(self._half_since_ms + wait_ms, self._retry_ms)
         return max(due, self._start_ms + UNHEARD_PATIENCE_MS) if now.never_heard else due
 
@@ -294,7 +294,7 @@ class Arbitration:
             return self._asked_ms + ANSWER_MS
         if self._half_since_ms is None or self.phase != Phase.IDLE or self.waits_for:
             return None
-        return max(self._half_since_ms + self._head_start_ms, self._retry_ms)
+        return max(self._half_since_ms + self.head_start_ms, self._retry_ms)
 
     # --- answers of hactld ----------------------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -318,3 +318,23 @@ def test_the_problems_name_what_is_under_way_and_who_is_behind(sim: ShippedSimul
     late = replace(view, config=replace(view.config, version=3, accepted=None), nodes={"n2": old})
     (line,) = changes.problems(late, host.cluster)
     assert "n2 has version 1" in line
+
+
+def test_the_timing_changes_in_two_steps_and_back_while_the_volume_is_served(sim):
+    sim.facts = facts(**{name: of_this_release() for name in ("n1", "n2", "n3")})
+    first = sim.newest.timing
+    for version, values in ((3, {"overdue_ms": 2400, "lease_ms": 4000}), (5, asdict(first))):
+        sim.requests = [("set-timing", {"values": json.dumps(values)})]
+        sim.until_done(version)
+        for host in (sim.hosts[number] for number in (1, 2, 3)):
+            assert host.watch.state.timing == again(host.home, "n1").cluster.timing == replace(first, **values)
+            assert "timing_next" not in (host.home / "hactl.toml").read_text()
+    assert sim.takeovers == 0 and not any("n1 lease lost" in line for line in sim.transcript)
+
+
+def of_this_release():
+    return replace(node(), report=replace(node().report, directives={}))
+
+
+def test_the_timing_does_not_change_beside_an_older_release(sim):
+    assert "older release" in refused(sim, "set-timing", values='{"overdue_ms": 900}')
