@@ -41,6 +41,9 @@ BLOCKERS_COMMAND = (sys.executable, "-m", "hactl.doctor._blockers")
 TEST_LINKS = "test-links"
 """An action without a session: sends packets from the links of the node's volumes."""
 LINKS_COMMAND = (sys.executable, "-m", "hactl.doctor._reach")
+JOURNALS = "journals"
+"""An action without a session: the node's part of `hactl report`."""
+JOURNALS_COMMAND = (sys.executable, "-m", "hactl.doctor._journal")
 
 
 def trial(
@@ -108,6 +111,8 @@ class PreflightRelay:
             return await _host_facts(BLOCKERS_COMMAND)
         if request.act == TEST_LINKS:
             return await _host_facts((*LINKS_COMMAND, request.args.get("tests", "[]")), "links")
+        if request.act == JOURNALS:
+            return await _host_facts((*JOURNALS_COMMAND, request.args.get("since", "0")), "journals")
         if request.act == "keep-result":
             result = PreflightResult.parse(request.args)
             kept = await asyncio.get_running_loop().run_in_executor(None, self.results.keep, result)
