@@ -6,13 +6,16 @@ import contextlib
 import fcntl
 import os
 import re
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from hwlab.errors import LabError
 
 PACKAGE_DIR = Path(__file__).resolve().parent
-PROJECT_DIR = PACKAGE_DIR.parent
+MODULES_ROOT = PACKAGE_DIR.parent
+PROJECT_DIR = Path(sys.prefix, "share/hactl") if MODULES_ROOT.name == "site-packages" else MODULES_ROOT
+"""It has deploy, docs and records. A wheel installs them apart from the modules."""
 
 LogFunction = Callable[[str], None]
 """Shows one line of progress."""

@@ -8,7 +8,7 @@ from inspect import cleandoc
 import click
 
 from hactl import __version__
-from hactl.cli.client import CommandGroup, Exit, harmless
+from hactl.cli.client import CommandGroup, Exit, fail, harmless
 from hactl.errors import HaError
 
 TASKS = {
@@ -16,6 +16,8 @@ TASKS = {
         "init": ("hosts.init", "Create a cluster."),
         "invite": ("hosts.join", "Invite a new host into the cluster."),
         "join": ("hosts.join", "Join this host to a cluster."),
+        "config": ("hosts.config", "Show, check and change the configuration."),
+        "install-units": ("hosts.units", "Install the systemd units of a pipx installation."),
         "corosync-conf": ("hosts.init", "Write corosync.conf and the corosync key from hactl.toml."),
     },
     "Check hosts and storage": {
@@ -31,6 +33,7 @@ TASKS = {
         "events": ("show.history", "Print node and volume events for applications."),
         "keys": ("disks.keys", "List and explain the reservation keys on disks."),
         "timing": ("cluster", "Show the best and worst case of each failover phase."),
+        "report": ("hosts.report", "Collect the state and journals of all nodes in one archive."),
     },
     "Manage volumes and clients": {
         "volume": ("volume", "Create, move, change and remove volumes."),
@@ -120,9 +123,13 @@ def main() -> None:
       3  The outcome is unknown, or `preflight` could not test everything.
       4  hactld does not answer.
       5  A problem was found by `status --check`, `doctor`, `preflight`,
-         `check`, `volume check` or `upgrade --check`.
+         `check`, `volume check`, `config check` or `upgrade --check`.
       `lock` has its own exit codes.
     """
+    from hactl.config import installation
+
+    if installation.in_system_python():
+        fail(installation.IN_SYSTEM_PYTHON, Exit.USAGE)
 
 
 if __name__ == "__main__":

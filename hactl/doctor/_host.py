@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import shutil
 import subprocess
 import tempfile
@@ -15,13 +16,16 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict, replace
 from pathlib import Path
 
+from fencing.devices import _sgpt
 from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
 from fencing.devices._discover import disks, look_at
 from fencing.errors import FencingError, LabelError, LabelProblem
 from fencing.label import MIRROR, Disk, Label
 from fencing.preflight._facts import node_facts
 from hactl import __version__
+from hactl.config.installation import WheelInstallation
 from hactl.config.settings import Paths, read_cluster
+from hactl.doctor import packages
 from hactl.doctor.rules import DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.protocol.client import call
@@ -32,7 +36,6 @@ from nodewatch.config.cluster import IPVLAN
 from nodewatch.lease import _filter
 
 STATE = Path("/var/lib/hactl")
-PROGRAMS = ("ip", "modprobe")
 DISK_S = 5.0
 PING = ("ping", "-c", "1", "-W", "1")
 SILENCE_MS = 3000
@@ -45,7 +48,7 @@ def collect() -> HostFacts:
         version=__version__,
         kernel=os.uname().release,
         missing_modules=tuple(name for name in (_link_kind(), "nfsd") if not _has_module(name)),
-        missing_programs=tuple(name for name in PROGRAMS if shutil.which(name, path=f"{os.defpath}:/usr/sbin") is None),
+        missing_programs=tuple(_missing_software()),
         networks=_networks(),
         clock=_text("/sys/devices/system/clocksource/clocksource0/current_clocksource"),
         state_mb=state_mb,
@@ -64,6 +67,21 @@ def collect() -> HostFacts:
         disks=_disks(read),
         gate_refusal=_filter.refused(),
     )
+
+
+def _missing_software() -> Iterator[str]:
+    missing = [name for name in packages.PROGRAMS if shutil.which(name, path=f"{os.defpath}:/usr/sbin:/sbin") is None]
+    try:
+        _sgpt.find_library()
+    except FileNotFoundError:
+        missing.append(packages.LIBSGUTILS)
+    try:
+        os_release = platform.freedesktop_os_release()
+    except OSError:
+        os_release = {}
+    yield from (packages.with_remedy(name, os_release) for name in missing)
+    if (wheel := WheelInstallation.find()) and Paths.config.exists() and wheel.outdated():
+        yield packages.UNITS
 
 
 def _link_kind() -> str:

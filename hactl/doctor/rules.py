@@ -11,6 +11,7 @@ from functools import partial
 
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fs.model import interfaces
+from hactl.doctor import packages
 from hactl.protocol.status import VolumeStatus
 from hactl.volume.storage.io_timeouts import MARGIN_S
 from nodewatch.config.cluster import STORAGE_PAUSE_S
@@ -91,10 +92,10 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "answers": "run `systemctl status hactl-nodewatch hactld` and `hactl doctor --local` on that node",
         "module": "install the full set of kernel modules (on Debian linux-image-amd64, not -cloud-), or unblock the "
         "module in /etc/modprobe.d",
-        "program": "install the package that provides {what}",
+        "program": "{what}",
         "state-directory": "free up space there, or repair the file system; until then this node cannot take a volume",
-        "multipath-queue": "set `no_path_retry 24` in the section `overrides` of multipath.conf, then run `multipathd "
-        "reconfigure`: docs/manual/storage.md",
+        "multipath-queue": "set `no_path_retry 24` (for a mirror, `fail`) in the section `overrides` of "
+        "multipath.conf, then run `multipathd reconfigure`: docs/manual/storage.md",
         "twins": "give each host a unique name (/etc/iscsi/initiatorname.iscsi, /etc/nvme/hostid and hostnqn), and "
         "reconnect to the targets",
         "heartbeats": "open hactl's UDP port (`port` in hactl.toml) in both directions between all nodes, and check "
@@ -161,8 +162,8 @@ def _host(name: str, host: HostFacts) -> Iterator[HostFinding]:
     error, warning = partial(_finding, Weight.ERROR), partial(_finding, Weight.WARNING)
     for module in host.missing_modules:
         yield error("module", [name], f"its kernel {host.kernel} has no module {module}")
-    for program in host.missing_programs:
-        yield error("program", [name], f"{program} is not installed", program)
+    for program, to_do in map(packages.remedy, host.missing_programs):
+        yield error("program", [name], f"{program} is not installed", to_do)
     if host.state_problem:
         yield error("state-directory", [name], f"/var/lib/hactl is not writable: {host.state_problem}")
     elif host.state_mb < STATE_MB_LOW:

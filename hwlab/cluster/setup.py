@@ -22,7 +22,7 @@ from hwlab.machines import bmc
 from hwlab.machines.protocols import Host, Lab, LinkStatus, PowerState
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import CLIENTS, LAN, NVME, HostRole, LabVolume, Topology
-from hwlab.paths import PROJECT_DIR, LogFunction
+from hwlab.paths import MODULES_ROOT, LogFunction
 from hwlab.scripts.netns_client import STATD
 
 CONFIG = "/etc/hactl/hactl.toml"
@@ -114,7 +114,7 @@ def install(nodes: Sequence[Host], log: LogFunction, release: Release = ensure_p
 
 def install_test_tools(nodes: Sequence[Host]) -> None:
     """What tests of fencing run on the nodes themselves: `fencing.testing`, which is in no package."""
-    tools = (PROJECT_DIR / "fencing/testing").glob("*.py")
+    tools = (MODULES_ROOT / "fencing/testing").glob("*.py")
     files = {f"{MODULES_DIR}/fencing/testing/{path.name}": path for path in tools}
     in_parallel(lambda host: host.command.put(files), nodes)
 

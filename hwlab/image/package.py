@@ -11,11 +11,12 @@ from pathlib import Path
 
 from hwlab.image.archive import cache_locked, run, work_directory
 from hwlab.machines.protocols import Host
-from hwlab.paths import PROJECT_DIR, LogFunction, cache_dir
+from hwlab.paths import MODULES_ROOT, PROJECT_DIR, LogFunction, cache_dir
 
 MODULES_DIR = "/usr/lib/hactl"
 """Where the package has its Python modules."""
 SOURCES = ("deploy", "docs", "fencing", "fs", "hactl", "nodewatch")
+MODULES = ("fencing", "fs", "hactl", "hwlab", "nodewatch")
 KEPT = 30
 INSTALL_S = 180.0
 """On a machine that has little time for the lab. It restarts the daemons."""
@@ -61,7 +62,21 @@ Release = Callable[[LogFunction], Package]
 
 def ensure_package(log: LogFunction) -> Package:
     """The package of today's sources, built if the cache has none; that takes some ten seconds."""
-    return _ensure(f"+lab.{_digest()}", lambda work: PROJECT_DIR, log)
+    return _ensure(f"+lab.{_digest()}", _source_tree, log)
+
+
+def _source(name: str) -> Path:
+    return (MODULES_ROOT if name in MODULES else PROJECT_DIR) / name
+
+
+def _source_tree(work: Path) -> Path:
+    """Puts together what an installation from a wheel has in two places."""
+    if PROJECT_DIR == MODULES_ROOT:
+        return PROJECT_DIR
+    shutil.copytree(PROJECT_DIR, work / "tree")
+    for name in MODULES:
+        shutil.copytree(_source(name), work / "tree" / name)
+    return work / "tree"
 
 
 def ensure_previous(log: LogFunction) -> Package:
@@ -98,8 +113,8 @@ def _digest() -> str:
     """Of the sources, once per process: all runs of a drill are of the same code, also while somebody edits it."""
     total = hashlib.sha256()
     for folder in SOURCES:
-        for path in sorted((PROJECT_DIR / folder).rglob("*")):
+        for path in sorted(_source(folder).rglob("*")):
             if path.is_file() and "__pycache__" not in path.parts:
-                total.update(f"{path.relative_to(PROJECT_DIR)}\0".encode())
+                total.update(f"{path.relative_to(_source(folder).parent)}\0".encode())
                 total.update(path.read_bytes())
     return total.hexdigest()[:12]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from hwlab.machines import netns, procs
 from hwlab.machines.topology import LAN, MGMT, HostRole, HostSpec, Topology
-from hwlab.paths import PROJECT_DIR, state_dir
+from hwlab.paths import MODULES_ROOT, state_dir
 
 USER = "hactl"
 FIRST_PORT = 6230
@@ -97,7 +97,7 @@ def configuration(topology: Topology) -> str:
 
 def _write(directory: Path, lab: str, host: str, where: str, port: int) -> None:
     switch = directory / "switch"
-    switch.write_text(_SWITCH.format(project=PROJECT_DIR, python=sys.executable, lab=lab, host=host))
+    switch.write_text(_SWITCH.format(project=MODULES_ROOT, python=sys.executable, lab=lab, host=host))
     switch.chmod(0o755)
     (directory / "controller.emu").write_text(_CONTROLLER)
     guid = secrets.token_hex(16)

@@ -16,10 +16,12 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts import over_ssh
+from hactl.cli.hosts.units import ensure_units
 from hactl.cli.options import config_option, milliseconds
 from hactl.config.files import node_table, write_file
+from hactl.config.installation import WheelInstallation
 from hactl.config.review import mistakes
-from hactl.config.settings import read_cluster, read_text
+from hactl.config.settings import Paths, read_cluster, read_text
 from hactl.errors import HaError
 from hactl.volume.offline.disks import wwid_or_name
 from nodewatch.config import keyring
@@ -118,6 +120,8 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     members = [_node(each) for each in nodes]
     if _is_created(config, cluster, members, witness, remotes if by_itself else []):
         unchanged(f"cluster {cluster} already exists")
+    if by_itself and os.uname().nodename in [remote.target for remote in remotes]:
+        ensure_units()
     if by_itself:
         found = enumerate(over_ssh.look_at(remotes, package), start=1)
         members = [NodeConfig(name=each.name, number=number, address=each.address) for number, each in found]
@@ -149,9 +153,13 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     for path in (config, key):
         if path.exists():
             fail(f"{path} already exists, so this node is in a cluster. Nothing was written", Exit.USAGE)
+    if config == Paths.config:
+        ensure_units()
     write_file(key, secret, mode=0o600)
     write_file(config, text)
     click.echo(f"Wrote {config} and {key}. Copy both to every node (the key is secret, mode 0600), then on each:")
+    if WheelInstallation.find():
+        click.echo("  hactl install-units")
     if engine == COROSYNC:
         click.echo("  hactl corosync-conf && systemctl enable corosync && systemctl restart corosync")
     click.echo("  systemctl enable --now hactl-nodewatch hactld")

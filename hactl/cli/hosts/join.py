@@ -29,6 +29,7 @@ from cryptography.fernet import Fernet, InvalidToken
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import Remote, start, wait_until_complete
+from hactl.cli.hosts.units import ensure_units
 from hactl.cli.node import change_members, prepared
 from hactl.cli.options import config_option
 from hactl.config.files import ConfigFile
@@ -216,6 +217,7 @@ def join(address: str, token: str, port: int) -> None:
             if any(address in node.addresses for node in cluster.nodes) and call(GetStatus()).quorum:
                 unchanged(f"this host is already in cluster {cluster.name}")
         fail(f"{CONFIG} exists: this host is already in a cluster. Nothing was changed", Exit.USAGE)
+    ensure_units()
     here = Remote(os.uname().nodename)
 
     def begin(config: str, key: str) -> None:

@@ -24,22 +24,27 @@ SSH_OPTIONS = ("ConnectTimeout=10", "ControlMaster=auto", "ControlPath=~/.ssh/ha
 INSTALL_S = 600.0
 READY_S = 90.0
 POLL_S = 0.5
+FROM_WHEEL = "pipx:"
 SOMEWHERE = ("192.0.2.1", "2001:db8::1")
 """The way there is the default route, of IPv4 or else of IPv6."""
 LOOK = """
 uname -n
 set -- $SSH_CONNECTION; echo "${3:--}"
 dpkg-query --show --showformat='${db:Status-Status} ${Version}\\n' hactl 2>/dev/null |
-    sed -n 's/^installed //p' | grep . || echo -
+    sed -n 's/^installed //p' | grep . ||
+    /usr/local/bin/hactl --version 2>/dev/null | sed 's/^hactl /pipx:/' | grep . || echo -
 if [ -e /etc/hactl/hactl.toml ]; then echo configured; else echo free; fi
 """
+STATUS = "PATH=$PATH:/usr/local/bin hactl status --json"
+INSTALL_UNITS = "[ -e /usr/lib/hactl/hactl ] || [ ! -e /usr/local/bin/hactl ] || /usr/local/bin/hactl install-units"
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """What is on a host. `version`: of its hactl, "" = none, or one whose installation was interrupted."""
+    """What is on a host. `version`: of its hactl, "" = none, or one whose installation was interrupted. The
+    version of an installation from a wheel begins with `FROM_WHEEL`."""
 
     name: str
     address: str
@@ -80,8 +85,8 @@ class Remote:
 
     def put(self, path: Path, content: str) -> None:
         """Whole or not at all, and readable by root alone."""
-        folder, new, file = (shlex.quote(str(each)) for each in (path.parent, f"{path}.new", path))
-        script = f"umask 077; mkdir -p -- {folder} && cat >{new} && sync -- {new} && mv -- {new} {file}"
+        parent, new, file = (shlex.quote(str(each)) for each in (path.parent, f"{path}.new", path))
+        script = f"umask 077; mkdir -p -- {parent} && cat >{new} && sync -- {new} && mv -- {new} {file}"
         self.run(script, stdin=content.encode())
 
     def install(self, package: Path) -> None:
@@ -118,9 +123,10 @@ def look_at(hosts: Sequence[Remote], package: Path | None) -> list[Found]:
         found = [replace(old, version=new.version) for old, new in zip(found, installed, strict=True)]
     lacking = [each.name for each in found if not each.version]
     if lacking:
-        raise HaError(f"{', '.join(lacking)}: hactl is not installed; repeat with --package hactl_VERSION_all.deb")
+        ways = "repeat with --package hactl_VERSION_all.deb, or install it there with pipx (docs/manual/pipx.md)"
+        raise HaError(f"{', '.join(lacking)}: hactl is not installed; {ways}")
     for each in found:
-        click.echo(f"  {each.name}: {each.address}, hactl {each.version}")
+        click.echo(f"  {each.name}: {each.address}, hactl {each.version.removeprefix(FROM_WHEEL)}")
     return found
 
 
@@ -139,6 +145,7 @@ def _with_address(host: Remote, found: Found, others: Sequence[str]) -> Found:
 
 def start(hosts: Sequence[Remote], files: dict[Path, str]) -> None:
     """Bring the files to every host, and enable the daemons there."""
+    on_all(hosts, lambda host: host.run(INSTALL_UNITS))
     for path, content in files.items():
         on_all(hosts, lambda host, path=path, content=content: host.put(path, content))  # type: ignore[misc]
     on_all(hosts, lambda host: host.run("systemctl enable --now hactl-nodewatch hactld"))
@@ -156,7 +163,7 @@ def wait(host: Remote, missing: Callable[[ClusterStatus], str]) -> float:
     began = time.monotonic()
     while True:
         try:
-            lacking = missing(GetStatus().parse_reply(json.loads(host.run("hactl status --json"))))
+            lacking = missing(GetStatus().parse_reply(json.loads(host.run(STATUS))))
         except (HaError, ValueError) as wrong:
             lacking = str(wrong)
         waited_s = time.monotonic() - began

@@ -12,7 +12,7 @@ import click
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
-from hactl.cli.hosts.over_ssh import Remote, wait
+from hactl.cli.hosts.over_ssh import FROM_WHEEL, Remote, wait
 from hactl.config.settings import Paths
 from hactl.errors import HaError
 from hactl.protocol.client import call
@@ -46,7 +46,9 @@ def upgrade(package: Path | None, check: bool) -> None:
         _check_downgrade(version, order(state))
         for name in order(state):
             host = Remote(name)
-            if host.look().version == version:
+            if (present := host.look().version).startswith(FROM_WHEEL):
+                raise HaError(f"{name} was installed with pipx; upgrade it as docs/manual/pipx.md describes")
+            if present == version:
                 click.echo(f"  {name} has hactl {version}")
                 continue
             wait(here, partial(obstacle, name=name))
@@ -57,7 +59,7 @@ def upgrade(package: Path | None, check: bool) -> None:
     except HaError as wrong:
         fail(f"{wrong}. Repeat the command to resume; it skips the upgraded nodes", Exit.UNKNOWN)
     if not installed:
-        unchanged("All nodes are ready, and had this release")
+        unchanged(f"All nodes are ready, and already had hactl {version}")
     click.echo("All nodes are ready.")
 
 

@@ -1,0 +1,84 @@
+"""hactl and hwlab from a wheel or a git URL, outside the checkout."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from hwlab.cluster.setup import status, wait_until
+from hwlab.machines.open import remove_lab
+from hwlab.machines.ssh import in_parallel
+from hwlab.machines.topology import HostRole
+from tests.lab.labs import WritingClient, fresh_lab, install, power_cycle
+from tests.lab.test_bare_hosts import TOPOLOGY
+from tests.lab.test_first_day import LUN, prepare
+
+pytestmark = [pytest.mark.lab, pytest.mark.long]
+
+TOP = Path(__file__).parents[2]
+PIPX = "PIPX_HOME=/opt/pipx PIPX_BIN_DIR=/usr/local/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels pipx install hactl"
+
+
+def pip(*words):
+    subprocess.run([sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", *words], check=True)
+
+
+@pytest.fixture(scope="module")
+def wheels(tmp_path_factory):
+    """Of the last commit, with its dependencies. Lab hosts reach no index."""
+    folder = tmp_path_factory.mktemp("wheels")
+    pip("wheel", f"--wheel-dir={folder}", f"git+file://{TOP}", "pip", "setuptools", "wheel")
+    return folder
+
+
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_an_installed_hwlab_plays_a_drill(wheels, tmp_path, source):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "env"], check=True)
+    what = next(wheels.glob("hactl-*.whl")) if source == "wheel" else f"git+file://{TOP}"
+    pip(f"--python={tmp_path}/env/bin/python", "install", f"--find-links={wheels}", str(what))
+    try:
+        drill = [tmp_path / "env/bin/hwlab", "--lab", "wheel", "drill", "kill-primary"]
+        codes = [subprocess.run(drill, cwd=tmp_path, check=False).returncode]
+        if codes == [3]:  # The lab was too slow to observe.
+            codes = [subprocess.run(drill, cwd=tmp_path, check=False).returncode]
+        assert codes == [0]
+    finally:
+        remove_lab("wheel", print)
+
+
+def test_three_bare_hosts_serve_a_volume_and_survive_a_kill(wheels, tmp_path):
+    (tmp_path / "bare.toml").write_text(TOPOLOGY.format("bookworm"))
+    with fresh_lab("pipx", str(tmp_path / "bare.toml")) as lab:
+        lab.up(print)
+        nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
+        prepare(lab)
+        install(nodes, ["pipx"], tmp_path)
+        files = {f"/root/wheels/{wheel.name}": wheel.read_bytes() for wheel in wheels.iterdir()}
+        in_parallel(lambda node: (node.command.put(files), node.sh(PIPX, timeout_s=500)), nodes)
+        advice = nodes[0].sh("hactl doctor --local", check=False, timeout_s=60)
+        print(advice)
+        shutil.rmtree(tmp_path / "missing")
+        install(nodes, re.findall(r"apt install ([\w-]+)", advice), tmp_path)
+        in_parallel(lambda node: node.sh("sync", timeout_s=60), nodes)
+        nodes[1].sh("echo 'echo Authorized use only' >/root/.bashrc")
+        for command in (
+            "hactl init demo --ssh n1 n2 n3 --metrics-port 9747",
+            "hactl doctor",
+            f"hactl volume add v1 {LUN} --address 10.77.1.50/24 --clients 10.77.1.0/24,no_root_squash --format",
+            "until hactl status --check >/dev/null; do sleep 0.2; done; systemctl is-active hactl-metrics",
+        ):
+            print(nodes[0].sh(command, timeout_s=200))
+        again = nodes[0].sh("hactl init demo --ssh n1 n2 n3 --json", timeout_s=100)
+        assert json.loads(again)["changed"] is False
+        client.sh("mkdir -p /mnt/v1 && mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/v1", timeout_s=60)
+        writer, old = WritingClient(client), lab.hosts[status(nodes)["volumes"][0]["server"]]
+        power_cycle(old)
+        client.sh("echo more >>/mnt/v1/file", timeout_s=60)
+        written = writer.end()
+        assert written["acknowledged"] and written["errors"] == []
+        wait_until(lambda: all(node["ready"] for node in status(nodes)["nodes"]), f"{old.name} to return", 120)
+        assert status(nodes)["volumes"][0]["server"] != old.name
