@@ -146,7 +146,7 @@ def test_no_page_of_the_manual_is_too_long() -> None:
     "text",
     [
         "Run `hactl stauts`.",
-        "Run `hactl node\ndrain n1`.",
+        "Run `hactl node\ndrain n1 n2`.",
         "| `hwlab drill kill-primary --runs many` |",
         "Run this:\n\n    sudo hactl status --chek  # comment\n",
         "```console\n$ hactl volume stop\n```",

@@ -14,6 +14,7 @@ import click
 from deploy.reference.commands import PROGRAMS, walk
 from deploy.reference.text import document, load, require_described, table, wrap
 from fencing.preflight.promises import Finding, Verdict
+from hactl.cli.changes import JSON_HELP
 from hactl.cli.hosts.doctor import SharedDiskRow
 from hactl.doctor.reach import FloatingIpRow
 from hactl.doctor.rules import HostFinding
@@ -96,13 +97,16 @@ def _own_fields(kind: Any) -> dict[str, Any]:
     return {name.removesuffix("_"): hints[name] for name in names} | dict(ADDED_FIELDS.get(kind, {}))
 
 
-def _prints_json(command: click.Command) -> bool:
-    return any("--json" in param.opts for param in command.params)
+def _prints_json(command: click.Command, described_as: str = "") -> bool:
+    options = (param for param in command.params if isinstance(param, click.Option) and "--json" in param.opts)
+    return any(described_as in (option.help or "") for option in options)
 
 
 def page() -> str:
     described = load("json.toml")
     printing = [path for path, command in walk("hactl", PROGRAMS["hactl"]) if _prints_json(command)]
+    changing = [path for path, command in walk("hactl", PROGRAMS["hactl"]) if _prints_json(command, JSON_HELP)]
+    described["commands"] |= dict.fromkeys(changing, "hactl.cli.changes:ChangeResult")
     require_described("json.toml, commands", printing, described["commands"])
     objects = Objects(described["objects"])
     rows = []

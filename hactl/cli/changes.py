@@ -13,8 +13,11 @@ from typing import Any, NoReturn
 import click
 
 from hactl.cli import render
+from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
+
+JSON_HELP = "Print the result as JSON, and all text on stderr."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,7 +38,7 @@ class _Relayed(io.StringIO):
 def changing(command: Callable[..., None]) -> Callable[..., None]:
     """Adds `--json`. A command that returns has changed something. One that exits with 0, as `--plan` does, has not."""
 
-    @click.option("--json", "json_wanted", is_flag=True, help="Print the result as JSON, and all text on stderr.")
+    @click.option("--json", "json_wanted", is_flag=True, help=JSON_HELP)
     @wraps(command)
     def run(json_wanted: bool, **values: Any) -> None:
         text, changed = _Relayed(), True
@@ -60,5 +63,8 @@ def unchanged(state: str) -> NoReturn:
 
 def in_history(*words: str) -> bool:
     """Returns whether a command with all these words succeeded. That tells a repeated removal from a mistyped name."""
-    done = (entry.command.split() for entry in call(GetHistory(kind="all")) if entry.command and not entry.cause)
-    return any(set(words) <= set(command) for command in done)
+    try:
+        entries = call(GetHistory(kind="all"))
+    except HaError:  # The disk with the history may hang. The command then reports the name as unknown.
+        return False
+    return any(set(words) <= set(entry.command.split()) for entry in entries if not entry.cause)

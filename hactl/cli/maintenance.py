@@ -70,7 +70,7 @@ def _held(state: ClusterStatus, name: str) -> list[VolumeStatus]:
 def node_resume(name: str | None) -> None:
     """Allow a node to take volumes again after a drain.
 
-    Without NODE, the command applies to this node. Volumes do not move back by themselves.
+    Without NODE, the command applies to this node. Volumes do not move back automatically.
 
     Example: hactl node resume n2
     """

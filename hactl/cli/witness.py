@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.changes import changing, unchanged
+from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail
 from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
 from hactl.config.settings import load
@@ -76,8 +76,8 @@ def witness_force(yes: bool) -> None:
 
     Use this command only if you are sure that all unreachable nodes are powered off.
     """
-    state = call(GetStatus())
-    if state.quorum and state.witness is not None and state.me in state.witness.used_by:
+    state = call(GetStatus()) if in_history(ForceWitness.VERB) else None
+    if state is not None and state.quorum and state.witness is not None and state.me in state.witness.used_by:
         unchanged(f"{state.me} already uses the quorum witness")
     click.echo(WARNING)
     if not yes:

@@ -32,7 +32,7 @@ def mistakes(cluster: ClusterConfig) -> Iterator[str]:
 def misspelled_wwid(text: str) -> str | None:
     """The WWIDs of the quorum witness are part of the configuration's digest, so the parser must not rewrite them."""
     right = as_wwid(text)
-    if right == text or text.startswith(("t10.", "nvme.")):
+    if right == text or (right is None and text.startswith(("naa.", "eui.", "uuid.", "t10.", "nvme."))):
         return None
     return f"{text!r} is not a WWID as the kernel writes it; use {right or 'the one that `hactl doctor` lists'}"
 

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -98,7 +99,7 @@ def three_nodes():
 
 def test_the_target_of_a_move_may_be_given_as_an_option(monkeypatch):
     targets = []
-    monkeypatch.setattr(change, "look", lambda name: ({}, {}))
+    monkeypatch.setattr(change, "look", lambda name: ({}, SimpleNamespace(server="n1")))
     monkeypatch.setattr(change, "backups", lambda state, volume, target: (targets.append(target), sys.exit(0)))
     run("volume", "move", "v1", "--to", "n2")
     assert targets == ["n2"]

@@ -23,6 +23,7 @@ NAMES = (
     "starved",
     "saturated",
     "stop-node",
+    "maintenance",
     "rolling-upgrade",
     # In QEMU.
     "nvme-kill-primary",

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from hwlab.cluster.setup import serve, status
+from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.machines.protocols import Lab, PowerState
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, assert_valid, served_lab
+from tests.lab.labs import WritingClient, assert_valid, served_lab, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -60,3 +60,24 @@ def test_nobody_waits_for_a_client_that_lost_its_power_with_the_server(lab: Lab)
     user.sh("umount /mnt/other")
     in_parallel(lambda host: host.power.on(), [old, client])
     serve(lab, print)
+
+
+def test_an_administrator_confirms_what_no_agent_can(lab):
+    serve(lab, print)
+    nodes, old = lab.with_role(HostRole.NODE), server(lab)
+    others = [node for node in nodes if node is not old]
+    agent = "/usr/sbin/fence_ipmilan"
+    in_parallel(lambda node: node.sh(f"mount --bind /bin/false {agent}"), others)
+    assert "not off" in others[0].sh(f"! hactl node confirm-off {old.name} --yes 2>&1")
+    old.power.off()
+    wait_until(lambda: "not known to be off" in str(status([lab.hosts[leader(others)]])), "the agent to fail", 60)
+    assert status(others)["volumes"][0]["server"] is None
+    confirm = f"hactl node confirm-off {old.name} --yes"
+    wait_until(lambda: others[0].command.run(confirm.split(), check=False).status == 0, "the lease to end")
+    lab.hosts["c1"].sh("echo more >/mnt/v1/confirmed", timeout_s=60)
+    assert "already known" in others[1].sh(confirm)
+    in_parallel(lambda node: node.sh(f"umount {agent}"), others)
+
+
+def leader(nodes):
+    return status(nodes)["leader"] or nodes[0].name

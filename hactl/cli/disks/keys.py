@@ -13,7 +13,7 @@ from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus
 from hactl.protocol.volumes import GetKeys
 from hactl.storage_checks._device_keys import keys_of_device
-from hactl.volume.offline.disks import DEVICE_FOLDERS
+from hactl.volume.offline.disks import DEVICE_DIRECTORIES
 from hactl.volume.settings import NAME
 
 
@@ -40,5 +40,5 @@ def _is_volume(name: str) -> bool:
     """A name such as sdb can be that of a volume too, which then takes precedence."""
     if not NAME.fullmatch(name):
         return False
-    is_disk = any((folder / name).is_block_device() for folder in DEVICE_FOLDERS)
+    is_disk = any((directory / name).is_block_device() for directory in DEVICE_DIRECTORIES)
     return not is_disk or name in [volume.name for volume in call(GetStatus()).volumes]

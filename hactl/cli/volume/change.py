@@ -109,7 +109,8 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
     if automatic and state.maintenance:  # hactl-move@.service
         unchanged("maintenance mode is on")
     if node == before.server and before.is_served:
-        unchanged(f"volume {name} is already on {node}")
+        _wait(name, lambda one: one.server == node and one.is_served, timeout_s)
+        unchanged(f"volume {name} is served by {node}")
     target = node or before.next
     if target is not None:
         after = backups(state, before, target)
@@ -436,9 +437,10 @@ def volume_start(name: str, timeout_s: float) -> None:
     """
     before = _find(name)
     call(StartVolume(volume=name))  # It also withdraws a stop that only the leader knows of.
-    if before.is_served and before.wanted == "started" and (now := _find(name)).is_served and not now.in_transit:
-        unchanged(f"volume {name} is already served by {now.server}")
-    click.echo(f"volume {name} is served by {_wait(name, lambda one: one.is_served, timeout_s).server}")
+    after = _wait(name, lambda one: one.is_served, timeout_s)
+    if before.is_served and before.epoch == after.epoch:
+        unchanged(f"volume {name} is served by {after.server}")
+    click.echo(f"volume {name} is served by {after.server}")
 
 
 def able_server(state: ClusterStatus, before: VolumeStatus, label_format: int = FOLLOWS) -> str:

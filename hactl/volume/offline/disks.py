@@ -26,7 +26,7 @@ from hactl.volume.storage.sets import LunSet, adopted_luns, devices_of, gather
 STABLE, BOOT = Path("/var/lib/hactl"), Path("/run/hactl")
 Say = Callable[[str], None]
 
-DEVICE_FOLDERS = (Path("/dev/mapper"), Path("/dev"), Path("/dev/disk/by-id"))
+DEVICE_DIRECTORIES = (Path("/dev/mapper"), Path("/dev"), Path("/dev/disk/by-id"))
 
 
 class NoDisksSeen(RequestRefused):
@@ -67,9 +67,9 @@ def device_named(name: str, listed: Callable[[], list[tuple[str, str]]] = visibl
     matches = matching_wwids(name, devices)
     if len(matches) > 1:
         raise InvalidSetting(f"{name!r} matches several disks: {', '.join(matches)}; give the whole WWID")
-    files = (str(path) for folder in DEVICE_FOLDERS if (path := folder / name[:255]).is_block_device())
+    files = (str(path) for directory in DEVICE_DIRECTORIES if (path := directory / name[:255]).is_block_device())
     if (device := devices[matches[0]] if matches else next(files, None)) is None:
-        raise InvalidSetting(f"no disk with the WWID or name {name!r} on this node; `hactl doctor` lists the disks")
+        raise InvalidSetting(f"no disk with the WWID {name} or that name on this node; see `hactl doctor`")
     return device
 
 

@@ -17,6 +17,7 @@ from hactl.protocol import client
 def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """A socket that answers each verb with what the test puts in, as hactld would."""
     answers: dict[str, Any] = {}
+    unknown = {"ok": False, "kind": "HaError", "error": "this hactld has no such verb"}
     path = str(tmp_path / "s")
     server = socket.socket(socket.AF_UNIX)
     server.bind(path)
@@ -30,7 +31,7 @@ def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
                 return
             with link, link.makefile("rwb") as lines:
                 verb = json.loads(lines.readline())["verb"]
-                lines.write(json.dumps(answers[verb]).encode() + b"\n")
+                lines.write(json.dumps(answers.get(verb, unknown)).encode() + b"\n")
 
     threading.Thread(target=serve, daemon=True).start()
     monkeypatch.setattr(client, "SOCKET", path)

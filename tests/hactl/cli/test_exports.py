@@ -108,7 +108,7 @@ def test_a_full_label_is_refused_while_a_failover_still_fits(primary: Primary) -
         ("add v9 /a *", 2, "v9"),
         ("set v1 /a *", 1, "not exported"),
         ("set v1 /", 2, "no change"),
-        ("remove v1 / 10.9.0.0/16", 1, "no client"),
+        ("remove v1 / 10.9.0.0/16", 0, "no client"),
         ("import v1 /dev/null --replace", 2, "no export"),
         ("import v1 /no/such/file", 2, "cannot read"),
         ("add v1 /a * --plan", 0, "add /a"),

@@ -51,7 +51,7 @@ def test_init_takes_an_address_for_each_link(tmp_path: Path) -> None:
 def test_init_never_overwrites(tmp_path: Path) -> None:
     assert run(*INIT, "--dir", str(tmp_path)).exit_code == 0
     before = [path.read_text() for path in sorted(tmp_path.iterdir())]
-    result = run(*INIT, "--dir", str(tmp_path))
+    result = run("init", "other", *INIT[2:], "--dir", str(tmp_path))
     assert result.exit_code == 2
     assert "Nothing was written" in result.output
     assert [path.read_text() for path in sorted(tmp_path.iterdir())] == before

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from hactl.cli import node as node_commands
+from hactl.cli import maintenance
 from hactl.cli.main import main
 from hactl.protocol.codec import encode
 from nodewatch.config.parser import parse_config
@@ -60,7 +60,7 @@ def test_a_drain_ends_when_this_node_has_nothing_in_hand(daemon: dict[str, Any])
 def test_a_drain_that_nobody_can_take_over_is_refused_and_undone(
     daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_commands, "OTHERS_S", 0.2)
+    monkeypatch.setattr(maintenance, "OTHERS_S", 0.2)
     daemon.update(drain={"ok": True, "result": {}}, resume={"ok": True, "result": {}}, status=served("n1", None))
     result = run("node", "drain")
     assert result.exit_code == 1

@@ -85,3 +85,16 @@ def test_init_names_the_command_that_initializes_each_witness_lun(
     assert result.exit_code == 0, result.output
     advised = [line.strip() for line in result.stdout.splitlines() if "witness add" in line]
     assert advised == [f"hactl witness add {wwid}" for wwid in wwids]
+
+
+def test_a_banner_at_login_and_logout_is_not_part_of_the_output(tmp_path):
+    ssh = tmp_path / "bin/ssh"
+    ssh.write_text(ssh.read_text().replace("exec sh", "echo Welcome to n2; trap 'echo bye' EXIT; sh"))
+    assert Remote("n2").look().name == "n2"
+
+
+def test_a_path_stays_text(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    path = tmp_path / "a b;touch marker;/$(touch marker)"
+    Remote("n1").put(path, "x")
+    assert path.read_text() == "x" and not (tmp_path / "marker").exists()

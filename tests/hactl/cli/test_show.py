@@ -113,7 +113,7 @@ def test_each_entry_is_a_line() -> None:
 def test_since_takes_a_duration_or_a_date() -> None:
     for since, count in (("2h", 1), ("1970-01-01", 5), ("1970-01-03 10:00", 1)):
         assert len(json.loads(run("history", "--since", since, "--json").output)) == count
-    assert run("history", "--since", "yesterday").exit_code == 2
+    assert run("history", "--since", "soon").exit_code == 2
 
 
 @pytest.mark.usefixtures("recorded")

@@ -94,6 +94,7 @@ def test_a_release_that_cannot_read_the_configuration_is_not_installed(
 ) -> None:
     daemon["status"] = {"ok": True, "result": encode(WELL)}
     host = Mock(run=lambda script: version if script.startswith("dpkg-deb") else f"{setting}\n")
+    host.look().version = "0.1.0+1"
     monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
     monkeypatch.setattr("hactl.cli.hosts.upgrade.wait", Mock())
     done = run("upgrade", __file__)

@@ -135,7 +135,7 @@ def test_a_change_is_planned_without_doing_it(daemon: dict[str, Any]) -> None:
         (("grow", "v1", "/dev/sdx"), "extends the file system over them"),
         (("replace-lun", "v1", "naa.1", "/dev/sdx"), "empties naa.1"),
         (("set", "v1", "--address", "192.0.2.60/24"), "address = 192.0.2.60/24,192.0.2.50/24"),
-        (("set", "v1", "--lease-s", "10", "--threads", "32"), "lease_s = 10, threads = 32"),
+        (("set", "v1", "--lease-s", "10", "--threads", "32"), "label: threads = 32"),
         (("set", "v1", "--weight", "3"), "no client waits"),
         (("rename", "v1", "w1"), "name = w1"),
     ],
@@ -197,7 +197,9 @@ def test_a_disk_that_a_node_can_still_use_is_not_lost(
 @pytest.mark.parametrize(
     ("has", "args", "code", "why"),
     [
-        ("192.0.2.50/24", ("--address", "192.0.2.50/24"), 2, "already"),
+        ("192.0.2.50/24", ("--address", "192.0.2.50/24"), 0, "already"),
+        ("192.0.2.50/24", ("--address", "192.0.2.50/25"), 2, "already"),
+        ("192.0.2.60/24", ("--drop-address", "192.0.2.50"), 0, "already"),
         ("192.0.2.50/24", ("--address", "198.51.100.50/24", "--plan"), 0, "address = 198.51.100.50/24,192.0.2.50/24\n"),
         ("192.0.2.50/24", ("--address", "fd00:1::50/64"), 1, "IPv6"),
         ("192.0.2.60/24,192.0.2.50/24", ("--address", "192.0.2.70/24"), 2, "already has two addresses"),
@@ -273,7 +275,7 @@ def test_a_server_of_the_release_before_is_not_asked_for_what_it_does_not_know(d
     """It would ignore the new lease, and report that it made the change."""
     older = [{**node, "label_format": 4} for node in STATE["nodes"]]
     answer(daemon, {**STATE, "nodes": older, "volumes": [VOLUME]})
-    for change in (("--lease-s", "10"), ("--weight", "3"), ("--threads", "32")):
+    for change in (("--lease-s", "12", "--grace-s", "12"), ("--weight", "3"), ("--threads", "32")):
         refused = run("volume", "set", "v1", *change)
         assert refused.exit_code == 1 and "runs an older release" in refused.output
 

@@ -76,7 +76,7 @@ def test_a_message_survives_the_wire(message: Message) -> None:
     assert messages.decode(json.loads(json.dumps(messages.encode(message)))) == message
 
 
-NEWER_THAN_SOME = {"deltas", "history", "version", "label_format", "unseen"}
+NEWER_THAN_SOME = {"deltas", "history", "version", "label_format", "unseen", "directives", "directives_stored"}
 """Members of a report that an older release does not send."""
 
 

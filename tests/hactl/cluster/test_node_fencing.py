@@ -177,3 +177,16 @@ def test_the_leader_decides_on_what_was_proved(rig: Rig) -> None:
     assert rig.fencer.status(seen).keys() == {"n1"} and rig.fencer.status(seen)["n1"]["power"] == "confirmed"
     rig.fencer.config = replace(CONFIG, distrust=())
     assert not rig.fencer.add_proofs(seen).distrust
+
+
+def test_an_administrators_word_counts_after_the_lease_and_until_the_node_returns(rig):
+    silent = MemberFacts(alive=False)
+    rig.see(lost(), demand=False)
+    for node, why in ((MemberFacts(alive=True), "still sends heartbeats"), (silent, "may not have ended")):
+        with pytest.raises(RequestRefused, match=why):
+            rig.fencer.confirm_off("n1", node, "root")
+    rig.now_ms += 900
+    assert [rig.fencer.confirm_off("n1", silent, "root") for _ in range(2)] == [True, False]
+    assert rig.fencer.proof("n1", alive=False).stopped_by is Level.POWER and rig.runs == []
+    rig.see(lost(generation=6), demand=False)
+    assert rig.fencer.proof("n1", alive=False).stopped_by is None

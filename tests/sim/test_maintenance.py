@@ -1,0 +1,94 @@
+"""Drained nodes and maintenance mode, through crashes and changes of the leader."""
+
+from dataclasses import replace
+
+import pytest
+
+from .faults import Faults, draw_faults
+from .outages import complaints
+from .test_hangs import server
+from .test_storage import backups, run, running, time_until_served_ms
+
+pytestmark = pytest.mark.sim
+
+
+def order(cluster, verb, **args):
+    cluster.command(verb, **args)
+    run(cluster, 2500)
+
+
+def restart(cluster, *hosts):
+    for host in hosts:
+        host.crash()
+    run(cluster, 3000)
+    for host in hosts:
+        host.boot()
+    run(cluster, 15_000)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_drained_node_stays_drained_until_it_is_resumed(seed):
+    with running(seed) as cluster:
+        drained = server(cluster)
+        order(cluster, "set-drained", node=drained.name, on="yes")
+        for hosts in ([drained], [cluster.leader()], list(cluster.hosts.values())):
+            restart(cluster, *hosts)
+            assert server(cluster) is not drained
+            assert all(complaints(host) == [f"node {drained.name}: on standby"] for host in cluster.hosts.values())
+        absent = next(host for host in cluster.hosts.values() if host not in (cluster.leader(), drained))
+        absent.crash()
+        run(cluster, 3000)
+        order(cluster, "set-drained", node=drained.name, on="no")
+        restart(cluster, *cluster.hosts.values())
+        assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("way_out", ["it returns", "start", "off", "time"])
+def test_a_volume_waits_for_its_crashed_primary(seed, way_out):
+    with running(seed) as cluster:
+        primary = server(cluster)
+        order(cluster, "maintenance", on="yes", for_s="30" if way_out == "time" else "0")
+        primary.crash()
+        run(cluster, 12_000)
+        assert cluster.server("v1") is None
+        assert all("maintenance mode is on" in complaints(host)[0] for host in backups(cluster, primary))
+        if way_out == "it returns":
+            primary.boot()
+        elif way_out == "start":
+            order(cluster, "start", volume="v1")
+        elif way_out == "off":
+            order(cluster, "maintenance", on="no")
+        time_until_served_ms(cluster)
+        assert (server(cluster) is primary) == (way_out == "it returns")
+
+
+def test_an_administrator_can_still_move_and_drain():
+    with running() as cluster:
+        order(cluster, "maintenance", on="yes")
+        for verb in ("move", "set-drained"):
+            before = server(cluster)
+            order(cluster, verb, **({"volume": "v1"} if verb == "move" else {"node": before.name, "on": "yes"}))
+            assert server(cluster) is not before
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_storm_of_faults_moves_the_volume_or_breaks_a_promise(seed):
+    drawn, whole = draw_faults(seed, 3, 3, "")
+    commands = ("move", "fence", "stop-nodewatch", "reinstall")
+    with running(seed) as cluster:
+        primary = server(cluster)
+        order(cluster, "maintenance", on="yes")
+        faults = Faults(cluster, [later(cluster, fault) for fault in drawn if fault.kind not in commands])
+        for _ in range(round(whole / 100)):
+            run(cluster, 100)
+            assert cluster.server("v1") in (primary, None)
+        faults.heal()
+        faults.heal_lasting()
+        time_until_served_ms(cluster, 60_000)
+        assert cluster.server("v1") is primary
+        cluster.checker.nothing_unhandled()
+
+
+def later(cluster, fault):
+    return replace(fault, at=fault.at + cluster.world.now)
