@@ -256,7 +256,7 @@ def _open_paths(path: str, wwid: str) -> ReservationPort:
     if _device_mapper.is_multipath(name):
         return MultipathPort(path, BlockPaths(wwid, head=True))
     if len(path_names(wwid)) > 1:
-        return MultipathPort(path, BlockPaths(wwid, head=False, data=name))
+        return MultipathPort(path, BlockPaths(wwid, head=False, data=name), mapped=False)
     return open_port(path)
 
 

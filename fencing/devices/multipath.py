@@ -101,7 +101,9 @@ class PathGroup(Protocol):
 class MultipathPort:
     """A ReservationPort over all paths of a group. Used by one thread at a time."""
 
-    def __init__(self, device: str, group: PathGroup) -> None:
+    def __init__(self, device: str, group: PathGroup, *, mapped: bool = True) -> None:
+        self.mapped = mapped
+        """Whether a dm-multipath device is above the paths."""
         self._device = device
         self._group = group
         self._key = 0

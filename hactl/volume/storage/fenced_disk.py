@@ -163,7 +163,8 @@ class FencedDisk:
         dm-multipath, an error that the device reports fails the path instead of the I/O."""
         if not isinstance(error, NotDelivered) or error.operation not in ("read", "confirm"):
             return False
-        return error.unanswered or all(isinstance(lun.port, MultipathPort) for lun in self._opened)
+        ports = (lun.port for lun in self._opened)
+        return error.unanswered or all(isinstance(port, MultipathPort) and port.mapped for port in ports)
 
     def _expel(self, handle: Handle, strangers: tuple[int, ...]) -> None:
         """Remove and report registrations that came after the acquisition; only report those of other tools."""

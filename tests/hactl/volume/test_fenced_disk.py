@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from fencing.errors import LabelError, SharedNexus
+from fencing.devices.multipath import MultipathPort
+from fencing.errors import LabelError, NotDelivered, SharedNexus
 from fencing.model import Identity, Key, show_key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from hactl.volume.record import Records
@@ -143,3 +144,12 @@ def test_a_node_is_not_ready_for_a_set_with_a_restored_lun(tmp_path: Path, since
     units[1].blocks = snapshot
     with pytest.raises(LabelError, match=r"naa\.1 has older data"):
         backup.disk.check()
+
+
+@pytest.mark.parametrize("mapped", [True, False])
+def test_an_error_of_the_device_is_a_pause_only_below_dm_multipath(unit, tmp_path, mapped):
+    disk = Node(unit, 1, tmp_path).disk
+    lun = replace(fake_lun(unit, b"n1"), port=MultipathPort("/dev/sda", None, mapped=mapped))
+    disk.find = lambda: (lun,)
+    disk.luns()
+    assert disk.is_unreachable(NotDelivered("not ready", device="/dev/sda", operation="read")) is mapped
