@@ -96,7 +96,7 @@ def volume_show(name: str, json_wanted: bool) -> None:
 @plan_option
 @force_option
 @_timeout
-@click.option("--automatic", is_flag=True, hidden=True)
+@click.option("--automatic", is_flag=True, help="Do nothing in maintenance mode. This is for units and timers.")
 @changing
 def volume_move(name: str, node: str | None, planning: bool, force: bool, timeout_s: float, automatic: bool) -> None:
     """Move a volume to another node.
@@ -106,7 +106,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
     Example: hactl volume move v1 n2
     """
     state, before = look(name)
-    if automatic and state.maintenance:  # hactl-move@.service
+    if automatic and state.maintenance:
         unchanged("maintenance mode is on")
     if node == before.server and before.is_served:
         _wait(name, lambda one: one.server == node and one.is_served, timeout_s)
