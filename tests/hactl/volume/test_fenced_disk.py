@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from fencing.devices.multipath import MultipathPort
-from fencing.errors import LabelError, NotDelivered, SharedNexus
+from fencing.errors import NOT_READY, LabelError, NotDelivered, SharedNexus
 from fencing.model import Identity, Key, show_key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from hactl.volume.record import Records
@@ -152,4 +152,5 @@ def test_an_error_of_the_device_is_a_pause_only_below_dm_multipath(unit, tmp_pat
     lun = replace(fake_lun(unit, b"n1"), port=MultipathPort("/dev/sda", None, mapped=mapped))
     disk.find = lambda: (lun,)
     disk.luns()
-    assert disk.is_unreachable(NotDelivered("not ready", device="/dev/sda", operation="read")) is mapped
+    error = NotDelivered("not ready", device="/dev/sda", operation="read", sense=NOT_READY)
+    assert disk.is_unreachable(error) is mapped
