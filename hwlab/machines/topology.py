@@ -373,7 +373,7 @@ def _check_values(topology: Topology, where: str) -> None:
     """These mistakes would otherwise show only when the lab runs."""
     volume = topology.volume
     choices = [
-        ("power", topology.power, ("on", "off", "state")),
+        ("power", topology.power, ("on", "off", "state", "console")),
         ("volume: fs", [volume.fs] if volume else [], ("ext4", "xfs")),
         *((f"{host.name}: interfaces", host.interfaces, tuple(topology.networks)) for host in topology.hosts.values()),
     ]

@@ -174,7 +174,8 @@ class MovesAtOnce(NodeWatch):
 
     def __init__(self, **rest: Any) -> None:
         super().__init__(**rest)
-        self.state.membership._guard_ms = 0
+        membership = self.state.membership
+        membership.safe_in_ms = lambda now_ms: None if membership.chosen_ms is None else 0
 
 
 def _choose_alone(state: State) -> None:

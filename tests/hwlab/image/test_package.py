@@ -16,6 +16,7 @@ def test_versions_are_left_out_of_what_the_package_needs() -> None:
 
 def test_a_change_of_any_source_makes_another_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(package, "PROJECT_DIR", tmp_path)
+    monkeypatch.setattr(package, "MODULES_ROOT", tmp_path)
     for folder in package.SOURCES:
         (tmp_path / folder).mkdir()
     source = tmp_path / "hactl/daemon.py"
