@@ -70,7 +70,9 @@ class Volume:
 
     def serve(self, *clients: str) -> Volume:
         for link in self.namespace.links:
-            ip(f"address add {link.interfaces[0]} dev {link.name}")
+            # As in fs.address._served. Otherwise an IPv6 address is tentative until a kernel worker has run.
+            flag = "nodad" if self.spec.interface.version == 6 else ""
+            ip(f"address add {link.interfaces[0]} dev {link.name} {flag}")
         self.follower.open(clients)
         return self
 
