@@ -7,7 +7,7 @@ import pytest
 
 from nodewatch.config.timing import LIVE_SETTINGS, BridgeTiming, Timing
 from nodewatch.consensus.membership import Change, ChangeRefused
-from tests.nodewatch.cluster_sim import cluster
+from tests.nodewatch.cluster_sim import Violation, cluster
 from tests.nodewatch.consensus.change_sim import ChangingSimulation, run_changes
 
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "10"))
@@ -30,6 +30,44 @@ class RetimedSimulation(ChangingSimulation):
 def test_no_two_nodes_serve_at_once(seed):
     sim = run_changes(RetimedSimulation(seed, hosts=3), storms=8)
     assert sim.changes >= 1
+
+
+LONG_LEASE = TIMINGS[1]
+
+
+class ShortenedSimulation(ChangingSimulation):
+    """The timing becomes LONG_LEASE, and then the default again."""
+
+    def draw_change(self, config, leader):
+        return step(config, LONG_LEASE if config.version < 3 else Timing())
+
+
+def freeze_an_owner_that_missed_the_bridge():
+    sim = ShortenedSimulation(0, hosts=3)
+    sim.owner = 3
+    owner = sim.hosts[3]
+    owner.exact = True
+    sim.wishes = [3000.0, 3000.0]
+    sim.run_until(25_000)
+    owner.make = lambda change: None
+    sim.wishes = [sim.now]
+    sim.run_until(35_000)
+    assert isinstance(sim.newest.timing, BridgeTiming) and owner.cluster.timing == LONG_LEASE
+    assert sim.owner == 3 and owner.gate_open()
+    owner.paused = True
+    sim.run_until(45_000)
+    return sim
+
+
+def test_a_node_on_the_bridge_waits_for_the_long_lease_of_a_node_that_is_not():
+    assert freeze_an_owner_that_missed_the_bridge().takeovers == 1
+
+
+def test_a_bridge_that_has_the_new_values_already_is_caught(monkeypatch):
+    monkeypatch.setattr(BridgeTiming, "between", lambda old, new: BridgeTiming(**asdict(new), before=old, after=new))
+    monkeypatch.setattr(BridgeTiming, "guard_ms", Timing.guard_ms)
+    with pytest.raises(Violation, match="before its gate shuts"):
+        freeze_an_owner_that_missed_the_bridge()
 
 
 @pytest.mark.parametrize("timings", [TIMINGS[:2], TIMINGS[1::-1], TIMINGS[1:]])
