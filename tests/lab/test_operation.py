@@ -89,7 +89,8 @@ def test_a_second_run_of_each_command_changes_nothing(lab):
 def test_the_report_has_the_journals_of_all_nodes_and_no_key(booted):
     node = booted.hosts["n2"]
     key = node.sh("cat /etc/hactl/cluster.key").strip()
-    node.sh('systemd-run --wait --unit hactl-careless echo "$1"', key)
+    node.sh('systemd-run --unit hactl-careless echo "$1"', key)
+    wait_until(lambda: key in node.sh("journalctl --unit hactl-careless"), "the key to be in the journal", 30)
     node.sh("hactl report /root/report.tgz --since 1h", timeout_s=300)
     with tarfile.open(fileobj=io.BytesIO(node.command.run(["cat", "/root/report.tgz"]).stdout)) as archive:
         files = {each.name.removeprefix("hactl-report/"): archive.extractfile(each).read().decode() for each in archive}
