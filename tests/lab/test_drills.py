@@ -36,6 +36,7 @@ NAMES = (
 )
 SHORT_S = {"flap": 16.0, "starved": 60.0, "saturated": 40.0}
 """Drills that take a minute or ten are played shorter here; their own length is for `make drill`."""
+RUNS = {"nvme-kill-primary": 5}
 
 
 @pytest.fixture(scope="module")
@@ -52,4 +53,4 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     indirect=["lab"],
 )
 def test_a_drill_is_valid(lab: Lab, name: str) -> None:
-    assert_valid(lab, name, SHORT_S.get(name))
+    assert_valid(lab, name, SHORT_S.get(name), runs=RUNS.get(name, 1))

@@ -63,8 +63,8 @@ class TestTgt:
         assert volume(lab)["risk"] == "persistence, abort"
 
     @pytest.mark.parametrize("drill", ["tgt-kill-primary", "planned-move", "pause-primary"])
-    def test_a_drill_is_valid(self, lab: Lab, drill: str) -> None:
-        assert_valid(lab, drill)
+    def test_a_drill_is_valid_three_times(self, lab: Lab, drill: str) -> None:
+        assert_valid(lab, drill, runs=3)
 
     def test_an_idle_primary_notices_that_a_new_login_cost_its_registration(self, lab: Lab) -> None:
         serve(lab, print)
