@@ -65,7 +65,9 @@ def install(hosts: list[Host], packages: list[str], work: Path) -> None:
 
     def unpack(host: Host) -> None:
         host.command.put(files)
-        host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/debs/*.deb && rm -r /root/debs", timeout_s=500)
+        # Only apt finds the order that Pre-Depends require.
+        command = "DEBIAN_FRONTEND=noninteractive apt-get --yes --no-install-recommends install /root/debs/*.deb"
+        host.sh(f"{command} && rm -r /root/debs", timeout_s=500)
 
     if debs:
         in_parallel(unpack, hosts)
