@@ -50,6 +50,7 @@ def test_nobody_waits_for_a_client_that_lost_its_power_with_the_server(lab: Lab)
     user = next(node for node in nodes if node.name not in (volume["server"], volume["next"]))
     user.sh("mkdir -p /mnt/other && mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/other")
     WritingClient(client)
+    wait_until(lambda: status(nodes)["volumes"][0]["nfs"]["states"] == 2, "the client's address to be recorded")
     in_parallel(lambda host: host.power.off(), [old, client])
     user.sh("touch /mnt/other/new", timeout_s=100)
     takeover = json.loads(user.sh("hactl history --json"))[-1]
