@@ -220,7 +220,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     problems = [text for text in (rivals, blocked) if text]
     risk = facts.latest(volume).risk
     if risk:
-        problems.append(f"its storage fails requirements ({risk}); this risk was accepted, see docs/manual/checks.md")
+        problems.append(f"its storage fails requirements ({risk}); for the risk, see docs/manual/checks.md")
     others = [name for name in fit if name != server]
     if wanted == "started" and not server and not blocked:
         problems.append("no node serves it")
