@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -56,13 +55,12 @@ def test_three_bare_hosts_serve_a_volume_and_survive_a_kill(wheels, tmp_path):
         lab.up(print)
         nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
         prepare(lab)
-        install(nodes, ["pipx"], tmp_path)
+        install(nodes, ["pipx"], tmp_path / "pipx")
         files = {f"/root/wheels/{wheel.name}": wheel.read_bytes() for wheel in wheels.iterdir()}
         in_parallel(lambda node: (node.command.put(files), node.sh(PIPX, timeout_s=500)), nodes)
         advice = nodes[0].sh("hactl doctor --local", check=False, timeout_s=60)
         print(advice)
-        shutil.rmtree(tmp_path / "missing")
-        install(nodes, re.findall(r"apt install ([\w-]+)", advice), tmp_path)
+        install(nodes, re.findall(r"apt install ([\w-]+)", advice), tmp_path / "advised")
         in_parallel(lambda node: node.sh("sync", timeout_s=60), nodes)
         nodes[1].sh("echo 'echo Authorized use only' >/root/.bashrc")
         for command in (
