@@ -89,6 +89,8 @@ def opened_before(history: RunHistory, after_ms: float) -> bool:
 def fault_interval(history: RunHistory) -> tuple[str, float, float] | None:
     """(kind, earliest, latest moment) of the fault that the drill counts from, if the table speaks of it."""
     for mark in history.marks:
+        if mark.kind == "command" and mark.at_ms == history.fault_ms:
+            return None  # Such as `hactl maintenance on`, after which the table does not hold.
         kind, _, host = mark.what.partition(" ")
         if mark.kind != "fault" or mark.at_ms < history.fault_ms - 1 or host != history.primary:
             continue

@@ -108,6 +108,12 @@ def test_faults_of_which_the_table_does_not_speak_are_not_compared(history: Hist
         assert list(compare(with_fault(history, kind))) == []
 
 
+def test_a_drill_that_begins_with_a_command_is_not_compared(history: Histories) -> None:
+    plain = history()
+    command = Mark(at_ms=plain.fault_ms, what="hactl maintenance on", kind="command", node="n2")
+    assert rows(plain) and not rows(replace(plain, marks=(command, *plain.marks)))
+
+
 def test_a_recovery_that_failed_or_answers_something_else_is_not_compared(history: Histories) -> None:
     for other in (replace(recovery(), verdict="failed"), replace(recovery(), from_node="n2")):
         assert rows(history(recoveries=(other, replace(recovery(), from_node="n2", epoch=6)))) == {}
