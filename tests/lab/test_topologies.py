@@ -238,7 +238,7 @@ class TestDoctorOnAClientNetwork:
             wait_until_ready(lab)
 
     def test_the_result_of_a_node_with_the_previous_release_is_unknown(self, lab: Lab) -> None:
-        node = backup(lab)
+        node = lab.hosts["n3" if server(lab).name == "n2" else "n2"]  # n1 runs the new command.
         ensure_previous(print).install(node, print)
         wait_until_ready(lab)
         assert doctor(lab) == ALL_OK | {node.name: "unknown link-unknown"}
