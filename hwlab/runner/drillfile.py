@@ -5,9 +5,9 @@ an error that names the file and the key, since a misspelt expectation would oth
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, Literal, get_args
+from typing import Any, Literal, Self, get_args
 
 from hwlab.checker.history import DrillRole, ExpectedOutcome
 from hwlab.cluster.faults import FAULTS
@@ -142,6 +142,11 @@ class LoadSettings:
     mixed: bool = False
     """The client also runs the mixed load (scripts/mixed.py)."""
     mixed_pause_ms: float = 50.0
+
+    def slowed(self, factor: int) -> Self:
+        """Returns this load with every pause multiplied."""
+        pauses: dict[str, Any] = {name: ms * factor for name, ms in asdict(self).items() if name.endswith("_pause_ms")}
+        return replace(self, **pauses)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

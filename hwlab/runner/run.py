@@ -13,6 +13,7 @@ from hwlab.cluster import client as cluster
 from hwlab.cluster.faults import DAEMON, REPAIRS
 from hwlab.errors import LabError
 from hwlab.machines.protocols import Stage
+from hwlab.machines.topology import QEMU
 from hwlab.paths import LogFunction
 from hwlab.runner import drillfile
 from hwlab.runner.feed import wait
@@ -25,6 +26,8 @@ END_S = 20.0
 JOURNAL_LINES = 2000
 SILENT_MS = 2000.0
 """Nobody answered for the served address for that long: nobody has it. Replies are reported twice a second."""
+EMULATED_SLOWDOWN = 8
+"""The full load saturates an emulated CPU. hactld's disk checks are then late, and it suspends the volume."""
 
 
 class DrillRun:
@@ -35,7 +38,8 @@ class DrillRun:
         self._drill = drill
         self._log = log
         late = any(isinstance(step, drillfile.LateWriteStep) for step in drill.step)
-        self._observers = Observers(stage, drill.load, run, late=late)
+        load = drill.load.slowed(EMULATED_SLOWDOWN) if stage.driver == QEMU else drill.load
+        self._observers = Observers(stage, load, run, late=late)
         self._cast: dict[str, str] = {}
         self._marks: list[history.Mark] = []
         self._conditions: list[history.ConditionResult] = []
