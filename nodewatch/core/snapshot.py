@@ -179,6 +179,7 @@ def _peer(state: State, number: int, heard_by: dict[int, tuple[str, ...]]) -> No
         promised_by=promised_by,
         config_version=status.config_version if status is not None else 0,
         quick=peer.quick,
+        messages_delayed=peer.inbox.has_gap,
     )
 
 

@@ -114,6 +114,8 @@ class NodeView(FromAnyRelease):
     """The version of its configuration; 0 while unheard."""
     quick: bool = False
     """Its newest heartbeat promised a short lease: `core/pace.py`."""
+    messages_delayed: bool = False
+    """A message of its hactld was lost on the network, and later ones wait until it is sent again."""
 
 
 FALLBACK_REASONS = ("acknowledgement", "stall", "loss")

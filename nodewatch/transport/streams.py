@@ -95,6 +95,11 @@ class Inbox:
     _early: dict[int, Segment] = field(default_factory=dict)
     _parts: list[bytes] = field(default_factory=list)
 
+    @property
+    def has_gap(self) -> bool:
+        """A segment is missing, and later ones wait for it."""
+        return bool(self._early)
+
     def receive(self, segment: Segment) -> list[bytes]:
         """The messages that this segment completes, in order."""
         if segment.stream > self.stream:

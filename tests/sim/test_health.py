@@ -12,6 +12,7 @@ from fs.errors import FsError
 from fs.health.faults import ServiceFault
 from hactl.cluster.history.events import events_of
 from hactl.volume.state_machine import DOUBT_MS
+from nodewatch.transport.streams import Inbox
 
 from . import kernel
 from .cluster import Cluster, seams
@@ -256,6 +257,19 @@ def test_the_report_of_a_primary_that_was_just_unreachable_is_doubted(cluster):
     run(cluster, 1500)
     assert [line.partition(",")[0] for line in complaints(backup)] == ["volume v1: its state may be outdated"]
     run(cluster, 3000)
+    assert complaints(backup) == []
+
+
+def test_a_primary_whose_report_waits_for_a_lost_segment_is_doubted(cluster, monkeypatch):
+    primary, receive = server(cluster), Inbox.receive
+    backup = next(host for host in cluster.hosts.values() if host is not primary)
+    with monkeypatch.context() as lossy:
+        lossy.setattr(Inbox, "receive", lambda box, part: [] if part.place == box.expected else receive(box, part))
+        primary.kernel.mounts["v1"].frozen = True
+        run(cluster, 5500)
+        assert [line.partition(",")[0] for line in complaints(backup)] == ["volume v1: its state may be outdated"]
+    primary.kernel.mounts["v1"].frozen = False
+    run(cluster, 8000)
     assert complaints(backup) == []
 
 
