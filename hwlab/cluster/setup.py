@@ -147,7 +147,8 @@ def paths_up(topology: Topology) -> list[str]:
         return [f'[ "$({live})" -ge {len(topology.portals())} ]']
     if not topology.multipath:
         return []
-    number = len(topology.luns) * len(topology.portals())
+    targets = [host.name for host in topology.with_role(HostRole.TARGET)]
+    number = sum(len(topology.luns_of(target)) * len(topology.portals(target)) for target in targets)
     return [f'[ "$(cat /sys/class/block/sd*/device/state | grep -c running)" -ge {number} ]']
 
 
