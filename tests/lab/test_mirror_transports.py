@@ -7,7 +7,8 @@ from tests.lab.test_mirror import assert_legs_equal
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
-DRILLS = {"mirrorpaths": ("kill-primary", "array-and-node"), "nvmemirror": ("nvme-kill-primary",)}
+DRILLS = {"mirrorpaths": ("array-and-node",), "nvmemirror": ("cut-storage",)}
+"""Drills without stamps, which need a file system directly on the observed LUN."""
 
 
 @pytest.mark.parametrize("topology", DRILLS)
