@@ -35,6 +35,8 @@ from hwlab.paths import LogFunction, runtime_dir, state_dir
 # take several times as long. A key exchange alone takes an emulated processor a second.
 BOOT_TIMEOUT_S = {UML: 120, QEMU: 580}
 HANDSHAKE_S = {UML: ssh.HANDSHAKE_S, QEMU: 30}
+BOOT_NICENESS = 7
+"""Of a QEMU guest until the next `up`. Its boot keeps a core busy for a minute, which the primary needs more."""
 
 # A User-Mode Linux guest that reboots runs its own argv[0] again, in the same process and with all its descriptors, so
 # that its own taps would be busy. argv[0] is therefore this script, which closes them.
@@ -92,6 +94,8 @@ class LocalLab(Lab):
         except LabLost as error:
             tail = "\n".join(host.console().splitlines()[-5:])
             raise LabLost(f"{error}; the end of its console:\n{tail}") from error
+        if isinstance(host.power, GuestPower):
+            host.power.booted()
 
     def _host(self, spec: HostSpec) -> Host:
         command = SshCommand(
@@ -151,6 +155,13 @@ class GuestPower:
             )
         if self._guest.spec.driver == UML:
             uml.pin(self._guest, kernel.pid)
+        else:
+            procs.set_niceness(kernel.pid, BOOT_NICENESS)
+
+    def booted(self) -> None:
+        if self._guest.spec.driver == QEMU:
+            for pid in filter(procs.is_session_leader, self.processes()):
+                procs.set_niceness(pid, 0)
 
     def off(self) -> None:
         procs.kill_all(self.processes, self._name)

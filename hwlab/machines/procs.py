@@ -95,3 +95,10 @@ def kill_all(members: Callable[[], Sequence[int]], what: str, timeout_s: float =
         if time.monotonic() > deadline:
             raise LabError(f"{what}: processes {pids} do not end; look at them with ps")
         time.sleep(0.01)
+
+
+def set_niceness(leader: int, niceness: int) -> None:
+    """Of a session. The scheduler compares either whole sessions (autogroups) or single threads."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        os.setpriority(os.PRIO_PGRP, leader, niceness)
+        Path(f"/proc/{leader}/autogroup").write_text(str(niceness))

@@ -35,6 +35,8 @@ _QUICK_BOOT = (
     # No processor is emulated that could leak anything.
     "mitigations=off",
     "nokaslr",
+    # QEMU translates a library anew for each address at which a process maps it.
+    "norandmaps",
     "audit=0",
     "apparmor=0",
     "selinux=0",
@@ -101,7 +103,8 @@ def arguments(guest: Guest, kernel: Path) -> list[str]:
         "-name", spec.name,
         "-nodefaults", "-no-user-config",
         "-machine", "pc",
-        "-accel", "tcg,tb-size=256",
+        # When this cache of translated code is full, QEMU empties it, and the daemons stall for seconds.
+        "-accel", "tcg,tb-size=1024",
         # On newer processors programs use wider registers, which cost more to emulate than they save.
         "-cpu", "Nehalem",
         "-m", str(spec.memory_mb),
