@@ -337,6 +337,14 @@ def boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text()
 
 
+def extend_priority_to_session() -> None:
+    """With autogroups, as on Debian and Ubuntu, the unit's Nice= ranks only the threads within hactld's session. The
+    session itself has a nice value of its own (sched(7))."""
+    if os.getsid(0) == os.getpid():
+        with contextlib.suppress(OSError):  # The kernel has no autogroups, or hactld may not raise its priority.
+            Path("/proc/self/autogroup").write_text(str(os.getpriority(os.PRIO_PROCESS, 0)))
+
+
 def main() -> None:
     """`python -m hactl.daemon --config FILE`: exit code 2 for a configuration that is refused, `NOT_NEEDED` on a node
     that only votes."""
@@ -357,6 +365,7 @@ def main() -> None:
     clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
     start_logging("hactld", "hactl")
     logging.getLogger("hactl").addHandler(recent_log := RecentLog())
+    extend_priority_to_session()
     RawDisk.around_io = own_io
     gc.collect()
     gc.freeze()  # else a full collection walks all modules, for tens of milliseconds, also in a takeover

@@ -27,7 +27,7 @@ JOURNAL_LINES = 2000
 SILENT_MS = 2000.0
 """Nobody answered for the served address for that long: nobody has it. Replies are reported twice a second."""
 EMULATED_SLOWDOWN = 8
-"""The full load saturates an emulated CPU. hactld's disk checks are then late, and it suspends the volume."""
+"""Of the load and of polling in QEMU. At the full rate, either would saturate the primary's emulated CPU."""
 
 
 class DrillRun:
@@ -38,8 +38,8 @@ class DrillRun:
         self._drill = drill
         self._log = log
         late = any(isinstance(step, drillfile.LateWriteStep) for step in drill.step)
-        load = drill.load.slowed(EMULATED_SLOWDOWN) if stage.driver == QEMU else drill.load
-        self._observers = Observers(stage, load, run, late=late)
+        self._slowdown = EMULATED_SLOWDOWN if stage.driver == QEMU else 1
+        self._observers = Observers(stage, drill.load.slowed(self._slowdown), run, late=late)
         self._cast: dict[str, str] = {}
         self._marks: list[history.Mark] = []
         self._conditions: list[history.ConditionResult] = []
@@ -132,7 +132,7 @@ class DrillRun:
                 answer = ask()
             if (answer is not None and good(answer)) or time.monotonic() > end:
                 return answer
-            time.sleep(POLL_S)
+            time.sleep(POLL_S * self._slowdown)
 
     def _marker(self) -> str:
         return f"hactl-drill {self._observers.run} begins"
