@@ -145,3 +145,13 @@ def test_a_daemon_that_has_loaded_shortens_the_watchdog_that_covered_its_start(t
         assert systemd.recv(100, socket.MSG_DONTWAIT) == b"WATCHDOG_USEC=30000000"
     unit = (Path(__file__).parents[2] / "deploy" / "systemd" / "hactld.service").read_text()
     assert "\nWatchdogSec=300\n" in unit
+
+
+@pytest.mark.skipif(os.geteuid() or not os.path.exists("/proc/self/autogroup"), reason="needs root and autogroups")
+def test_the_nice_value_of_the_unit_also_counts_against_other_sessions():
+    code = "from hactl.daemon import *; extend_priority_to_session(); print(open('/proc/self/autogroup').read())"
+    argv = ["nice", f"--adjustment={-15 - os.nice(0)}", sys.executable, "-c", code]
+    done = subprocess.run(argv, start_new_session=True, capture_output=True, text=True, check=True)
+    if done.stderr:
+        pytest.skip(f"this machine does not let root raise a priority: {done.stderr}")
+    assert done.stdout.split()[1:] == ["nice", "-15"]
