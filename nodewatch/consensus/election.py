@@ -18,6 +18,8 @@ Rules
   E6  Whose vote for itself is not on stable storage after a while does not ask again before it is. A node whose storage
       takes no writes can never win; it would end every other candidate's term before that one's vote is on the disk.
   E7  A non-voter only follows. Nothing that it says counts but its term, or it could never follow again.
+  E8  A node that only votes does not ask while an able node hears it. If it won, it would stop before anybody heard
+      that it leads (E4), and its voters would wait by E5.
 
 `Election.step` is pure: it takes what is observed and returns what follows, as often as one likes.
 """
@@ -58,6 +60,10 @@ class Observed:
     """The witness votes for this node, in terms beyond this one (W5 of `witness/rules.py`)."""
 
 
+def _able_node_hears_me(seen: Observed) -> bool:
+    return any(claim.able and claim.hears_me for claim in seen.claims.values())
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Election:
     me: int
@@ -66,6 +72,7 @@ class Election:
     retry_ms: int
     term: int
     voter: bool = True
+    votes_only: bool = False
     voted_for: int = 0
     role: Role = Role.FOLLOWER
     leader: int = 0
@@ -150,7 +157,7 @@ class Election:
         rivals = frozenset(number for number, claim in seen.claims.items() if self._leads(claim))
         if not seen.quorum or rivals:
             return replace(self._follow(seen, leader=0), rivals=rivals)
-        if not seen.able and any(claim.able and claim.hears_me for claim in seen.claims.values()):
+        if not seen.able and _able_node_hears_me(seen):
             return self._follow(seen, leader=0)
         return self
 
@@ -223,7 +230,9 @@ class Election:
         )
 
     def _may_stand(self, seen: Observed) -> bool:
-        """E6."""
+        """E6 and E8."""
+        if self.votes_only and _able_node_hears_me(seen):
+            return False
         return self.stood <= seen.durable_term or seen.now_ms - self.unwritten_ms < self.retry_ms
 
     def _vote_pends(self, seen: Observed) -> bool:

@@ -122,6 +122,7 @@ class NodeWatch:
                     retry_ms=timing.overdue_ms,
                     term=stored.term,
                     voter=me.voter,
+                    votes_only=me.votes_only,
                     voted_for=stored.voted_for,
                     wait_from_ms=now_ms + timing.overdue_ms,
                 ),

@@ -37,6 +37,13 @@ def test_the_best_rank_asks_at_once() -> None:
     assert node(me=1, wait_from_ms=10_000).step(seen({2: claim(), 3: claim()})).role == Role.PRE_CANDIDATE
 
 
+def test_a_node_that_only_votes_waits_for_an_able_node_however_slow_that_is() -> None:
+    voter = node(votes_only=True)
+    assert voter.step(seen({1: claim()}, able=False)).role == Role.FOLLOWER
+    assert voter.step(seen({1: claim(role=Role.PRE_CANDIDATE)}, able=False)).supports == 1
+    assert voter.step(seen({1: claim(able=False)}, able=False)).role == Role.PRE_CANDIDATE
+
+
 def test_without_a_majority_nobody_asks() -> None:
     assert node().step(seen({})).role == Role.FOLLOWER
 
