@@ -87,7 +87,7 @@ def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up
     """The problems of a volume that follow from the state of the cluster, or from what this node has missed."""
     if volume.wanted == "started" and volume.ready and not (view.quorum and view.leader):
         yield "it cannot fail over until a leader is elected"
-    if volume.server in catching_up:
+    if volume.server and (volume.server in catching_up or view.nodes[volume.server].messages_delayed):
         yield f"its state may be outdated, because reports of {volume.server} were missed"
     if not view_is_current:
         yield f"its state is unknown, because {view.me} has no current view of the cluster"

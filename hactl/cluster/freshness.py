@@ -22,7 +22,6 @@ class Freshness:
     """When the last view came."""
     _view_trusted_ms: int = 0
     _silent: frozenset[str] = frozenset()
-    _delayed: frozenset[str] = frozenset()
     _returned_ms: dict[str, int] = field(default_factory=dict)
 
     def note(self, view: View, now_ms: int) -> None:
@@ -31,7 +30,6 @@ class Freshness:
         silent = frozenset(name for name, node in view.nodes.items() if node.state != "alive")
         self._returned_ms |= dict.fromkeys(self._silent - silent, now_ms)
         self.view_ms, self._silent = now_ms, silent
-        self._delayed = frozenset(name for name, node in view.nodes.items() if node.messages_delayed)
 
     def view_is_current(self, now_ms: int) -> bool:
         """After a pause, node watch reads the heartbeats that waited, and takes their senders for alive for a while.
@@ -39,5 +37,5 @@ class Freshness:
         return now_ms - self.view_ms < STALE_VIEW_MS and now_ms >= self._view_trusted_ms
 
     def catching_up(self, now_ms: int) -> frozenset[str]:
-        """Returns the nodes whose last report may be from before their silence, or whose next one is held up."""
-        return self._delayed | {name for name, at_ms in self._returned_ms.items() if now_ms - at_ms < CATCH_UP_MS}
+        """Returns the nodes whose last report may be from before their silence."""
+        return frozenset(name for name, at_ms in self._returned_ms.items() if now_ms - at_ms < CATCH_UP_MS)
