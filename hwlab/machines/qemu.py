@@ -35,7 +35,7 @@ _QUICK_BOOT = (
     # No processor is emulated that could leak anything.
     "mitigations=off",
     "nokaslr",
-    # QEMU translates a library anew for each address at which a process maps it.
+    # QEMU translates a library again for each address at which a process maps it.
     "norandmaps",
     "audit=0",
     "apparmor=0",

@@ -18,8 +18,8 @@ Rules
   E6  Whose vote for itself is not on stable storage after a while does not ask again before it is. A node whose storage
       takes no writes can never win; it would end every other candidate's term before that one's vote is on the disk.
   E7  A non-voter only follows. Nothing that it says counts but its term, or it could never follow again.
-  E8  A node that only votes does not ask while an able node hears it. If it won, it would stop before anybody heard
-      that it leads (E4), and its voters would wait by E5.
+  E8  A node that only votes does not ask while it can reach an able node. If it won, it would resign before
+      announcing it (E4), and its voters would wait by E5.
 
 `Election.step` is pure: it takes what is observed and returns what follows, as often as one likes.
 """
