@@ -156,9 +156,11 @@ def _iscsi_stalls_s(disk: Disk) -> Iterator[int]:
     queued_s = queueing_s([disk.device])[disk.device] if leg and multipath else 0
     for path in paths_of(name) if multipath else [name] if leg else []:
         for session in (part for part in (SYS_BLOCK / path / "device").resolve().parts if part.startswith("session")):
-            connections = Path("/sys/class/iscsi_connection").glob(f"connection{session[7:]}:*")
+            connections = (SYS_BLOCK.parent / "iscsi_connection").glob(f"connection{session[7:]}:*")
             files = [each / timeout for each in connections for timeout in ("ping_tmo", "recv_tmo")]
-            texts = map(_text, [*files, Path("/sys/class/iscsi_session", session, "recovery_tmo")])
+            if "0" in map(_text, files):  # Without pings, only a command's timeout reveals a lost path.
+                files = [SYS_BLOCK / path / "device/timeout"]
+            texts = map(_text, [*files, SYS_BLOCK.parent / "iscsi_session" / session / "recovery_tmo"])
             yield queued_s + sum(int(text) for text in texts if text.isdigit())
 
 

@@ -9,8 +9,10 @@
 #   hwlab.role=router                                the host forwards packets
 #   hwlab.initiator=iqn.…                            iSCSI initiator name of a node
 #   hwlab.queue=120                                  seconds for which I/O waits for a lost iSCSI target
+#   hwlab.nopings                                    an iSCSI session survives a silent target
 #   hwlab.standby=2                                  the portal that is on ALUA standby
 #   hwlab.hostid=UUID                                NVMe host id, which also gives the host's NQN
+#   hwlab.modules=DIRECTORY                          the kernel's modules on the machine below, if the image lacks them
 #   hwlab.key=BASE64                                 ssh key that may log in
 #
 # Shell built-ins and one `ip -batch`: a fork costs about 30 ms in a guest.
@@ -38,8 +40,10 @@ for item in $cmdline; do
             /etc/iscsi/iscsid.conf
         sed -i "s/no_path_retry .*/no_path_retry ${item#*=}/" /etc/multipath.conf
         ;;
+    hwlab.nopings) sed -i "/noop_out/s/= .*/= 0/" /etc/iscsi/iscsid.conf ;;
     hwlab.standby=*) sed -i "s/policy multibus/policy group_by_prio/; s/prio const/prio alua/" /etc/multipath.conf ;;
     hwlab.hostid=*) hostid=${item#*=} ;;
+    hwlab.modules=*) mount -t hostfs -o "ro,${item#*=}" none /lib/modules ;;
     hwlab.key=*) echo "ssh-ed25519 ${item#*=}" >/root/.ssh/authorized_keys ;;
     esac
 done

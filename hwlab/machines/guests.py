@@ -119,6 +119,8 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         arguments.append(f"hwlab.initiator={IQN_PREFIX}:{spec.name}")
     if topology.queue_s:
         arguments.append(f"hwlab.queue={topology.queue_s}")
+    if not topology.iscsi_pings:
+        arguments.append("hwlab.nopings")
     if topology.standby:
         arguments.append(f"hwlab.standby={topology.sans.index(topology.standby) + 1}")
     if spec.role is HostRole.TARGET:

@@ -25,7 +25,8 @@ NAMES = (
     "stop-node",
     "maintenance",
     "rolling-upgrade",
-    # In QEMU.
+    "array-pause-relogin",
+    # The first of these compiles a kernel.
     "nvme-kill-primary",
     "nvme-fenced-event",
     "nvme-fenced-unplugged",

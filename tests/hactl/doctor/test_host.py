@@ -31,3 +31,22 @@ def test_a_state_directory_that_takes_no_file_is_reported(tmp_path: Path, monkey
 
 def test_one_host_is_counted_in_the_singular() -> None:
     assert doctor._text([], [], [], 1).strip() == "1 host checked: nothing is wrong."
+
+
+@pytest.mark.parametrize(("ping_s", "stall_s"), [(2, 2 + 2 + 5), (0, 60 + 5)])
+def test_an_iscsi_path_without_pings_stalls_for_the_command_timeout(tmp_path, monkeypatch, ping_s, stall_s):
+    values = {
+        "iscsi_connection/connection3:0/ping_tmo": ping_s,
+        "iscsi_connection/connection3:0/recv_tmo": ping_s,
+        "iscsi_session/session3/recovery_tmo": 5,
+        "devices/session3/lun/timeout": 60,
+        "block/sda/size": 0,
+    }
+    for name, value in values.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{value}\n")
+    (tmp_path / "block/sda/device").symlink_to(tmp_path / "devices/session3/lun")
+    monkeypatch.setattr(_host, "SYS_BLOCK", tmp_path / "block")
+    monkeypatch.setattr(_host, "is_multipath", lambda _: True)
+    monkeypatch.setattr(_host, "paths_of", lambda _: ["sda"])
+    assert list(_host._iscsi_stalls_s(SimpleNamespace(device="/dev/dm-0", label=None))) == [stall_s]

@@ -34,6 +34,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "array-and-node",
         "array-loss",
         "array-pause",
+        "array-pause-relogin",
         "array-replace",
         "array-return",
         "client-network-down",
