@@ -35,6 +35,9 @@ TOOLS = {
     "ssh": "openssh-client",
 }
 
+# Programs, and packages of the same names, that only the compilation of the kernel with NVMe needs.
+COMPILERS = ("bc", "bison", "flex", "gcc", "make")
+
 # What `make` installs besides, for tests: tests/contract/test_engine_port.py (a lab has a corosync of its own), and
 # tests/lab/test_rack.py.
 MORE_PACKAGES = ("corosync", "ipmitool", "python3-venv")
@@ -93,7 +96,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Exit status 0 if the machine will do, 2 with one line on stderr if not."""
     arguments = list(sys.argv[1:] if argv is None else argv)
     if arguments == ["--packages"]:
-        print(" ".join(sorted({*TOOLS.values(), *MORE_PACKAGES, *needed_by_hactl("Build-Depends")})))
+        print(" ".join(sorted({*TOOLS.values(), *COMPILERS, *MORE_PACKAGES, *needed_by_hactl("Build-Depends")})))
         return 0
     problem = machine_problem()
     if problem is not None:

@@ -115,6 +115,8 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         arguments.append(f"hwlab.target={','.join([f'{prefix}:{target.name}', *topology.portals(target.name)])}")
     if topology.transport == NVME:
         arguments += [f"hwlab.hostid={identity}", f"hwlab.keepalive={topology.keep_alive_s}"]
+        # The default leaves all but one of several paths idle, so a drill that cuts another one would cut nothing.
+        arguments.append("nvme_core.iopolicy=round-robin")
     else:
         arguments.append(f"hwlab.initiator={IQN_PREFIX}:{spec.name}")
     if topology.queue_s:

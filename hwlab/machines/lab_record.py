@@ -21,6 +21,8 @@ class Record:
     topology: Topology
     images: Mapping[str, str] = field(default_factory=dict)
     kernel: str = ""
+    nvme_kernel: str = ""
+    """The name in the cache of the User-Mode Linux with NVMe, if a host needs it."""
 
 
 def recorded_labs() -> list[str]:

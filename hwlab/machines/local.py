@@ -23,6 +23,7 @@ from hwlab.errors import LabError, LabLost
 from hwlab.image.archive import run
 from hwlab.image.build import ensure_image
 from hwlab.image.debian_kernel import ensure_debian_kernel
+from hwlab.image.nvme_kernel import ensure_nvme_kernel
 from hwlab.image.preconditions import preconditions
 from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml
 from hwlab.machines.guests import Guest, key_file, lun_file
@@ -77,10 +78,13 @@ class LocalLab(Lab):
         if existing is None:
             hosts = self.topology.hosts.values()
             images = {system: ensure_image(log, system).name for system in sorted({spec.system for spec in hosts})}
-            kernel = ""
+            kernel = nvme = ""
+            if any(map(self.topology.needs_nvme_kernel, hosts)):
+                nvme = ensure_nvme_kernel(log)
             if any(spec.driver == QEMU for spec in hosts):
                 kernel = ensure_debian_kernel(self.topology.kernel, log)
-            lab_record.write(self.name, lab_record.Record(topology=self.topology, images=images, kernel=kernel))
+            record = lab_record.Record(topology=self.topology, images=images, kernel=kernel, nvme_kernel=nvme)
+            lab_record.write(self.name, record)
             run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hwlab", "-f", str(key_file(self.name))])
         elif existing.topology != self.topology:
             raise LabError(

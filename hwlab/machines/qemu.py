@@ -1,4 +1,4 @@
-"""Driver `qemu`: a host is a QEMU that emulates its processor, for what User-Mode Linux lacks: NVMe, newer kernels.
+"""Driver `qemu`: a host is a QEMU that emulates its processor, for Debian's kernels and for stopped clocks.
 
 It boots a kernel of Debian (`hwlab.image.debian_kernel`) from the same disk image as driver `uml`. An emulated
 processor is a tenth to a hundredth as fast as a real one, so a topology has only those hosts here that need it.
@@ -137,7 +137,5 @@ def kernel_arguments(guest: Guest) -> list[str]:
         *_QUICK_BOOT,
         # A guest that measures the counter's speed itself, on a busy machine, may be wrong by a factor.
         f"tsc_early_khz={counter_khz()}",
-        # The kernel's own choice leaves all but one of several paths idle: a drill that cuts another one cuts nothing.
-        "nvme_core.iopolicy=round-robin",
         *common_arguments(guest, nic="eth", first_lun="/dev/vdc"),
     ]

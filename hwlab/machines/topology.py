@@ -208,6 +208,10 @@ class Topology:
         they share the heartbeats'."""
         return CLIENTS if CLIENTS in self.networks else LAN
 
+    def needs_nvme_kernel(self, host: HostSpec) -> bool:
+        """Whether the host boots the kernel of `hwlab.image.nvme_kernel`."""
+        return self.transport == NVME and host.driver == UML and host.role in (HostRole.TARGET, HostRole.NODE)
+
     def luns_of(self, host: str) -> tuple[LunSpec, ...]:
         targets = self.with_role(HostRole.TARGET)
         return tuple(lun for lun in self.luns.values() if (lun.target or targets[0].name) == host)
@@ -267,6 +271,8 @@ def parse(text: str, where: str) -> Topology:
         topology = structure(Topology, _with_base(_from_first_format(tables(text)), (where,)))
     except (BadText, DecodeError) as error:
         raise TopologyError(f"{where}: {error}") from error
+    if topology.kernel and topology.transport == NVME and topology.driver == UML:
+        topology = replace(topology, driver=QEMU)  # Only QEMU boots Debian's kernels.
     hosts = {
         name: replace(host, name=name, driver=host.driver or topology.driver) for name, host in topology.hosts.items()
     }
@@ -387,7 +393,6 @@ def _check_values(topology: Topology, where: str) -> None:
 
 
 def _check_drivers(topology: Topology, where: str) -> None:
-    """What emulates a host must have its storage: User-Mode Linux has no NVMe."""
     if topology.kernel and not re.fullmatch(r"[0-9]+(\.[0-9]+)*", topology.kernel):
         raise TopologyError(f"{where}: kernel {topology.kernel!r} is not the beginning of a version such as 7.3")
     drivers = {topology.driver, *(host.driver for host in topology.hosts.values())}
@@ -396,8 +401,6 @@ def _check_drivers(topology: Topology, where: str) -> None:
     if len(drivers) > 1 and not drivers <= {UML, QEMU}:
         raise TopologyError(f"{where}: drivers {', '.join(sorted(drivers))}: only {UML} and {QEMU} can be mixed")
     for host in topology.hosts.values():
-        if topology.transport == NVME and host.driver == UML and host.role in (HostRole.TARGET, HostRole.NODE):
-            raise TopologyError(f"{where}: host {host.name}: driver {UML!r} has no NVMe; use {QEMU!r}")
         if host.system and (host.driver != UML or host.role is not HostRole.NODE):
             raise TopologyError(f"{where}: host {host.name}: `system` is for nodes with driver {UML!r}")
 

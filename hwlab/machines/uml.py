@@ -6,8 +6,10 @@ import os
 import shutil
 from pathlib import Path
 
+from hwlab.errors import LabError
+from hwlab.image.nvme_kernel import nvme_kernel_dir
 from hwlab.machines import netns
-from hwlab.machines.guests import Guest, common_arguments, image_below, lun_file, mac_address
+from hwlab.machines.guests import Guest, common_arguments, image_below, lun_file, mac_address, recorded
 from hwlab.machines.topology import HostRole
 from hwlab.paths import runtime_dir
 
@@ -20,6 +22,11 @@ def command(guest: Guest) -> list[str]:
     if guest.spec.role is HostRole.TARGET:
         saved_reservations(guest).mkdir(parents=True, exist_ok=True)
     image = image_below(guest)
+    if guest.topology.needs_nvme_kernel(guest.spec):
+        kernel = nvme_kernel_dir(recorded(guest.lab).nvme_kernel)
+        if not kernel.exists():
+            raise LabError(f"the NVMe kernel of lab {guest.lab} is gone: run `hwlab --lab {guest.lab} down`, then up")
+        return [str(kernel / "linux"), *kernel_arguments(guest, image), f"hwlab.modules={kernel / 'lib/modules'}"]
     return [str((image / "linux").resolve()), *kernel_arguments(guest, image)]
 
 

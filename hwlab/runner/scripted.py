@@ -159,7 +159,7 @@ class ScriptedDrill(NamedTuple):
     run: Callable[[Lab, LogFunction, float], list[Finding]]
 
 
-SCRIPTED = {"frozen-vm": ScriptedDrill("nvme", frozen_vm), "steady": ScriptedDrill("", steady)}
+SCRIPTED = {"frozen-vm": ScriptedDrill("qemu", frozen_vm), "steady": ScriptedDrill("", steady)}
 DURATION_S = 3600.0
 
 

@@ -18,15 +18,15 @@ OPTIONS = ("--read-mib", "8", "--rounds", "2")
 
 @pytest.fixture
 def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
-    """Two nodes at one namespace; the parameter names the kernel of all three hosts."""
-    topology = tmp_path / "pair.toml"
-    topology.write_text(f'name = "pair"\nbase = "nvmepair"\nkernel = "{request.param}"\n')
-    with fresh_lab("preflightnvme", str(topology)) as made:
+    """Two nodes at one namespace; the parameter names a kernel of Debian, or is empty for the lab's own."""
+    in_qemu = tmp_path / "pair.toml"
+    in_qemu.write_text(f'base = "qemu"\nwithout = ["n3", "c1", "volume"]\nkernel = "{request.param}"\n')
+    with fresh_lab("preflightnvme", str(in_qemu) if request.param else "nvmepair") as made:
         start_nodes(made)
         yield made
 
 
-@pytest.mark.parametrize("lab", ["7.3"], indirect=True)
+@pytest.mark.parametrize("lab", [""], indirect=True)
 def test_nvmet_of_linux_7_3_keeps_all_but_the_persistence(lab: Lab) -> None:
     code, verdicts, report = preflight(lab.hosts["n1"], lab.disks["v1"].device, *OPTIONS)
     assert code == 5, report

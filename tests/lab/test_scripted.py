@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 
 def test_of_a_frozen_machine_no_write_lands_and_no_packet_leaves_beyond_the_lease(tmp_path: Path) -> None:
-    with served_lab("frozen", "nvme") as lab:
+    with served_lab("frozen", "qemu") as lab:
         assert scripted.play("frozen-vm", lab, print, tmp_path, runs=1)[0] is DrillExit.VALID
 
 

@@ -26,7 +26,7 @@ def state(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFact
     return home
 
 
-def guest(host: str, topology: str = "nvme") -> Guest:
+def guest(host: str, topology: str = "qemu") -> Guest:
     parsed = load(topology)
     return Guest(lab="l1", spec=parsed.hosts[host], topology=parsed)
 

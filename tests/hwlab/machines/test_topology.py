@@ -54,7 +54,7 @@ def test_a_topology_has_all_of_its_base_that_it_does_not_change() -> None:
 
 
 def test_a_value_of_a_host_is_replaced_as_a_whole() -> None:
-    assert "san" not in load("nvme").hosts["n3"].addresses
+    assert "san" not in load("qemu").hosts["n3"].addresses
 
 
 def test_a_lun_is_known_by_the_identity_that_the_target_derives_from_its_serial() -> None:
@@ -71,10 +71,21 @@ def test_a_namespace_is_known_by_a_uuid_made_of_its_serial() -> None:
 
 
 def test_a_node_that_only_votes_needs_no_nvme_and_is_cut_off_with_the_others() -> None:
-    topology = load("nvme")
+    topology = load("qemu")
     [voter] = topology.with_role(HostRole.VOTER)
     assert voter.driver == "uml" and set(voter.addresses).isdisjoint(topology.sans)
     assert voter.addresses["lan"] in topology.peers("n1")
+
+
+@pytest.mark.parametrize(("name", "hosts"), [("nvme", ["san1", "n1", "n2", "n3"]), ("qemu", []), ("default", [])])
+def test_the_compiled_kernel_is_only_for_hosts_that_use_nvme_in_user_mode_linux(name, hosts):
+    topology = load(name)
+    assert [host.name for host in topology.hosts.values() if topology.needs_nvme_kernel(host)] == hosts
+
+
+def test_an_nvme_topology_that_names_a_kernel_runs_in_qemu():
+    topology = parse('base = "nvmepair"\nkernel = "6.18"', "t")
+    assert {host.driver for host in topology.hosts.values()} == {topology.driver} == {"qemu"}
 
 
 def test_hosts_of_one_topology_may_have_different_emulators() -> None:
@@ -106,7 +117,6 @@ def test_hosts_of_one_topology_may_have_different_emulators() -> None:
             "writes that section itself",
         ),
         ('driver = "uml"', 'driver = "uml"\ntransport = "fc"', "transport: 'fc' is not one of iscsi, nvme"),
-        ('driver = "uml"', 'driver = "uml"\ntransport = "nvme"', "host s1: driver 'uml' has no NVMe"),
         ('driver = "uml"', 'driver = "qemu"\nkernel = "latest"', "kernel 'latest' is not the beginning of a version"),
         ('driver = "uml"', 'driver = "uml"\nkernel = "6.1"', "`kernel` is for hosts with driver 'qemu'"),
         ("[hosts.n1]", "[hosts.s1]", "Cannot declare"),

@@ -1,0 +1,26 @@
+"""The configuration of the kernel with NVMe. The long lab tests compile and boot it."""
+
+import pytest
+
+from hwlab.errors import PreconditionError
+from hwlab.image.nvme_kernel import ensure_nvme_kernel, options, refused
+
+
+def test_options_become_lines_of_a_kernel_configuration():
+    assert options("# Storage\nMD NVME_TCP=m  # the host\n\nWLAN=n") == [
+        "CONFIG_MD=y",
+        "CONFIG_NVME_TCP=m",
+        "CONFIG_WLAN=n",
+    ]
+
+
+def test_an_option_that_the_kernel_dropped_or_changed_is_named():
+    configuration = "CONFIG_MD=y\nCONFIG_NFSD=m\n# CONFIG_NVME_TCP is not set\n"
+    assert refused(options("MD NFSD NVME_TCP=m WLAN=n"), configuration) == ["CONFIG_NFSD=y", "CONFIG_NVME_TCP=m"]
+
+
+def test_missing_compilers_are_named_before_anything_is_fetched(monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(PreconditionError, match="apt-get install bc bison flex gcc make"):
+        ensure_nvme_kernel(print)
