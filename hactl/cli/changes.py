@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import io
+import os
 import sys
-from collections.abc import Callable
-from contextlib import nullcontext, redirect_stdout
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, redirect_stdout
 from dataclasses import dataclass
 from functools import wraps
 from typing import Any, NoReturn
@@ -35,6 +36,19 @@ class _Relayed(io.StringIO):
         return super().write(text)
 
 
+@contextmanager
+def _relayed_to(text: _Relayed) -> Iterator[None]:
+    """Keeps stdout free for the JSON. What tools such as e2fsck print goes to stderr, and is not collected."""
+    stdout = os.dup(1)
+    os.dup2(2, 1)
+    try:
+        with redirect_stdout(text):
+            yield
+    finally:
+        os.dup2(stdout, 1)
+        os.close(stdout)
+
+
 def changing(command: Callable[..., None]) -> Callable[..., None]:
     """Adds `--json`. A command that returns has changed something. One that exits with 0, as `--plan` does, has not."""
 
@@ -42,7 +56,7 @@ def changing(command: Callable[..., None]) -> Callable[..., None]:
     @wraps(command)
     def run(json_wanted: bool, **values: Any) -> None:
         text, changed = _Relayed(), True
-        with redirect_stdout(text) if json_wanted else nullcontext():
+        with _relayed_to(text) if json_wanted else nullcontext():
             try:
                 command(**values)
             except click.exceptions.Exit as ended:

@@ -4,6 +4,7 @@ n3 does not see the LUN `x`. The tests share one cluster, and each removes the v
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -130,6 +131,8 @@ def test_ext4_is_checked_after_its_journal_and_repaired_without_its_superblock(l
     n1.sh(f"debugfs -w -R 'ssv error_count 3' {part} 2>&1")
     assert "records 3 earlier errors" in hactl(n1, "volume check e")
     assert "earlier errors" not in hactl(n1, "volume check e --repair")
+    for flag, changed in (("", False), ("--repair", True)):
+        assert json.loads(n1.sh(f"hactl volume check e {flag} --json", timeout_s=150))["changed"] is changed
     n1.sh(f"dd if=/dev/zero of={part} bs=2k count=1 conv=fsync status=none")
     hactl(n1, "volume start e --timeout 4", 3)
     hactl(n2, "volume stop e")

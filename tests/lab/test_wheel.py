@@ -12,7 +12,7 @@ from hwlab.cluster.setup import status, wait_until
 from hwlab.machines.open import remove_lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, fresh_lab, install, power_cycle
+from tests.lab.labs import WritingClient, fresh_lab, install, power_cycle, steps
 from tests.lab.test_bare_hosts import TOPOLOGY
 from tests.lab.test_first_day import LUN, prepare
 
@@ -49,7 +49,7 @@ def test_an_installed_hwlab_plays_a_drill(wheels, tmp_path, source):
         remove_lab("wheel", print)
 
 
-def test_three_bare_hosts_serve_a_volume_and_survive_a_kill(wheels, tmp_path):
+def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheels, tmp_path):
     (tmp_path / "bare.toml").write_text(TOPOLOGY.format("bookworm"))
     with fresh_lab("pipx", str(tmp_path / "bare.toml")) as lab:
         lab.up(print)
@@ -80,3 +80,12 @@ def test_three_bare_hosts_serve_a_volume_and_survive_a_kill(wheels, tmp_path):
         assert written["acknowledged"] and written["errors"] == []
         wait_until(lambda: all(node["ready"] for node in status(nodes)["nodes"]), f"{old.name} to return", 120)
         assert status(nodes)["volumes"][0]["server"] != old.name
+
+        writer = WritingClient(client, "/mnt/v1/upgraded")
+        [upgrade] = [each for each in steps("../manual/pipx.md") if "--force" in each]
+        upgrade = upgrade.replace("./hactl-VERSION-", "/root/wheels/hactl-*-")
+        for node in nodes:
+            node.sh(f"set -e; export PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels\n{upgrade}", timeout_s=500)
+            node.sh("until hactl status --check >/dev/null; do sleep 0.5; done", timeout_s=120)
+            node.sh("systemctl is-active hactl-metrics")
+        assert writer.end()["acknowledged"]

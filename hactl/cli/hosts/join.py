@@ -162,6 +162,7 @@ def join_member(member: tuple[str, int], token: str, name: str, begin: Callable[
 
 @click.command()
 @config_option
+@changing
 def invite(config: Path) -> None:
     """Invite a new host into the cluster.
 

@@ -46,6 +46,7 @@ def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolu
 @yes_option
 @plan_option
 @config_option
+@changing
 def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning: bool, config: Path) -> None:
     """Check or repair the file system of a stopped volume.
 
@@ -86,6 +87,8 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
     if errors:
         say(f"its superblock records {errors} earlier errors; {again}` clears them")
     click.echo(f"volume {name}: the file system is clean; start it with `hactl volume start {name}`")
+    if not repair:
+        raise click.exceptions.Exit(0)  # `--json` then reports no change.
 
 
 @click.command("remove")

@@ -8,6 +8,7 @@ import click
 import pytest
 
 from hactl.cli import options
+from hactl.cli.changes import changing
 from hactl.cli.hosts import report
 from hactl.doctor import _journal
 from hactl.protocol.codec import encode
@@ -134,3 +135,14 @@ def test_a_report_has_no_secret_and_names_the_nodes_that_it_lacks(daemon, tmp_pa
     daemon["trial"] = {"ok": False, "kind": "NoAnswer", "error": "no answer"}
     assert "n2 is not included" in run("report", str(tmp_path / "other.tgz")).stderr
     assert run("report", str(tmp_path / "r.tgz")).exit_code == 2
+
+
+def test_the_output_of_a_tool_does_not_get_into_the_json(capfd):
+    @click.command()
+    @changing
+    def command():
+        subprocess.run(["echo", "pass 1"], check=True)
+
+    command(["--json"], standalone_mode=False)
+    out, err = capfd.readouterr()
+    assert (json.loads(out)["changed"], err) == (True, "pass 1\n")
