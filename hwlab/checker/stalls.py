@@ -13,6 +13,8 @@ DOINGS = ("fault", "command")
 UNREPORTED_MS_MAX = 5000.0
 NO_ANSWER = (None, 3, 4)
 """The node did not answer `hactl status --check`, or the command failed because hactld did not."""
+RISK = "its storage fails requirements"
+"""The status always says this of a volume with an accepted risk, so it reports no outage."""
 
 
 def stalls_of(history: RunHistory) -> tuple[Stall, ...]:
@@ -78,7 +80,8 @@ def judge_outages(history: RunHistory, judgement: Judgement) -> Iterator[Reason]
 def complaint(check: StatusCheck, volume: str) -> str:
     """The first line below "Wrong:" that names the volume, if the command failed. The table above it does not count."""
     lines = check.output.partition("Wrong:")[2].splitlines() if check.status else []
-    return next((line.strip() for line in lines if re.match(rf"\s*volume {re.escape(volume)}:", line)), "")
+    named = re.compile(rf"\s*volume {re.escape(volume)}:(?! {RISK})")
+    return next((line.strip() for line in lines if named.match(line)), "")
 
 
 def first_unreported(
