@@ -2,8 +2,9 @@
 
 import pytest
 
+from fs.stack import KINDS
 from hwlab.errors import PreconditionError
-from hwlab.image.nvme_kernel import ensure_nvme_kernel, options, refused
+from hwlab.image.nvme_kernel import OPTIONS, ensure_nvme_kernel, options, refused
 
 
 def test_options_become_lines_of_a_kernel_configuration():
@@ -24,3 +25,9 @@ def test_missing_compilers_are_named_before_anything_is_fetched(monkeypatch, tmp
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(PreconditionError, match="apt-get install bc bison flex gcc make"):
         ensure_nvme_kernel(print)
+
+
+def test_the_kernel_has_the_modules_that_hactl_loads_for_a_stack():
+    names = {"dm_mod": "BLK_DEV_DM", "raid1": "MD_RAID1"}
+    needed = {f"CONFIG_{names.get(name, name.upper())}=m" for kind in KINDS.values() for name in kind.modules}
+    assert needed <= set(options(OPTIONS.read_text()))
