@@ -49,6 +49,7 @@ PLACES: Mapping[str, tuple[str, int]] = {
     "multipath.conf": ("etc/multipath.conf", 0o644),
     "iscsid.conf": ("etc/iscsi/iscsid.conf", 0o600),
     "mdadm.conf": ("etc/mdadm/mdadm.conf", 0o644),
+    "timeout.rules": ("etc/udev/rules.d/90-hwlab-timeout.rules", 0o644),
     "journald.conf": ("etc/systemd/journald.conf.d/hwlab.conf", 0o644),
     "system.conf": ("etc/systemd/system.conf.d/hwlab.conf", 0o644),
     "sshd.conf": ("etc/ssh/sshd_config.d/hwlab.conf", 0o644),

@@ -191,7 +191,8 @@ class Topology:
     queue_s: int = 0
     """If it is set, I/O waits that long for a lost iSCSI target: `replacement_timeout`, or `no_path_retry`."""
     iscsi_pings: bool = True
-    """Whether nodes ping their iSCSI target, and drop the session after 4 s without an answer."""
+    """Whether nodes ping their iSCSI target, and drop the session after 4 s without an answer. If they do not, their
+    commands also have a long timeout."""
     one_mac: bool = False
     """Whether each node's switch port on `lan` passes only the MAC address of the node's interface."""
     vlan: int = 0
