@@ -227,7 +227,8 @@ def main(numbers: "list[int]", luns: "list[str]", run: str = "", interval_ms: fl
     while not stop.is_set():
         for each in watched:
             each.sample()
-        if time.monotonic_ns() - alive_ns > ALIVE_EVERY_NS:
+        # The checker dates a long gap by its report. After a freeze, the regular report may come one sample too early.
+        if max([time.monotonic_ns() - alive_ns, *(each.gap_ns_max for each in watched)]) > ALIVE_EVERY_NS:
             alive_ns = time.monotonic_ns()
             report("alive", gap_ms=longest_gap_ms(watched))
         time.sleep(interval_ms / 1000)

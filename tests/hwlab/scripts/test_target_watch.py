@@ -7,6 +7,7 @@ import os
 import struct
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -299,3 +300,26 @@ def test_the_target_watch_is_sent_with_all_that_it_needs() -> None:
     text = program(Path(target_watch.__file__))
     compile(text, "target_watch", "exec")
     assert "from hwlab" not in text and "class SeenDisk" in text
+
+
+def test_a_freeze_just_after_a_sample_is_reported_as_soon_as_it_ends(tmp_path, monkeypatch):
+    disk, clock, reports, stop = tmp_path / "disk", SimpleNamespace(ns=0), [], threading.Event()
+    disk.write_bytes(bytes(4 << 20))
+    target(tmp_path / "core", disk)
+
+    def sleep(seconds):
+        clock.ns += int(seconds * 1e9)
+        if clock.ns > 48e9:
+            stop.set()
+
+    def report(kind, **fields):
+        if kind == "pr":
+            clock.ns += 45_000_000_000
+        reports.append((fields.get("gap_ms", 0), clock.ns))
+
+    monkeypatch.setattr(target_watch, "time", SimpleNamespace(monotonic_ns=lambda: clock.ns, sleep=sleep))
+    monkeypatch.setattr(target_watch, "report", report)
+    monkeypatch.setattr(target_watch, "stopped", lambda: stop)
+    monkeypatch.setattr(target_watch, "run_first", lambda _: None)
+    target_watch.main([1], [target_watch.LioTable(f"{tmp_path}/core/iblock_0/lun0").wwid], core=str(tmp_path / "core"))
+    assert max(reports) == (45_010, 45_010_000_000)
