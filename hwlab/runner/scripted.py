@@ -46,7 +46,10 @@ link.bind((sys.argv[1], 3))
 print(flush=True)
 began = time.monotonic()
 while link in select.select([link, sys.stdin], [], [], 300)[0]:
-    if link.recv(14)[6:12].hex(":") == sys.argv[2]:
+    frame = link.recv(64)
+    sender = {b"\\x08\\x00": frame[26:30], b"\\x08\\x06": frame[28:32]}.get(frame[12:14])  # IPv4, ARP
+    # With ipvlan, the host's heartbeats have the same MAC address as the floating IP.
+    if frame[6:12].hex(":") == sys.argv[2] and sender == socket.inet_aton(sys.argv[3]):
         print(time.monotonic() - began, flush=True)
 """
 WRITE = """
@@ -122,7 +125,9 @@ def _freeze(lab: Lab, log: LogFunction, *, clocks_run: bool) -> Finding:
             return disk.read(8)
 
     def capture() -> subprocess.Popen[bytes]:
-        argv = [*netns.entering(lab.name), sys.executable, "-c", CAPTURE, netns.tap_name(old.name, LAN), mac]
+        assert lab.topology.volume is not None
+        where = netns.tap_name(old.name, LAN), mac, lab.topology.volume.address.partition("/")[0]
+        argv = [*netns.entering(lab.name), sys.executable, "-c", CAPTURE, *where]
         started = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert started.stdout is not None
         started.stdout.readline()
