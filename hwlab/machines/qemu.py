@@ -1,4 +1,4 @@
-"""Driver `qemu`: a host is a QEMU that emulates its processor, for Debian's kernels and for stopped clocks.
+"""Driver `qemu`: a host is a QEMU that emulates its CPU, for Debian's kernels and for stopped clocks.
 
 It boots a kernel of Debian (`hwlab.image.debian_kernel`) from the same disk image as driver `uml`. An emulated
 processor is a tenth to a hundredth as fast as a real one, so a topology has only those hosts here that need it.
