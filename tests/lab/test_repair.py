@@ -125,6 +125,8 @@ def test_xfs_that_cannot_be_mounted_is_stopped_from_a_node_without_its_disk_and_
 def test_ext4_is_checked_after_its_journal_and_repaired_without_its_superblock(lab: Lab) -> None:
     n1, n2, part = lab.hosts["n1"], lab.hosts["n2"], f"{lab.disks['y'].device}-part2"
     add(lab, "e", "y", "--node n1 --node n2")
+    wait_until(lambda: "n1" in (volume(n1, "e")["server"], *volume(n1, "e")["ready"]), "n1 to be ready for e")
+    hactl(n1, "volume move e n1")  # `crash` needs the owner, and n2 gets the volume if it is ready first.
     hactl(n1, "volume stop e")
     crash(lab, n1, "y")
     assert "replaying the journal" in hactl(n1, "volume check e")
