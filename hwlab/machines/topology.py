@@ -29,7 +29,7 @@ CLIENTS = "clients"
 ISCSI: Final = "iscsi"
 NVME: Final = "nvme"
 UML = "uml"
-QEMU = "qemu"
+QEMU: Final = "qemu"
 SSH = "ssh"
 
 Subnet = ipaddress.IPv4Network | ipaddress.IPv6Network
