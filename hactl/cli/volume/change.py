@@ -338,6 +338,8 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
     Example: hactl volume stop v1
     """
     state, before = look(name)
+    if before.state == "stopped" and not planning:
+        call(StopVolume(volume=name))  # It withdraws a start that only the leader knows of.
     if before.state == "stopped" and (known := stop_state(name)).recorded and not known.holders:
         unchanged(f"volume {name} is already stopped")
     leave = planned_move(before, "")[0] if before.server else "a node writes the stop to the volume's label"
