@@ -69,8 +69,9 @@ def differences(change: ChangeSettings, present: VolumeSettings | VolumeStatus) 
         same["nfs_versions"] = None
     if change.address and present.address:
         wanted, first = ipaddress.ip_interface(change.address), interfaces(present.address)[0]
-        if wanted == first or (wanted.ip == first.ip and wanted.network.num_addresses == 1):
-            same["address"] = None
+        # A host prefix stands for the nodes' prefix. An earlier release stored it as given, and no node can serve that.
+        equal = wanted == first or (wanted.ip == first.ip and wanted.network.num_addresses == 1)
+        same["address"] = None if equal and first.network.num_addresses > 1 else change.address
     return replace(change, **same)
 
 

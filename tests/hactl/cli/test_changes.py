@@ -3,6 +3,7 @@
 import json
 import subprocess
 import tarfile
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -10,9 +11,12 @@ import pytest
 from hactl.cli import options
 from hactl.cli.changes import changing
 from hactl.cli.hosts import report
+from hactl.cli.volume import change
 from hactl.doctor import _journal
+from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.codec import encode
 from hactl.protocol.history import HistoryEntry
+from hactl.volume.settings import differences
 from tests.hactl.cli.examples import INIT, STATE, run
 
 VOLUME = STATE["volumes"][0]
@@ -146,3 +150,19 @@ def test_the_output_of_a_tool_does_not_get_into_the_json(capfd):
     command(["--json"], standalone_mode=False)
     out, err = capfd.readouterr()
     assert (json.loads(out)["changed"], err) == (True, "pass 1\n")
+
+
+@pytest.mark.parametrize(("stored", "left"), [("192.0.2.50/24", None), ("192.0.2.50/32", "192.0.2.50/32")])
+def test_a_host_prefix_is_a_change_only_if_an_earlier_release_stored_one(stored, left):
+    given = ChangeSettings(volume="v1", address="192.0.2.50/32")
+    assert differences(given, SimpleNamespace(address=stored)).address == left
+
+
+@pytest.mark.parametrize(("flags", "orders"), [((), [change.StopVolume(volume="v1")]), (("--plan",), [])])
+def test_stopping_a_stopped_volume_withdraws_a_start_that_waits_at_the_leader(monkeypatch, flags, orders):
+    sent = []
+    monkeypatch.setattr(change, "look", lambda name: (None, SimpleNamespace(state="stopped")))
+    monkeypatch.setattr(change, "stop_state", lambda name: SimpleNamespace(recorded=True, holders=()))
+    monkeypatch.setattr(change, "call", sent.append)
+    assert not changed("volume", "stop", "v1", *flags)
+    assert sent == orders
