@@ -90,7 +90,7 @@ def test_a_new_cluster_is_made_on_the_first_node_and_copied_to_the_others() -> N
 
 
 def test_a_topologys_timing_is_a_section_that_hactl_reads() -> None:
-    nvme = load("nvme")
+    nvme = load("qemu")
     assert tomllib.loads("[[node]]\nname = 'n1'" + setup.further_sections(nvme))["timing"] == nvme.timing
     assert tomllib.loads(setup.further_sections(load("watchdog")))["watchdog"] == {"device": "/dev/watchdog0"}
 
