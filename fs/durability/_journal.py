@@ -23,6 +23,8 @@ XFS_INTERVAL = Path("/proc/sys/fs/xfs/xfssyncd_centisecs")
 _XFS_INTERVAL_MIN = "100"
 _XFS_WORKER_WITHIN_S, _XFS_POLL_S = 1.5, 0.01
 _XFS_SHORT_BYTES = 128 << 10
+_CATCH_UP_S = 0.05
+"""Writers that a checkpoint has stopped get this long to finish. Otherwise a planned move would add to their pause."""
 _CHECKPOINT = 0x4004662B  # EXT4_IOC_CHECKPOINT, since Linux 5.13
 _XFS_GEOMETRY = 0x8100587E  # XFS_IOC_FSGEOMETRY
 
@@ -145,6 +147,7 @@ class Ext4Journal:
         """The unmount would flush the disk's cache twice for each transaction in the journal."""
         with contextlib.suppress(OSError):
             self.checkpoint()
+            time.sleep(_CATCH_UP_S)
 
     def backlog_bytes(self) -> int | None:
         checkpointer = _running.get(self._volume)

@@ -37,6 +37,9 @@ SHORTAGE_RETRY_S = 0.1
 FINISH_S = 2.0
 """How long the address waits for running requests of clients. They take milliseconds, unless the disk is slow or does
 not answer; all clients wait meanwhile."""
+SEALED_REST_S = 0.25
+"""How long the unmount of a sealed file system is put off. It only frees memory, and meanwhile the takeover needs the
+processors: this node may be the leader, or a virtual machine on the same host as the next primary."""
 FLUSH_LOOK_S = 1.0
 GRACE_LOOK_S = 0.5
 """How long WATCH_GRACE waits for the service's thread. Only a silent disk may make that step overdue."""
@@ -104,6 +107,7 @@ class Executor:
         self._busy_until_s = 0.0
         self._in_order = False
         """The volume is being left without force, and without an error so far."""
+        self._sealed = False
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
@@ -174,8 +178,12 @@ class Executor:
                 await self._finish_long_calls()
                 with self.timeline.time(run.step):
                     writes_later = self.disk.assembles or self.disk.notes_draining
-                    return not writes_later and await self.on_service(lambda service: service.seal())
+                    self._sealed = not writes_later and await self.on_service(lambda service: service.seal())
+                    return self._sealed
             case VolumeStep.UNMOUNT:
+                if self._sealed:
+                    self._sealed = False
+                    await asyncio.sleep(SEALED_REST_S)
                 await self._finish_long_calls()
                 await self._timed(run.step, lambda service: self._unmount(service, force=run.forced))
                 await self.on_service(lambda _: self.disk.disassemble())

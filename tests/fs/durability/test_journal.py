@@ -93,6 +93,16 @@ def test_the_next_service_of_a_mount_stops_its_checkpointer(ext4: FakeExt4) -> N
     assert ext4.backlog_bytes() is None
 
 
+def test_writers_get_time_to_catch_up_only_after_a_checkpoint_has_stopped_them(monkeypatch):
+    ext4 = FakeExt4()
+    ext4.disk_answers.set()
+    monkeypatch.setattr(_journal.time, "sleep", lambda _: ext4.calls.append("wait"))
+    ext4.empty()
+    assert ext4.calls == ["checkpoint"], "this one failed"
+    ext4.empty()
+    assert ext4.calls == ["checkpoint", "checkpoint", "wait"]
+
+
 def test_the_xfs_backlog_is_measured_across_the_end_of_the_log() -> None:
     log_bytes = journal.xfs_log_bytes(struct.pack("=6I", 4096, 4096, 16777216, 4, 32768, 512))
     assert log_bytes == 128 << 20

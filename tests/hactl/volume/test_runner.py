@@ -266,6 +266,31 @@ def test_a_move_is_reported_before_the_unmount_unless_a_mirror_must_be_taken_apa
     asyncio.run(go())
 
 
+@pytest.mark.parametrize("sealed", [True, False])
+def test_the_unmount_is_put_off_only_if_the_next_primary_does_not_wait_for_it(sealed, monkeypatch):
+    rig, sleep, rest_s = Rig(), asyncio.sleep, 3600
+
+    async def noting_the_rest(seconds):
+        if seconds == rest_s:
+            rig.ports.calls.append("holding" if rig.runtime.machine.holding else "rest")
+        else:
+            await sleep(seconds)
+
+    async def go():
+        rig.runtime.feed(LeaseChanged(held=True))
+        rig.assign(1)
+        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
+        rig.assign(2, mine=False)
+        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
+
+    monkeypatch.setattr("hactl.volume.executor.SEALED_REST_S", rest_s)
+    monkeypatch.setattr(asyncio, "sleep", noting_the_rest)
+    rig.ports.seal = lambda: sealed
+    asyncio.run(go())
+    calls = [call for call in rig.ports.calls if call in {"holding", "rest", "unmount", "force-unmount"}]
+    assert calls == (["rest", "force-unmount"] if sealed else ["unmount"])
+
+
 @pytest.mark.parametrize(
     ("order", "clean"),
     [({"left": "shut 5 ms, seal 9 ms"}, True), ({"left": "seal 9 ms", "fenced": "reservation"}, False), ({}, False)],
