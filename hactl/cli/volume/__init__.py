@@ -1,7 +1,7 @@
 """`hactl volume` and its commands."""
 
 from hactl.cli.client import CommandGroup
-from hactl.cli.volume import adopt, change, create, luns, mirror, snapshot, stopped
+from hactl.cli.volume import adopt, change, create, luns, mirror, snapshot, start_stop, stopped
 
 volume = CommandGroup(
     "volume",
@@ -14,9 +14,9 @@ volume = CommandGroup(
         change.volume_move,
         change.volume_set,
         change.volume_rename,
-        change.volume_stop,
-        change.volume_record_stop,
-        change.volume_start,
+        start_stop.volume_stop,
+        start_stop.volume_record_stop,
+        start_stop.volume_start,
         stopped.volume_check,
         stopped.volume_remove,
         stopped.accept_restore,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Unpack
@@ -39,9 +38,9 @@ from hactl.errors import HaError
 from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
-from hactl.protocol.placement import MoveVolume, StartVolume, StopVolume
+from hactl.protocol.placement import MoveVolume
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
-from hactl.protocol.volumes import RECORD_STOP_S, RescanDisks, SetVolume, StopState, WriteStop
+from hactl.protocol.volumes import RescanDisks, SetVolume
 from hactl.volume.offline.create import require_same_services
 from hactl.volume.offline.rules import require_stopped
 from hactl.volume.settings import (
@@ -57,8 +56,6 @@ MOVE_LEAST_S = 0.4
 """No move has ended sooner. To ask meanwhile takes a processor from hactld, while clients wait for it."""
 READ_BACK_S = 10.0
 """How long the nodes may take to read a stop from the label."""
-HUNG_S = 10.0
-"""How long `stop --force` lets a node try to release a volume."""
 NO_STALL = "no client waits"
 STEPS = {
     "leaving": "{} is releasing the volume",
@@ -109,7 +106,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
     if automatic and state.maintenance:
         unchanged("maintenance mode is on")
     if node == before.server and before.is_served:
-        _wait(name, lambda one: one.server == node and one.is_served, timeout_s)
+        wait_for_volume(name, lambda one: one.server == node and one.is_served, timeout_s)
         unchanged(f"volume {name} is served by {node}")
     target = node or before.next
     if target is not None:
@@ -120,7 +117,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
     goal = call(MoveVolume(volume=name, node=target or "")).target
     progress(f"moving volume {name} {f'from {before.server} ' if before.server else ''}to {goal}")
     time.sleep(MOVE_LEAST_S)
-    _wait(name, lambda one: one.server == goal and one.is_served, timeout_s)
+    wait_for_volume(name, lambda one: one.server == goal and one.is_served, timeout_s)
     click.echo(f"volume {name} is served by {goal} after {time.monotonic() - began:.1f} s")
 
 
@@ -292,7 +289,7 @@ def _change_served(
             call(MoveVolume(volume=name, node=target, cause="its settings changed"))
         except HaError as refused:
             click.echo(f"  not moved yet: {refused}", err=True)
-    _wait(name, lambda one: one.epoch > before.epoch and one.is_served, timeout_s)
+    wait_for_volume(name, lambda one: one.epoch > before.epoch and one.is_served, timeout_s)
 
 
 def _label_format(before: VolumeStatus, change: ChangeSettings) -> int:
@@ -320,129 +317,6 @@ def _changed(change: ChangeSettings) -> dict[str, object]:
 
 def _listed(change: ChangeSettings) -> str:
     return ", ".join(f"{key} = {render.plain(value)}" for key, value in _changed(change).items())
-
-
-@click.command("stop")
-@click.argument("name", type=VOLUME)
-@click.option(
-    "--force", is_flag=True, help="Fence a node that cannot unmount the volume. Its unsynced writes are lost."
-)
-@plan_option
-@_timeout
-@changing
-def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> None:
-    """Stop serving a volume.
-
-    The volume stays stopped, even across reboots, until you run `hactl volume start`. Its clients wait meanwhile.
-
-    Example: hactl volume stop v1
-    """
-    state, before = look(name)
-    if before.state == "stopped" and not planning:
-        call(StopVolume(volume=name))  # It withdraws a start that only the leader knows of.
-    if before.state == "stopped" and (known := stop_state(name)).recorded and not known.holders:
-        unchanged(f"volume {name} is already stopped")
-    leave = planned_move(before, "")[0] if before.server else "a node writes the stop to the volume's label"
-    stall = f"clients wait until `hactl volume start {name}`"
-    Plan(steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
-    written_at = None
-    with suppress(HaError):  # first, so that it stays stopped if its server fails before it has left
-        set_volume(able_server(state, before), ChangeSettings(volume=name, wanted="stopped"))
-        written_at = before.epoch
-    stop = _order_stop(name, state.term, force=force, written_at=written_at, timeout_s=timeout_s)
-    if stop.holders or not _is_written(stop, written_at):
-        _record_stop(name, stop, force)
-    click.echo(f"volume {name} is stopped; its disk stays reserved. Start it with `hactl volume start {name}`")
-
-
-def _is_written(stop: StopState, written_at: int | None) -> bool:
-    """The primary wrote the stop in that epoch. A node that takes the volume afterwards writes "started" again."""
-    return written_at is not None and max(stop.epoch, stop.epoch_meant) == written_at
-
-
-def _order_stop(name: str, term: int, *, force: bool, written_at: int | None, timeout_s: float) -> StopState:
-    """Returns when no node holds the volume, or with `force`, when those that hold it are stuck."""
-    call(StopVolume(volume=name))
-    hung_at = time.monotonic() + min(HUNG_S, timeout_s / 2)
-    volume: VolumeStatus | None = None  # It is None until the nodes have reported to a new leader.
-
-    def read() -> StopState:
-        nonlocal term, volume
-        state = call(GetStatus())
-        volume = next((each for each in state.volumes if each.name == name), None)
-        if state.term != term:  # The new leader does not know the order.
-            with suppress(HaError):
-                call(StopVolume(volume=name))
-                term = state.term
-        return stop_state(name)
-
-    def done(stop: StopState) -> bool:
-        if stop.holders:
-            hung = (volume is not None and volume.state == "stuck") or time.monotonic() > hung_at
-            return force and hung and stop.stopped and not stop.doubt
-        return stop.stopped and (not stop.doubt or stop.recorded or _is_written(stop, written_at))
-
-    def hint(stop: StopState) -> str:
-        reasons = "; ".join(filter(None, [stop.doubt, *(volume.problems if volume else ())])) or "No reason is known"
-        if not stop.holders or (stop.stopped and force):
-            return reasons
-        command = f"hactl volume stop {name} --force" if stop.stopped else f"hactl fence {stop.holders[0]}"
-        return f"{reasons}. If {stop.holders[0]} cannot release the volume, `{command}` takes it from that node"
-
-    def show(stop: StopState) -> str:
-        return whereabouts(volume) if volume and volume.server else "waiting for all nodes to confirm the stop"
-
-    return wait_until(done, read, show, what=f"volume {name}", timeout_s=timeout_s, hint=hint)
-
-
-def _record_stop(name: str, stop: StopState, force: bool) -> None:
-    """Asks one node after the other to write the stop to the label, or to find it there."""
-    failures = []
-    for node in sorted(stop.nodes, key=lambda node: node in stop.holders):
-        try:
-            call(WriteStop(volume=name, node=node, force=force), RECORD_STOP_S + READ_BACK_S)
-            break
-        except HaError as error:
-            failures.append(f"{node}: {error}")
-    else:
-        if stop.recorded and not stop.holders:
-            return
-        what = f"volume {name} is stopped only until the leader changes, because no node could write its label"
-        fail(f"{what} ({'; '.join(failures)}). Repeat this command when its disks are back", Exit.UNKNOWN)
-    call(RescanDisks())
-    wait_until(  # A new leader goes by the labels as the nodes last read them.
-        lambda now: now.recorded and not now.holders,
-        read=lambda: stop_state(name),
-        show=lambda now: "the nodes read the stop from the label",
-        what=f"volume {name}",
-        timeout_s=READ_BACK_S,
-    )
-
-
-@click.command("record-stop", hidden=True)
-@click.argument("name")
-@click.option("--force", is_flag=True)
-@config_option
-def volume_record_stop(name: str, force: bool, config: Path) -> None:
-    """Write the stop of a volume to its label. hactld runs this for `hactl volume stop`."""
-    find_stopped(name, config, force=force).record_stop()
-
-
-@click.command("start")
-@click.argument("name", type=VOLUME)
-@_timeout
-@changing
-def volume_start(name: str, timeout_s: float) -> None:
-    """Start a stopped volume on the best node.
-
-    Example: hactl volume start v1
-    """
-    before = _find(name)
-    call(StartVolume(volume=name))  # It also withdraws a stop that only the leader knows of.
-    after = _wait(name, lambda one: one.is_served, timeout_s)
-    if before.is_served and before.epoch == after.epoch:
-        unchanged(f"volume {name} is served by {after.server}")
-    click.echo(f"volume {name} is served by {after.server}")
 
 
 def able_server(state: ClusterStatus, before: VolumeStatus, label_format: int = FOLLOWS) -> str:
@@ -476,7 +350,7 @@ def _find(name: str) -> VolumeStatus:
     return look(name)[1]
 
 
-def _wait(name: str, done: Callable[[VolumeStatus], bool], timeout_s: float) -> VolumeStatus:
+def wait_for_volume(name: str, done: Callable[[VolumeStatus], bool], timeout_s: float) -> VolumeStatus:
     return wait_until(
         lambda one: done(one) and not one.in_transit,
         read=lambda: _find(name),

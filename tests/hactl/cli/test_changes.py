@@ -11,7 +11,7 @@ import pytest
 from hactl.cli import options
 from hactl.cli.changes import changing
 from hactl.cli.hosts import report
-from hactl.cli.volume import change
+from hactl.cli.volume import start_stop
 from hactl.doctor import _journal
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.codec import encode
@@ -158,11 +158,11 @@ def test_a_host_prefix_is_a_change_only_if_an_earlier_release_stored_one(stored,
     assert differences(given, SimpleNamespace(address=stored)).address == left
 
 
-@pytest.mark.parametrize(("flags", "orders"), [((), [change.StopVolume(volume="v1")]), (("--plan",), [])])
+@pytest.mark.parametrize(("flags", "orders"), [((), [start_stop.StopVolume(volume="v1")]), (("--plan",), [])])
 def test_stopping_a_stopped_volume_withdraws_a_start_that_waits_at_the_leader(monkeypatch, flags, orders):
     sent = []
-    monkeypatch.setattr(change, "look", lambda name: (None, SimpleNamespace(state="stopped")))
-    monkeypatch.setattr(change, "stop_state", lambda name: SimpleNamespace(recorded=True, holders=()))
-    monkeypatch.setattr(change, "call", sent.append)
+    monkeypatch.setattr(start_stop, "look", lambda name: (None, SimpleNamespace(state="stopped")))
+    monkeypatch.setattr(start_stop, "stop_state", lambda name: SimpleNamespace(recorded=True, holders=()))
+    monkeypatch.setattr(start_stop, "call", sent.append)
     assert not changed("volume", "stop", "v1", *flags)
     assert sent == orders
