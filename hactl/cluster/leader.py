@@ -23,6 +23,7 @@ from hactl.protocol.placement import (
     PlacementReply,
     PlacementRequest,
     StartVolume,
+    StopVolume,
     UnfenceNode,
 )
 
@@ -83,6 +84,7 @@ class Leader:
         self.decide(facts)  # they may be newer than the last decision
         plan, volume = apply(self.plan, request, facts), ""
         unchanged = isinstance(request, FenceNode | UnfenceNode) and plan.kept_out == self.plan.kept_out
+        withdrawn = False
         match request:
             case ConfirmOff():
                 unchanged = not self.fencer.confirm_off(request.node, facts.nodes[request.node], request.by)
@@ -92,10 +94,11 @@ class Leader:
                 self.fencer.unfence(request.node, power_on=request.level == Level.POWER)
             case _:
                 volume = request.volume
+                withdrawn = isinstance(request, StopVolume) and placement.wanted(self.plan, volume, facts) == "started"
         self.plan = plan
         _log.info("leader: command %s %s", request.VERB, request.to_args())
         self.decide(facts, repeat=True)
-        return PlacementReply(target=self.plan.prefer.get(volume, ""), unchanged=unchanged)
+        return PlacementReply(target=self.plan.prefer.get(volume, ""), unchanged=unchanged, withdrawn=withdrawn)
 
 
 def apply(plan: PlacementPlan, request: PlacementRequest, facts: ClusterFacts) -> PlacementPlan:

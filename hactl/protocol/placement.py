@@ -13,6 +13,8 @@ class PlacementReply(Payload):
     """The node to which the volume is being moved, or ""."""
     unchanged: bool = False
     """The node was already fenced, unfenced or confirmed as requested."""
+    withdrawn: bool = False
+    """The stop replaced an order to start the volume."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -158,7 +158,8 @@ def test_a_volume_with_a_host_prefix_from_an_earlier_release_gets_a_usable_addre
     n1.sh(f'PYTHONPATH=/usr/lib/hactl python3 -c "{unchecked}"', timeout_s=60)
     wait_until(lambda: volume(n1, "old")["ready"] == [], "no node to be ready")
     hactl(n1, "volume start old --timeout 1", 3)
-    hactl(n1, "volume stop old")
+    other = next(node for node in lab.with_role(HostRole.NODE) if node.name != status([n1])["leader"])
+    assert [json.loads(other.sh("hactl volume stop old --json"))["changed"] for _ in range(2)] == [True, False]
     assert "using 10.77.1.61/24" in hactl(n1, "volume set old --address 10.77.1.61/32")
     hactl(n1, "volume start old")
     hactl(n1, "volume stop old")

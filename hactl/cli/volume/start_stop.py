@@ -41,10 +41,13 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
     Example: hactl volume stop v1
     """
     state, before = look(name)
-    if before.state == "stopped" and not planning:
-        call(StopVolume(volume=name))  # It withdraws a start that only the leader knows of.
-    if before.state == "stopped" and (known := stop_state(name)).recorded and not known.holders:
-        unchanged(f"volume {name} is already stopped")
+    if before.state == "stopped":  # Only the leader knows of a start for which no node is ready.
+        withdrawn = not planning and call(StopVolume(volume=name)).withdrawn
+        if (known := stop_state(name)).recorded and not known.holders:
+            if not withdrawn:
+                unchanged(f"volume {name} is already stopped")
+            click.echo(f"volume {name} stays stopped; its pending start is withdrawn")
+            return
     leave = planned_move(before, "")[0] if before.server else "a node writes the stop to the volume's label"
     stall = f"clients wait until `hactl volume start {name}`"
     Plan(steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)

@@ -4,6 +4,7 @@ import json
 import subprocess
 import tarfile
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -16,6 +17,7 @@ from hactl.doctor import _journal
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.codec import encode
 from hactl.protocol.history import HistoryEntry
+from hactl.protocol.placement import PlacementReply, StopVolume
 from hactl.volume.settings import differences
 from tests.hactl.cli.examples import INIT, STATE, run
 
@@ -158,11 +160,12 @@ def test_a_host_prefix_is_a_change_only_if_an_earlier_release_stored_one(stored,
     assert differences(given, SimpleNamespace(address=stored)).address == left
 
 
-@pytest.mark.parametrize(("flags", "orders"), [((), [start_stop.StopVolume(volume="v1")]), (("--plan",), [])])
-def test_stopping_a_stopped_volume_withdraws_a_start_that_waits_at_the_leader(monkeypatch, flags, orders):
-    sent = []
+@pytest.mark.parametrize("pending", [False, True])
+@pytest.mark.parametrize("flags", [(), ("--plan",)])
+def test_stopping_a_stopped_volume_withdraws_a_start_that_waits_at_the_leader(monkeypatch, flags, pending):
+    leader = Mock(return_value=PlacementReply(withdrawn=pending))
     monkeypatch.setattr(start_stop, "look", lambda name: (None, SimpleNamespace(state="stopped")))
     monkeypatch.setattr(start_stop, "stop_state", lambda name: SimpleNamespace(recorded=True, holders=()))
-    monkeypatch.setattr(start_stop, "call", sent.append)
-    assert not changed("volume", "stop", "v1", *flags)
-    assert sent == orders
+    monkeypatch.setattr(start_stop, "call", leader)
+    assert changed("volume", "stop", "v1", *flags) is (pending and not flags)
+    assert [made.args[0] for made in leader.mock_calls] == ([] if flags else [StopVolume(volume="v1")])

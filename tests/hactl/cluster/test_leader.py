@@ -74,7 +74,7 @@ def test_that_a_node_is_restored_is_logged_once_however_often_node_watch_is_aske
 def test_a_command_takes_effect_at_once_and_a_wrong_one_changes_nothing() -> None:
     rig = Rig()
     rig.leader.decide(facts(**SERVED))
-    assert rig.request("move", volume="v1", node="n3") == {"target": "n3", "unchanged": False}
+    assert rig.request("move", volume="v1", node="n3") == {"target": "n3", "unchanged": False, "withdrawn": False}
     assert rig.sent[-1].volumes["v1"].node == ""
     before = rig.leader.plan
     wrong = [("move", {"volume": "v9"}), ("fence", {"node": "n9"}), ("fence", {"node": "n2"})]
@@ -87,3 +87,11 @@ def test_a_command_takes_effect_at_once_and_a_wrong_one_changes_nothing() -> Non
 def test_a_node_that_does_not_lead_takes_no_commands() -> None:
     with pytest.raises(RequestRefused):
         Rig().request("move", volume="v1")
+
+
+def test_a_stop_reports_whether_it_replaced_a_start():
+    rig = Rig()
+    rig.leader.decide(facts(**SERVED))
+    rig.request("stop", volume="v1")
+    replies = [rig.request(verb, volume="v1") for verb in ("stop", "start", "stop", "stop")]
+    assert [reply["withdrawn"] for reply in replies] == [False, False, True, False]
