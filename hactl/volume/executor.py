@@ -39,7 +39,7 @@ FINISH_S = 2.0
 not answer; all clients wait meanwhile."""
 SEALED_REST_S = 0.25
 """How long the unmount of a sealed file system is put off. It only frees memory, and meanwhile the takeover needs the
-processors: this node may be the leader, or a virtual machine on the same host as the next primary."""
+CPUs: this node may be the leader, or a virtual machine on the same host as the next primary."""
 FLUSH_LOOK_S = 1.0
 GRACE_LOOK_S = 0.5
 """How long WATCH_GRACE waits for the service's thread. Only a silent disk may make that step overdue."""
