@@ -168,9 +168,9 @@ def switch_lun(lab: Lab, name: str, *, there: bool) -> None:
         node.sh("for h in /sys/class/scsi_host/host*; do echo '- - -' > $h/scan; done" if there else f"echo 1 >{state}")
 
 
-def await_down(lab: Lab) -> Host:
-    """Returns a backup node. The last server keeps the volume mounted until it is fenced."""
-    wait_until(lambda: (one := volume(lab))["state"] == "down" and not one["ready"], "the volume to be down", 90)
+def await_suspension(lab: Lab) -> Host:
+    """Returns a backup node. A lost LUN looks like a pause of the storage, so the primary keeps the volume."""
+    wait_until(lambda: (one := volume(lab))["state"] == "suspended" and not one["ready"], "a suspension", 90)
     return lab.hosts[min(name for name, phase in volume(lab)["phases"].items() if phase == "standby")]
 
 
@@ -206,8 +206,8 @@ def test_a_replacement_is_cancelled_when_the_new_lun_has_failed(lab: Lab) -> Non
     client.sh("head -c 4M /dev/urandom >/mnt/v1/kept; sync; md5sum /mnt/v1/kept >/run/kept")
     command = begin_slow_replacement(lab, "% copied")
     switch_lun(lab, "v2", there=False)
-    assert "the change is cancelled" in hactl(await_down(lab), "cancel-change v1")
-    command.communicate(timeout=60)
+    assert "the change is cancelled" in hactl(await_suspension(lab), "cancel-change v1")
+    assert b"was cancelled" in command.communicate(timeout=60)[0]
     client.sh("echo 3 >/proc/sys/vm/drop_caches; md5sum -c /run/kept", timeout_s=90)
     switch_lun(lab, "v2", there=True)
     keys = f"sg_persist -n -k {lab.disks['v2'].device}"
@@ -223,7 +223,7 @@ def test_a_replacement_goes_on_when_the_old_lun_of_a_mirror_fails(lab: Lab) -> N
     client.sh("head -c 4M /dev/urandom >/mnt/v1/kept; sync; md5sum /mnt/v1/kept >/run/kept")
     command = begin_slow_replacement(lab, "% copied")
     switch_lun(lab, "v1a", there=False)
-    node = await_down(lab)
+    node = await_suspension(lab)
     for each in lab.with_role(HostRole.NODE):
         each.sh(SLOW_COPIES, "200000", "100")
     hactl(node, f"replace-lun v1 {old} {new} --yes")

@@ -153,7 +153,10 @@ def refuse_short_partition(mirror: Mapping[str, str], leaving: str) -> None:
 def require_joined(name: str, devices: Collection[str]) -> None:
     """A change of LUNs also ends when it is cancelled, so only the labels show that it succeeded."""
     for device in devices:
-        label = _discover.look_at(device).label
+        try:
+            label = _discover.look_at(device).label
+        except OSError:  # The device is gone, which is a common reason to cancel.
+            label = None
         if not isinstance(label, Label) or label.volume != name or named_wwid(device) in label.leaving:
             why = f"the change was cancelled, or {device} cannot be read"
             raise RequestRefused(f"{why}; see `hactl volume show {name}`")

@@ -85,6 +85,11 @@ def test_the_stop_of_a_volume_that_no_node_holds_reaches_the_label(storage: Stor
     assert (storage.label("a").wanted, storage.label("a").epoch) == ("stopped", 5)
 
 
+def test_a_change_whose_new_lun_is_gone_ends_with_an_explanation(tmp_path):
+    with pytest.raises(RequestRefused, match=r"the change was cancelled, or .*/gone cannot be read"):
+        disks.require_joined("v1", [str(tmp_path / "gone")])
+
+
 def test_a_stopped_volume_keeps_its_first_name_for_clients_through_renames(storage: Storage) -> None:
     storage.add(STARTED)
     storage.find().change(ChangeSettings(volume="v1", name="w1"))
