@@ -41,7 +41,8 @@ class FileSystemTools:
 FILE_SYSTEMS = {
     "ext4": FileSystemTools(
         # A journal that cannot be written must stop the file system, never be skipped.
-        options="errors=remount-ro",
+        # On a `sync` mount, batching makes each operation sleep for up to one commit before it starts its own.
+        options="errors=remount-ro,max_batch_time=0",
         snapshot_options="noload",
         check=("e2fsck", "-f", "-n"),
         damaged=4,

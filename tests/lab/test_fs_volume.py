@@ -390,7 +390,7 @@ def test_async_holes_mounts_without_sync_and_such_a_mount_is_adopted(lab: Lab, f
     wait_until_flushed(again, "/srv/v1/export/f")
     again.give()
     again.do("mount")
-    assert "sync" in again.node.sh(options).strip().split(",")
+    assert {"sync", "max_batch_time=0"} <= set(again.node.sh(options).strip().split(","))
 
 
 @pytest.mark.long
