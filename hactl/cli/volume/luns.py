@@ -93,8 +93,8 @@ def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool,
     The data is copied from OLD to the empty disk NEW, and OLD is then emptied. The volume must have been created with
     --stack. If the command is interrupted, the copy continues; repeat the command to finish the replacement.
 
-    If OLD is permanently gone, name it by its WWID. A volume with --stack md is down in that case. NEW takes the place
-    of OLD, and the volume is served again while the data is copied.
+    If OLD is permanently gone, name it by its WWID. A volume with --stack md is suspended or down in that case. NEW
+    takes the place of OLD, and the volume is served again while the data is copied.
 
     Example: hactl volume replace-lun v1 /dev/sdb /dev/sdd
     """
@@ -236,7 +236,7 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
     """Cancel an unfinished grow, replace-lun or add-leg.
 
     The volume keeps its previous LUNs, and the new ones are emptied. This also works for an LVM or md volume that is
-    stopped, or that is down because the new LUN failed. If the command is interrupted, repeat it.
+    stopped, or that is suspended or down because the new LUN failed. If the command is interrupted, repeat it.
     """
     state, one = look(name)
     if not one.is_served:
