@@ -22,7 +22,7 @@ from changing_client import runs
 from fs._service import VolumeService
 from fs.errors import FsError
 from fs.model import VolumeSpec
-from fs.mount._device import is_free
+from fs.mount._device import is_free, whole_disk
 from fs.mount.record import Room
 
 RENEWER = """
@@ -106,6 +106,9 @@ class Renewer:
 def main() -> None:
     room = Room((sys.argv[2],), 128 << 10, 1920 << 10)
     spec = VolumeSpec(**json.loads(sys.argv[1]), room=room)
+    # hactld holds this lock from its first write of the label. Without it, udev removes and recreates the partitions
+    # whenever sg_persist has closed the disk.
+    fcntl.flock(os.open(whole_disk(spec.device), os.O_RDONLY), fcntl.LOCK_SH)
     service, worker = VolumeService(spec), ThreadPoolExecutor(max_workers=1)
     renewer = Renewer(service, worker, Path(f"/run/renew-{spec.name}"))
     for line in sys.stdin:
