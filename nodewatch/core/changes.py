@@ -55,6 +55,8 @@ def take_proposal(state: State, event: ev.ChangeProposed | ev.ChangeOffered) -> 
         return
     state.log(f"configuration version={version} accepted term={election.term}")
     state.consensus.election = election.spend_vote()
+    if event.change.add is not None and event.change.add.voter:
+        pace.expect_voter(state)
     look_again(state)
 
 
@@ -86,6 +88,8 @@ def make(state: State, event: ev.ChangeMade) -> None:
     state.add_peers()
     if event.change.add is not None:
         state.revocation.patience_ends_ms = now + UNHEARD_PATIENCE_MS
+        if event.change.add.voter:
+            pace.expect_voter(state)
     state.needed = majority(config.votes)
     state.sending.cipher = Cipher(event.keys[0], config.uuid, state.me.number, state.generation)
     state.admission.configure(event.keys, [peer.config for peer in peers.values()])

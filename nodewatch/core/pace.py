@@ -108,6 +108,12 @@ def _disturb(state: State, reason: str, why: str) -> None:
     state.liveness.calm_from_ms = max(state.liveness.calm_from_ms, calm_from_ms)
 
 
+def expect_voter(state: State) -> None:
+    """A new voter counts toward the majority before it can acknowledge anything. Until it does, one late peer can
+    end a quick lease, and all peers are busy with the change at the same moment."""
+    state.liveness.calm_from_ms = max(state.liveness.calm_from_ms, state.now_ms + CALM_MS)
+
+
 def note(state: State) -> None:
     """A heartbeat is about to leave: what may it promise?"""
     for peer in state.watched:

@@ -15,6 +15,7 @@ import pytest
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.consensus.membership import NO_DIGEST, Change, ChangeRefused, Membership, change_from, next_keys
 from nodewatch.consensus.stable import Stable, from_text, to_text
+from nodewatch.core import pace
 from nodewatch.core.watch import NodeWatch
 from tests.nodewatch import broken_cores as broken
 from tests.nodewatch.cluster_sim import Violation, cluster
@@ -264,6 +265,25 @@ def test_six_changes_and_no_lease_lapses() -> None:
     assert sim.changes == 6 and sim.newest.version == 7
     lost = [line for line in sim.transcript if line.endswith("n3 lease lost")]
     assert not lost and sim.takeovers == 0
+
+
+def test_a_late_peer_does_not_end_the_lease_while_a_new_voter_starts() -> None:
+    sim = ChangingSimulation(1)
+    for host in sim.hosts.values():
+        host.exact = True
+    sim.slow_writes = 0.0
+    sim.run_until(8000)
+    server, peer = sim.nodes[sim.owner], sim.nodes[sim.owner % 3 + 1]
+    assert server.watch.state.liveness.quick
+    sim.wish(add=4)
+    while server.watch.state.membership.config.version == 1:
+        sim.run_until(sim.now + 5)
+        assert sim.now < 20_000
+    sim.network.cuts.update({(4, server.number), (peer.number, server.number)})
+    sim.after(400, sim.network.cuts.clear)
+    sim.run_until(sim.now + 2 * pace.CALM_MS)  # The lost heartbeats extend the patient time.
+    assert not [line for line in sim.transcript if line.endswith(f"n{server.number} lease lost")]
+    assert server.watch.state.liveness.quick and sim.takeovers == 0
 
 
 def server_is_removed_and_does_not_hear_of_it(core: type[NodeWatch]) -> ChangingSimulation:
