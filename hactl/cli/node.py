@@ -10,12 +10,13 @@ import click
 
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
-from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
+from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, progress, wait_until
 from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
 from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
-from hactl.cluster.config_changes import addition
+from hactl.cluster.config_changes import NOT_NOW, addition
 from hactl.config.files import changed, for_node
 from hactl.config.settings import read_cluster, read_text
+from hactl.errors import RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.nodes import (
     AddNode,
@@ -197,10 +198,25 @@ def node_replace(
         _show(_as_it_is(f"{new} has already replaced {old}"), json_wanted)
         return
     began = time.monotonic()
-    for request in steps:
-        result = change_members(request, timeout_s)
+    result = change_members(steps[0], timeout_s)
+    if len(steps) > 1:
+        result = _second_change(steps[1], result.what, timeout_s)
     seconds = round(time.monotonic() - began, 1)
     _show(replace(result, what=f"replace {old} by {new} (number {number})", seconds=seconds), json_wanted)
+
+
+def _second_change(request: ConfigRequest, first: str, timeout_s: float) -> ConfigChanged:
+    """Waits until the cluster accepts it: just after a change, the leader may still be revoking the new node."""
+    deadline = time.monotonic() + timeout_s
+    while True:
+        try:
+            return change_members(request, timeout_s)
+        except RequestRefused as refused:
+            if NOT_NOW not in str(refused) or time.monotonic() > deadline:
+                half = f"Only the first step is done: {first}. Repeat the command to finish the replacement"
+                raise RequestRefused(f"{refused}. {half}") from refused
+            progress(str(refused))
+        time.sleep(POLL_S)
 
 
 @click.group(cls=CommandGroup)

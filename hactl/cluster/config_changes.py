@@ -42,6 +42,9 @@ _log = logging.getLogger(__name__)
 _CANNOT = (ChangeRefused, ConfigFileError, BadKeys, OSError)
 """Why a change cannot be made on this node."""
 
+NOT_NOW = "the configuration cannot be changed now"
+"""Begins a refusal whose cause normally passes. The CLI recognises it by these words, also from earlier releases."""
+
 
 @dataclass(slots=True)
 class Changes:
@@ -232,7 +235,7 @@ class Changes:
         """Begin a change; this node leads. Raises RequestRefused."""
         if view.config.blocked or view.config.must_take is not None:
             why = view.config.blocked or "a change started by an earlier leader must finish first"
-            raise RequestRefused(f"the configuration cannot be changed now: {why}")
+            raise RequestRefused(f"{NOT_NOW}: {why}")
         if late := behind(view):
             raise RequestRefused(f"{', '.join(late)} does not have the last change yet; see `hactl node list`")
         try:

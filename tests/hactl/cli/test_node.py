@@ -11,7 +11,11 @@ from click.testing import CliRunner
 
 from hactl.cli import maintenance
 from hactl.cli.main import main
+from hactl.cluster.config_changes import NOT_NOW
+from hactl.errors import RequestRefused
+from hactl.protocol.client import call
 from hactl.protocol.codec import encode
+from hactl.protocol.nodes import RemoveNode
 from nodewatch.config.parser import parse_config
 from tests.hactl.api.examples import NODE
 from tests.hactl.cli.examples import CONFIG_STATE, STATE, run
@@ -119,6 +123,35 @@ def test_a_change_that_takes_too_long_is_neither_done_nor_refused(daemon: dict[s
     result = run(*ADD, "--config", str(config), "--timeout", "0")
     assert result.exit_code == 3
     assert "accepted by n1" in result.output and "The change resumes" in result.output
+
+
+BUSY = f"{NOT_NOW}: the revocation of a node is not confirmed yet"
+
+
+@pytest.mark.parametrize(
+    ("refusal", "timeout", "exit_code", "attempts"),
+    [(BUSY, "60", 0, 3), (BUSY, "0", 1, 1), ("n1 holds v1", "60", 1, 1)],
+)
+def test_a_replacement_repeats_its_second_step_only_while_the_cluster_is_busy(
+    daemon, config, monkeypatch, refusal, timeout, exit_code, attempts
+) -> None:
+    daemon["node-add"] = {"ok": True, "result": {"version": "2", "what": "add n4 (number 4)"}}
+    daemon["node-remove"] = {"ok": True, "result": {"version": "2", "what": "remove n1"}}
+    daemon["status"] = {"ok": True, "result": STATE}
+    removals = []
+
+    def refuse_twice(request):
+        if isinstance(request, RemoveNode):
+            removals.append(request)
+            if len(removals) <= 2:
+                raise RequestRefused(refusal)
+        return call(request)
+
+    monkeypatch.setattr("hactl.cli.node.call", refuse_twice)
+    result = run("node", "replace", "n1", *ADD[2:], "--config", str(config), "--timeout", timeout)
+    assert (result.exit_code, len(removals)) == (exit_code, attempts), result.output
+    assert refusal in result.output
+    assert ("Only the first step is done: add n4" in result.output) == bool(exit_code)
 
 
 def test_a_new_key_is_done_when_only_it_counts(daemon: dict[str, Any]) -> None:
