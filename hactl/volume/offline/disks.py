@@ -142,8 +142,13 @@ def refuse_short_partition(mirror: Mapping[str, str], leaving: str) -> None:
     """A primary that is up to date extends the partition of the leg that stays. An older one does not."""
     complete = {wwid for wwid, state in mirror.items() if state == COMPLETE} - {leaving}
     for device in (device for device, wwid in visible_disks() if wwid in complete):
-        label = _discover.look_at(device).label
-        if isinstance(label, Label) and known_data_bytes(device) < label.data_bytes:
+        try:
+            label = _discover.look_at(device).label
+            short = isinstance(label, Label) and known_data_bytes(device) < label.data_bytes
+        except OSError as error:
+            what = f"cannot read {device}, the leg that would stay: {error.strerror}"
+            raise RequestRefused(f"{what}. Check the paths to it. Nothing was changed") from error
+        if short:
             raise RequestRefused(
                 f"the data partition of {device} is smaller than the file system. An up-to-date node extends it "
                 "within seconds of serving the volume, if the LUN has room. Nothing was changed"

@@ -90,6 +90,12 @@ def test_a_change_whose_new_lun_is_gone_ends_with_an_explanation(tmp_path):
         disks.require_joined("v1", [str(tmp_path / "gone")])
 
 
+def test_a_leg_stays_if_the_other_leg_has_just_vanished(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(disks, "visible_disks", lambda: [(str(tmp_path / "gone"), "a")])
+    with pytest.raises(RequestRefused, match="gone, the leg that would stay: No such file"):
+        disks.refuse_short_partition({"a": COMPLETE, "b": COMPLETE}, "b")
+
+
 def test_a_stopped_volume_keeps_its_first_name_for_clients_through_renames(storage: Storage) -> None:
     storage.add(STARTED)
     storage.find().change(ChangeSettings(volume="v1", name="w1"))
