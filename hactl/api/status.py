@@ -230,7 +230,10 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     if server and facts.nodes[server].daemon != "ok":
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
     if held is not None and held.lost_the_disk(held.order) and not others:
-        problems.append("no node reaches its storage, so it stays where it is and resumes when the storage returns")
+        problems.append(
+            "no node reaches its storage, so it stays where it is and resumes when the storage returns; "
+            "if a LUN is lost permanently, see docs/manual/storage-pauses.md"
+        )
     if wanted == "started" and not others:
         problems.append(NO_BACKUP)
     elif wanted == "started" and server and (domain := facts.shared_domain(server, others[0])):

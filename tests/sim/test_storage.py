@@ -87,7 +87,8 @@ def test_the_status_says_that_no_node_reaches_the_storage() -> None:
     with running(queue_s=120) as cluster:
         cut(*cluster.hosts.values())
         run(cluster, 7000)
-        assert any("no node reaches its storage" in line for line in complaints(server(cluster)))
+        [line] = [line for line in complaints(server(cluster)) if "no node reaches its storage" in line]
+        assert "lost permanently, see docs/manual/storage-pauses.md" in line
 
 
 @pytest.mark.parametrize(("queue_s", "pause_ms"), [(0, 15_000), (20, 20_000), (120, 66_000)])
