@@ -89,7 +89,7 @@ def client_rows(volumes: Sequence[VolumeStatus], takeovers: Sequence[HistoryEntr
     for volume in volumes:
         if (nfs := volume.nfs) is None or not nfs.known:
             continue
-        found = forecast(takeovers, volume.name, nfs.known, nfs.states, volume.replay_ms)
+        found = forecast(takeovers, volume.name, nfs.known, nfs.states, volume.replay_ms, volume.next)
         if found is not None:
             journal = (
                 f". Worst: the journal is full ({found.full_journal_ms:.0f} ms), and"

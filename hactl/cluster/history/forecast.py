@@ -2,7 +2,7 @@
 
 It has two parts. Until the address is open a takeover takes what the last ones took. Then the clients come back, which
 takes longer the more they are and the more they have open: `_effort`, in units that only compare two takeovers. The
-takeovers most like the one to come say what a unit takes on these hosts.
+takeovers most like the one to come say what a unit takes. Hosts differ, so those by the present backup are preferred.
 
 The primary estimates how long the replay of its journal would take, and that replaces the replays on record. A primary
 of an older release neither limits nor measures its journal. The time for a full one is then given apart, at the speed
@@ -64,7 +64,12 @@ def reclaimed(clients: ClientCounts) -> str:
 
 
 def forecast(
-    takeovers: Sequence[HistoryEntry], volume: str, clients: int, states: int, replay_ms: int | None = None
+    takeovers: Sequence[HistoryEntry],
+    volume: str,
+    clients: int,
+    states: int,
+    replay_ms: int | None = None,
+    backup: str | None = None,
 ) -> Forecast | None:
     """Returns None if no failover of that volume is on record after which all clients came back."""
     wanted = _effort(clients, states)
@@ -82,15 +87,16 @@ def forecast(
         effort = _effort(int(detail["known"]), int(detail["states"]))
         took_ms = steps["reclaim"].end_unix_ms - steps["address"].end_unix_ms
         stall_ms = each.stall_ms + (0 if replay_ms is None else clean_mount_ms + replay_ms - _mount_ms(each))
-        found.append((abs(log2(effort / wanted)), stall_ms, took_ms / effort))
+        found.append((abs(log2(effort / wanted)), each.to, stall_ms, took_ms / effort))
     if not found:
         return None
     nearest = min(found)[0]
-    alike = [each for each in found if each[0] <= nearest + 1][-ALIKE:]
-    opened_ms = median(opened for _, opened, _ in alike)
+    alike = [each for each in found if each[0] <= nearest + 1]
+    alike = ([each for each in alike if each[1] == backup] or alike)[-ALIKE:]
+    opened_ms = median(opened for _, _, opened, _ in alike)
     return Forecast(
         opened_ms=opened_ms,
-        back_ms=opened_ms + wanted * median(unit_ms for _, _, unit_ms in alike),
+        back_ms=opened_ms + wanted * median(unit_ms for *_, unit_ms in alike),
         full_journal_ms=_full_journal_ms([step for each in served for step in each.steps]) if replay_ms is None else 0,
         takeovers=len(alike),
     )

@@ -42,6 +42,13 @@ def test_the_takeovers_most_like_it_count() -> None:
     assert found is not None and found.back_ms == pytest.approx(5000) and found.takeovers == 2
 
 
+def test_the_backup_nodes_own_takeovers_count_if_it_has_similar_ones() -> None:
+    slow, fast = replace(takeover(200, 10_000, 5000), to="n2"), replace(takeover(200, 10_000, 3000), to="n1")
+    known = [slow, fast, fast, replace(takeover(1, 2, 900), to="n3")]
+    found = {node: forecast(known, "v1", 200, 10_000, backup=node).back_ms for node in ("n1", "n2", "n3")}
+    assert found == pytest.approx({"n1": 5000, "n2": 7000, "n3": 5000})
+
+
 def test_nothing_is_forecast_from_other_volumes_planned_moves_and_takeovers_that_somebody_was_missing_from() -> None:
     missing, planned = takeover(3, 5, 10_000, back=2), takeover(3, 5, 30)
     planned = replace(planned, steps=planned.steps[1:])
