@@ -97,8 +97,8 @@ def _pace(node: NodeView) -> str:
     if node.quick:
         return "quick: its node lease is short, so its volumes move sooner if it fails"
     return (
-        "patient: its node lease is long (it has just started, it recently missed heartbeats, its kernel refuses the "
-        "BPF filter, or the quorum witness is in use)"
+        "patient: its node lease is long (it has just started, it recently missed heartbeats, a node was just added, "
+        "its kernel refuses the BPF filter, or the quorum witness is in use)"
     )
 
 

@@ -286,6 +286,21 @@ def test_a_late_peer_does_not_end_the_lease_while_a_new_voter_starts() -> None:
     assert server.watch.state.liveness.quick and sim.takeovers == 0
 
 
+def test_the_patient_time_for_a_new_voter_counts_from_the_end_of_the_change() -> None:
+    sim = ChangingSimulation(1)
+    for host in sim.hosts.values():
+        host.exact = True
+    sim.slow_writes = 0.0
+    sim.run_until(8000)
+    state = sim.nodes[sim.owner].watch.state
+    sim.wish(add=4)
+    while state.membership.config.version == 1:
+        unchanged_at_ms = state.now_ms
+        sim.run_until(sim.now + 5)
+        assert sim.now < 20_000
+    assert state.liveness.calm_from_ms >= unchanged_at_ms + pace.CALM_MS
+
+
 def server_is_removed_and_does_not_hear_of_it(core: type[NodeWatch]) -> ChangingSimulation:
     """n2 goes on hearing it, and grants it acknowledgements for as long as the rules allow."""
     sim = scene(core)
