@@ -13,13 +13,14 @@ from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, progress, wait_until
 from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
 from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
-from hactl.cluster.config_changes import NOT_NOW, addition
+from hactl.cluster.config_changes import addition, is_transient
 from hactl.config.files import changed, for_node
 from hactl.config.settings import read_cluster, read_text
 from hactl.errors import RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.nodes import (
     AddNode,
+    ConfigChangeBegun,
     ConfigRequest,
     GetNodes,
     RemoveNode,
@@ -200,23 +201,13 @@ def node_replace(
     began = time.monotonic()
     result = change_members(steps[0], timeout_s)
     if len(steps) > 1:
-        result = _second_change(steps[1], result.what, timeout_s)
+        try:
+            result = change_members(steps[1], timeout_s)
+        except RequestRefused as refused:
+            half = f"Only the first step is done: {result.what}. Repeat the command to finish the replacement"
+            raise RequestRefused(f"{refused}. {half}") from refused
     seconds = round(time.monotonic() - began, 1)
     _show(replace(result, what=f"replace {old} by {new} (number {number})", seconds=seconds), json_wanted)
-
-
-def _second_change(request: ConfigRequest, first: str, timeout_s: float) -> ConfigChanged:
-    """Waits until the cluster accepts it: just after a change, the leader may still be revoking the new node."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        try:
-            return change_members(request, timeout_s)
-        except RequestRefused as refused:
-            if NOT_NOW not in str(refused) or time.monotonic() > deadline:
-                half = f"Only the first step is done: {first}. Repeat the command to finish the replacement"
-                raise RequestRefused(f"{refused}. {half}") from refused
-            progress(str(refused))
-        time.sleep(POLL_S)
 
 
 @click.group(cls=CommandGroup)
@@ -258,7 +249,7 @@ def prepared(config: Path, request: AddNode) -> str:
 def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:
     """Have the leader begin a change of the configuration, and wait until every node has it."""
     began = time.monotonic()
-    answer = call(request)
+    answer = _begin(request, began + timeout_s)
     target = int(answer.version)
 
     def done(state: ConfigProgress) -> bool:
@@ -268,17 +259,34 @@ def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:
             return False
         return state.version >= target and state.change is None and not state.behind
 
+    def show(state: ConfigProgress) -> str:
+        if isinstance(request, RemoveNode) and state.change is not None and state.version + 1 == target:
+            state = replace(state, change=answer.what)  # The daemon forgets the name once it has rewritten its file.
+        return _progress(state)
+
     state = wait_until(
         done,
         read=lambda: call(GetStatus()).config,
-        show=_progress,
+        show=show,
         what=answer.what,
-        timeout_s=timeout_s,
+        timeout_s=max(0.0, timeout_s - round(time.monotonic() - began)),
         hint=lambda state: "The change resumes once the missing nodes are reachable; see `hactl status`",
     )
     unheard = [name for name, version in state.versions.items() if version == 0]
     seconds = round(time.monotonic() - began, 1)
     return ConfigChanged(what=answer.what, version=state.version, seconds=seconds, unheard=tuple(unheard))
+
+
+def _begin(request: ConfigRequest, deadline: float) -> ConfigChangeBegun:
+    """Repeats the request while the cluster is still busy with the previous change."""
+    while True:
+        try:
+            return call(request)
+        except RequestRefused as refused:
+            if not is_transient(refused) or time.monotonic() > deadline:
+                raise
+            progress(str(refused))
+        time.sleep(POLL_S)
 
 
 def _progress(state: ConfigProgress) -> str:

@@ -43,7 +43,12 @@ _CANNOT = (ChangeRefused, ConfigFileError, BadKeys, OSError)
 """Why a change cannot be made on this node."""
 
 NOT_NOW = "the configuration cannot be changed now"
-"""Begins a refusal whose cause normally passes. The CLI recognises it by these words, also from earlier releases."""
+BEHIND = "does not have the last change yet"
+
+
+def is_transient(refusal: RequestRefused) -> bool:
+    """Whether the cause normally passes. Only the words tell, because the leader may run an earlier release."""
+    return NOT_NOW in str(refusal) or BEHIND in str(refusal)
 
 
 @dataclass(slots=True)
@@ -237,7 +242,7 @@ class Changes:
             why = view.config.blocked or "a change started by an earlier leader must finish first"
             raise RequestRefused(f"{NOT_NOW}: {why}")
         if late := behind(view):
-            raise RequestRefused(f"{', '.join(late)} does not have the last change yet; see `hactl node list`")
+            raise RequestRefused(f"{', '.join(late)} {BEHIND}; see `hactl node list`")
         try:
             match request:
                 case AddNode():

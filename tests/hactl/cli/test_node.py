@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from hactl.cli import maintenance
 from hactl.cli.main import main
-from hactl.cluster.config_changes import NOT_NOW
+from hactl.cluster.config_changes import BEHIND, NOT_NOW
 from hactl.errors import RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
@@ -130,7 +130,7 @@ BUSY = f"{NOT_NOW}: the revocation of a node is not confirmed yet"
 
 @pytest.mark.parametrize(
     ("refusal", "timeout", "exit_code", "attempts"),
-    [(BUSY, "60", 0, 3), (BUSY, "0", 1, 1), ("n1 holds v1", "60", 1, 1)],
+    [(BUSY, "60", 0, 3), (f"n2 {BEHIND}", "60", 0, 3), (BUSY, "0", 1, 1), ("n1 holds v1", "60", 1, 1)],
 )
 def test_a_replacement_repeats_its_second_step_only_while_the_cluster_is_busy(
     daemon, config, monkeypatch, refusal, timeout, exit_code, attempts
@@ -152,6 +152,37 @@ def test_a_replacement_repeats_its_second_step_only_while_the_cluster_is_busy(
     assert (result.exit_code, len(removals)) == (exit_code, attempts), result.output
     assert refusal in result.output
     assert ("Only the first step is done: add n4" in result.output) == bool(exit_code)
+
+
+def test_a_removal_waits_for_the_previous_change_and_names_its_node_throughout(daemon, monkeypatch) -> None:
+    daemon["node-remove"] = {"ok": True, "result": {"version": "2", "what": "remove n1"}}
+    chosen = {**CONFIG_STATE, "version": 1, "change": "remove node number 1", "chosen": True}
+    daemon["status"] = {"ok": True, "result": {**STATE, "config": chosen}}
+    refusals = [BUSY]
+
+    def answer(request):
+        if isinstance(request, RemoveNode) and refusals:
+            raise RequestRefused(refusals.pop())
+        result = call(request)
+        if not refusals and not isinstance(request, RemoveNode):
+            daemon["status"] = {"ok": True, "result": STATE}
+        return result
+
+    monkeypatch.setattr("hactl.cli.node.call", answer)
+    result = run("node", "remove", "n1")
+    assert result.exit_code == 0, result.output
+    assert BUSY in result.stderr and "version 2: remove n1, chosen" in result.stderr
+
+
+def test_a_repeated_replacement_does_only_the_missing_step(daemon, config, monkeypatch) -> None:
+    daemon["node-remove"] = {"ok": True, "result": {"version": "2", "what": "remove n1"}}
+    daemon["status"] = {"ok": True, "result": STATE}
+    config.write_text(run(*ADD, "--config", str(config), "--prepare").stdout)
+    requests = []
+    monkeypatch.setattr("hactl.cli.node.call", lambda request: requests.append(request) or call(request))
+    result = run("node", "replace", "n1", *ADD[2:], "--config", str(config))
+    assert result.exit_code == 0, result.output
+    assert [request.VERB for request in requests if request.VERB != "status"] == ["node-remove"]
 
 
 def test_a_new_key_is_done_when_only_it_counts(daemon: dict[str, Any]) -> None:
