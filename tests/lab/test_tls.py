@@ -96,3 +96,16 @@ def test_a_client_with_tls_goes_on_when_the_primary_is_killed(lab: Lab) -> None:
         power_cycle(lab.hosts[status(nodes)["volumes"][0]["server"]])
         wait_until_serving(lab.topology.volume, nodes)
     assert max(writer.end()["stalls"]) < 5000
+
+
+def test_mtls_admits_only_a_client_with_a_certificate_also_after_a_failover(lab: Lab) -> None:
+    [client], nodes = lab.with_role(HostRole.CLIENT), lab.with_role(HostRole.NODE)
+    client.sh("umount /mnt/v1", timeout_s=60)
+    nodes[0].sh("hactl volume set v1 --clients 10.77.1.0/24,xprtsec=mtls,no_root_squash", timeout_s=60)
+    refused = client.command.run(["sh", "-c", MOUNT.format("tls")], check=False, timeout_s=60)
+    assert refused.status != 0 and b"not permitted" in refused.stderr, refused
+    client.sh(MOUNT.format("mtls"), timeout_s=60)
+    writer = WritingClient(client)
+    power_cycle(lab.hosts[status(nodes)["volumes"][0]["server"]])
+    wait_until_serving(lab.topology.volume, nodes)
+    assert max(writer.end()["stalls"]) < 5000
