@@ -243,7 +243,8 @@ def assert_valid(lab: Lab, drill: str, duration_s: float | None = None, runs: in
             break
     # Where not a single run could begin there is no report of it: the output shows why.
     assert code is not DrillExit.PRECONDITION
-    assert code is DrillExit.VALID, json.loads((out / "latest/report.json").read_text())["runs"][-1]
+    report = json.loads((out / "latest/report.json").read_text())
+    assert code is DrillExit.VALID, json.dumps([report["reasons"], *(run["reasons"] for run in report["runs"])])
 
 
 def assert_sleepers_valid(lab: Lab, rounds: int) -> None:
