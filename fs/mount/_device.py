@@ -94,9 +94,8 @@ def io_done(devices: Iterable[str]) -> int:
 
 
 def pending_io(devices: Iterable[str]) -> set[tuple[str, int]]:
-    """Returns the devices with requests in flight, each with its progress so far. No disk I/O. Any thread."""
-    progress = {number: _io_stats.progress_if_busy(number) for number in map(device_number, devices) if number}
-    return {(number, done) for number, done in progress.items() if done is not None}
+    """Returns the devices and paths with requests in flight, each with its progress. No disk I/O. Any thread."""
+    return {busy for number in map(device_number, devices) if number for busy in _io_stats.pending(number)}
 
 
 def io_times(device: str) -> dict[str, tuple[int, float]]:

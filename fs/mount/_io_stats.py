@@ -96,16 +96,38 @@ def times(number: str) -> dict[str, tuple[int, float]]:
     return {direction: (counters[done], counters[ms] / 1000) for direction, (done, ms) in fields.items()}
 
 
-def progress_if_busy(number: str) -> int | None:
-    """Returns a value that changes whenever a read, a write or a discard completes, or None if none is in flight."""
-    counters = _counters(number)
-    return sectors_done(number) + counters[_DISCARDS] if len(counters) > _DISCARDS and counters[_IN_FLIGHT] else None
+def pending(number: str) -> Iterator[tuple[str, int]]:
+    """Yields the device and those of its paths that have requests in flight, each with a value that changes whenever a
+    read, a write or a discard completes there. The device's own counters would hide a dead path beside a good one."""
+    if not _is_busy(counters := _counters(number)):
+        return
+    yield number, sectors_done(number) + counters[_DISCARDS]
+    device = _folder(number)
+    for path in _paths(namespace) if (namespace := _namespace(device)) else _mapped_onto(device):
+        if _is_busy(counters := _read_counters(path)):
+            yield path.name, counters[_READS] + counters[_WRITES] + counters[_DISCARDS]
+
+
+def _is_busy(counters: list[int]) -> bool:
+    return len(counters) > _DISCARDS and counters[_IN_FLIGHT] > 0
+
+
+def _mapped_onto(device: Path) -> Iterator[Path]:
+    """Yields all devices below one of device-mapper. md is not followed, because it does not wait for a failed leg."""
+    with contextlib.suppress(OSError):  # The map was removed meanwhile.
+        for lower in (device / "slaves").iterdir() if device.name.startswith("dm-") else ():
+            yield lower
+            yield from _mapped_onto(lower)
 
 
 def _counters(number: str) -> list[int]:
     device = _folder(number)
+    return _read_counters(_namespace(device) or device)
+
+
+def _read_counters(device: Path) -> list[int]:
     try:
-        return [int(word) for word in ((_namespace(device) or device) / "stat").read_bytes().split()]
+        return [int(word) for word in (device / "stat").read_bytes().split()]
     except OSError:
         return []
 

@@ -183,3 +183,25 @@ def test_a_device_with_requests_in_flight_shows_whether_it_completes_any(sysfs):
     assert not pending(in_flight=0)
     assert pending(in_flight=1) & pending(in_flight=2)
     assert not pending(in_flight=1) & (pending(in_flight=1, written=8) | pending(in_flight=1, discards=1))
+
+
+@pytest.mark.parametrize(
+    ("top", "dead", "noticed"),
+    [
+        ("block/dm-2", "block/dm-2/slaves/dm-0/slaves/sda", True),
+        (NAMESPACE, PATHS[0], True),
+        ("block/md0", "block/md0/slaves/sda2", False),
+    ],
+)
+def test_a_dead_path_is_noticed_while_another_one_completes_requests(sysfs, top, dead, noticed):
+    sysfs.add(top, DATA)
+    sysfs.add(dead)
+
+    def pending(*, written, on_path=0, in_flight=1):
+        (sysfs.root / top / "stat").write_text(f"0 0 0 0 0 0 {written} 0 {in_flight} 0 0 0\n")
+        (sysfs.root / dead / "stat").write_text(f"0 0 0 0 {on_path} 0 0 0 1 0 0 0\n")
+        return _device.pending_io([DATA])
+
+    assert bool(pending(written=8) & pending(written=16)) is noticed
+    assert not pending(written=24) & pending(written=32, on_path=1)
+    assert not pending(written=32, in_flight=0)
