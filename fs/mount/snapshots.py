@@ -100,6 +100,10 @@ def full(status: str, prefix: str) -> frozenset[str]:
     return frozenset(found)
 
 
+def is_name(text: str) -> bool:
+    return _NAME.fullmatch(text) is not None
+
+
 def name_at(unix_s: float) -> str:
     return datetime.fromtimestamp(unix_s, UTC).strftime(_TIME)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from fencing.label import SINCE
+from fs.mount import snapshots
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named
@@ -88,7 +89,10 @@ def snapshot_remove(volume: str, name: str, config: Path) -> None:
     stopped = find_stopped(volume, config) if _is_stopped(volume) else None
     names = [each.name for each in (stopped.list_snapshots() if stopped else _ask(volume, "list").snapshots)]
     if name not in names:
-        unchanged(f"volume {volume} has no snapshot {name!r} (it has: {', '.join(names) or 'none'})")
+        absent = f"there is no snapshot {name} of volume {volume} (it has: {', '.join(names) or 'none'})"
+        if not snapshots.is_name(name):  # No earlier run of this command can have removed it.
+            fail(absent, Exit.REFUSED)
+        unchanged(absent)
     if stopped:
         stopped.remove_snapshot(name)
     else:

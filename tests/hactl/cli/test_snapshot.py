@@ -52,3 +52,11 @@ def test_a_server_of_the_release_before_is_not_asked(answers: dict[str, Any]) ->
     answers["status"] = {"ok": True, "result": {**STATE, "nodes": nodes}}
     result = run("volume", "snapshot", "list", "v1")
     assert result.exit_code == 1 and "older release" in result.output
+
+
+@pytest.mark.parametrize(("name", "exit_code"), [("20261221T000000Z", 0), ("20261223", 1), ("data", 1)])
+def test_a_removal_can_be_repeated_but_a_mistyped_name_is_refused(answers, name, exit_code):
+    answers["snapshot"] = {"ok": True, "result": {"snapshots": ROWS}}
+    result = run("volume", "snapshot", "remove", "v1", name)
+    assert result.exit_code == exit_code
+    assert f"there is no snapshot {name}" in result.output and ROWS[1]["name"] in result.output
