@@ -23,6 +23,7 @@ from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.codec import convert
 from hactl.protocol.volumes import SnapshotRow
+from hactl.volume.executor import repair_advice
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import with_settings
 from hactl.volume.state_machine import VolumePhase
@@ -142,6 +143,7 @@ async def _grow(volume: LocalVolume, request: changes.Grow) -> changes.Grown:
     storage, executor = volume.storage, volume.runtime.executor
     if blocker := storage.growth_blocker(volume.label):
         raise RequestRefused(blocker)
+    await _refuse_growth_with_errors(volume)
     await executor.on_snapshots(lambda own: own.refuse_growth(request.snapshot_percent))
     await executor.on_disk(storage.disk.verify)  # a disk that is silent now would not report its new size
     for device in storage.luns.devices.values():
@@ -151,7 +153,20 @@ async def _grow(volume: LocalVolume, request: changes.Grow) -> changes.Grown:
     return changes.Grown(bytes_before=before, bytes_after=after)
 
 
+async def _refuse_growth_with_errors(volume: LocalVolume) -> None:
+    """The kernel would answer only "Permission denied", and only after the partitions and labels have changed."""
+    usage = await volume.runtime.executor.on_service(lambda service: service.usage())
+    if usage is not None and usage.errors:
+        name = volume.label.volume
+        raise RequestRefused(
+            f"volume {name} cannot grow while ext4 has recorded errors, which a storage outage can also cause: "
+            f"{repair_advice(name)}. Nothing was changed"
+        )
+
+
 async def _change_luns(volume: LocalVolume, request: changes.ChangeLuns) -> None:
+    if not request.leaves and volume.label.stack == "lvm":
+        await _refuse_growth_with_errors(volume)
     if label := await volume.storage.change_luns(request.joins, request.leaves, volume.node.all_read_labels):
         volume.relabel(label)
 

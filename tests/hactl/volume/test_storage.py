@@ -135,3 +135,11 @@ def test_a_mirror_is_mounted_through_its_own_device() -> None:
     spec = owned(MIRROR)[0].storage.service_spec(MIRROR, 1)
     assert spec.device.startswith("/dev/") and spec.device not in found(MIRROR).devices.values()
     assert (len(spec.room.partitions), spec.room.offset) == (1, 0)
+
+
+@pytest.mark.parametrize("growth", [changes.Grow(volume="v1"), changes.ChangeLuns(volume="v1", joins=("b",))])
+def test_a_file_system_with_recorded_errors_does_not_begin_to_grow(monkeypatch, growth):
+    service = SimpleNamespace(usage=lambda: SimpleNamespace(errors=1))
+    monkeypatch.setattr("hactl.volume.executor.Executor._made", lambda self: service)
+    with pytest.raises(RequestRefused, match=r"recorded errors.*hactl volume check v1 --repair"):
+        owned(replace(SINGLE, stack="lvm"), growth)
