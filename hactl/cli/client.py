@@ -79,9 +79,12 @@ def wait_until(
     what: str,
     timeout_s: float,
     hint: Callable[[T], str] = lambda state: "See `hactl status`",
+    began: float | None = None,
 ) -> T:
-    """Polls until `done`, and prints each state before the final one. The caller prints the result."""
-    began = time.monotonic()
+    """Polls until `done`, and prints each state before the final one. The caller prints the result.
+
+    The timeout counts from `began`, or from now."""
+    began = time.monotonic() if began is None else began
     while True:
         state = read()
         if done(state):

@@ -183,6 +183,7 @@ def node_replace(
 
     NEW needs an unused node number. To keep the cluster as redundant as possible, OLD is removed first if it is down
     and last if it is running. If OLD is one of seven voters, it is always removed first so that NEW gets its vote.
+    Each of the two steps may take --timeout.
 
     Example: hactl node replace n3 n4 --number 4 --address 192.0.2.14
     """
@@ -269,7 +270,8 @@ def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:
         read=lambda: call(GetStatus()).config,
         show=show,
         what=answer.what,
-        timeout_s=max(0.0, timeout_s - round(time.monotonic() - began)),
+        timeout_s=timeout_s,
+        began=began,
         hint=lambda state: "The change resumes once the missing nodes are reachable; see `hactl status`",
     )
     unheard = [name for name, version in state.versions.items() if version == 0]

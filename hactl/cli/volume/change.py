@@ -54,6 +54,7 @@ from hactl.volume.settings import (
 
 MOVE_LEAST_S = 0.4
 """No move has ended sooner. To ask meanwhile takes a processor from hactld, while clients wait for it."""
+SERVED_ELSEWHERE = "A move is abandoned if its target fails or the leader changes; see `hactl history`, and repeat it"
 READ_BACK_S = 10.0
 """How long the nodes may take to read a stop from the label."""
 NO_STALL = "no client waits"
@@ -357,5 +358,5 @@ def wait_for_volume(name: str, done: Callable[[VolumeStatus], bool], timeout_s: 
         show=whereabouts,
         what=f"volume {name}",
         timeout_s=timeout_s,
-        hint=lambda one: "; ".join(one.problems) or "No reason is known",
+        hint=lambda one: "; ".join(one.problems) or (SERVED_ELSEWHERE if one.is_served else "No reason is known"),
     )

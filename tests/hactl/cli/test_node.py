@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -172,6 +173,25 @@ def test_a_removal_waits_for_the_previous_change_and_names_its_node_throughout(d
     result = run("node", "remove", "n1")
     assert result.exit_code == 0, result.output
     assert BUSY in result.stderr and "version 2: remove n1, chosen" in result.stderr
+
+
+def test_the_wait_for_the_previous_change_counts_toward_the_timeout(daemon, monkeypatch) -> None:
+    daemon["node-remove"] = {"ok": True, "result": {"version": "9", "what": "remove n1"}}
+    daemon["status"] = {"ok": True, "result": STATE}
+    seconds = []
+    clock = SimpleNamespace(monotonic=lambda: len(seconds), sleep=seconds.append)
+
+    def answer(request):
+        if isinstance(request, RemoveNode) and len(seconds) < 7:
+            raise RequestRefused(BUSY)
+        return call(request)
+
+    monkeypatch.setattr("hactl.cli.node.call", answer)
+    monkeypatch.setattr("hactl.cli.node.time", clock)
+    monkeypatch.setattr("hactl.cli.client.time", clock)
+    result = run("node", "remove", "n1", "--timeout", "10")
+    assert (result.exit_code, len(seconds)) == (3, 11)
+    assert "not done after 10 s" in result.stderr
 
 
 def test_a_repeated_replacement_does_only_the_missing_step(daemon, config, monkeypatch) -> None:

@@ -57,6 +57,13 @@ def test_a_refusal_is_one_line_and_exit_code_1(daemon: dict[str, Any]) -> None:
     assert (result.exit_code, result.output.strip()) == (1, "hactl: n2 is not ready to take v1")
 
 
+def test_a_move_after_which_the_old_primary_serves_says_where_to_look(daemon):
+    daemon["status"] = {"ok": True, "result": {**STATE, "volumes": [{**VOLUME, "problems": []}]}}
+    daemon["move"] = {"ok": True, "result": {"target": "n2"}}
+    result = run("volume", "move", "v1", "n2", "--timeout", "0")
+    assert result.exit_code == 3 and "abandoned" in result.stderr and "hactl history" in result.stderr
+
+
 def test_an_unknown_volume_or_node_is_a_usage_error(daemon: dict[str, Any]) -> None:
     daemon["status"] = {"ok": True, "result": STATE}
     for args in (["volume", "move", "v9"], ["volume", "show", "v9"], ["fence", "n9", "--yes"]):
