@@ -19,6 +19,8 @@ from fs.errors import NotPossible
 from fs.nfs.exports.access import Access
 
 CONFIG = Path("/etc/tlshd.conf")
+NEWER_CONFIG = Path("/etc/tlshd/config")
+"""ktls-utils 1.3 and later read this file, unless the other one exists."""
 _FILES = ("x509.certificate", "x509.private_key")
 
 
@@ -33,12 +35,13 @@ def require(volume: str, clients: Iterable[str]) -> bool:
     if not _tools.installed("tlshd"):
         raise NotPossible(volume, "its clients need TLS, and tlshd is not installed", "install ktls-utils")
     settings = configparser.ConfigParser(interpolation=None)
+    config = NEWER_CONFIG if NEWER_CONFIG.exists() and not CONFIG.exists() else CONFIG
     try:
-        settings.read_string(CONFIG.read_text())
+        settings.read_string(config.read_text())
         for each in _FILES:
             Path(settings["authenticate.server"][each]).read_bytes()
     except (OSError, KeyError, configparser.Error) as wrong:
-        what = f"its clients need TLS, and {CONFIG} has no server certificate for this node: {wrong}"
+        what = f"its clients need TLS, and {config} has no server certificate for this node: {wrong}"
         raise NotPossible(volume, what, "see docs/manual/kerberos-and-tls.md") from wrong
     return True
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -98,9 +99,30 @@ def test_a_client_with_tls_goes_on_when_the_primary_is_killed(lab: Lab) -> None:
     assert max(writer.end()["stalls"]) < 5000
 
 
-def test_mtls_admits_only_a_client_with_a_certificate_also_after_a_failover(lab: Lab) -> None:
+def upgrade_tlshd(nodes: list[Host], work: Path) -> None:
+    """Installs the tlshd of Debian testing with its own libraries, and moves the configuration to the newer path.
+
+    Debian 13's tlshd gives each client certificate to the kernel, and User-Mode Linux has no parser for them."""
+    for deb in Archive("testing", work).missing(["ktls-utils"], status=""):
+        subprocess.run(["dpkg-deb", "--extract", deb, work / "tree"], check=True)
+    libraries = "usr/lib/x86_64-linux-gnu"
+    packed = subprocess.check_output(["tar", "-c", "--exclude=gconv", "usr/sbin/tlshd", libraries], cwd=work / "tree")
+    loader = f"/opt/{libraries}/ld-linux-x86-64.so.2 --library-path /opt/{libraries}"
+    starter = f"#!/bin/sh\nexec {loader} /opt/usr/sbin/tlshd\n"
+
+    def upgrade(node: Host) -> None:
+        node.command.run(["tar", "-x", "-C", "/opt"], input=packed, timeout_s=120)
+        node.command.put({"/opt/tlshd": starter.encode()}, mode=0o755)
+        node.sh(f"mv /opt/tlshd /usr/sbin && mkdir /etc/tlshd && mv {CONFIG} /etc/tlshd/config && sync")
+        node.sh("systemctl restart hactl-tlshd@v1")
+
+    in_parallel(upgrade, nodes)
+
+
+def test_mtls_admits_only_a_client_with_a_certificate_also_after_a_failover(lab: Lab, tmp_path: Path) -> None:
     [client], nodes = lab.with_role(HostRole.CLIENT), lab.with_role(HostRole.NODE)
     client.sh("umount /mnt/v1", timeout_s=60)
+    upgrade_tlshd(nodes, tmp_path)
     nodes[0].sh("hactl volume set v1 --clients 10.77.1.0/24,xprtsec=mtls,no_root_squash", timeout_s=60)
     refused = client.command.run(["sh", "-c", MOUNT.format("tls")], check=False, timeout_s=60)
     assert refused.status != 0 and b"not permitted" in refused.stderr, refused

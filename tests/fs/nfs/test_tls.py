@@ -55,3 +55,11 @@ def test_the_service_for_handshakes_is_started_once_where_clients_need_it(
         tls.prepare()
         tls.prepare()
     assert given == [("systemctl", "start", "hactl-tlshd@v1.service")]
+
+
+def test_the_newer_path_of_the_configuration_counts_only_without_the_older_one(config, monkeypatch):
+    monkeypatch.setattr(_tls, "NEWER_CONFIG", config.rename(config.with_name("config")))
+    assert require("v1", CLIENTS)
+    config.touch()
+    with pytest.raises(NotPossible, match=r"tlshd\.conf has no server certificate"):
+        require("v1", CLIENTS)
