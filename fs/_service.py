@@ -234,6 +234,10 @@ class VolumeService:
         """Whether the mounted file system shut itself down after an error. No disk I/O. Any thread."""
         return self._mount.damaged()
 
+    def check_writes(self) -> None:
+        """Makes `damaged` report writes that failed while the disk was away. It waits for the disk. Any thread."""
+        self._mount.check_writes()
+
     def usage(self) -> Usage | None:
         """Of the mounted file system. No disk I/O."""
         return self._mount.usage()

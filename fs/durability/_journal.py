@@ -48,6 +48,9 @@ class Journal(Protocol):
     def empty(self) -> None:
         """Leaves the unmount as little as possible to write."""
 
+    def probe(self) -> None:
+        """Raises OSError with EIO if the journal was aborted. It waits for the disk."""
+
     def backlog_bytes(self) -> int | None:
         """How much a mount would have to replay now, or None if that is unknown. No disk I/O. Any thread."""
 
@@ -110,6 +113,9 @@ class XfsLog:
                 return
             time.sleep(_XFS_POLL_S)
 
+    def probe(self) -> None:
+        """XFS shuts down as soon as a write to its log fails."""
+
     def backlog_bytes(self) -> int | None:
         log = XFS / _kernel_name(self._device) / "log"
         try:
@@ -148,6 +154,11 @@ class Ext4Journal:
         with contextlib.suppress(OSError):
             self.checkpoint()
             time.sleep(_CATCH_UP_S)
+
+    def probe(self) -> None:
+        """ext4 notices an aborted journal only at the next change, which it then records as an error of the file
+        system. A checkpoint fails without that record (`jbd2_journal_flush`)."""
+        self.checkpoint()
 
     def backlog_bytes(self) -> int | None:
         checkpointer = _running.get(self._volume)

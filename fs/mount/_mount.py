@@ -30,6 +30,8 @@ _BLKFLSBUF = 0x1261
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
 _GOINGDOWN = 0x8004587D
 _GOINGFLAGS_NOLOGFLUSH = 2
+_STOPPED = {"ro", "shutdown", "emergency_ro"}
+_WRITE_ERRORS = (errno.EIO, errno.EBADE, errno.ENOLINK, errno.EREMOTEIO, errno.ETIMEDOUT)
 
 _log = logging.getLogger(__name__)
 
@@ -49,6 +51,7 @@ class MountPoint:
         self._errors = Ext4Errors(spec.device, run)
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
         self._journal = journal_of(spec.name, spec.fstype, spec.device, self.path)
+        self._writes_failed = False
 
     def mounted(self) -> Mounted:
         found = self._find()
@@ -86,13 +89,32 @@ class MountPoint:
         found = self._find()
         if found is None:
             return False
-        if found.options & {"ro", "shutdown", "emergency_ro"} or self._errors.stopped_file_system():
+        if self._writes_failed or found.options & _STOPPED or self._errors.stopped_file_system():
             return True
         try:
             os.close(os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
         except OSError as error:
             return error.errno == errno.EIO  # how a file system that was shut down answers
         return False
+
+    def check_writes(self) -> None:
+        """Shuts the file system down if a write has failed, so that `damaged` reports it. It waits for the disk.
+
+        Otherwise the kernel would keep the error for the next client that writes."""
+        if self.mounted() is not Mounted.OURS or self.damaged():
+            return
+        try:
+            self._journal.probe()
+            self._sync()
+        except OSError as error:
+            if error.errno in _WRITE_ERRORS:
+                _log.warning("volume=%s writes failed while its disk was away: %s", self.spec.name, error)
+                self._writes_failed = True
+                self._shut_down()
+
+    def _shut_down(self) -> None:
+        """Ends all I/O at once, without writing the log. It does nothing if that was done already."""
+        _device.try_ioctl(self.path, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
 
     def _find(self) -> mountinfo.Mount | None:
         return mountinfo.at(_device.mounts(), str(self.path))
@@ -132,6 +154,7 @@ class MountPoint:
             _device.retry_busy(lambda: _libc.mount(self.spec.device, str(self.path), found.fstype, flags, data))
         except OSError as error:
             raise self._mount_failed(error) from error
+        self._writes_failed = False
         if self._errors.note_mount():
             _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | flags, CONTINUE)
         self._start_flusher()
@@ -281,9 +304,7 @@ class MountPoint:
         """
         users: tuple[str, ...] = ()
         if force and self.mounted() is not Mounted.NO:
-            # Ends all I/O at once, without writing the log. Where that was done already, or the kernel cannot, it
-            # fails, and umount follows all the same.
-            _device.try_ioctl(self.path, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
+            self._shut_down()
         _flusher.stop(self.spec.name)
         self._journal.stop()
         while self.mounted() is not Mounted.NO:

@@ -108,6 +108,8 @@ class Executor:
         self._in_order = False
         """The volume is being left without force, and without an error so far."""
         self._sealed = False
+        self._doubted = False
+        """The disk was away, and the file system has not been checked for failed writes since."""
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
@@ -130,8 +132,10 @@ class Executor:
             case VolumeStep.LISTEN:
                 return await self._listen()
             case VolumeStep.DOUBT:
+                self._doubted = True
                 self._gate.doubt(self._volume)
             case VolumeStep.ACQUIRE:
+                self._doubted = False
                 self.timeline.add_acquisition(await self.on_disk(self.disk.acquire))
             case VolumeStep.VERIFY | VolumeStep.WATCH_GRACE:
                 return await self._insist(run.step)
@@ -336,9 +340,12 @@ class Executor:
         return look.result()
 
     def _verify(self) -> None:
-        """The mount is checked on the disk's thread, too. That takes no disk I/O, while the service's thread may be
-        waiting for a path with a write (the list of peers)."""
+        """The mount is checked on the disk's thread, too. That takes disk I/O only after a doubt, while the service's
+        thread may be waiting for a path with a write (the list of peers)."""
         self.disk.verify()
+        if self._doubted:
+            self._made().check_writes()
+            self._doubted = False
         if self._made().damaged():
             what = f"volume {self._volume}: its file system shut itself down after an error"
             raise FileSystemDamaged(f"{what}; if this recurs, {repair_advice(self._volume)}")

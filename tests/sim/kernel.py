@@ -241,6 +241,9 @@ class SimVolumeService:
     def remove_legacy_records(self) -> None:
         pass
 
+    def check_writes(self) -> None:
+        """The simulated file system shuts down at a failed write, as XFS does when its log fails."""
+
     def damaged(self) -> bool:
         mount = self._kernel.mounts.get(self._name)
         return mount is not None and mount.broken

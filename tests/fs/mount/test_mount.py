@@ -1,5 +1,7 @@
+import errno
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,3 +22,17 @@ def test_what_is_no_disk_is_refused(spec: VolumeSpec, tmp_path: Path) -> None:
     with pytest.raises(FsError, match="cannot read /dev/zero"):
         point.mount()
     assert point.mounted() is Mounted.NO
+
+
+@pytest.mark.parametrize(
+    ("journal", "data", "damaged"),
+    [(None, None, False), (errno.EIO, None, True), (None, errno.ENOLINK, True), (None, errno.ENOSPC, False)],
+)
+def test_an_aborted_journal_or_a_lost_write_stops_the_file_system(spec, tmp_path, monkeypatch, journal, data, damaged):
+    point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
+    point.path, point.mounted, point._find = tmp_path, lambda: Mounted.OURS, lambda: Mock(options={"rw"})
+    monkeypatch.setattr("fs.durability._journal._ioctl", Mock(side_effect=journal and OSError(journal, "")))
+    monkeypatch.setattr("fs._libc.syncfs", Mock(side_effect=data and OSError(data, "")))
+    monkeypatch.setattr("fs.mount._device.try_ioctl", shutdown := Mock())
+    point.check_writes()
+    assert (point.damaged(), shutdown.called) == (damaged, damaged)

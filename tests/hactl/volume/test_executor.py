@@ -4,6 +4,7 @@ import asyncio
 import threading
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.volume.executor import Executor
@@ -46,6 +47,25 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
 
     asyncio.run(play())
     assert (made, closed) == (["old", "new"], ["old"])
+
+
+def test_failed_writes_are_looked_for_once_after_each_doubt_when_the_disk_answers():
+    disk, service = Mock(volume="v1"), Mock()
+    disk.verify.side_effect = [None, OSError("away"), None, None, None]
+    service.damaged = lambda: service.check_writes.call_count == 2
+    executor = Executor(
+        disk=disk,
+        make_service=lambda: service,
+        settings=lambda: None,
+        records_apart=lambda: True,
+        gate=Mock(),
+        timeline=Timeline(node="n1", clock=CLOCK),
+    )
+    doubt, verify = VolumeStep.DOUBT, VolumeStep.VERIFY
+    for step, checks in [(verify, 0), (doubt, 0), (verify, 0), (verify, 1), (verify, 1), (doubt, 1), (verify, 2)]:
+        result = asyncio.run(executor.run(RunStep(step=step)))
+        assert service.check_writes.call_count == checks
+    assert result.damaged
 
 
 def test_a_check_of_the_handle_does_not_wait_for_a_write_to_the_volume() -> None:

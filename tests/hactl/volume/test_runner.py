@@ -108,6 +108,9 @@ class Ports:
             self._call("remove-legacy")
             self.legacy_records = False
 
+    def check_writes(self) -> None:
+        pass
+
     def damaged(self) -> bool:
         return self.ruined
 
