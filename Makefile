@@ -12,7 +12,7 @@ TOPOLOGY ?=
 LABS ?= 1
 LAB_TESTS ?= lab and not long
 
-.PHONY: help drill test test-more test-all check reference deb sim soak lab-tests lab-tests-long lab-soak bench bench-fence setup setup-dev image down clean
+.PHONY: help drill test test-more test-all check reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak bench bench-fence setup setup-dev image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
@@ -21,6 +21,7 @@ help:
 	@echo "make test-all    run everything, including the long lab tests; takes hours"
 	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
+	@echo "make lab-tests-resume   run the long lab tests that have not passed on this build yet, and record the results"
 	@echo "make check    run the linter, type and import checks, and unit tests; does not need root"
 	@echo "make reference   regenerate docs/reference/, hactl.toml(5) and the example from the code"
 	@echo "make deb      build the Debian package in build/deb/"
@@ -76,6 +77,9 @@ lab-tests: setup
 
 lab-tests-long: setup
 	$(PY) -m pytest -m "lab and long" -vv --durations=0 -n 1
+
+lab-tests-resume: setup
+	$(PY) -m pytest -m "lab and long" -vv -p tests.resume
 
 lab-soak: setup
 	@$(PY) -m hwlab --lab $(LAB) soak --hours $(HOURS) --seed $(SEED) $(if $(TOPOLOGY),--topology $(TOPOLOGY))

@@ -1,0 +1,78 @@
+"""A pytest plugin that lets the long lab tests of one build run in several parts. See docs/testing/release.md.
+
+The unit is a whole file, because its tests share a lab and may depend on their order.
+"""
+
+import hashlib
+import json
+import subprocess
+from collections import defaultdict
+from datetime import date
+from pathlib import Path
+
+import pytest
+
+RECORD = "records/long-tests.jsonl"
+PRODUCT = ("deploy", "fencing", "fs", "hactl", "nodewatch", ":!hactl/__init__.py")
+"""The excluded file has only the version, which changes after the tests have passed."""
+
+
+def digest(root, *paths):
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *paths]
+    names = subprocess.check_output(listing, cwd=root, text=True).split("\0")
+    total = hashlib.sha256()
+    for name in sorted(name for name in names if Path(root, name).is_file()):
+        total.update(f"{name}\0".encode() + Path(root, name).read_bytes())
+    return total.hexdigest()[:12]
+
+
+def file_of(node_id):
+    return node_id.partition("::")[0]
+
+
+class Resume:
+    def __init__(self, root):
+        self._root, self._record = root, root / RECORD
+        self._runs = {}
+        """For each selected file, what identifies its run."""
+        self._left = defaultdict(list)
+        self._not_passed = defaultdict(set)
+        self._seconds = defaultdict(float)
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_collection_modifyitems(self, items):
+        build = digest(self._root, *PRODUCT)
+        for item in items:
+            self._left[file_of(item.nodeid)].append(item.nodeid)
+        for file, tests in self._left.items():
+            self._runs[file] = {"file": file, "build": build, "source": digest(self._root, file), "tests": len(tests)}
+        done = {file for file, run in self._runs.items() if self._has_passed(run)}
+        for item in items:
+            if file_of(item.nodeid) in done:
+                item.add_marker(pytest.mark.skip(reason=f"passed on build {build}"))
+        for file in done:
+            del self._runs[file]
+
+    def _has_passed(self, run):
+        entries = map(json.loads, self._record.read_text().splitlines()) if self._record.exists() else ()
+        return any(run.items() <= entry.items() and not entry["not_passed"] for entry in entries)
+
+    def pytest_runtest_logreport(self, report):
+        file, _, test = report.nodeid.partition("::")
+        self._seconds[file] += report.duration
+        if not report.passed:
+            self._not_passed[file].add(test)
+
+    def pytest_runtest_logfinish(self, nodeid):
+        file = file_of(nodeid)
+        self._left[file].remove(nodeid)
+        if file in self._runs and not self._left[file]:
+            result = {"not_passed": sorted(self._not_passed[file]), "seconds": round(self._seconds[file])}
+            with self._record.open("a") as record:
+                print(json.dumps({"date": str(date.today()), **self._runs[file], **result}), file=record)
+
+
+def pytest_configure(config):
+    if config.getoption("numprocesses", None):
+        raise pytest.UsageError("tests.resume does not work with -n")
+    config.pluginmanager.register(Resume(config.rootpath))
