@@ -10,6 +10,7 @@ import contextlib
 import errno
 import os
 import socket
+import struct
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -32,6 +33,9 @@ _MODULES = ("nfsd",)
 _LEASES = Path("/proc/sys/fs/leases-enable")
 _ORPHAN_RETRIES = Path("/proc/sys/net/ipv4/tcp_orphan_retries")
 """This setting belongs to the namespace, and also applies to IPv6."""
+_DISCARD_AT_CLOSE = struct.pack("ii", 1, 0)
+"""Connections inherit this. While the floating IP is blocked, they collect replies with I/O errors, which TCP would
+otherwise deliver even after a restart of nfsd."""
 
 
 class Server:
@@ -158,6 +162,7 @@ class Server:
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _DISCARD_AT_CLOSE)
             sock.bind(("", NFS_PORT))
             sock.listen(CONNECTIONS_MAX)  # at most net.core.somaxconn
             return sock.dup()

@@ -1,3 +1,4 @@
+import socket
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,17 @@ def test_closed_connections_of_a_prepared_server_expire_soon(
     monkeypatch.setattr(_nfsd.mountinfo, "at", lambda present, path: True)
     _nfsd.Server(spec).prepare()
     assert (tmp_path / "tcp_orphan_retries").read_text() == "2\n"
+
+
+def test_a_closed_connection_discards_the_replies_that_it_could_not_send(spec, monkeypatch):
+    monkeypatch.setattr(_nfsd, "NFS_PORT", 0)
+    listener = _nfsd.Server(spec)._new_listener()
+    with listener, socket.create_connection(("127.0.0.1", listener.getsockname()[1])) as client:
+        with listener.accept()[0] as connection:
+            connection.send(bytes(16 << 20), socket.MSG_DONTWAIT)
+        with pytest.raises(ConnectionResetError):
+            while client.recv(1 << 20):
+                pass
 
 
 def test_nlm_locks_are_released_only_by_an_address_that_the_kernel_accepts(
