@@ -1,23 +1,15 @@
-"""Keeps the consoles of a lab whose test has failed, because they are removed with the lab."""
-
-import re
-import shutil
-from pathlib import Path
+"""Keeps the consoles of a lab fixture whose test has failed. A fixture does not see that failure itself."""
 
 import pytest
 
 from hwlab.machines.protocols import Lab
-from hwlab.paths import state_dir
+from tests.lab.labs import keep_consoles
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
     report = yield
-    labs = [value for value in (item.funcargs or {}).values() if isinstance(value, Lab)] if report.failed else []
-    for lab in labs:
-        folder = Path("build/failures", re.sub(r"\W+", "_", item.name), lab.name)
-        folder.mkdir(parents=True, exist_ok=True)
-        for console in state_dir(lab.name).rglob("console.log"):
-            shutil.copy(console, folder / f"{console.parent.name}.txt")
-        report.sections.append(("consoles of the lab's hosts", str(folder)))
+    for fixture in (item.funcargs or {}).values() if report.failed else ():
+        if isinstance(fixture, Lab):
+            report.sections.append(("consoles", str(keep_consoles(fixture))))
     return report

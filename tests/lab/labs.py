@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import subprocess
 import time
 from collections.abc import Iterator
@@ -24,6 +25,7 @@ from hwlab.machines.open import open_lab, remove_lab
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
+from hwlab.paths import state_dir
 from hwlab.runner.drillfile import load_drill
 from hwlab.runner.series import DrillExit, run_drill
 from hwlab.runner.sleepers import drill as sleepers
@@ -46,8 +48,20 @@ def fresh_lab(name: str, topology: str = "default") -> Iterator[Lab]:
     lab = open_lab(name, topology)
     try:
         yield lab
+    except Exception:
+        print("consoles:", keep_consoles(lab))
+        raise
     finally:
         remove_lab(name, print)
+
+
+def keep_consoles(lab: Lab) -> Path:
+    """Copies the kernel logs and journals of all hosts, which would be removed with the lab."""
+    folder = Path("build/failures", f"{lab.name}-{time.strftime('%Y%m%dT%H%M%S')}")
+    folder.mkdir(parents=True, exist_ok=True)
+    for console in state_dir(lab.name).rglob("console.log"):
+        shutil.copy(console, folder / f"{console.parent.name}.txt")
+    return folder
 
 
 @contextmanager
