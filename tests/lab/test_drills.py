@@ -25,6 +25,13 @@ NAMES = (
     "stop-node",
     "maintenance",
     "rolling-upgrade",
+    "planned-moves",
+    "restart-all",
+    "target-power-loss",
+    "target-power-loss-volatile",
+    "late-write",
+    "late-write-socket",
+    "path-return-new-isid",
     "array-pause-relogin",
     # The first of these compiles a kernel.
     "nvme-kill-primary",

@@ -197,3 +197,8 @@ def test_a_drill_that_does_not_exist_is_answered_with_those_that_do(tmp_path: Pa
     (tmp_path / "bad.toml").write_text("name = \n")
     with pytest.raises(DrillError, match=r"bad\.toml"):
         load_drill("bad", tmp_path)
+
+
+def test_a_lab_test_names_every_drill():
+    sources = "".join(path.read_text() for path in (Path(__file__).parents[2] / "lab").glob("test_*.py"))
+    assert [name for name in names() if f'"{name}"' not in sources] == []
