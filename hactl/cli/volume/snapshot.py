@@ -94,7 +94,7 @@ def snapshot_remove(volume: str, name: str, config: Path) -> None:
             fail(absent, Exit.REFUSED)
         unchanged(absent)
     if stopped:
-        stopped.remove_snapshot(name)
+        find_stopped(volume, config).remove_snapshot(name)  # The listing has raised the epoch of the label.
     else:
         _ask(volume, "remove", name)
     click.echo(f"snapshot {name} of volume {volume} is removed")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -60,3 +62,11 @@ def test_a_removal_can_be_repeated_but_a_mistyped_name_is_refused(answers, name,
     result = run("volume", "snapshot", "remove", "v1", name)
     assert result.exit_code == exit_code
     assert f"there is no snapshot {name}" in result.output and ROWS[1]["name"] in result.output
+
+
+def test_a_removal_from_a_stopped_volume_reads_the_label_again_after_the_listing(answers, monkeypatch):
+    answers["status"] = {"ok": True, "result": {**STATE, "volumes": [{**STATE["volumes"][0], "state": "stopped"}]}}
+    outdated, current = Mock(list_snapshots=lambda: [SimpleNamespace(**ROWS[0])]), Mock()
+    monkeypatch.setattr("hactl.cli.volume.snapshot.find_stopped", Mock(side_effect=[outdated, current]))
+    assert run("volume", "snapshot", "remove", "v1", ROWS[0]["name"]).exit_code == 0
+    current.remove_snapshot.assert_called_once_with(ROWS[0]["name"])
