@@ -157,6 +157,7 @@ def fail_in_the_middle(lab: Lab, failing: str, *change: str, by: str = "") -> Ho
     begins to move. Returns a node that ran all the time."""
     other = next(lab.hosts[name] for name in ("n1", "n2", "n3") if name != failing)
     print(f"{by or other.name}# hactl volume {' '.join(change)}    ({failing} loses its power meanwhile)")
+    lab.hosts.get(by, other).command.wait_reachable(60)  # Only the kept ssh connection ends at a power loss.
     command = lab.hosts.get(by, other).command.start(["sh", "-c", f"exec hactl volume {' '.join(change)} 2>&1"])
     assert command.stdout is not None
     first = command.stdout.readline()
