@@ -107,6 +107,8 @@ class MountPoint:
             self._journal.probe()
             self._sync()
         except OSError as error:
+            if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
+                raise  # Nothing was checked, so the caller must try again.
             if error.errno in _WRITE_ERRORS:
                 _log.warning("volume=%s writes failed while its disk was away: %s", self.spec.name, error)
                 self._writes_failed = True

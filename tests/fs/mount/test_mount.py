@@ -36,3 +36,11 @@ def test_an_aborted_journal_or_a_lost_write_stops_the_file_system(spec, tmp_path
     monkeypatch.setattr("fs.mount._device.try_ioctl", shutdown := Mock())
     point.check_writes()
     assert (point.damaged(), shutdown.called) == (damaged, damaged)
+
+
+def test_a_check_for_failed_writes_that_could_not_run_is_no_success(spec, tmp_path, monkeypatch):
+    point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
+    point.mounted = lambda: Mounted.OURS
+    monkeypatch.setattr("fs.durability._journal._ioctl", Mock(side_effect=OSError(errno.EMFILE, "no descriptor")))
+    with pytest.raises(OSError, match="no descriptor"):
+        point.check_writes()
