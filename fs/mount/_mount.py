@@ -31,7 +31,10 @@ _BLKFLSBUF = 0x1261
 _GOINGDOWN = 0x8004587D
 _GOINGFLAGS_NOLOGFLUSH = 2
 _STOPPED = {"ro", "shutdown", "emergency_ro"}
-_WRITE_ERRORS = (errno.EIO, errno.EBADE, errno.ENOLINK, errno.EREMOTEIO, errno.ETIMEDOUT)
+_SHORTAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+_FULL = (errno.ENOSPC, errno.EDQUOT)
+_NO_CHECKPOINT = (errno.ENOTTY, errno.ENODEV)
+"""From kernels before 5.14, and from an ext4 without a journal."""
 
 _log = logging.getLogger(__name__)
 
@@ -103,16 +106,17 @@ class MountPoint:
         Otherwise the kernel would keep the error for the next client that writes."""
         if self.mounted() is not Mounted.OURS or self.damaged():
             return
-        try:
-            self._journal.probe()
-            self._sync()
-        except OSError as error:
-            if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
-                raise  # Nothing was checked, so the caller must try again.
-            if error.errno in _WRITE_ERRORS:
-                _log.warning("volume=%s writes failed while its disk was away: %s", self.spec.name, error)
-                self._writes_failed = True
-                self._shut_down()
+        for check, harmless in ((self._journal.probe, _NO_CHECKPOINT), (self._sync, _FULL)):
+            try:
+                check()
+            except OSError as error:
+                if error.errno in _SHORTAGE:
+                    raise  # Nothing was checked, so the caller must try again.
+                if error.errno not in harmless:
+                    _log.warning("volume=%s writes failed while its disk was away: %s", self.spec.name, error)
+                    self._writes_failed = True
+                    self._shut_down()
+                    return
 
     def _shut_down(self) -> None:
         """Ends all I/O at once, without writing the log. It does nothing if that was done already."""
@@ -128,6 +132,9 @@ class MountPoint:
         """Replays the journal; returns a note. The caller has fenced everybody else."""
         match self.mounted():
             case Mounted.OURS:
+                self.check_writes()  # The disk may have been away before this process started.
+                if self._writes_failed:
+                    raise NotPossible(self.spec.name, "writes to its disk failed", "it must be mounted again")
                 # An earlier hactl may have mounted it with other flags. `sync` waits for the next mount, because
                 # a remount of the file system itself would block until all dirty data is written.
                 _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | self._flags)

@@ -32,9 +32,11 @@ def lab(request):
 
 
 @contextmanager
-def outage_until_failed(lab, operation):
+def outage_until_failed(lab, operation, without_hactld=()):
+    """On the nodes `without_hactld`, hactld dies after the failure and starts again when the storage is back."""
     primary, link = server(lab), lab.hosts["san1"].links["san"]
     known = len(primary.console())
+    disk = "/dev/disk/by-uuid/" + primary.sh("findmnt -no UUID /srv/v1").strip()
 
     def failed():
         sectors = re.findall(rf"error, dev \w+, sector (\d+) op \w+:\({operation}\)", primary.console()[known:])
@@ -44,8 +46,13 @@ def outage_until_failed(lab, operation):
     try:
         yield
         wait_until(failed, f"a {operation} to fail")
+        for node in without_hactld:
+            node.sh("systemctl kill --kill-whom=main -s STOP hactld")
     finally:
         link.heal()
+    for node in without_hactld:
+        node.sh('until dd if="$1" of=/dev/null iflag=direct count=1 bs=4k; do sleep 0.1; done', disk)
+        node.sh("systemctl kill --kill-whom=main -s KILL hactld")
 
 
 def test_the_reply_to_a_failed_read_never_reaches_the_client(lab):
@@ -60,11 +67,12 @@ def test_the_reply_to_a_failed_read_never_reaches_the_client(lab):
     assert reader.returncode == 0, errors
 
 
-def test_after_a_failed_write_the_volume_is_mounted_again_before_a_client_gets_an_error(lab):
+@pytest.mark.parametrize("restarted", [False, True])
+def test_after_a_failed_write_the_volume_is_mounted_again_before_a_client_gets_an_error(lab, restarted):
     client, nodes = lab.hosts["c1"], lab.with_role(HostRole.NODE)
     wait_until_serving(lab.topology.volume, nodes)
     writer, epoch = WritingClient(client), status(nodes)["volumes"][0]["epoch"]
-    with outage_until_failed(lab, "WRITE"):
+    with outage_until_failed(lab, "WRITE", nodes if restarted else ()):
         pass
     assert_all_there(client, writer.end()["acknowledged"])
     assert status(nodes)["volumes"][0]["epoch"] > epoch

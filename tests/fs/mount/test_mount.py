@@ -26,7 +26,15 @@ def test_what_is_no_disk_is_refused(spec: VolumeSpec, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("journal", "data", "damaged"),
-    [(None, None, False), (errno.EIO, None, True), (None, errno.ENOLINK, True), (None, errno.ENOSPC, False)],
+    [
+        (None, None, False),
+        (errno.EIO, None, True),
+        (None, errno.ENOLINK, True),
+        (None, errno.ENODATA, True),
+        (None, errno.ENOSPC, False),
+        (errno.ENOTTY, None, False),
+        (errno.ENOTTY, errno.EIO, True),
+    ],
 )
 def test_an_aborted_journal_or_a_lost_write_stops_the_file_system(spec, tmp_path, monkeypatch, journal, data, damaged):
     point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
@@ -36,6 +44,16 @@ def test_an_aborted_journal_or_a_lost_write_stops_the_file_system(spec, tmp_path
     monkeypatch.setattr("fs.mount._device.try_ioctl", shutdown := Mock())
     point.check_writes()
     assert (point.damaged(), shutdown.called) == (damaged, damaged)
+
+
+def test_a_mount_that_an_earlier_hactld_left_with_an_aborted_journal_is_refused(spec, tmp_path, monkeypatch):
+    point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
+    point.path, point.mounted = tmp_path, lambda: Mounted.OURS
+    monkeypatch.setattr("fs.durability._journal._ioctl", Mock(side_effect=OSError(errno.EIO, "")))
+    monkeypatch.setattr("fs.mount._device.try_ioctl", Mock())
+    monkeypatch.setattr("fs._libc.mount", Mock(side_effect=AssertionError("it was used")))
+    with pytest.raises(NotPossible, match="writes to its disk failed"):
+        point.mount()
 
 
 def test_a_check_for_failed_writes_that_could_not_run_is_no_success(spec, tmp_path, monkeypatch):
