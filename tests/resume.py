@@ -45,7 +45,8 @@ class Resume:
         for item in items:
             self._left[file_of(item.nodeid)].append(item.nodeid)
         for file, tests in self._left.items():
-            self._runs[file] = {"file": file, "build": build, "source": digest(self._root, file), "tests": len(tests)}
+            source = hashlib.sha256(repr((digest(self._root, file), sorted(tests))).encode()).hexdigest()[:12]
+            self._runs[file] = {"file": file, "build": build, "source": source, "tests": len(tests)}
         done = {file for file, run in self._runs.items() if self._has_passed(run)}
         for item in items:
             if file_of(item.nodeid) in done:
@@ -70,6 +71,11 @@ class Resume:
             result = {"not_passed": sorted(self._not_passed[file]), "seconds": round(self._seconds[file])}
             with self._record.open("a") as record:
                 print(json.dumps({"date": str(date.today()), **self._runs[file], **result}), file=record)
+
+    def pytest_sessionfinish(self, session):
+        """pytest itself counts a skipped test as a success."""
+        if session.exitstatus == pytest.ExitCode.OK and any(self._not_passed[file] for file in self._runs):
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def pytest_configure(config):

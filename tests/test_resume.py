@@ -22,12 +22,17 @@ def test_only_files_that_passed_whole_on_this_build_are_skipped(tmp_path):
         (tmp_path / f"test_{name}.py").write_text(TESTS.format(name=name, body=body))
     env = {"PATH": os.environ["PATH"], "PYTHONPATH": Path(__file__).parents[1], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
-    def ran(*options):
+    def run(*options):
         argv = [sys.executable, "-m", "pytest", "-s", "-p", "tests.resume", *options]
-        lines = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True).stdout.splitlines()
+        return subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True)
+
+    def ran(*options):
+        lines = run(*options).stdout.splitlines()
         return [name for name in BODIES if f"ran {name}" in lines]
 
+    run("-k", "second")
     assert ran("-k", "first") == ran() == list(BODIES)
+    assert (run("test_good.py").returncode, run("test_skipped.py").returncode) == (0, 1)
     (tmp_path / "hactl/__init__.py").write_text("__version__ = '1'")
     assert ran() == ["bad", "skipped"]
     for changed in ("hactl/node.py", "test_good.py"):
