@@ -11,9 +11,13 @@ import pytest
 from fencing import label
 from fs.address import peers
 from fs.mount import record
+from fs.mount.adoption.layout import DataLayout
+from fs.nfs.exports.syntax import table_of
 from fs.nfs.tracking import recorded
+from fs.nfs.v3.monitored import Monitored
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
+from hactl.config.directives import MAINTENANCE, Directives, drain_of
 from hactl.protocol.codec import encode
 from hactl.storage_checks.exercise import ExerciseRecord
 from hactl.storage_checks.results import PreflightResults
@@ -24,8 +28,9 @@ from nodewatch.consensus.membership import change_from
 from nodewatch.decode import structure
 from tests.hactl.conftest import PromptFiles
 
-FIRST, SECOND = (Path(__file__).parent / "stored" / release for release in ("e040837", "8e4190b"))
-LABELS = [*sorted(FIRST.glob("label-*.bin")), *sorted(SECOND.glob("label-*.bin"))]
+STORED = Path(__file__).parent / "stored"
+FIRST, SECOND, THIRD = (STORED / release for release in ("e040837", "8e4190b", "0.2.0"))
+LABELS = sorted(STORED.glob("*/label-*.bin"))
 
 
 @pytest.mark.parametrize("path", LABELS, ids=lambda path: path.stem)
@@ -36,15 +41,54 @@ def test_a_label_has_every_field_that_was_written(path):
     assert label.decode(label.encode(read)) == read
 
 
-def test_every_released_label_format_has_a_sample():
+def test_every_label_format_has_a_sample():
     offset = len(label.MAGIC)
-    assert {path.read_bytes()[offset] for path in LABELS} == {1, 2, 3, 4, 5, 6}
+    assert {path.read_bytes()[offset] for path in LABELS} == set(range(1, label.FORMAT + 1))
+
+
+def test_the_exports_in_a_label_keep_their_meaning():
+    read = label.decode((THIRD / "label-f8.bin").read_bytes())
+    exports = table_of(read.clients, read.exports).exports
+    rules = {(each.path, each.directory, rule.client): set(rule.options) for each in exports for rule in each.access}
+    assert rules == {
+        ("/data/home", "/home", "*.example.org"): {"root_squash"},
+        ("/data/home", "/home", "@staff"): {"ro", "anonuid=99", "all_squash", "root_squash"},
+        ("/data/a b", "/a b", "192.0.2.0/24"): {"insecure", "root_squash"},
+    }
+
+
+def test_the_data_of_an_adopted_volume_is_found_in_the_same_place():
+    read = label.decode((THIRD / "label-adopted.bin").read_bytes())
+    [segment] = DataLayout.decode(read.data_wwids, read.data_map).segments
+    assert (segment.sectors, segment.chunk, segment.stripes) == (4096, 128, (("naa.7", 2048), ("naa.8", 2048)))
 
 
 def test_the_record_of_clients_opens():
     copy = record.decode((SECOND / "clients.bin").read_bytes())
     linux = {b"Linux NFSv4.2 c1": b""}
     assert (copy.number, recorded.decode(copy.content)) == (7, (linux, linux | {b"c\xe4": b"hash"}, {}))
+
+
+def test_dormant_clients_nfsv3_hosts_and_resolved_names_are_kept():
+    def content(name):
+        return record.decode((THIRD / f"{name}.bin").read_bytes()).content
+
+    assert recorded.decode(content("clients")) == ({b"c1": b""}, None, {b"c2": b"hash"})
+    assert Monitored.decode(content("monitored")) == (5, {"192.0.2.21"}, {"2001:db8::1": b"c" * 16})
+    assert peers.decode(content("peers")) == ({("192.0.2.21", 800, 4045)}, {}, {"c1.example.org": ("192.0.2.21",)})
+
+
+def test_drains_and_maintenance_mode_stay_in_force():
+    directives = Directives(THIRD / "var-lib-hactl/directives.json", PromptFiles())
+    end_ms = 1798500000000
+    assert [directives[drain_of(number)].in_force(end_ms) for number in (1, 2)] == [False, True]
+    assert [directives[MAINTENANCE].in_force(now_ms) for now_ms in (end_ms - 1, end_ms)] == [True, False]
+
+
+def test_started_volumes_withdrawals_and_the_last_boot_are_kept(tmp_path):
+    records = Records(shutil.copytree(THIRD / "var-lib-hactl", tmp_path / "state"), THIRD / "run-hactl")
+    assert (records.expected(), records.floor("v1"), records.held()["v1"].withdrawn) == ({"v1": "vu"}, 8, True)
+    assert records.note_boot("second")
 
 
 def test_the_lists_of_peers_open():
