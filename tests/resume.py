@@ -1,6 +1,7 @@
 """A pytest plugin that lets the long lab tests of one build run in several parts. See docs/testing/release.md.
 
-The unit is a whole file, because its tests share a lab and may depend on their order.
+The unit is a whole file, because its tests share a lab and may depend on their order. A test with the mark
+`independent` is a unit of its own.
 """
 
 import hashlib
@@ -26,15 +27,15 @@ def digest(root, *paths):
     return total.hexdigest()[:12]
 
 
-def file_of(node_id):
-    return node_id.partition("::")[0]
+def unit_of(node_id, keywords):
+    return node_id if "independent" in keywords else node_id.partition("::")[0]
 
 
 class Resume:
     def __init__(self, root):
         self._root, self._record = root, root / RECORD
         self._runs = {}
-        """For each selected file, what identifies its run."""
+        """For each selected unit, what identifies its run."""
         self._left = defaultdict(list)
         self._not_passed = defaultdict(set)
         self._seconds = defaultdict(float)
@@ -43,38 +44,37 @@ class Resume:
     def pytest_collection_modifyitems(self, items):
         build = digest(self._root, *PRODUCT)
         for item in items:
-            self._left[file_of(item.nodeid)].append(item.nodeid)
-        for file, tests in self._left.items():
-            source = hashlib.sha256(repr((digest(self._root, file), sorted(tests))).encode()).hexdigest()[:12]
-            self._runs[file] = {"file": file, "build": build, "source": source, "tests": len(tests)}
-        done = {file for file, run in self._runs.items() if self._has_passed(run)}
+            self._left[unit_of(item.nodeid, item.keywords)].append(item.nodeid)
+        for unit, tests in self._left.items():
+            code = digest(self._root, unit.partition("::")[0])
+            source = hashlib.sha256(repr((code, sorted(tests))).encode()).hexdigest()[:12]
+            self._runs[unit] = {"file": unit, "build": build, "source": source, "tests": len(tests)}
+        done = {unit for unit, run in self._runs.items() if self._has_passed(run)}
         for item in items:
-            if file_of(item.nodeid) in done:
+            if unit_of(item.nodeid, item.keywords) in done:
                 item.add_marker(pytest.mark.skip(reason=f"passed on build {build}"))
-        for file in done:
-            del self._runs[file]
+        for unit in done:
+            del self._runs[unit]
 
     def _has_passed(self, run):
         entries = map(json.loads, self._record.read_text().splitlines()) if self._record.exists() else ()
         return any(run.items() <= entry.items() and not entry["not_passed"] for entry in entries)
 
     def pytest_runtest_logreport(self, report):
-        file, _, test = report.nodeid.partition("::")
-        self._seconds[file] += report.duration
+        unit = unit_of(report.nodeid, report.keywords)
+        self._seconds[unit] += report.duration
         if not report.passed:
-            self._not_passed[file].add(test)
-
-    def pytest_runtest_logfinish(self, nodeid):
-        file = file_of(nodeid)
-        self._left[file].remove(nodeid)
-        if file in self._runs and not self._left[file]:
-            result = {"not_passed": sorted(self._not_passed[file]), "seconds": round(self._seconds[file])}
+            self._not_passed[unit].add(report.nodeid.partition("::")[2])
+        if report.when == "teardown":
+            self._left[unit].remove(report.nodeid)
+        if unit in self._runs and not self._left[unit]:
+            result = {"not_passed": sorted(self._not_passed[unit]), "seconds": round(self._seconds[unit])}
             with self._record.open("a") as record:
-                print(json.dumps({"date": str(date.today()), **self._runs[file], **result}), file=record)
+                print(json.dumps({"date": str(date.today()), **self._runs[unit], **result}), file=record)
 
     def pytest_sessionfinish(self, session):
         """pytest itself counts a skipped test as a success."""
-        if session.exitstatus == pytest.ExitCode.OK and any(self._not_passed[file] for file in self._runs):
+        if session.exitstatus == pytest.ExitCode.OK and any(self._not_passed[unit] for unit in self._runs):
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 

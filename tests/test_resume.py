@@ -39,3 +39,7 @@ def test_only_files_that_passed_whole_on_this_build_are_skipped(tmp_path):
         with (tmp_path / changed).open("a") as file:
             file.write("\n")
         assert ran() == list(BODIES)
+    with (tmp_path / "test_bad.py").open("a") as file:
+        file.write("pytestmark = pytest.mark.independent\n")
+    assert (ran("test_bad.py"), ran("test_bad.py")) == (["bad"], [])
+    assert run("test_bad.py").returncode == 1

@@ -10,7 +10,7 @@ from hwlab.machines.protocols import Lab
 from hwlab.runner.drillfile import load_drill
 from tests.lab.labs import assert_valid, served_lab
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 
 NAMES = (
     # The simulation plays the like thousands of times (tests/sim/faults.py).

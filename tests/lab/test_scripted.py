@@ -10,7 +10,7 @@ from hwlab.runner import scripted
 from hwlab.runner.series import DrillExit
 from tests.lab.labs import served_lab, server
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 
 
 def test_of_a_frozen_machine_no_write_lands_and_no_packet_leaves_beyond_the_lease(tmp_path: Path) -> None:
