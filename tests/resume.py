@@ -16,6 +16,8 @@ import pytest
 RECORD = "records/long-tests.jsonl"
 PRODUCT = ("deploy", "fencing", "fs", "hactl", "nodewatch", ":!hactl/__init__.py")
 """The excluded file has only the version, which changes after the tests have passed."""
+NOT_APPLICABLE = {"test_a_replacement_goes_on_when_the_old_lun_of_a_mirror_fails[lvm]"}
+"""These combinations skip themselves on every machine."""
 
 
 def digest(root, *paths):
@@ -58,7 +60,7 @@ class Resume:
 
     def _has_passed(self, run):
         entries = map(json.loads, self._record.read_text().splitlines()) if self._record.exists() else ()
-        return any(run.items() <= entry.items() and not entry["not_passed"] for entry in entries)
+        return any(run.items() <= entry.items() and NOT_APPLICABLE.issuperset(entry["not_passed"]) for entry in entries)
 
     def pytest_runtest_logreport(self, report):
         unit = unit_of(report.nodeid, report.keywords)
@@ -74,7 +76,8 @@ class Resume:
 
     def pytest_sessionfinish(self, session):
         """pytest itself counts a skipped test as a success."""
-        if session.exitstatus == pytest.ExitCode.OK and any(self._not_passed[unit] for unit in self._runs):
+        incomplete = any(self._not_passed[unit] - NOT_APPLICABLE for unit in self._runs)
+        if session.exitstatus == pytest.ExitCode.OK and incomplete:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
