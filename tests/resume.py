@@ -66,7 +66,8 @@ class Resume:
         unit = unit_of(report.nodeid, report.keywords)
         self._seconds[unit] += report.duration
         if not report.passed:
-            self._not_passed[unit].add(report.nodeid.partition("::")[2])
+            name = report.nodeid.partition("::")[2]
+            self._not_passed[unit].add(f"{name} failed" if report.failed and name in NOT_APPLICABLE else name)
         if report.when == "teardown":
             self._left[unit].remove(report.nodeid)
         if unit in self._runs and not self._left[unit]:

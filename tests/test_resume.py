@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 BODIES = {"good": "assert True", "bad": "assert False", "skipped": "pytest.skip()"}
 TESTS = """import pytest
 def test_first():
@@ -14,17 +16,26 @@ def test_second():
 """
 
 
-def test_only_files_that_passed_whole_on_this_build_are_skipped(tmp_path):
+@pytest.fixture
+def run(tmp_path):
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     for folder in ("records", "hactl"):
         (tmp_path / folder).mkdir()
+    env = {"PATH": os.environ["PATH"], "PYTHONPATH": Path(__file__).parents[1], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    argv = [sys.executable, "-m", "pytest", "-s", "-p", "tests.resume"]
+    return lambda *options: subprocess.run([*argv, *options], cwd=tmp_path, env=env, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize(("outcome", "exit_code"), [("skipped", 0), ("bad", 1)])
+def test_a_test_that_is_not_applicable_may_skip_but_not_fail(tmp_path, run, outcome, exit_code):
+    (tmp_path / "conftest.py").write_text("import tests.resume\ntests.resume.NOT_APPLICABLE.add('test_second')")
+    (tmp_path / "test_it.py").write_text(TESTS.format(name="it", body=BODIES[outcome]))
+    assert (run().returncode, run().returncode) == (exit_code, exit_code)
+
+
+def test_only_files_that_passed_whole_on_this_build_are_skipped(tmp_path, run):
     for name, body in BODIES.items():
         (tmp_path / f"test_{name}.py").write_text(TESTS.format(name=name, body=body))
-    env = {"PATH": os.environ["PATH"], "PYTHONPATH": Path(__file__).parents[1], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-
-    def run(*options):
-        argv = [sys.executable, "-m", "pytest", "-s", "-p", "tests.resume", *options]
-        return subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True)
 
     def ran(*options):
         lines = run(*options).stdout.splitlines()
