@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from hwlab.cluster.setup import wait_until, wait_until_serving
+from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import HERE, WritingClient, locks, served_lab, server
+from tests.lab.labs import HERE, WritingClient, locks, power_cycle, served_lab, server
 
 pytestmark = pytest.mark.lab
 
@@ -174,9 +174,9 @@ def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(la
         node.sh("echo rule add to 10.77.1.8/29 ipproto 6 sport 2049 blackhole >/etc/hactl/v1.rules")
         node.sh(unit.replace("iptables-restore", "ip -batch") + "sync")
     writer, rebooted = WritingClient(lab.hosts["c1"]), server(lab)
-    rebooted.power.off()
-    rebooted.power.on()
+    power_cycle(rebooted)
     settle(lab)
+    wait_until(lambda: not status([rebooted])["witness"]["used_by"], "the other node to release the witness")
     assert "blackhole" in rebooted.sh("ip -n hactl-v1 rule")
     server(lab).power.off()
     wait_for_locks(rebooted, 1)
