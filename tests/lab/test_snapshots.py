@@ -121,9 +121,13 @@ def test_the_next_server_has_whole_snapshots_if_one_fails_while_it_changes_them(
     for _ in range(2):
         hactl(node, "volume", "snapshot", "create", "v1")
     hactl(node, "volume", "snapshot", "mount", "v1")
-    oldest = [listed(node)[0]["name"]] if verb == "remove" else []
-    node.command.start(["hactl", "volume", "snapshot", verb, "v1", *oldest])
-    node.sh(f"until pgrep --full '[l]v{verb}'; do :; done; sleep 0.3", timeout_s=30)
+    oldest = listed(node)[0]["name"] if verb == "remove" else ""
+    # One shell starts the command and watches it, so that the watch cannot begin after LVM has finished.
+    node.sh(
+        f"hactl volume snapshot {verb} v1 {oldest} >/run/snapshot.log 2>&1 &"
+        f" until pgrep --full '[l]v{verb}'; do kill -0 $! || {{ cat /run/snapshot.log >&2; exit 1; }}; done; sleep 0.3",
+        timeout_s=30,
+    )
     power_cycle(node)
     now = server(lab)
     assert now != node
