@@ -10,6 +10,6 @@ from tests.lab.labs import keep_consoles
 def pytest_runtest_makereport(item):
     report = yield
     for fixture in (item.funcargs or {}).values() if report.failed else ():
-        if isinstance(fixture, Lab):
-            report.sections.append(("consoles", str(keep_consoles(fixture))))
+        if isinstance(lab := getattr(fixture, "lab", fixture), Lab):
+            report.sections.append(("consoles", str(keep_consoles(lab))))
     return report
