@@ -189,6 +189,13 @@ def notices(journal: str, clock: BootClock) -> tuple[Notice, ...]:
     return tuple(found)
 
 
+def first_logged_ms(journal: str, message: str, since_ms: float, clock: BootClock) -> float | None:
+    """Returns the first time from `since_ms` on at which a journal in JSON format received the message."""
+    entries = (entry for entry in map(json.loads, journal.splitlines()) if message in str(entry.get("MESSAGE")))
+    times_ms = (clock.from_mono_ns(int(entry["__MONOTONIC_TIMESTAMP"]) * 1000) for entry in entries)
+    return next((at_ms for at_ms in times_ms if at_ms >= since_ms), None)
+
+
 def distinct(clients: str | None, contender_address: str) -> bool | None:
     """Whether the server's list of NFS clients shows the lock contender beside at least one other client."""
     if clients is None:

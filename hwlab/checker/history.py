@@ -227,6 +227,14 @@ class TargetWatch:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class KernelDetection:
+    """The kernel of the affected host must log `message` within `within_ms` of a fault."""
+
+    message: str
+    within_ms: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Mark:
     """Something that the drill did or saw, for the timeline: a fault, a command, a condition reached."""
 
@@ -237,7 +245,9 @@ class Mark:
     until_ms: float | None = None
     """When it was done, if doing it took time; `at_ms` is its beginning."""
     stall_ms_max: float | None = None
-    """How long the client may be stalled by it."""
+    """How long the client may be stalled by it. With `detection`, the time counts from `detected_ms`."""
+    detection: KernelDetection | None = None
+    detected_ms: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

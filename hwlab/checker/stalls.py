@@ -24,9 +24,17 @@ def stalls_of(history: RunHistory) -> tuple[Stall, ...]:
     for before, after in pairwise(history.acks_ms):
         n = caused_by(doings, before, after)
         if n is not None and (n not in longest or after - before > longest[n].stall_ms):
-            mark = doings[n]
-            longest[n] = Stall(cause=mark.what, start_ms=before, stall_ms=after - before, allowed_ms=mark.stall_ms_max)
+            limit_ms = stall_limit_ms(doings[n], before)
+            longest[n] = Stall(cause=doings[n].what, start_ms=before, stall_ms=after - before, allowed_ms=limit_ms)
     return tuple(longest[n] for n in sorted(longest))
+
+
+def stall_limit_ms(mark: Mark, start_ms: float) -> float | None:
+    """Returns how long a gap that begins at `start_ms` may last, including its wait for the kernel's detection."""
+    if mark.detection is None or mark.stall_ms_max is None:
+        return mark.stall_ms_max
+    detected_ms = mark.at_ms + mark.detection.within_ms if mark.detected_ms is None else mark.detected_ms
+    return max(detected_ms - start_ms, 0) + mark.stall_ms_max
 
 
 def caused_by(doings: list[Mark], before_ms: float, after_ms: float) -> int | None:
@@ -49,6 +57,13 @@ def judge_stalls(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
     for mark in history.marks:
         if mark.stall_ms_max is not None and mark.what not in seen:
             yield unknown(f"{mark.what}: no record was acknowledged after it")
+        if mark.detection is None:
+            continue
+        if mark.detected_ms is None:
+            yield unknown(f"{mark.what}: {mark.detection.message!r} was not found in the kernel log")
+        elif (took_ms := mark.detected_ms - (mark.until_ms or mark.at_ms)) - error_ms > mark.detection.within_ms:
+            what = f"{mark.what}: the kernel detected it after {took_ms:.0f} ms"
+            yield invalid(f"{what}, {mark.detection.within_ms:.0f} ms allowed")
 
 
 def judge_outages(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:

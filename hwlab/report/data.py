@@ -106,6 +106,7 @@ MOMENTS = (
     "last_ms",
     "stall_start_ms",
     "first_ack_ms",
+    "detected_ms",
 )
 KEYS = ("holder", "registrants")
 

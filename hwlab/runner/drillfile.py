@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Literal, Self, get_args
 
-from hwlab.checker.history import DrillRole, ExpectedOutcome
+from hwlab.checker.history import DrillRole, ExpectedOutcome, KernelDetection
 from hwlab.cluster.faults import FAULTS
 from hwlab.errors import PreconditionError
 from hwlab.paths import PACKAGE_DIR
@@ -41,6 +41,7 @@ class FaultStep:
     on: tuple[DrillRole, ...]
     start: bool = False
     stall_ms_max: float | None = None
+    detection: KernelDetection | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,6 +5,7 @@ import shlex
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -190,18 +191,15 @@ class DrillRun:
         self._acted(clocks.now_ms(), step.start)
         # All at once: a majority that is cut off one by one would have time to do something about it.
         with ThreadPoolExecutor(len(hosts)) as pool:
-            list(pool.map(lambda host: self._strike(step.fault, host, step.stall_ms_max), hosts))
+            list(pool.map(lambda host: self._strike(step.fault, host, step), hosts))
 
-    def _strike(self, kind: str, host: str, stall_ms_max: float | None = None) -> None:
+    def _strike(self, kind: str, host: str, step: drillfile.FaultStep | None = None) -> None:
         """Do one thing to one host, and note when it began and when it was done."""
         at_ms, what = clocks.now_ms(), f"{kind} {host}"
         self._log(what)
         self._stage.fault(kind, host)
-        done_ms = clocks.now_ms()
-        mark = history.Mark(
-            at_ms=at_ms, what=what, kind="fault", node=host, until_ms=done_ms, stall_ms_max=stall_ms_max
-        )
-        self._marks.append(mark)
+        mark = history.Mark(at_ms=at_ms, what=what, kind="fault", node=host, until_ms=clocks.now_ms())
+        self._marks.append(replace(mark, stall_ms_max=step.stall_ms_max, detection=step.detection) if step else mark)
         if kind in ("kill", "reboot"):
             self._rebooted_ms[host] = at_ms
         if kind in ("power-on", "reboot", "previous-release", "this-release"):
@@ -364,9 +362,18 @@ class DrillRun:
             recoveries=self._recoveries(),
             notices=self._notices() if self._drill.end.told_by else None,
             end=end,
-            marks=tuple(self._marks),
+            marks=tuple(map(self._with_detection, self._marks)),
             lost=(*self._kernel_failures(), *self._lost),
         )
+
+    def _with_detection(self, mark: history.Mark) -> history.Mark:
+        """Adds the time at which the kernel reported the fault. A reboot discards that evidence."""
+        clock = self._observers.clocks.get(mark.node)
+        if mark.detection is None or clock is None or mark.node in self._rebooted_ms:
+            return mark
+        journal = self._output(mark.node, "journalctl", "--dmesg", "--output=json", f"--lines={JOURNAL_LINES}")
+        at_ms = gather.first_logged_ms(journal or "", mark.detection.message, mark.at_ms, clock.before)
+        return replace(mark, detected_ms=at_ms)
 
     def _frozen(self, host: str) -> list[tuple[float, float]]:
         pauses = (mark.at_ms for mark in self._marks if mark.what == f"pause {host}")

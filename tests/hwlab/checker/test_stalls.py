@@ -1,11 +1,22 @@
 """Stalls by what they answer to, and a drill whose fault moved nothing."""
 
+import json
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from hwlab.checker.history import ExpectedOutcome, Mark, RecordWrite, RecoveryPhase, RunHistory, RunVerdict
+from hwlab.checker.clocks import BootClock
+from hwlab.checker.gather import first_logged_ms
+from hwlab.checker.history import (
+    ExpectedOutcome,
+    KernelDetection,
+    Mark,
+    RecordWrite,
+    RecoveryPhase,
+    RunHistory,
+    RunVerdict,
+)
 from hwlab.checker.judge import judge
 from hwlab.checker.stalls import stalls_of
 from tests.hwlab.histories import FAULT_MS, Histories, found, recovery
@@ -54,6 +65,33 @@ def test_a_stall_beyond_what_the_step_allows_is_invalid(history: Histories) -> N
     assert late.verdict is RunVerdict.INVALID
     assert "cut-path n1: the client was stalled for 7500 ms" in late.reasons[0].what
     assert judge(path_lost(history, until_ms=9_500, allowed_ms=None)).verdict is RunVerdict.VALID
+
+
+@pytest.mark.parametrize(
+    ("detected_ms", "verdict", "reason"),
+    [
+        (7_200, RunVerdict.VALID, ""),
+        (6_500, RunVerdict.INVALID, "the client was stalled for 6000 ms"),
+        (7_905, RunVerdict.INVALID, "the kernel detected it after 5900 ms"),
+        (None, RunVerdict.UNKNOWN, "'path failed' was not found"),
+    ],
+)
+def test_detection_and_the_stall_after_it_have_separate_limits(history, detected_ms, verdict, reason):
+    run = path_lost(history, allowed_ms=1_000)
+    detection = KernelDetection(message="path failed", within_ms=5_500)
+    cut = replace(run.marks[0], detection=detection, detected_ms=detected_ms)
+    judgement = judge(replace(run, marks=(cut, *run.marks[1:])))
+    assert judgement.verdict is verdict
+    assert all(reason in each.what for each in judgement.reasons)
+
+
+def test_only_the_first_matching_message_after_a_fault_is_its_detection():
+    logged = {1: "nvme0: path failed", 3: "link down", 4: None, 5: "nvme0: path failed", 7: "nvme1: path failed"}
+    entries = ({"MESSAGE": text, "__MONOTONIC_TIMESTAMP": f"{second}000000"} for second, text in logged.items())
+    journal = "\n".join(map(json.dumps, entries))
+    clock = BootClock(host="n1", boot="a", mono_offset_ms=500, wall_offset_ms=0, uncertainty_ms=0)
+    assert first_logged_ms(journal, "path failed", 2_000, clock) == 4_500
+    assert first_logged_ms(journal, "path failed", 7_000, clock) is None
 
 
 def test_a_step_after_which_nothing_was_acknowledged_is_unknown(history: Histories) -> None:
