@@ -121,11 +121,12 @@ def test_the_next_server_has_whole_snapshots_if_one_fails_while_it_changes_them(
     for _ in range(2):
         hactl(node, "volume", "snapshot", "create", "v1")
     hactl(node, "volume", "snapshot", "mount", "v1")
-    oldest = listed(node)[0]["name"] if verb == "remove" else ""
+    oldest = [listed(node)[0]["name"]] if verb == "remove" else []
     # One shell starts the command and watches it, so that the watch cannot begin after LVM has finished.
     node.sh(
-        f"hactl volume snapshot {verb} v1 {oldest} >/run/snapshot.log 2>&1 &"
+        f'hactl volume snapshot {verb} v1 "$@" >/run/snapshot.log 2>&1 &'
         f" until pgrep --full '[l]v{verb}'; do kill -0 $! || {{ cat /run/snapshot.log >&2; exit 1; }}; done; sleep 0.3",
+        *oldest,
         timeout_s=30,
     )
     power_cycle(node)
