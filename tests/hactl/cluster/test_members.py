@@ -209,3 +209,21 @@ def test_a_renamed_volume_is_one_volume_whoever_has_not_read_its_new_name(server
     table = placement.decide(PlacementPlan(), facts).table
     assert {name: given.node for name, given in table.items()} == {"w1": "n1"}
     assert placement.candidates(PlacementPlan(), "w1", facts) == ["n3"]
+
+
+REVOKED_TOO_EARLY = pytest.mark.xfail(strict=True, reason="an open bug in docs/testing/track-record.md")
+
+
+@pytest.mark.parametrize("daemon", ["hung", pytest.param("absent", marks=REVOKED_TOO_EARLY)])
+def test_a_primary_without_hactld_answers_running_requests_before_it_is_revoked(daemon):
+    members = MemberReports(me="n2", overdue_ms=800)
+    for name, phase in {"n1": "serving", "n2": "standby"}.items():
+        members.add(name, 7, replace(REPORT, volumes={"v1": volume(phase)}))
+
+    def revokes(gave_up):
+        nodes = {"n1": view(daemon=daemon, gave_up=gave_up), "n2": HEARD}
+        facts = members.facts(nodes, term=3, seen_ms=0, now_ms=0, now_unix_ms=0)
+        return placement.decide(PlacementPlan(), facts).revokes
+
+    assert revokes(gave_up=True) == ("n1",)
+    assert revokes(gave_up=False) == ()
