@@ -176,7 +176,7 @@ def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(la
     writer, rebooted = WritingClient(lab.hosts["c1"]), server(lab)
     power_cycle(rebooted)
     settle(lab)
-    wait_until(lambda: not status([rebooted])["witness"]["used_by"], "the other node to release the witness")
+    wait_until(lambda: (now := status([rebooted])) and not now["witness"]["used_by"], "the witness to be released")
     assert "blackhole" in rebooted.sh("ip -n hactl-v1 rule")
     server(lab).power.off()
     wait_for_locks(rebooted, 1)
