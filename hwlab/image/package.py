@@ -21,7 +21,7 @@ KEPT = 30
 INSTALL_S = 180.0
 """On a machine that has little time for the lab. It restarts the daemons."""
 PREVIOUS = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
-"""The commit of the release before this one: nodes of both work in one cluster, as the drill rolling-upgrade proves."""
+"""The oldest release that can share a cluster with this one, as the drill rolling-upgrade proves."""
 _DOWNGRADE = """[ ! -e /etc/hactl/hactl.toml ] || sed -i '/^floating_ip_link/d' /etc/hactl/hactl.toml
 {install} || exit
 for link in /sys/class/net/hactl[0-9]*; do [ ! -e $link ] || ip link delete ${{link##*/}}; done
