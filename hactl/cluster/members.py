@@ -31,7 +31,8 @@ class MemberFacts:
     daemon: str = "ok"
     """Its hactld, as its node watch reports it: "ok", "hung", "gone" (it may come back) or "absent"."""
     answering: bool = False
-    """Its hactld hangs, and its node watch has not yet closed the gates: running requests are still being answered."""
+    """Its hactld hangs or did not come back, and its node watch has not yet closed the gates: running requests are
+    still being answered."""
     deaf: bool = False
     """It is heard, and reports that it does not hear this node: a cut in one direction."""
     report: Report | None = None
@@ -212,16 +213,17 @@ class MemberReports:
         for name, node in nodes.items():
             self._note_silence(name, node, seen_ms)
             confirmed = node.confirmed and node.safe_in_ms is not None
+            reported = name in self._reports and self._of_this_life(name, node)
             members[name] = MemberFacts(
                 alive=node.state == "alive",
                 revoked=node.revoked,
                 confirmed=confirmed,
                 safe_in_ms=max(0, (node.safe_in_ms or 0) - (now_ms - seen_ms)) if confirmed else 0,
                 daemon=node.daemon,
-                answering=node.daemon == "hung" and not node.gave_up,
+                answering=(node.daemon == "hung" or (node.daemon == "absent" and reported)) and not node.gave_up,
                 deaf=self._deaf(name, node, now_ms),
                 report=self._current(name, node, (term, base), rivals, renamed),
-                reported=name in self._reports and self._of_this_life(name, node),
+                reported=reported,
                 heard_unix_ms=unix_ms(self._heard_ms.get(name)),
                 overdue_unix_ms=unix_ms(self._overdue_ms.get(name)),
             )

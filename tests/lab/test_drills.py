@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 NAMES = (
     # The simulation plays the like thousands of times (tests/sim/faults.py).
     "hang-controller",
+    "stop-controller",
     "cut-one-way-out",
     "cut-all",
     # `stale-read` with wrong clocks.

@@ -211,10 +211,7 @@ def test_a_renamed_volume_is_one_volume_whoever_has_not_read_its_new_name(server
     assert placement.candidates(PlacementPlan(), "w1", facts) == ["n3"]
 
 
-REVOKED_TOO_EARLY = pytest.mark.xfail(strict=True, reason="an open bug in docs/testing/track-record.md")
-
-
-@pytest.mark.parametrize("daemon", ["hung", pytest.param("absent", marks=REVOKED_TOO_EARLY)])
+@pytest.mark.parametrize("daemon", ["hung", "absent"])
 def test_a_primary_without_hactld_answers_running_requests_before_it_is_revoked(daemon):
     members = MemberReports(me="n2", overdue_ms=800)
     for name, phase in {"n1": "serving", "n2": "standby"}.items():

@@ -74,6 +74,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "stale-leg",
         "stale-read",
         "starved",
+        "stop-controller",
         "stop-node",
         "switch-of-two",
         "target-power-loss",
