@@ -40,10 +40,10 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from typing import assert_never
 
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
+from hactl.protocol.phases import VolumePhase as VolumePhase
 from hactl.volume.state_machine.events import (
     Assigned,
     LeaseChanged,
@@ -71,28 +71,6 @@ REGRACE_MS = 2500
 for they renew theirs after two thirds."""
 DOUBT_MS = 3000
 GIVE_UP_MS = 4000
-
-
-class VolumePhase(StrEnum):
-    STANDBY = "standby"
-    LISTENING = "listening"
-    ADOPTING = "adopting"
-    ACQUIRING = "acquiring"
-    MOUNTING = "mounting"
-    EXPORTING = "exporting"
-    WAITING = "waiting"
-    """For the end of the old lease, or for the client network; everything else is ready."""
-    VERIFYING = "verifying"
-    OPENING = "opening"
-    RECLAIMING = "reclaiming"
-    """Clients present the opens and locks that they had."""
-    SERVING = "serving"
-    SUSPENDED = "suspended"
-    REPAIRING = "repairing"
-    LEAVING = "leaving"
-    STUCK = "stuck"
-    """An attempt to leave failed; it is repeated."""
-
 
 _LEAVE = (VolumeStep.SHUT, VolumeStep.UNEXPORT, VolumeStep.UNTRACK, VolumeStep.UNMOUNT)
 _TAKE = {
