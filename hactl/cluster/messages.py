@@ -116,6 +116,8 @@ class VolumeReport(FromAnyRelease):
     """How long this node took, when it last left the volume, from shutting the address to the end: for the history."""
     left: str = ""
     """How long each of its steps took then: that is half of a planned move."""
+    sealed: bool = False
+    """It sealed the file system when it last left the volume."""
     nfs: ClientCounts | None = None
     """None: it does not serve the volume, or has the release before this one."""
     degraded: str = ""
@@ -217,6 +219,8 @@ class Assignment(FromAnyRelease):
     then finds a newer epoch there."""
     left: str = ""
     """What `source` reports of its leaving."""
+    sealed: bool = False
+    """`source` sealed the file system, so the taker can expect a clean journal."""
     outage_ms: int | None = None
     """For how long nobody had served the volume when this was decided, as far as the leader knows: for the history."""
 

@@ -191,6 +191,7 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
         fenced = Level.RESERVATION
     old = facts.nodes.get(source)
     revoked = old if old is not None and old.revoked else None
+    released = facts.reports_of(volume).get(source) if revoked is None else None
     since_ms = _unserved_since(volume, before, source, revoked, facts)
     if before is None or not before.stop:
         since_ms = plan.outages.get(volume, since_ms)
@@ -206,7 +207,8 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
         overdue_unix_ms=revoked.overdue_unix_ms if revoked else 0,
         decided_unix_ms=facts.now_unix_ms,
         left_unix_ms=before.decided_unix_ms if before and not before.node else 0,
-        left=facts.reports_of(volume)[source].left if revoked is None and source in facts.reports_of(volume) else "",
+        left=released.left if released else "",
+        sealed=released is not None and released.sealed,
         leader=facts.me,
         fenced=str(fenced or ""),
         epoch_above=max(report.epoch_meant for report in facts.reports_of(volume).values()),
