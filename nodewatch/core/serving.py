@@ -35,6 +35,10 @@ def serve(state: State) -> None:
     """Renew, refuse requests or close, as the lease and the rest demand now."""
     now, lease, gates = state.now_ms, state.serving.lease, state.serving.gates
     forbidden = must_not_serve(state)
+    for volume in gates.expire(now):
+        state.changed = True
+        state.log(f"volume={volume} gate stays closed until nfsd has begun a new grace period", volume=volume)
+        state.effects.append(ev.CloseGates(volumes=(volume,)))
     if not must_stop(state) and (forbidden or (lease.end_ms and now >= _shut_by_ms(state) - pace.answer_ms(state))):
         refusing = gates.refusing(now, _shut_by_ms(state))
         if refusing:

@@ -32,7 +32,7 @@ ROLE_NAMES: dict[int, RoleName] = {
 def show(state: State, *, quorum: bool) -> View:
     now, election = state.now_ms, state.consensus.election
     ordered = sorted(state.membership.config.nodes, key=lambda node: node.number)
-    heard_by = detector.heard_by(state)
+    heard_by, closures = detector.heard_by(state), state.serving.gates.closures
     return View(
         me=state.me.name,
         generation=state.generation,
@@ -51,6 +51,8 @@ def show(state: State, *, quorum: bool) -> View:
             for node in ordered
         },
         gates=state.serving.gates.states(now),
+        gates_expired=tuple(volume for volume, closure in closures.items() if closure.expired(now)),
+        gates_closed_ms={volume: closure.closed_ms(now) for volume, closure in closures.items()},
         drops=dict(state.admission.drops),
         config=_config(state),
         witness=_witness(state),

@@ -162,6 +162,7 @@ class NodeWatch:
         unseen_ms, state.now_ms = now - state.now_ms, now
         if stall_ms > 0:
             detector.excuse(state, stall_ms)
+            state.serving.gates.stalled(now - stall_ms, now)
             if stall_ms >= STALL_WORTH_LOGGING_MS:
                 state.log(f"this process did not run for {stall_ms} ms more than it should have")
         self._take(event)
@@ -208,11 +209,16 @@ class NodeWatch:
                 state.consensus.durable = event.stable
                 state.unsettled = state.urgent = True
             case ev.GateGiven():
-                latched = bool(state.revocation.own_mark)
-                state.serving.gates.register(event.volume, now_ms=now, latched=latched, exact=event.exact)
+                state.serving.gates.register(
+                    event.volume,
+                    now_ms=now,
+                    latched=bool(state.revocation.own_mark),
+                    exact=event.exact,
+                    nfsd_started_ms=event.nfsd_started_ms,
+                )
                 state.changed = state.unsettled = True
             case ev.GateTaken():
-                state.serving.gates.forget(event.volume, closed=event.closed)
+                state.serving.gates.forget(event.volume, now_ms=now, closed=event.closed)
                 state.changed = state.unsettled = True
             case ev.GatesRenewed():
                 serving.take_renewed(state, event)

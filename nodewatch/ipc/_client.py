@@ -102,12 +102,12 @@ class NodeWatchClient:
         `lost`: volumes that were lost and could not be let go yet. Only the watchdog asks for them."""
         self._put({"t": "beat", "held": held, "lost": lost})
 
-    def gate(self, volume: str, fd: int, **messages: bytes) -> None:
+    def gate(self, volume: str, fd: int, *, nfsd_started_ms: int | None = None, **messages: bytes) -> None:
         """Hand over a gate: whole netlink messages that node watch writes to `fd` (a netlink socket inside the
         volume's network namespace). docs/internals/nodewatch.md says what each does. The descriptor is duplicated; the
-        caller may close its own."""
+        caller may close its own. `nfsd_started_ms` is described at `nodewatch.events.GateGiven`."""
         encoded = {name: base64.b64encode(message).decode() for name, message in messages.items()}
-        self._put({"t": "gate", "volume": volume, **encoded}, os.dup(fd))
+        self._put({"t": "gate", "volume": volume, "nfsd_started_ms": nfsd_started_ms, **encoded}, os.dup(fd))
 
     def ungate(self, volume: str) -> None:
         """Close that gate and forget it."""

@@ -116,6 +116,11 @@ class NodeView(FromAnyRelease):
     """Its newest heartbeat promised a short lease: `core/pace.py`."""
     messages_delayed: bool = False
     """A message of its hactld was lost on the network, and later ones wait until it is sent again."""
+    cannot_vote: bool = False
+    """Its node watch cannot store its state, because a write was refused or hangs."""
+    last_life: int | None = None
+    """Only the leader fills this in, for a confirmed revocation. If it is equal on two occasions, the node has held no
+    node lease between them. None means that this cannot be proved."""
 
 
 FALLBACK_REASONS = ("acknowledgement", "stall", "loss")
@@ -176,6 +181,11 @@ class View(FromAnyRelease):
     config: ConfigView = field(default_factory=ConfigView)
     nodes: Mapping[str, NodeView] = field(default_factory=dict)
     gates: Mapping[str, GateState] = field(default_factory=dict)
+    gates_expired: tuple[str, ...] | None = None
+    """The volumes whose gates stay closed until they are registered with a newer nfsd, including gates that hactld has
+    taken back. None means a node watch of an older release."""
+    gates_closed_ms: Mapping[str, int] = field(default_factory=dict)
+    """For how long the clients of each volume have been cut off, as `lease/closures.py` counts it."""
     drops: Mapping[str, int] = field(default_factory=dict)
     witness: WitnessView = field(default_factory=lambda: WitnessView())
     watchdog: str | None = None

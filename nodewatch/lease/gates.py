@@ -5,16 +5,18 @@
                                                                    --ANSWER_MS or R9--> closed by us
     open --closed by us | its kernel lifetime ran out--> closed
 Latched: stays shut whatever the lease says, until hactld registers it anew after this node was restored.
+Expired: stays shut whatever the lease says, until hactld registers it with a newer nfsd (`closures.py`).
 Exact: a renewal names the deadline at which the kernel shuts it, and replaces the one before.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
 from nodewatch.config.timing import ANSWER_MS, Timing
+from nodewatch.lease.closures import Closure
 
 GateState = Literal["open", "closed"]
 
@@ -32,12 +34,19 @@ class _Gate:
     tried_ms: int | None = None
     closed: bool = False
     """Surely: closed by us since the last renewal."""
+    expired: bool = False
+
+    @property
+    def kept(self) -> bool:
+        return not (self.latched or self.expired)
 
 
 class Gates:
     def __init__(self, timing: Timing) -> None:
         self.timing = timing
         self.held: dict[str, _Gate] = {}
+        self.closures: dict[str, Closure] = {}
+        """These outlive the registration of a gate, as nfsd does."""
         self._forgotten_until_ms = 0
         self._batch_ms = 0
         self._until_ms = 0
@@ -45,20 +54,47 @@ class Gates:
         self.closes_ms: int | None = None
         """Until then what was asked is answered; closed then, unless renewed before."""
 
-    def register(self, volume: str, *, now_ms: int, latched: bool, exact: bool = False) -> None:
+    def register(
+        self, volume: str, *, now_ms: int, latched: bool, exact: bool = False, nfsd_started_ms: int | None = None
+    ) -> None:
         """hactld may have opened it itself, or a node watch before us: it may be open for one lifetime. An exact one
-        keeps the deadline of the gate that it replaces, and is shut if there was none."""
+        keeps the deadline of the gate that it replaces, and is shut if there was none. `ev.GateGiven` describes
+        `nfsd_started_ms`."""
+        closure = self.closures.setdefault(volume, Closure())
+        closure.enforced = nfsd_started_ms is not None
+        if nfsd_started_ms != 0:
+            closure.grace_began(now_ms if nfsd_started_ms is None else min(nfsd_started_ms, now_ms))
         before = self.held.get(volume)
         until_ms = now_ms if before is None else before.kernel_until_ms
         if not exact:
             until_ms = now_ms + self.timing.gate_ms
         self.held[volume] = _Gate(kernel_until_ms=until_ms, latched=latched, exact=exact)
 
-    def forget(self, volume: str, *, closed: bool) -> None:
+    def forget(self, volume: str, *, now_ms: int, closed: bool) -> None:
         """hactld took it back. A gate that could not be closed stays open in the kernel for its lifetime."""
+        self._cut((volume,), now_ms)
         gate = self.held.pop(volume, None)
         if gate is not None and not closed and not gate.closed:
             self._forgotten_until_ms = max(self._forgotten_until_ms, gate.kernel_until_ms)
+
+    def stalled(self, from_ms: int, to_ms: int) -> None:
+        """Node watch did not run in this period, so the whole host may have been frozen."""
+        for closure in self.closures.values():
+            closure.interrupt(from_ms, to_ms)
+
+    def expire(self, now_ms: int) -> tuple[str, ...]:
+        """Returns the gates that have expired since the last call. They must be closed, and are not renewed."""
+        found = tuple(
+            volume for volume, gate in self.held.items() if not gate.expired and self.closures[volume].expired(now_ms)
+        )
+        for volume in found:
+            self.held[volume].expired = True
+        return found
+
+    def _cut(self, volumes: Iterable[str], now_ms: int) -> None:
+        for volume in volumes:
+            if volume in self.closures:
+                self.closures[volume].cut(now_ms)
 
     def exact(self, now_ms: int) -> bool:
         """No gate may be open but exact ones."""
@@ -78,7 +114,7 @@ class Gates:
 
         `tight`: a renewal by lifetime might end too late, and that closes the gates. So it waits for the next
         acknowledgement while half of their lifetime is left."""
-        wanted = tuple(volume for volume, gate in self.held.items() if not gate.latched)
+        wanted = tuple(volume for volume, gate in self.held.items() if gate.kept)
         pause = self.timing.heartbeat_ms * 3 // 4
         if tight and not self.exact(now_ms):
             pause = self.timing.gate_lifetime_s * 1000 // 2
@@ -108,6 +144,9 @@ class Gates:
                     gate.kernel_until_ms = self._until_ms
                 elif now_ms + self.timing.gate_ms > lease_end_ms:
                     late.append(volume)
+                self.closures[volume].admit(now_ms, self._open_until_ms(gate))
+            else:
+                self.closures[volume].cut(now_ms)
         if any(results.values()):
             self.closes_ms = None
             for gate in self.held.values():
@@ -122,6 +161,7 @@ class Gates:
         found = tuple(volume for volume, state in self.states(now_ms).items() if state == "open")
         if found:
             self.closes_ms = min(now_ms + ANSWER_MS, shut_by_ms)
+            self._cut(self.held, now_ms)
         return found
 
     def closing(self, now_ms: int, *, at_once: bool = True) -> tuple[str, ...]:
@@ -138,6 +178,7 @@ class Gates:
         )
 
     def closed(self, results: Mapping[str, bool], now_ms: int) -> None:
+        self._cut(results, now_ms)
         for volume, done in results.items():
             gate = self.held.get(volume)
             if gate is not None:
@@ -148,7 +189,7 @@ class Gates:
     @property
     def kept(self) -> bool:
         """There are gates to be renewed."""
-        return any(not gate.latched for gate in self.held.values())
+        return any(gate.kept for gate in self.held.values())
 
     def latch(self) -> None:
         for gate in self.held.values():
@@ -162,10 +203,11 @@ class Gates:
 
     def states(self, now_ms: int) -> dict[str, GateState]:
         """As a client would see it: open from the first renewal until its lifetime may have run out."""
-        return {volume: "open" if self._is_open(gate, now_ms) else "closed" for volume, gate in self.held.items()}
+        return {
+            volume: "open" if now_ms < self._open_until_ms(gate) else "closed" for volume, gate in self.held.items()
+        }
 
-    def _is_open(self, gate: _Gate, now_ms: int) -> bool:
+    def _open_until_ms(self, gate: _Gate) -> int:
         if gate.renewed_ms is None:
-            return False
-        lifetime_ms = self.timing.gate_lifetime_s * 1000
-        return now_ms < (gate.kernel_until_ms if gate.exact else gate.renewed_ms + lifetime_ms)
+            return 0
+        return gate.kernel_until_ms if gate.exact else gate.renewed_ms + self.timing.gate_lifetime_s * 1000

@@ -83,7 +83,7 @@ def test_a_gate_that_could_not_be_closed_is_tried_again_and_not_called_shut() ->
 def test_a_gate_taken_back_unclosed_counts_until_its_lifetime_ended() -> None:
     mine = gates("v1")
     mine.renewed({"v1": True}, 0, 9999)
-    mine.forget("v1", closed=False)
+    mine.forget("v1", now_ms=0, closed=False)
     assert not mine.all_shut(1249)
     assert mine.all_shut(1250)
 
@@ -122,7 +122,7 @@ def test_one_gate_that_is_not_exact_makes_all_wait_for_their_turn() -> None:
     mine.renewed({"v1": True, "v2": True}, 10, 9999)
     assert mine.due(20, 600) == ()
     assert mine.latest_ms() == 10 + TIMING.gate_ms
-    mine.forget("v2", closed=False)
+    mine.forget("v2", now_ms=0, closed=False)
     assert (mine.exact(1259), mine.exact(1260)) == (False, True)
 
 
