@@ -25,6 +25,7 @@ from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.nfs.grace import Reclaiming
 from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
+from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
@@ -74,7 +75,7 @@ class FileSystemDamaged(Exception):
 
 
 class Executor:
-    """Runs one step at a time, but for DOUBT."""
+    """Runs one step at a time, but for DOUBT and CLOSE."""
 
     def __init__(
         self,
@@ -84,6 +85,7 @@ class Executor:
         settings: Callable[[], object],
         records_apart: Callable[[], bool],
         gate: GateKeeper,
+        may_open: Callable[[], bool] = lambda: True,
         timeline: Timeline,
     ) -> None:
         """`settings`: what a service is made from. Another value takes another service. `records_apart`: whether the
@@ -100,6 +102,9 @@ class Executor:
         self._service: VolumeService | None = None
         self._making = Lock()
         self._gate = gate
+        self._may_open = may_open
+        self._gate_turn = asyncio.Lock()
+        """Keeps CLOSE from taking a view that was made before an OPEN for its confirmation."""
         self._now_s = timeline.clock.monotonic_s
         self._reclaiming: Reclaiming | None = None
         self._grace_look: asyncio.Future[bool] | None = None
@@ -134,6 +139,9 @@ class Executor:
             case VolumeStep.DOUBT:
                 self._doubted = True
                 self._gate.doubt(self._volume)
+            case VolumeStep.CLOSE:
+                async with self._gate_turn:
+                    await self._gate.close(self._volume)
             case VolumeStep.ACQUIRE:
                 self._doubted = False
                 self.timeline.add_acquisition(await self.on_disk(self.disk.acquire))
@@ -153,7 +161,10 @@ class Executor:
                     gate = await self.on_service(lambda service: service.gate())
                     if self.disk.handle is not None and self.disk.handle.lost:  # see `silence`
                         raise HandleLost(self.disk.handle.lost.reason)
-                    await self._gate.open(self._volume, gate)
+                    async with self._gate_turn:
+                        if not self._may_open():
+                            raise HaError("the volume has been assigned to another node")
+                        await self._gate.open(self._volume, gate)
                 await self._timed("wake", lambda service: service.wake_clients())
                 await self._units(lambda service: service.start_units())
             case VolumeStep.RESET:
@@ -418,7 +429,11 @@ class Executor:
         try:
             return call()
         finally:
-            self._busy_until_s = 0.0  # what hangs afterwards is no progress
+            self._end_busy()
+
+    def _end_busy(self) -> None:
+        """What hangs afterwards is no progress. The count never returns to a value that the leader has seen."""
+        self._busy_until_s = min(self._now_s(), self._busy_until_s)
 
     def _mount(self, _: VolumeService) -> None:
         start_s, service = self._now_s(), self._renewed()
@@ -428,7 +443,7 @@ class Executor:
             self.timeline.add("prepare", start_s)
         self.disk.assemble()
         order = self.timeline.assignment
-        note = service.mount(expect_clean=order is not None and not order.fenced and VolumeStep.SEAL in order.left)
+        note = service.mount(expect_clean=order is not None and not order.fenced and order.sealed)
         if self._records_apart():  # A crash may have interrupted the import after the label was written.
             service.remove_legacy_records()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)
@@ -460,7 +475,7 @@ class Executor:
         while not flushing.done() and before != (before := self.progress(VolumeStep.UNMOUNT)):
             self._busy_until_s = self._now_s() + FLUSH_LOOK_S
             await asyncio.wait([flushing], timeout=FLUSH_LOOK_S)
-        self._busy_until_s = 0.0
+        self._end_busy()
 
     async def _finish_requests(self) -> None:
         """The address goes next, whatever goes wrong here. The time is limited here too: the thread may hang in a

@@ -20,9 +20,12 @@ class GateKeeper:
     nodewatch: NodeWatchClient
     wait_s: float
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
+    _connected_s: float | None = None
 
     def note(self) -> None:
         """Node watch sent a new view."""
+        if self._connected_s is None:
+            self._connected_s = asyncio.get_running_loop().time()
         self._changed.set()
 
     async def leased(self, clock_ms: Callable[[], int]) -> bool:
@@ -54,6 +57,13 @@ class GateKeeper:
     async def shut(self, volume: str) -> None:
         self.nodewatch.ungate(volume)
         await self._until(volume, "")
+
+    async def close(self, volume: str) -> None:
+        """Like `shut`, for a caller that cannot remove the floating IP afterwards. A node watch that was killed may
+        have left the gate open without the present one knowing it. The kernel closes it within one node lease."""
+        await self.shut(volume)
+        if self._connected_s is not None:
+            await asyncio.sleep(max(0.0, self._connected_s + self.wait_s / 2 - asyncio.get_running_loop().time()))
 
     def is_open(self, volume: str) -> bool:
         return self._state(volume) == "open"

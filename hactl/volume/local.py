@@ -201,6 +201,7 @@ class LocalVolume:
             change=self.storage.describe(),
             shut_ms=self.runtime.executor.timeline.shut_ms,
             left=self.runtime.executor.timeline.left,
+            sealed=self.runtime.executor.timeline.sealed,
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=self.degraded,
             mirror=self.storage.states(),

@@ -119,7 +119,8 @@ class VolumeRuntime:
                 self.backoff = self.backoff.failed(cause, self.now_ms())
 
     def tick(self) -> None:
-        self.feed(TimePassed(now_ms=self.now_ms()))
+        leaving = self.machine.running is VolumeStep.SHUT
+        self.feed(TimePassed(now_ms=self.now_ms(), work=self.executor.progress(VolumeStep.SHUT) if leaving else 0))
 
     def assigned(self, assignment: Assignment, mine: bool, *, quick_source: bool = False) -> None:
         """The leader's assignment, new or repeated. `quick_source`: the old primary was last heard in quick mode."""
@@ -131,7 +132,7 @@ class VolumeRuntime:
             self.backoff = Backoff()
         if assignment.order > self.machine.order and not mine and holding:
             self._record_withdrawal(assignment.order)
-        self.feed(TimePassed(now_ms=now_ms))
+        self.tick()
         self.feed(
             Assigned(
                 order=assignment.order,
@@ -203,6 +204,8 @@ class VolumeRuntime:
             self._observe(lambda: _log.critical("volume=%s INVARIANT BROKEN: %s", self.name, "; ".join(broken)))
         if before.holding and not after.holding and after.phase is VolumePhase.LEAVING:
             self._observe(self.executor.timeline.note_leaving)
+            self._observe(self.changed)
+        if before.may_serve and not after.may_serve:
             self._observe(self.changed)
         if (after.phase, after.failure, after.order) == (before.phase, before.failure, before.order):
             return

@@ -12,7 +12,7 @@ from hactl.cluster.history.forecast import reclaimed
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, ClientCounts
 from hactl.protocol.history import TimedStep
-from hactl.volume.state_machine import VolumePhase
+from hactl.volume.state_machine import VolumePhase, VolumeStep
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +37,7 @@ class Timeline:
     steps: list[TimedStep] = field(default_factory=list)
     """Since the last takeover began, in the order of their ends."""
     shut_ms: int = 0
+    sealed: bool = False
     left: str = ""
     """As in `messages.VolumeReport`."""
     _boot_unix_ms: float = 0.0
@@ -103,6 +104,7 @@ class Timeline:
         steps = self.steps[self._leaving_from :]
         shut = [step for step in steps if step.name in ("requests", "shut")]
         self.shut_ms = round(steps[-1].end_unix_ms - shut[0].start_unix_ms) if shut else 0
+        self.sealed = any(step.name == VolumeStep.SEAL for step in steps)
         self.left = ", ".join(
             f"{step.name} {step.end_unix_ms - step.start_unix_ms:.0f} ms" + (f" ({step.detail})" if step.detail else "")
             for step in steps

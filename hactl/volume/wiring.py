@@ -98,6 +98,7 @@ def _make_storage(
         settings=lambda: _service_settings(newest()),
         records_apart=lambda: newest().records_apart,
         gate=node.gate,
+        may_open=lambda: machine().may_open,
         timeline=Timeline(node=node.config.me, clock=node.clock),
     )
     storage = kind(luns=luns, disk=disk, executor=executor, listed=lambda: node.devices)

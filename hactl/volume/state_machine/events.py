@@ -15,6 +15,8 @@ class VolumeStep(StrEnum):
     """Does another node still answer under the address? Settled: no."""
     DOUBT = "doubt"
     """Shut the gate, and do not wait for it."""
+    CLOSE = "close"
+    """Close the gate, and wait until node watch confirms it. It runs beside any other step, and uses no thread."""
     ACQUIRE = "acquire"
     """A new handle. Its epoch is on stable storage BEFORE the disk gets it, and recorded for this boot BEFORE the next
     step."""
@@ -83,9 +85,10 @@ class LeaseChanged:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimePassed:
-    """`now_ms`: on this node's monotonic clock."""
+    """`now_ms`: on this node's monotonic clock. `work`: a number that changes while the running step makes progress."""
 
     now_ms: int
+    work: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

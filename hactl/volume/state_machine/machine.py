@@ -29,7 +29,9 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      finds done what is done.
   9. A step may hang for ever: a blocked call cannot be cancelled. Then the leader gives the volume to another node
      (`cluster/placement/`), once this one reports that it cannot open the address any more (`may_serve`). What the step
-     still does when it ends is undone by rule 4; what it still writes, the disk refuses.
+     still does when it ends is undone by rule 4; what it still writes, the disk refuses. So the gate of a volume that
+     was withdrawn is closed beside the running step (`CLOSE`): at once, or, if clients are still being answered, after
+     `STALL_MS` without progress.
  10. A broken service (`health/verdict.py`) is repaired behind a closed gate, and opened again under rules 2 and 3. It
      stays closed while the client network is down: clients cannot renew their NFS leases then, so rule 3 must apply.
  11. Rule 6 blocks the address only to spare clients I/O errors. As long as the kernel lets I/O wait for the disk, there
@@ -71,6 +73,9 @@ REGRACE_MS = 2500
 for they renew theirs after two thirds."""
 DOUBT_MS = 3000
 GIVE_UP_MS = 4000
+STALL_MS = 2500
+"""Longer than the wait for running requests, and short enough to report the closed gate within the leader's
+`PROGRESS_MS`."""
 
 _LEAVE = (VolumeStep.SHUT, VolumeStep.UNEXPORT, VolumeStep.UNTRACK, VolumeStep.UNMOUNT)
 _TAKE = {
@@ -114,6 +119,11 @@ class Volume:
     """The handle was lost, or was given up by sealing the file system."""
     exposed: bool = False
     """The address may be open: OPEN was begun, and no SHUT was done after it."""
+    closing: bool = False
+    """CLOSE is running."""
+    close_by_ms: int | None = None
+    """When the gate of a withdrawn volume is closed, unless there is progress."""
+    work: int = 0
     stuck: bool = False
     leaving_for: str = ""
     progress: int = 0
@@ -153,6 +163,11 @@ class Volume:
         return self.exposed or (self.mine and self.phase is not VolumePhase.STANDBY)
 
     @property
+    def may_open(self) -> bool:
+        """False once CLOSE has overtaken an OPEN that hung."""
+        return self.exposed and not self.closing
+
+    @property
     def takes_requests(self) -> bool:
         return self.phase in SERVED or self.paused
 
@@ -160,15 +175,26 @@ class Volume:
         """The new state, and what to run. An event that comes too late changes nothing."""
         after, runs = self._take(event)
         if after.paused and not (after.phase is VolumePhase.SUSPENDED and after._may_pause()):
-            return replace(after, paused=False), (RunStep(step=VolumeStep.DOUBT), *runs)
-        return after, runs
+            after, runs = replace(after, paused=False), (RunStep(step=VolumeStep.DOUBT), *runs)
+        if after.mine or not after.exposed:
+            return replace(after, close_by_ms=None), runs
+        if after.closing or self.closing:  # After a failure, the next event tries again.
+            return after, runs
+        if after.close_by_ms is None or (after.progress, after.work) != (self.progress, self.work):
+            after = replace(after, close_by_ms=after.now_ms + STALL_MS)
+        orderly = after.phase in OPEN_PHASES or (after.running is VolumeStep.SHUT and not any(r.forced for r in runs))
+        if orderly and after.now_ms < (after.close_by_ms or 0):
+            return after, runs
+        if after.phase in SERVED:
+            after = after._suspended(after.now_ms)
+        return replace(after, closing=True, stale=True), (*runs, RunStep(step=VolumeStep.CLOSE))
 
     def _take(self, event: VolumeEvent) -> tuple[Volume, tuple[RunStep, ...]]:
         match event:
             case PatienceChanged():
                 return replace(self, patience_ms=event.patience_ms), ()
             case TimePassed():
-                return replace(self, now_ms=event.now_ms)._waited()._watch_the_disk()
+                return replace(self, now_ms=event.now_ms, work=event.work)._waited()._watch_the_disk()
             case LeaseChanged():
                 changed = replace(self, lease=event.held, stale=self.stale or not event.held)
                 if self.phase in (VolumePhase.RECLAIMING, VolumePhase.SERVING) and not event.held:
@@ -184,6 +210,9 @@ class Volume:
             case NetworkChanged():
                 changed = replace(self, connected=event.connected)
                 return (changed if event.connected else changed._broken(event.served_ms))._proceed()
+            case StepDone() | StepFailed() if event.step is VolumeStep.CLOSE:
+                closed = self.closing and isinstance(event, StepDone)
+                return replace(self, closing=False, exposed=self.exposed and not closed), ()
             case StepDone() | StepFailed() if event.step is not self.running:
                 return self, ()  # it was asked for by an earlier life
             case StepDone():
@@ -212,7 +241,8 @@ class Volume:
         )
 
     def _broken(self, served_ms: int) -> Volume:
-        return replace(self, broken_ms=served_ms) if self.exposed and self.broken_ms is None else self
+        opened = self.exposed or self.phase is VolumePhase.SUSPENDED
+        return replace(self, broken_ms=served_ms) if opened and self.broken_ms is None else self
 
     def _repair(self) -> tuple[Volume, tuple[RunStep, ...]]:
         assert self.broken_ms is not None
@@ -222,7 +252,9 @@ class Volume:
     def _run(self, phase: VolumePhase, step: VolumeStep, *, forced: bool = False) -> tuple[Volume, tuple[RunStep, ...]]:
         exposed = self.exposed or step is VolumeStep.OPEN
         asked = replace(self, phase=phase, running=step, stale=False, asked_ms=self.now_ms, exposed=exposed)
-        return replace(asked, noticed=False, prompted=self.noticed), (RunStep(step=step, forced=forced),)
+        closing = self.closing and step is not VolumeStep.OPEN
+        asked = replace(asked, noticed=False, prompted=self.noticed, closing=closing)
+        return asked, (RunStep(step=step, forced=forced),)
 
     def _waited(self) -> Volume:
         """Until the old lease has ended there is nothing to do: that counts as progress."""
@@ -315,10 +347,11 @@ class Volume:
 
     def _leave(self, why: str, *, lost: bool = False, failed: bool = False) -> tuple[Volume, tuple[RunStep, ...]]:
         leaving = replace(self, leaving_for=self.leaving_for or why, lost=self.lost or lost)
-        return leaving._run(VolumePhase.LEAVING, _LEAVE[0], forced=failed or self.phase not in OPEN_PHASES)
+        orderly = not failed and self.phase in OPEN_PHASES and self.exposed and not self.closing
+        return leaving._run(VolumePhase.LEAVING, _LEAVE[0], forced=not orderly)
 
     def _done(self, event: StepDone) -> tuple[Volume, tuple[RunStep, ...]]:
-        if self.phase not in CHECKED_PHASES and not self.stuck:
+        if (self.phase not in CHECKED_PHASES or not self.mine) and not self.stuck:
             return replace(self, progress=self.progress + 1)._go_on(event)
         return self._go_on(event)
 
@@ -430,7 +463,7 @@ def check(volume: Volume) -> list[str]:
     broken = []
     if volume.phase in OPEN_PHASES and volume.lost:
         broken.append("the floating IP is open although the reservation is lost")
-    if volume.phase in OPEN_PHASES and not volume.exposed:
+    if volume.phase in SERVED and not volume.exposed:
         broken.append("the floating IP is open but reported as closed")
     if volume.phase is VolumePhase.STANDBY and volume.running is not None:
         broken.append(f"the phase is standby, but {volume.running} is running")

@@ -182,6 +182,8 @@ class GateOf:
     async def shut(self, volume: str) -> None:
         self._ports._call("gate-shut")
 
+    close = shut
+
     def doubt(self, volume: str) -> None:
         self._ports._call("gate-doubt")
 
@@ -264,7 +266,7 @@ def test_a_move_is_reported_before_the_unmount_unless_a_mirror_must_be_taken_apa
         rig.runtime.changed = lambda: rig.runtime.machine.holding or released.append(timeline.left)
         rig.assign(2, mine=False)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
-        assert "unexport" in released[0] and ("unmount" in released[0]) is mirror
+        assert "unexport" in released[0] and ("unmount" in released[0]) is mirror and timeline.sealed
 
     asyncio.run(go())
 
@@ -296,7 +298,7 @@ def test_the_unmount_is_put_off_only_if_the_next_primary_does_not_wait_for_it(se
 
 @pytest.mark.parametrize(
     ("order", "clean"),
-    [({"left": "shut 5 ms, seal 9 ms"}, True), ({"left": "seal 9 ms", "fenced": "reservation"}, False), ({}, False)],
+    [({"sealed": True}, True), ({"sealed": True, "fenced": "reservation"}, False), ({"left": "seal 9 ms"}, False)],
 )
 def test_the_mount_expects_a_clean_journal_only_after_an_orderly_move(order, clean):
     async def go():

@@ -50,6 +50,7 @@ def feed(volume: Volume, *events: VolumeEvent) -> tuple[Volume, list[RunStep]]:
     return volume, runs
 
 
+CLOSE = RunStep(step=Step.CLOSE)
 BUSY = {Step.SEAL: StepDone(step=Step.SEAL, settled=False), Step.UNMOUNT: StepFailed(step=Step.UNMOUNT, text="busy")}
 
 
@@ -499,7 +500,7 @@ def test_only_a_node_that_may_still_serve_answers_its_clients_before_it_leaves()
         assert runs[-1] == RunStep(step=Step.SHUT, forced=True)
     suspended, _ = feed(serving(), LeaseChanged(held=False))
     _, runs = feed(replace(suspended, running=None), others())
-    assert runs == [RunStep(step=Step.SHUT, forced=True)]
+    assert runs == [RunStep(step=Step.SHUT, forced=True), CLOSE]
 
 
 def test_a_fenced_node_that_cannot_unmount_does_not_block_the_next_taker() -> None:
@@ -588,6 +589,7 @@ def test_every_phase_takes_every_event_without_an_error(phase: Phase) -> None:
     for event, running, is_mine, lease in itertools.product(EVENTS, [None, *Step], [True, False], [True, False]):
         volume = replace(Volume(name="v1"), phase=phase, running=running, mine=is_mine, lease=lease, order=order(2))
         after, runs = volume.step(event)
+        runs = [run for run in runs if run != CLOSE]
         assert len(runs) <= 1
         asked = [run for run in runs if run.step is not Step.DOUBT]
         assert (after.running is not None) == bool(asked) or after.running == running
@@ -702,3 +704,38 @@ def test_anything_but_a_silent_disk_ends_a_pause_and_closes_the_address(event) -
     volume, runs = volume.step(event)
     assert not volume.paused and runs[0].step is Step.DOUBT
     assert not volume.step(UNREACHABLE)[0].paused
+
+
+def test_a_withdrawn_volume_reports_its_closed_gate_while_a_check_hangs():
+    volume, runs = feed(paused(), TimePassed(now_ms=20_000), others())
+    assert volume.running is Step.VERIFY and runs[-1] == CLOSE and volume.may_serve
+    volume, runs = feed(volume, StepFailed(step=Step.CLOSE, text="no view"), TimePassed(now_ms=20_500))
+    assert runs == [CLOSE] and volume.may_serve
+    volume, _ = feed(volume, StepDone(step=Step.CLOSE))
+    assert volume.holding and not volume.may_serve
+
+
+def test_a_routine_check_does_not_force_a_planned_move():
+    _, runs = feed(serving(), TimePassed(now_ms=9000), others(), TimePassed(now_ms=9020), StepDone(step=Step.VERIFY))
+    assert runs == [RunStep(step=Step.VERIFY), RunStep(step=Step.SHUT)]
+
+
+def test_a_planned_move_keeps_its_gate_open_only_while_it_makes_progress():
+    volume, _ = feed(checked_at(9000), others())
+    volume, runs = feed(volume, *(TimePassed(now_ms=second * 1000, work=second) for second in range(10, 31)))
+    assert runs == []
+    volume, runs = feed(volume, TimePassed(now_ms=32_400, work=30))
+    assert runs == []
+    volume, runs = feed(volume, TimePassed(now_ms=32_500, work=30), StepDone(step=Step.CLOSE))
+    assert (runs, volume.running, volume.may_serve) == ([CLOSE], Step.SHUT, False)
+
+
+def test_an_open_that_hung_may_not_open_the_gate_after_it_was_closed():
+    volume, _ = feed(Volume(name="v1"), LeaseChanged(held=True), mine())
+    while volume.running is not Step.OPEN:
+        volume, _ = feed(volume, StepDone(step=volume.running))
+    assert volume.may_open
+    volume, runs = feed(volume, others(), TimePassed(now_ms=2500))
+    assert runs == [CLOSE] and not volume.may_open
+    volume, _ = feed(volume, StepDone(step=Step.CLOSE))
+    assert not volume.may_serve and not volume.may_open
