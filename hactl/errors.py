@@ -6,7 +6,7 @@ The packages below have families of their own (`fencing.errors`, `fs.errors`); `
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 
 
 class Exit(IntEnum):
@@ -23,6 +23,18 @@ class Exit(IntEnum):
     """`status --check`, `check` or `preflight` found a problem."""
 
 
+class RefusalCode(StrEnum):
+    """Why a request was refused, for callers that react to the cause. It travels beside the text."""
+
+    OTHER = "other"
+    BUSY = "busy"
+    """The cause normally passes within seconds, so the same request can be repeated."""
+    EXPORTS_CHANGED = "exports-changed"
+    """The request rests on exports that another command has changed."""
+    ALREADY_THERE = "already-there"
+    """The volume is already assigned to the target of the move."""
+
+
 class HaError(Exception):
     """All of them. `code`: the exit code of a command of `hactl` that ends with it."""
 
@@ -37,6 +49,10 @@ class ConfigFileError(HaError):
 
 class RequestRefused(HaError):
     """The request cannot be carried out now (wrong state, unknown volume, not permitted). Nothing was changed."""
+
+    def __init__(self, text: str, refusal: RefusalCode | None = None) -> None:
+        super().__init__(text)
+        self.refusal = refusal
 
 
 class NoAnswer(HaError):

@@ -13,7 +13,7 @@ from fs.nfs.load.statistics import WAIT_BUCKETS_S, NfsLoad
 from hactl.cluster.messages import HANDED_OVER
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.metrics import NodeMetrics, PlainMetric, VolumeCondition
-from hactl.protocol.status import ClusterStatus, MemberStatus, NfsStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, MemberStatus, NfsStatus, NodeStanding, VolumeStatus, Wanted
 
 T = TypeVar("T")
 BUCKETS_S = (0.1, 0.25, 0.5, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 120.0)
@@ -79,7 +79,7 @@ def _nodes(nodes: Sequence[MemberStatus]) -> Iterator[Metric]:
     def each(name: str, text: str, value: Callable[[MemberStatus], bool]) -> Metric:
         return gauges(name, text, ["node"], [([node.name], value(node)) for node in nodes])
 
-    yield each("hactl_node_alive", "1 if the node is reachable", lambda node: node.state == "alive")
+    yield each("hactl_node_alive", "1 if the node is reachable", lambda node: node.state == NodeStanding.ALIVE)
     yield each("hactl_node_ready", "1 if the node could take any volume now", lambda node: node.ready)
     yield each("hactl_node_drained", "1 after `hactl node drain NODE`", lambda node: node.drained)
     yield each("hactl_node_unfit", "1 if the node's state directory is not writable", lambda node: bool(node.unfit))
@@ -101,7 +101,7 @@ def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> It
         return _by_volume(name, text, {volume.name: volume for volume in volumes}, value)
 
     yield each("hactl_volume_serving", "1 if this node serves the volume", lambda v: v.is_served and v.server == me)
-    down = [([volume.name], not volume.is_served and volume.wanted == "started") for volume in volumes]
+    down = [([volume.name], not volume.is_served and volume.wanted == Wanted.STARTED) for volume in volumes]
     down += [([name], True) for name in missing]
     yield gauges("hactl_volume_down", "1 if the volume is started but no node serves it", ["volume"], down)
     faults = [([volume.name, volume.fault], 1) for volume in volumes if volume.fault]
@@ -112,6 +112,8 @@ def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> It
     text = "Expected time that a failover would spend on replaying the journal"
     yield each("hactl_volume_replay_seconds", text, lambda v: None if v.replay_ms is None else v.replay_ms / 1000)
     yield each("hactl_volume_problems", "Number of problems listed for the volume", lambda v: len(v.problems))
+    text = "1 if the volume's storage fails requirements, and that risk was accepted"
+    yield each("hactl_volume_risk_accepted", text, lambda v: bool(v.risk))
     copies = {volume.name: volume.copy for volume in volumes if volume.copy}
     text = "Bytes left to copy to a mirror leg that is resynchronizing"
     yield _by_volume("hactl_volume_copy_left_bytes", text, copies, lambda copy: copy.left_bytes)

@@ -1,7 +1,8 @@
 """The local API: one JSON object a line on a Unix socket, answered with one or more JSON objects.
 
 A request is `{"verb": NAME, "args": {…}}`. An answer is `{"ok": true, "result": …}` or `{"ok": false, "error":
-TEXT, "kind": NAME}`; a verb that streams (`watch`, `events`) sends answers until the client closes the connection.
+TEXT, "kind": NAME}`. The kind `RequestRefused` also has a `"code"`, which is a `RefusalCode`. A verb that streams
+(`watch`, `events`) sends answers until the client closes the connection.
 Everybody with access to the socket may read, and only root may change anything: the kernel says who asks.
 `hactl/protocol/` defines the verbs.
 """
@@ -20,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from hactl.errors import HaError
+from hactl.errors import HaError, RequestRefused
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, RootRequest, encode
 from nodewatch.decode import structure
 from nodewatch.ipc._server import peer_uid
@@ -96,8 +97,9 @@ class Api:
             try:
                 async for result in self._answers(line, writer.get_extra_info("socket")):
                     await _send(writer, {"ok": True, "result": encode(result)})
-            except HaError as refused:
-                await _send(writer, {"ok": False, "error": str(refused), "kind": type(refused).__name__})
+            except HaError as error:
+                code = {"code": error.refusal} if isinstance(error, RequestRefused) and error.refusal else {}
+                await _send(writer, {"ok": False, "error": str(error), "kind": type(error).__name__, **code})
             finally:
                 self._busy -= 1
         except (ConnectionError, TimeoutError, ValueError):

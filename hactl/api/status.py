@@ -15,8 +15,8 @@ from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.settings import Config
 from hactl.protocol.codec import convert
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import (
-    NO_BACKUP,
     ClusterStatus,
     ConfigProgress,
     CopyStatus,
@@ -24,12 +24,21 @@ from hactl.protocol.status import (
     MemberStatus,
     MissingVolume,
     NfsStatus,
+    NodeStanding,
+    VolumeState,
     VolumeStatus,
+    Wanted,
 )
 from nodewatch.ipc.view import NodeView, View
 
-STATES = ("serving", "reclaiming", "suspended", "leaving", "stuck")
-"""Of a volume: phases that the status shows as they are. All others are steps of "starting"."""
+STATES: Mapping[str, VolumeState] = {
+    VolumePhase.SERVING: VolumeState.SERVING,
+    VolumePhase.RECLAIMING: VolumeState.RECLAIMING,
+    VolumePhase.SUSPENDED: VolumeState.SUSPENDED,
+    VolumePhase.LEAVING: VolumeState.LEAVING,
+    VolumePhase.STUCK: VolumeState.STUCK,
+}
+"""The state of a volume, by its phase on the primary. All other phases are steps of `STARTING`."""
 
 
 def cluster_status(
@@ -85,7 +94,7 @@ def cluster_status(
 
 def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up: Collection[str]) -> Iterator[str]:
     """The problems of a volume that follow from the state of the cluster, or from what this node has missed."""
-    if volume.wanted == "started" and volume.ready and not (view.quorum and view.leader):
+    if volume.wanted == Wanted.STARTED and volume.ready and not (view.quorum and view.leader):
         yield "it cannot fail over until a leader is elected"
     if volume.server and (volume.server in catching_up or view.nodes[volume.server].messages_delayed):
         yield f"its state may be outdated, because reports of {volume.server} were missed"
@@ -111,7 +120,7 @@ def _node(
     return MemberStatus(
         name=name,
         number=number,
-        state="revoked" if view.revoked else "alive" if alive else "overdue",
+        state=NodeStanding.REVOKED if view.revoked else NodeStanding.ALIVE if alive else NodeStanding.OVERDUE,
         daemon="only votes" if facts is None else view.daemon,
         votes_only=facts is None,
         unfit=report.unfit if report else "",
@@ -123,6 +132,7 @@ def _node(
         links=tuple(link.state for link in view.links),
         config_version=view.config_version,
         fenced=fenced,
+        standby=alive and report is not None and report.standby,
     )
 
 
@@ -144,11 +154,11 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
     server, report = _server(volume, facts)
     wanted = placement.wanted(plan, volume, facts)
     if report is not None:
-        state = report.phase if report.phase in STATES else "starting"
-        if state == "starting" and report.fault == ServiceFault.NETWORK:
-            state = "suspended"
+        state = STATES.get(report.phase, VolumeState.STARTING)
+        if state is VolumeState.STARTING and report.fault == ServiceFault.NETWORK:
+            state = VolumeState.SUSPENDED
     else:
-        state = "stopped" if wanted == "stopped" else "down"
+        state = VolumeState.STOPPED if wanted == Wanted.STOPPED else VolumeState.DOWN
     fit = placement.candidates(plan, volume, facts)
     reports = sorted(facts.reports_of(volume).items())
     return VolumeStatus(
@@ -210,22 +220,19 @@ def _age_s(report: VolumeReport, facts: ClusterFacts) -> int | None:
 def _in_transit(report: VolumeReport) -> bool:
     """The volume is being started or released. A start ends when the new primary has counted its clients and has
     checked its service."""
-    if report.unchecked or (report.phase == "reclaiming" and report.nfs is None):
+    if report.unchecked or (report.phase == VolumePhase.RECLAIMING and report.nfs is None):
         return True
-    return report.phase not in ("reclaiming", "serving", "suspended", "stuck")
+    return report.phase == VolumePhase.LEAVING or report.phase not in STATES
 
 
 def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: list[str], blocked: str) -> list[str]:
     rivals = facts.contested.get(volume)
     problems = [text for text in (rivals, blocked) if text]
-    risk = facts.latest(volume).risk
-    if risk:
-        problems.append(f"its storage fails requirements ({risk}); for the risk, see docs/manual/checks.md")
     others = [name for name in fit if name != server]
-    if wanted == "started" and not server and not blocked:
+    if wanted == Wanted.STARTED and not server and not blocked:
         problems.append("no node serves it")
     held = facts.reports_of(volume).get(server)
-    if wanted == "started" and held is not None and not held.why and _in_transit(held):
+    if wanted == Wanted.STARTED and held is not None and not held.why and _in_transit(held):
         problems.append(f"its failover or move is not complete: it is in the phase {held.phase} on {server}")
     if server and facts.nodes[server].daemon != "ok":
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
@@ -234,15 +241,16 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
             "no node reaches its storage, so it stays where it is and resumes when the storage returns; "
             "if a LUN is lost permanently, see docs/manual/storage-pauses.md"
         )
-    if wanted == "started" and not others:
-        problems.append(NO_BACKUP)
-    elif wanted == "started" and server and (domain := facts.shared_domain(server, others[0])):
+    if wanted == Wanted.STARTED and server and not others:
+        problems.append("no other node could take it now")
+    elif wanted == Wanted.STARTED and server and (domain := facts.shared_domain(server, others[0])):
         problems.append(f"{server} and its backup node {others[0]} are in the same failure domain: {domain}")
     for name, report in sorted(facts.reports_of(volume).items()):
         if not facts.nodes[name].alive or (rivals and not report.holding):
             continue
-        failed = wanted == "started" and not server and report.failed != ORDER_NONE
-        if report.phase in ("stuck", "suspended") or (report.why and (failed or name == server or not report.ready)):
+        failed = wanted == Wanted.STARTED and not server and report.failed != ORDER_NONE
+        halted = report.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED)
+        if halted or (report.why and (failed or name == server or not report.ready)):
             problems.append(f"{name}: {report.why or report.phase}")
         if report.recurring and (report.ready or report.holding):  # During its back-off, `why` has the cause.
             problems.append(f"{name}: {report.recurring}")

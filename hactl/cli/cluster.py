@@ -22,7 +22,7 @@ from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory, HistoryEntry
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
 from hactl.protocol.placement import FenceNode, UnfenceNode
-from hactl.protocol.status import GetStatus, VolumeStatus
+from hactl.protocol.status import GetStatus, NodeStanding, VolumeStatus
 from nodewatch.config.cluster import COROSYNC, ClusterConfig
 from nodewatch.config.options import LEVELS, POWER
 from nodewatch.config.timing import Timing, TimingRow
@@ -139,7 +139,7 @@ def fence(node: str, level: str | None, timeout_s: float, yes: bool) -> None:
         click.echo(f"{node} is being fenced; `hactl status` shows the progress")
         return
     wait_until(
-        lambda found: found.state == "revoked" and (found.fenced or {}).get(level) == CONFIRMED,
+        lambda found: found.state == NodeStanding.REVOKED and (found.fenced or {}).get(level) == CONFIRMED,
         read=lambda: named("node", node, call(GetStatus()).nodes),
         show=lambda found: render.plain(found.fenced) if found.fenced else "not revoked yet",
         what=f"fencing {node} by {level}",
@@ -158,6 +158,6 @@ def unfence(node: str, power_on: bool) -> None:
     Example: hactl unfence n2 --power-on
     """
     repeated = call(UnfenceNode(node=node, level=Level.POWER if power_on else "")).unchanged
-    if repeated and (not power_on or named("node", node, call(GetStatus()).nodes).state == "alive"):
+    if repeated and (not power_on or named("node", node, call(GetStatus()).nodes).state == NodeStanding.ALIVE):
         unchanged(f"{node} is not fenced")
     click.echo(f"{node} may serve again once it has released its volumes")

@@ -12,8 +12,9 @@ from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named
 from hactl.cli.options import NODE, confirm, timeout_option, whole_seconds, yes_option
 from hactl.protocol.client import call
 from hactl.protocol.nodes import DrainNode, ResumeNode, SetDrained, SetMaintenance
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.placement import ConfirmOff
-from hactl.protocol.status import ON_STANDBY, ClusterStatus, GetStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding, VolumeStatus
 
 OTHERS_S = 2.0
 """A drain is refused when no other node becomes ready within this time."""
@@ -37,7 +38,7 @@ def node_drain(name: str | None, timeout_s: float) -> None:
         new = call(SetDrained(node=name, on=True)).changed
     else:
         call(DrainNode())
-        new = ON_STANDBY not in node.reasons
+        new = not node.standby
     stuck_since: float | None = None
     while left := _held(call(GetStatus()), node.name):
         now = time.monotonic()
@@ -59,9 +60,9 @@ def node_drain(name: str | None, timeout_s: float) -> None:
 
 def _held(state: ClusterStatus, name: str) -> list[VolumeStatus]:
     """The volumes that the node holds, or is about to take or release. The last report of a lost node is outdated."""
-    if name != state.me and named("node", name, state.nodes).state != "alive":
+    if name != state.me and named("node", name, state.nodes).state != NodeStanding.ALIVE:
         return []
-    return [volume for volume in state.volumes if volume.phases.get(name, "standby") != "standby"]
+    return [volume for volume in state.volumes if volume.phases.get(name) not in (None, VolumePhase.STANDBY)]
 
 
 @click.command("resume")
@@ -79,9 +80,9 @@ def node_resume(name: str | None) -> None:
     changed = (node.drained or node.name != state.me) and call(SetDrained(node=node.name, on=False)).changed
     if node.name == state.me:
         call(ResumeNode())
-    elif ON_STANDBY in node.reasons and not node.drained and node.state == "alive":
+    elif node.standby and not node.drained and node.state == NodeStanding.ALIVE:
         fail(f"{node.name} was put on standby locally; run `hactl node resume` there", Exit.REFUSED)
-    if not changed and (node.name != state.me or ON_STANDBY not in node.reasons):
+    if not changed and (node.name != state.me or not node.standby):
         unchanged(f"{node.name} is not drained")
     click.echo(f"{name or 'this node'} may take volumes again")
 

@@ -13,10 +13,10 @@ from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, progress, wait_until
 from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
 from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
-from hactl.cluster.config_changes import addition, is_transient
+from hactl.cluster.config_changes import addition
 from hactl.config.files import changed, for_node
 from hactl.config.settings import read_cluster, read_text
-from hactl.errors import RequestRefused
+from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.nodes import (
     AddNode,
@@ -28,7 +28,7 @@ from hactl.protocol.nodes import (
     SetTiming,
     StartWithout,
 )
-from hactl.protocol.status import ConfigProgress, GetStatus
+from hactl.protocol.status import ConfigProgress, GetStatus, NodeStanding
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -193,7 +193,7 @@ def node_replace(
     if steps:
         prepared(config, add)
     if cluster.node(old) or not in_history(RemoveNode.VERB, old):
-        alive = named("node", old, call(GetStatus()).nodes).state == "alive"
+        alive = named("node", old, call(GetStatus()).nodes).state == NodeStanding.ALIVE
         add_first = alive and (old in cluster.non_voters or not cluster.has_all_voters)
         steps.insert(len(steps) if add_first else 0, remove)
     if not steps:
@@ -285,7 +285,7 @@ def _begin(request: ConfigRequest, deadline: float) -> ConfigChangeBegun:
         try:
             return call(request)
         except RequestRefused as refused:
-            if not is_transient(refused) or time.monotonic() > deadline:
+            if refused.refusal is not RefusalCode.BUSY or time.monotonic() > deadline:
                 raise
             progress(str(refused))
         time.sleep(POLL_S)

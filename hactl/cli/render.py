@@ -11,7 +11,7 @@ import click
 
 from hactl.cli.client import harmless
 from hactl.protocol.codec import encode
-from hactl.protocol.status import NO_BACKUP
+from hactl.protocol.status import VolumeState
 
 if TYPE_CHECKING:
     from hactl.protocol.history import ClusterEvent, HistoryEntry
@@ -55,6 +55,7 @@ def plain(value: object) -> str:
 def status(state: ClusterStatus) -> str:
     """The whole cluster; what is wrong comes last, where the eye stays."""
     lines = wrong(state)
+    risks = [harmless(f"volume {row.name}: {_risk(row)}", keep="") for row in state.volumes if row.risk]
     parts = [
         f"cluster {state.cluster}   leader {plain(state.leader)} (term {state.term})   "
         f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me} "
@@ -63,6 +64,7 @@ def status(state: ClusterStatus) -> str:
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
         nodes(state),
         *([witness(state.witness)] if state.witness else []),
+        *(["\n  ".join(["Accepted risks:", *risks])] if risks else []),
         "\n  ".join(["Wrong:", *(harmless(line, keep="") for line in lines)]) if lines else "Nothing is wrong.",
     ]
     return "\n\n".join(parts)
@@ -81,6 +83,10 @@ def wrong(state: ClusterStatus) -> list[str]:
     return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in _merged(row, names)]
 
 
+def _risk(volume: VolumeStatus) -> str:
+    return f"its storage fails requirements ({volume.risk}); for the risk, see docs/manual/checks.md"
+
+
 def maintenance(mode: MaintenanceStatus) -> str:
     until = "until `hactl maintenance off`" if mode.left_s is None else f"for {timedelta(seconds=mode.left_s)} more"
     return f"maintenance mode is on {until}, so no volume fails over (set by {mode.by})"
@@ -97,17 +103,15 @@ def _merged(volume: VolumeStatus, nodes: Collection[str]) -> list[str]:
         else:
             general.append(problem)
     causes = [f"{', '.join(names)}: {cause}" for cause, names in nodes_by_cause.items()]
-    if volume.state == "down":
-        general = [problem for problem in general if problem != NO_BACKUP] or general
-        if len(general) == len(causes) == 1:
-            return [f"{general[0]}; {causes[0]}"]
+    if volume.state == VolumeState.DOWN and len(general) == len(causes) == 1:
+        return [f"{general[0]}; {causes[0]}"]
     return general + causes
 
 
 def volumes(rows: Sequence[VolumeStatus]) -> str:
     if not rows:
         return "no volumes; add one with `hactl volume add NAME DISK --address …`"
-    shown = [encode(row) | {"volume": row.name, "state": row.state.replace("down", "DOWN")} for row in rows]
+    shown = [encode(row) | {"volume": row.name, "state": row.state.replace(VolumeState.DOWN, "DOWN")} for row in rows]
     return table("volume state server epoch key next address", shown)
 
 
@@ -115,7 +119,7 @@ def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
     """After a takeover: how far its clients are."""
     lines = []
     for row in rows:
-        if row.state == "reclaiming" and (nfs := row.nfs):
+        if row.state == VolumeState.RECLAIMING and (nfs := row.nfs):
             had = f" of {nfs.states_before}" if nfs.states_before else ""
             lines.append(
                 f"  {row.name}: {nfs.back} of {nfs.known} clients are back, with {nfs.states}{had} opens "

@@ -26,7 +26,7 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import ChangeDetails, ChangeProposal, ChangeQuery, Message
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config
-from hactl.errors import ConfigFileError, RequestRefused
+from hactl.errors import ConfigFileError, RefusalCode, RequestRefused
 from hactl.protocol.nodes import AddNode, ConfigChangeBegun, ConfigRequest, RemoveNode, RotateKey, SetTiming
 from hactl.protocol.status import ConfigProgress
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
@@ -41,14 +41,6 @@ _log = logging.getLogger(__name__)
 
 _CANNOT = (ChangeRefused, ConfigFileError, BadKeys, OSError)
 """Why a change cannot be made on this node."""
-
-NOT_NOW = "the configuration cannot be changed now"
-BEHIND = "does not have the last change yet"
-
-
-def is_transient(refusal: RequestRefused) -> bool:
-    """Whether the cause normally passes. Only the words tell, because the leader may run an earlier release."""
-    return NOT_NOW in str(refusal) or BEHIND in str(refusal)
 
 
 @dataclass(slots=True)
@@ -240,9 +232,10 @@ class Changes:
         """Begin a change; this node leads. Raises RequestRefused."""
         if view.config.blocked or view.config.must_take is not None:
             why = view.config.blocked or "a change started by an earlier leader must finish first"
-            raise RequestRefused(f"{NOT_NOW}: {why}")
+            raise RequestRefused(f"the configuration cannot be changed now: {why}", RefusalCode.BUSY)
         if late := behind(view):
-            raise RequestRefused(f"{', '.join(late)} {BEHIND}; see `hactl node list`")
+            what = f"{', '.join(late)} does not have the last change yet"
+            raise RequestRefused(f"{what}; see `hactl node list`", RefusalCode.BUSY)
         try:
             match request:
                 case AddNode():

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Iterator, Mapping
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from hactl.errors import CommandFailed, Exit, HaError, NoAnswer, RequestRefused
-from hactl.protocol.codec import DaemonRequest
+from hactl.protocol.codec import DaemonRequest, decode_refusal
 
 R = TypeVar("R")
 SOCKET = "/run/hactl/hactl.sock"
-_ERRORS = {kind.__name__: kind for kind in (NoAnswer, RequestRefused)}
 _SEE_LOG = "see `journalctl -u hactld`"
 
 
@@ -39,7 +38,7 @@ def exchange(verb: str, args: Mapping[str, str], timeout_s: float | None) -> Ite
                 for line in lines:
                     answer = json.loads(line)
                     if not answer["ok"]:
-                        raise _ERRORS.get(answer["kind"], HaError)(answer["error"])
+                        raise _error(answer)
                     yield answer["result"]
     except PermissionError as error:
         raise CommandFailed(f"no permission to use {SOCKET}: run this command as root", Exit.USAGE) from error
@@ -51,3 +50,9 @@ def exchange(verb: str, args: Mapping[str, str], timeout_s: float | None) -> Ite
     except OSError as error:
         text = f"cannot connect to {SOCKET} ({error.strerror}): run `systemctl start hactld`"
         raise CommandFailed(text, Exit.UNREACHABLE) from error
+
+
+def _error(answer: Mapping[str, Any]) -> HaError:
+    if answer["kind"] == RequestRefused.__name__:
+        return decode_refusal(answer["error"], answer.get("code"))
+    return (NoAnswer if answer["kind"] == NoAnswer.__name__ else HaError)(answer["error"])

@@ -4,13 +4,41 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 
+from hactl.protocol import older_daemons
 from hactl.protocol.codec import DaemonRequest, Payload
 
 ON_STANDBY = "on standby"
-"""The reason why a drained node is not ready."""
-NO_BACKUP = "no other node could take it now"
-"""A problem of a volume. `hactl status` omits it for a volume that is down."""
+"""The reason that is shown for a node on standby. Decisions use `MemberStatus.standby`."""
+
+
+class NodeStanding(StrEnum):
+    """The values of `MemberStatus.state`. That field is a string, because a newer release may add values."""
+
+    ALIVE = "alive"
+    OVERDUE = "overdue"
+    REVOKED = "revoked"
+
+
+class VolumeState(StrEnum):
+    """The values of `VolumeStatus.state`, which sums up the phases on all nodes."""
+
+    STARTING = "starting"
+    RECLAIMING = "reclaiming"
+    SERVING = "serving"
+    SUSPENDED = "suspended"
+    LEAVING = "leaving"
+    STUCK = "stuck"
+    STOPPED = "stopped"
+    DOWN = "down"
+
+
+class Wanted(StrEnum):
+    """The state that the administrator requested for a volume."""
+
+    STARTED = "started"
+    STOPPED = "stopped"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +60,10 @@ class MemberStatus(Payload):
     fenced: Mapping[str, str] | None
     """The state of each fencing level, while the node is revoked."""
     drained: bool = False
+    standby: bool = False
+    """The node takes no volumes: it is drained, locally or by name, or it has not joined the cluster yet."""
+
+    modernize = staticmethod(older_daemons.node_status)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,9 +134,11 @@ class VolumeStatus(Payload):
     phases: Mapping[str, str]
     problems: tuple[str, ...]
 
+    modernize = staticmethod(older_daemons.volume_status)
+
     @property
     def is_served(self) -> bool:
-        return self.state in ("serving", "reclaiming")
+        return self.state in (VolumeState.SERVING, VolumeState.RECLAIMING)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

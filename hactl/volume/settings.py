@@ -16,7 +16,7 @@ from fs.nfs import grace
 from fs.nfs.exports.access import chosen
 from fs.nfs.exports.syntax import table_of
 from fs.nfs.exports.table import ExportTable
-from hactl.errors import HaError, RequestRefused
+from hactl.errors import HaError, RefusalCode, RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.status import VolumeStatus
 from hactl.protocol.volumes import NodeNetworks
@@ -25,7 +25,6 @@ S = TypeVar("S", bound=VolumeSettings)
 NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
 LABEL_RESERVE_BYTES = 1024
 """Exports must leave this much of the label free, because every failover writes the node's name and larger numbers."""
-EXPORTS_CHANGED = "another command has changed the exports meanwhile. Nothing was changed"
 _EXAMPLES = "write networks like 192.0.2.0/24, and the address like 192.0.2.50/24"
 
 
@@ -88,7 +87,8 @@ def with_settings(old: S, change: ChangeSettings) -> S:
     given: dict[str, Any] = change.settings()
     new = replace(old, **given)
     if change.replaces and exports_digest(old.clients, old.exports) != change.replaces and new != old:
-        raise RequestRefused(EXPORTS_CHANGED)
+        what = "another command has changed the exports meanwhile"
+        raise RequestRefused(f"{what}. Nothing was changed", RefusalCode.EXPORTS_CHANGED)
     rules = _checked_exports(old, new).access
     if problem := mount_options.problem(new.fstype, change.mount_options or ()):
         raise InvalidSetting(f"{problem}. Nothing was changed")

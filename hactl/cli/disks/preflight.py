@@ -20,7 +20,7 @@ from hactl.cli.options import DISK, config_option, json_option, megabytes, whole
 from hactl.config.settings import load
 from hactl.errors import HaError
 from hactl.protocol.client import call
-from hactl.protocol.status import GetStatus
+from hactl.protocol.status import GetStatus, NodeStanding
 from hactl.storage_checks.preflight import DeviceReport, PreflightRun
 from hactl.storage_checks.relay import trial
 from hactl.storage_checks.sendable import sendable, storage_model
@@ -100,9 +100,9 @@ def preflight(
         say=lambda text: click.echo(f"  {text}", err=True),
         sleep=time.sleep,
         now_s=time.monotonic,
-        silent={node.name: "it is unreachable" for node in nodes if node.state != "alive"},
+        silent={node.name: "it is unreachable" for node in nodes if node.state != NodeStanding.ALIVE},
     )
-    alive = [node.name for node in nodes if node.state == "alive"]
+    alive = [node.name for node in nodes if node.state == NodeStanding.ALIVE]
     reports = run.all(named, alive)
     if not read_only:  # That tests too little for a verdict.
         for report in reports:

@@ -27,7 +27,7 @@ from hactl.doctor.reach import (
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks, worst_first
 from hactl.errors import HaError
 from hactl.protocol.client import call
-from hactl.protocol.status import GetStatus, MemberStatus, VolumeStatus
+from hactl.protocol.status import GetStatus, MemberStatus, NodeStanding, VolumeStatus
 from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS, TEST_LINKS, trial
 from nodewatch.decode import DecodeError, structure
 
@@ -101,7 +101,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
 
 def _facts(node: MemberStatus) -> HostFacts | str:
     """Why there are none, if there are none."""
-    if node.state == "overdue":  # a revoked one may answer
+    if node.state == NodeStanding.OVERDUE:  # a revoked one may answer
         return "it is unreachable"
     try:
         return structure(HostFacts, trial("", node.name, HOST_FACTS, "", {}, FACTS_S))

@@ -17,7 +17,7 @@ from typing import TypeVar
 import click
 
 from hactl.errors import HaError
-from hactl.protocol.status import ClusterStatus, GetStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding
 
 SSH_OPTIONS = ("ConnectTimeout=10", "ControlMaster=auto", "ControlPath=~/.ssh/hactl-%C", "ControlPersist=60")
 """One connection for all commands: ssh asks for a password or an unknown host's key once, if at all."""
@@ -176,7 +176,7 @@ def wait(host: Remote, missing: Callable[[ClusterStatus], str]) -> float:
 
 def _missing(state: ClusterStatus) -> str:
     """What is not there yet; "" = a leader, and every node."""
-    silent = [node.name for node in state.nodes if node.state != "alive"]
+    silent = [node.name for node in state.nodes if node.state != NodeStanding.ALIVE]
     if silent:
         return f"no heartbeats from {', '.join(silent)}"
     return "" if state.leader else "no leader"

@@ -16,7 +16,7 @@ from hactl.cli.hosts.over_ssh import FROM_WHEEL, Remote, wait
 from hactl.config.settings import Paths
 from hactl.errors import HaError
 from hactl.protocol.client import call
-from hactl.protocol.status import ClusterStatus, GetStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, MemberStatus, NodeStanding
 
 
 @click.command()
@@ -28,7 +28,7 @@ def upgrade(package: Path | None, check: bool) -> None:
 
     The command installs PACKAGE, a .deb file, over ssh as root. The volumes of each node move to other nodes first, so
     clients keep working. Before each node, the command waits until the others are ready, and stops if they do not
-    become ready. Repeat it to resume.
+    become ready. A drained node only has to be running, and stays drained. Repeat the command to resume.
 
     With --check, the exit code is 5 if a node cannot be upgraded now.
 
@@ -58,9 +58,11 @@ def upgrade(package: Path | None, check: bool) -> None:
         wait(here, partial(obstacle, name=""))
     except HaError as wrong:
         fail(f"{wrong}. Repeat the command to resume; it skips the upgraded nodes", Exit.UNKNOWN)
+    drained = ", ".join(node.name for node in state.nodes if node.drained)
+    ready = f"All nodes are ready or still drained ({drained})" if drained else "All nodes are ready"
     if not installed:
-        unchanged(f"All nodes are ready, and already had hactl {version}")
-    click.echo("All nodes are ready.")
+        unchanged(f"{ready}, and already had hactl {version}")
+    click.echo(f"{ready}.")
 
 
 def _check_downgrade(version: str, names: list[str]) -> None:
@@ -84,10 +86,11 @@ def order(state: ClusterStatus) -> list[str]:
 
 def obstacle(state: ClusterStatus, name: str) -> str:
     """Why the cluster cannot do without this node now; "" = it can. `name` may be "": is every node ready?"""
-    others = [node for node in state.nodes if node.name != name]
-    for node in others:
-        if not node.ready:
-            return f"{node.name} is not ready: {'; '.join(node.reasons)}"
+    for node in state.nodes:
+        if node.name != name and not _is_in_place(node):
+            local = node.standby and not node.drained
+            advice = f" (to keep it on standby, run `hactl node drain {node.name}`)" if local else ""
+            return f"{node.name} is not ready: {'; '.join(node.reasons)}{advice}"
     for volume in state.volumes:
         if volume.server == name and volume.next is None:
             return f"no other node could take {volume.name}"
@@ -95,6 +98,15 @@ def obstacle(state: ClusterStatus, name: str) -> str:
     if state.witness is None and 2 * len(voters - {name}) <= len(voters):
         return f"without {name} there is no majority: install the package there by hand; clients wait meanwhile"
     return "" if state.leader else "no leader"
+
+
+def _is_in_place(node: MemberStatus) -> bool:
+    """A drained node takes no volumes, so it only has to vote and to show that its release runs.
+
+    A local drain does not count, because it is also the first step of a shutdown or an installation."""
+    if not node.drained:
+        return node.ready
+    return node.state == NodeStanding.ALIVE and node.daemon == "ok" and node.standby and not node.unfit
 
 
 def _show(state: ClusterStatus) -> None:

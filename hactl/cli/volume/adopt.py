@@ -37,7 +37,7 @@ from hactl.config.settings import load
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
-from hactl.protocol.status import GetStatus, VolumeStatus
+from hactl.protocol.status import GetStatus, VolumeStatus, Wanted
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
@@ -135,7 +135,7 @@ def volume_adopt(
     if bool(exports_file) == bool(options["clients"]) or bool(exports_file) != bool(mount_point):
         fail("give either --exports with --mount-point, or --clients to export the whole file system as /", Exit.USAGE)
     exports = _imported(exports_file, mount_point) if exports_file else None
-    given = ChangeSettings(volume=name, lease_s=lease_s, wanted="started", exports=exports, **options)
+    given = ChangeSettings(volume=name, lease_s=lease_s, wanted=Wanted.STARTED, exports=exports, **options)
     given = settings.checked_settings(given, cluster.numbers, lease_s=lease_s, grace_s=lease_s)
     device = DISK.convert(device, None, None)
     adoption = Adoption.find(name, device, label_disk, cluster, overwrite=force)

@@ -39,7 +39,7 @@ from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
 from hactl.protocol.placement import MoveVolume
-from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks, SetVolume
 from hactl.volume.offline.create import require_same_services
 from hactl.volume.offline.rules import require_stopped
@@ -58,11 +58,11 @@ SERVED_ELSEWHERE = "A move is abandoned if its target fails or the leader change
 READ_BACK_S = 10.0
 """How long the nodes may take to read a stop from the label."""
 NO_STALL = "no client waits"
-STEPS = {
-    "leaving": "{} is releasing the volume",
-    "starting": "{} is taking over the volume",
-    "reclaiming": "clients are recovering on {}",
-    "serving": "{} serves the volume",
+STEPS: Mapping[str, str] = {
+    VolumeState.LEAVING: "{} is releasing the volume",
+    VolumeState.STARTING: "{} is taking over the volume",
+    VolumeState.RECLAIMING: "clients are recovering on {}",
+    VolumeState.SERVING: "{} serves the volume",
 }
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
@@ -248,7 +248,7 @@ def is_stopped(before: VolumeStatus) -> bool:
     name = before.name
     if before.is_served:
         return False
-    if before.state != "stopped":
+    if before.state != VolumeState.STOPPED:
         require_stopped(name, stop_state(name))
     return True
 
@@ -343,7 +343,7 @@ def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
 def whereabouts(volume: VolumeStatus) -> str:
     """Describes the state of the volume as a step of a command's progress."""
     if volume.server is None:
-        return "waiting for a node to take the volume" if volume.wanted == "started" else "the volume is stopped"
+        return "waiting for a node to take the volume" if volume.wanted == Wanted.STARTED else "the volume is stopped"
     return STEPS.get(volume.state, f"the volume is {volume.state} on {{}}").format(volume.server)
 
 

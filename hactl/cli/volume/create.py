@@ -32,7 +32,7 @@ from hactl.config.settings import load
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
-from hactl.protocol.status import ClusterStatus, GetStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, Wanted
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
@@ -127,7 +127,7 @@ def volume_add(
         fail("--clients cannot be used with --export none", Exit.USAGE)
     if export == "nfs" and not options["clients"]:
         fail("give the networks that may mount it (--clients 192.0.2.0/24) or --export none", Exit.USAGE)
-    given = ChangeSettings(volume=name, lease_s=lease_s, wanted="started", **options)
+    given = ChangeSettings(volume=name, lease_s=lease_s, wanted=Wanted.STARTED, **options)
     given = settings.checked_settings(given, cluster.numbers, lease_s=lease_s, grace_s=lease_s)
     new = VolumeSettings(
         volume=name, cluster_name=cluster.cluster.name, fstype=fstype, lease_s=lease_s, grace_s=lease_s

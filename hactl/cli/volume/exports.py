@@ -20,11 +20,11 @@ from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, look, set_volume
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option
 from hactl.cli.volume.stopped import NOT_SERVED
-from hactl.errors import HaError
+from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
-from hactl.volume.settings import EXPORTS_CHANGED, InvalidSetting, exports_digest
+from hactl.volume.settings import InvalidSetting, exports_digest
 
 F = TypeVar("F", bound=Callable[..., None])
 FILE_BYTES_MAX = 1 << 20
@@ -282,8 +282,8 @@ def _change(name: str, edit: Callable[[ExportTable], ExportTable], **options: Un
         try:
             _change_once(state, before, edit, **options)
             return
-        except HaError as error:
-            if EXPORTS_CHANGED not in str(error) or not attempts_left:
+        except RequestRefused as error:
+            if error.refusal is not RefusalCode.EXPORTS_CHANGED or not attempts_left:
                 raise
         _await_change(before)
 

@@ -21,12 +21,12 @@ from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume, whe
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
 from hactl.doctor.rules import HostFacts
-from hactl.errors import RequestRefused
+from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import AddLeg, CancelChange, Cancelled, ChangeLuns, ChangeRequest, Grow, Grown, RemoveLeg
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
 from hactl.protocol.placement import MoveVolume
-from hactl.protocol.status import ClusterStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, trial
@@ -194,7 +194,8 @@ def _carry_on(name: str) -> None:
             call(MoveVolume(volume=name, node=one.change.next[0], cause="its LUNs change"))
         except RequestRefused as refused:  # the command that began a change and the one that cancels it both move it
             now = read()
-            if (now.server, now.state) == (one.server, one.state) and "already" not in str(refused):
+            moved_meanwhile = (now.server, now.state) != (one.server, one.state)
+            if not moved_meanwhile and refused.refusal is not RefusalCode.ALREADY_THERE:
                 raise
         moved = partial(_is_served_after, one.epoch)
         wait_until(moved, read, show, what=f"volume {name}", timeout_s=MOVE_S)
@@ -222,7 +223,7 @@ def _replace_lost(one: VolumeStatus, lost: str, new: str, *, yes: bool, planning
     refuse_servable(look(name)[1])  # the question may have waited for long
     replacement.carry_out(cluster)
     call(RescanDisks())
-    if one.wanted == "started":
+    if one.wanted == Wanted.STARTED:
         _carry_on(name)
 
 
@@ -286,6 +287,6 @@ def _cancel_unserved(one: VolumeStatus, *, yes: bool, planning: bool, config: Pa
     refuse_startable(look(name)[1])  # the question may have waited for long
     cancellation.carry_out(cluster)
     call(RescanDisks(volume=name, after="volume cancel-change"))
-    if one.wanted == "started":
+    if one.wanted == Wanted.STARTED:
         _carry_on(name)
     return list(cancellation.new)

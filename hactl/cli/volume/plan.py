@@ -13,7 +13,7 @@ from hactl.cli.hosts.blockers import move_warning
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
-from hactl.protocol.status import ON_STANDBY, ClusterStatus, MemberStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, MemberStatus, VolumeStatus
 
 COUNTED = 10
 """The last planned moves, which tell how long the next one may take."""
@@ -61,7 +61,7 @@ def backups(
     a label of that format. Its present server is one of them, unless it is to get no volumes."""
 
     def able(node: MemberStatus) -> bool:
-        leaves = node.name == volume.server and not node.unfit and ON_STANDBY not in node.reasons
+        leaves = node.name == volume.server and not node.unfit and not node.standby
         listed = node.name in nodes or not nodes
         return (leaves or node.name in volume.ready) and listed and node.label_format >= label_format
 

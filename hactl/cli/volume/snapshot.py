@@ -16,7 +16,7 @@ from hactl.cli.options import VOLUME, config_option, json_option
 from hactl.cli.volume.stopped import find_stopped
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
-from hactl.protocol.status import GetStatus
+from hactl.protocol.status import GetStatus, VolumeState
 from hactl.protocol.volumes import ManageSnapshots, SnapshotReply, SnapshotRow
 
 WAIT_S = 610.0
@@ -130,7 +130,7 @@ def snapshot_unmount(volume: str) -> None:
 
 
 def _is_stopped(volume: str) -> bool:
-    return named("volume", volume, call(GetStatus()).volumes).state == "stopped"
+    return named("volume", volume, call(GetStatus()).volumes).state == VolumeState.STOPPED
 
 
 def _ask(volume: str, verb: str, name: str = "", *, keep: int = 0, here: bool = False) -> SnapshotReply:

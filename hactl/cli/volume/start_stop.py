@@ -18,7 +18,7 @@ from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.placement import StartVolume, StopVolume
-from hactl.protocol.status import GetStatus, VolumeStatus
+from hactl.protocol.status import GetStatus, VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import RECORD_STOP_S, RescanDisks, StopState, WriteStop
 
 HUNG_S = 10.0
@@ -41,7 +41,7 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
     Example: hactl volume stop v1
     """
     state, before = look(name)
-    if before.state == "stopped":  # Only the leader knows of a start for which no node is ready.
+    if before.state == VolumeState.STOPPED:  # Only the leader knows of a start for which no node is ready.
         withdrawn = not planning and call(StopVolume(volume=name)).withdrawn
         if (known := stop_state(name)).recorded and not known.holders:
             if not withdrawn:
@@ -53,7 +53,7 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
     Plan(steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
     written_at = None
     with suppress(HaError):  # first, so that it stays stopped if its server fails before it has left
-        set_volume(able_server(state, before), ChangeSettings(volume=name, wanted="stopped"))
+        set_volume(able_server(state, before), ChangeSettings(volume=name, wanted=Wanted.STOPPED))
         written_at = before.epoch
     stop = _order_stop(name, state.term, force=force, written_at=written_at, timeout_s=timeout_s)
     if stop.holders or not _is_written(stop, written_at):
@@ -84,7 +84,7 @@ def _order_stop(name: str, term: int, *, force: bool, written_at: int | None, ti
 
     def done(stop: StopState) -> bool:
         if stop.holders:
-            hung = (volume is not None and volume.state == "stuck") or time.monotonic() > hung_at
+            hung = (volume is not None and volume.state == VolumeState.STUCK) or time.monotonic() > hung_at
             return force and hung and stop.stopped and not stop.doubt
         return stop.stopped and (not stop.doubt or stop.recorded or _is_written(stop, written_at))
 

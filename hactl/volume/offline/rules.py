@@ -8,7 +8,7 @@ from fencing.errors import some
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
 from hactl.errors import RequestRefused
-from hactl.protocol.status import VolumeStatus
+from hactl.protocol.status import VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import StopState
 from hactl.volume.storage.sets import LunSet
 
@@ -38,7 +38,7 @@ def require_takeable(label: Label, state: StopState, *, force: bool) -> None:
         why = "the disks on this node belong to another volume of this name"
     elif label.epoch < state.epoch:
         why = f"its label has epoch {label.epoch} on this node and {state.epoch} on another; use that node"
-    elif state.doubt and (label.wanted != "stopped" or state.holders):
+    elif state.doubt and (label.wanted != Wanted.STOPPED or state.holders):
         why = f"it may not be stopped, because {state.doubt}"
     else:
         return
@@ -54,13 +54,13 @@ def refuse_servable(volume: VolumeStatus) -> None:
 
 
 def refuse_startable(volume: VolumeStatus) -> None:
-    if volume.state != "stopped" and _may_be_served(volume):
+    if volume.state != VolumeState.STOPPED and _may_be_served(volume):
         again = f"repeat this when it is served, or after `hactl volume stop {volume.name}`"
         raise RequestRefused(f"a node may be about to serve volume {volume.name}: {again}. Nothing was changed")
 
 
 def _may_be_served(volume: VolumeStatus) -> bool:
-    return bool(volume.ready) or volume.state == "starting" or volume.is_served
+    return bool(volume.ready) or volume.state == VolumeState.STARTING or volume.is_served
 
 
 def cancellable(luns: LunSet) -> tuple[str, ...]:

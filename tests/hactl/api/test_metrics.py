@@ -113,3 +113,9 @@ def test_without_hactld_a_scrape_fails(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr("hactl.protocol.client.SOCKET", str(tmp_path / "none.sock"))
     with pytest.raises(Unavailable, match="hactld does not answer"):
         exporter.NodeCollector(("192.0.2.11", 9747)).collect()
+
+
+def test_an_accepted_risk_has_its_own_metric_and_is_no_problem() -> None:
+    lines = text(status=typed_status(**{**SERVED, "n1": node(volume("serving", risk="abort"))})).splitlines()
+    assert 'hactl_volume_problems{cluster="demo",volume="v1"} 0.0' in lines
+    assert 'hactl_volume_risk_accepted{cluster="demo",volume="v1"} 1.0' in lines

@@ -139,7 +139,7 @@ def test_the_status_shows_an_accepted_risk_for_as_long_as_the_volume_lives() -> 
     state = status(**risky)
     (one,) = state["volumes"]
     assert one["risk"] == "late-writes"
-    assert any("late-writes" in line and "docs/manual/checks.md" in line for line in one["problems"])
+    assert one["problems"] == []
     assert "volume v1: its storage fails requirements (late-writes)" in render.status(typed_status(**risky))
     assert all("storage breaks" not in line for line in status(**SERVED)["volumes"][0]["problems"])
 

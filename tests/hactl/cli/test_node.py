@@ -12,10 +12,9 @@ from click.testing import CliRunner
 
 from hactl.cli import maintenance
 from hactl.cli.main import main
-from hactl.cluster.config_changes import BEHIND, NOT_NOW
-from hactl.errors import RequestRefused
+from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.client import call
-from hactl.protocol.codec import encode
+from hactl.protocol.codec import decode_refusal, encode
 from hactl.protocol.nodes import RemoveNode
 from nodewatch.config.parser import parse_config
 from tests.hactl.api.examples import NODE
@@ -126,12 +125,13 @@ def test_a_change_that_takes_too_long_is_neither_done_nor_refused(daemon: dict[s
     assert "accepted by n1" in result.output and "The change resumes" in result.output
 
 
-BUSY = f"{NOT_NOW}: the revocation of a node is not confirmed yet"
+BEHIND = "n2 does not have the last change yet"
+BUSY = "the configuration cannot be changed now: the revocation of a node is not confirmed yet"
 
 
 @pytest.mark.parametrize(
     ("refusal", "timeout", "exit_code", "attempts"),
-    [(BUSY, "60", 0, 3), (f"n2 {BEHIND}", "60", 0, 3), (BUSY, "0", 1, 1), ("n1 holds v1", "60", 1, 1)],
+    [(BUSY, "60", 0, 3), (BEHIND, "60", 0, 3), (BUSY, "0", 1, 1), ("n1 holds v1", "60", 1, 1)],
 )
 def test_a_replacement_repeats_its_second_step_only_while_the_cluster_is_busy(
     daemon, config, monkeypatch, refusal, timeout, exit_code, attempts
@@ -145,7 +145,7 @@ def test_a_replacement_repeats_its_second_step_only_while_the_cluster_is_busy(
         if isinstance(request, RemoveNode):
             removals.append(request)
             if len(removals) <= 2:
-                raise RequestRefused(refusal)
+                raise decode_refusal(refusal, None)
         return call(request)
 
     monkeypatch.setattr("hactl.cli.node.call", refuse_twice)
@@ -163,7 +163,7 @@ def test_a_removal_waits_for_the_previous_change_and_names_its_node_throughout(d
 
     def answer(request):
         if isinstance(request, RemoveNode) and refusals:
-            raise RequestRefused(refusals.pop())
+            raise decode_refusal(refusals.pop(), None)
         result = call(request)
         if not refusals and not isinstance(request, RemoveNode):
             daemon["status"] = {"ok": True, "result": STATE}
@@ -183,7 +183,7 @@ def test_the_wait_for_the_previous_change_counts_toward_the_timeout(daemon, monk
 
     def answer(request):
         if isinstance(request, RemoveNode) and len(seconds) < 7:
-            raise RequestRefused(BUSY)
+            raise RequestRefused("not now", RefusalCode.BUSY)
         return call(request)
 
     monkeypatch.setattr("hactl.cli.node.call", answer)

@@ -38,7 +38,7 @@ def test_a_wrong_floating_ip_is_one_line_that_names_the_volume():
 def test_the_json_and_the_exit_code_keep_their_meaning(daemon):
     state = with_volumes(SERVED, v2=UNREADY)
     assert [(each.ready, each.reasons) for each in state.nodes] == [(False, (f"v2: {NO_NETWORK}",))] * 3
-    assert len(state.volumes[1].problems) == 5
+    assert len(state.volumes[1].problems) == 4
     daemon["status"] = {"ok": True, "result": encode(state)}
     assert run("status", "--check").exit_code == 5
 

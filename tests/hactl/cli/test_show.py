@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
+from tests.hactl.api.examples import status
 from tests.hactl.cli.examples import STATE, run
+from tests.hactl.cluster.examples import SERVED, node, volume
 
 
 def test_status_shows_the_cluster_and_checks_it_when_asked(daemon: dict[str, Any]) -> None:
@@ -133,3 +135,16 @@ def test_a_page_has_a_picture_of_each_takeover(tmp_path: Path) -> None:
     assert run("history", "--html", str(tmp_path / "page.html")).exit_code == 0
     page = (tmp_path / "page.html").read_text()
     assert page.count("<svg") == 1 and "mount, 30 ms" in page and "n1 -&gt; n2" in page
+
+
+@pytest.mark.parametrize("older", [False, True])
+def test_an_accepted_risk_is_shown_and_is_no_problem(daemon: dict[str, Any], older: bool) -> None:
+    shown = status(**{**SERVED, "n1": node(volume("serving", risk="abort"))})
+    said = "its storage fails requirements (abort); for the risk, see docs/manual/checks.md"
+    shown["volumes"][0]["problems"] += [said] * older
+    daemon["status"] = {"ok": True, "result": shown}
+    done = run("status", "--check")
+    assert done.exit_code == 0
+    assert done.output.endswith(f"Accepted risks:\n  volume v1: {said}\n\nNothing is wrong.\n")
+    assert json.loads(run("status", "--check", "--json").output) == shown
+    assert shown["volumes"][0]["risk"] == "abort"

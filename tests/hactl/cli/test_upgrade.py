@@ -15,7 +15,7 @@ from hactl.cli.hosts import over_ssh
 from hactl.cli.hosts.upgrade import obstacle, order
 from hactl.cluster.members import MemberFacts
 from hactl.protocol.codec import decode, encode
-from hactl.protocol.status import ClusterStatus, WitnessStatus
+from hactl.protocol.status import ClusterStatus, MaintenanceStatus, WitnessStatus
 from tests.hactl.api.examples import status
 from tests.hactl.cli.examples import run
 from tests.hactl.cluster.examples import SERVED, gone, node, volume
@@ -100,3 +100,53 @@ def test_a_release_that_cannot_read_the_configuration_is_not_installed(
     done = run("upgrade", __file__)
     assert host.install.call_count == installs
     assert (done.exit_code != 0) == ("floating_ip_link" in done.output) == (not installs)
+
+
+def with_standby(*names: str, drained: bool = True, **nodes: MemberFacts) -> ClusterStatus:
+    members = {**SERVED, **nodes}
+    for name in names:
+        if report := members[name].report:
+            members[name] = replace(members[name], report=replace(report, standby=True))
+    found = state(**members)
+    return replace(found, nodes=tuple(replace(row, drained=drained and row.name in names) for row in found.nodes))
+
+
+def test_a_drained_node_does_not_stop_the_upgrade_of_the_others() -> None:
+    assert [obstacle(with_standby("n3"), name) for name in ("n1", "n2", "n3", "")] == [""] * 4
+    without_disks = with_standby("n3", n3=node(volume(ready=False, why="its disk is not seen")))
+    assert obstacle(without_disks, "n1") == ""
+
+
+def test_a_drained_node_in_the_status_of_an_older_release_does_not_stop_it_either() -> None:
+    old = encode(with_standby("n3"))
+    for row in old["nodes"]:
+        del row["standby"]
+    assert obstacle(decode(ClusterStatus, old), "n1") == ""
+
+
+def test_a_volume_still_needs_a_node_that_is_not_drained() -> None:
+    assert obstacle(with_standby("n2", "n3"), "n1") == "no other node could take v1"
+
+
+@pytest.mark.parametrize("member", [gone(), node(daemon="absent"), MemberFacts(alive=True), node(revoked=True)])
+def test_a_drained_node_must_be_back_before_the_next_one_is_upgraded(member: MemberFacts) -> None:
+    assert obstacle(with_standby("n3", n3=member), "n2").startswith("n3 is not ready")
+
+
+def test_a_local_drain_may_be_a_shutdown_and_stops_the_upgrade() -> None:
+    assert "run `hactl node drain n3`" in obstacle(with_standby("n3", drained=False), "n2")
+
+
+def test_all_nodes_are_upgraded_and_a_drained_one_is_not_resumed(
+    daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The daemon answers no request but `status`."""
+    shown = encode(replace(with_standby("n3"), maintenance=MaintenanceStatus(by="root", left_s=None)))
+    daemon["status"] = {"ok": True, "result": shown}
+    host = Mock(run=lambda script: "0.3.0" if script.startswith("dpkg-deb") else json.dumps(shown))
+    host.look().version = "0.2.0"
+    monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
+    monkeypatch.setattr(over_ssh, "READY_S", 0)
+    done = run("upgrade", __file__)
+    assert (done.exit_code, host.install.call_count) == (0, 3)
+    assert done.output.endswith("All nodes are ready or still drained (n3).\n")
