@@ -355,6 +355,10 @@ class SimVolumeService:
     def end_grace(self) -> None:
         self._kernel.grace_since.pop(self._name, None)
 
+    def recall_delegations(self, within_s: float) -> str:
+        """The simulated nfsd grants none."""
+        return ""
+
     def finish_requests(self, within_s: float) -> None:
         pass
 

@@ -240,11 +240,12 @@ class WatchProcess(Process):
         if link is self._link:
             self.feed(make(self.host.clock_ms()))
 
-    def take_gate(self, link: Link, volume: str) -> None:
+    def take_gate(self, link: Link, volume: str, nfsd_started_ms: int | None) -> None:
         if link is self._link:
             self._gates.add(volume)
             self.host.kernel.add_address(volume)
-            self.feed(ev.GateGiven(now_ms=self.host.clock_ms(), volume=volume, exact=self.host.exact))
+            now_ms, exact = self.host.clock_ms(), self.host.exact
+            self.feed(ev.GateGiven(now_ms=now_ms, volume=volume, exact=exact, nfsd_started_ms=nfsd_started_ms))
 
     def give_gate_back(self, link: Link, volume: str) -> None:
         if link is self._link:
@@ -409,9 +410,9 @@ class SimClient:
     def beat(self, held: int | None = None, lost: int | None = None) -> None:
         self._order(lambda now: ev.DaemonBeat(now_ms=now, held=held, lost=lost))
 
-    def gate(self, volume: str, fd: int, **messages: bytes) -> None:
+    def gate(self, volume: str, fd: int, *, nfsd_started_ms: int | None = None, **messages: bytes) -> None:
         link = self._connected()
-        link.to_watch(lambda: self._watch.take_gate(link, volume))
+        link.to_watch(lambda: self._watch.take_gate(link, volume, nfsd_started_ms))
 
     def ungate(self, volume: str) -> None:
         link = self._connected()
