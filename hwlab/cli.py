@@ -15,6 +15,7 @@ from hwlab.bench.figures import Figures, as_json, as_text
 from hwlab.cluster import faults, setup
 from hwlab.errors import LabError, LabLost, PreconditionError, TopologyError
 from hwlab.image.build import ensure_image
+from hwlab.image.package import RELEASES
 from hwlab.machines import topology
 from hwlab.machines.open import all_labs, open_lab, remove_lab
 from hwlab.machines.protocols import Host, Lab, PowerState
@@ -189,7 +190,8 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, roun
         verdict, report = scripted.play(name, lab, say, out, runs=runs, duration_s=duration_s)
         context.show(report, f"{name}: {verdict.name.lower()}")
         sys.exit(verdict)
-    sys.exit(run_drill(chosen, runs=runs, stage=LabStage(lab), out_dir=out, as_json=context.as_json))
+    stage = LabStage(lab, RELEASES[chosen.release])
+    sys.exit(run_drill(chosen, runs=runs, stage=stage, out_dir=out, as_json=context.as_json))
 
 
 @cli.command()
@@ -203,6 +205,7 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
     """Inject random faults for hours. The soak stops at the first invalid round. Exit codes are as for `drill`."""
     from hwlab.cluster.stage import LabStage
     from hwlab.runner import soak as soaking
+    from hwlab.runner.orders import has_live_timing
     from hwlab.runner.series import say
 
     lab = open_lab(context.lab, name or (None if open_lab(context.lab).exists() else soaking.TOPOLOGY))
@@ -212,9 +215,8 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
         say(f"lab {lab.name} has no emulated client network, so {' and '.join(soaking.CLIENT_NETWORK)} are not drawn")
     stage = LabStage(lab)
     setup.serve(lab, say)
-    ended = soaking.soak(
-        stage, seed, hours, out / context.lab, say, first=first, several_paths=paths, client_network=apart
-    )
+    possible = {"several_paths": paths, "client_network": apart, "live_timing": has_live_timing(lab.topology)}
+    ended = soaking.soak(stage, seed, hours, out / context.lab, say, first=first, **possible)
     context.show(dataclasses.asdict(ended), soaking.as_text(ended))
     sys.exit(ended.exit)
 

@@ -9,7 +9,7 @@ from hwlab.bench.figures import meter, ratio, spread, whole_hosts
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
-from hwlab.image.package import ensure_previous
+from hwlab.image.package import ensure_oldest
 from hwlab.machines.open import open_lab
 from hwlab.machines.protocols import Lab, Stage
 from hwlab.machines.topology import HostRole
@@ -51,7 +51,7 @@ def measure_release(measurement: Measurement) -> None:
         _measure_build(measurement, THIS_BUILD, lab, LabStage(lab))
         for drill in SERVICE_DRILLS:
             play(measurement, f"{drill}: {THIS_BUILD}", drill, LabStage(lab), runs=min(measurement.runs, 3))
-        _measure_build(measurement, LAST_RELEASE, lab, LabStage(lab, ensure_previous))
+        _measure_build(measurement, LAST_RELEASE, lab, LabStage(lab, ensure_oldest))
 
 
 def release_table(record: BenchRecord) -> list[str]:

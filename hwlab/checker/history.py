@@ -308,9 +308,17 @@ class ClusterStatus:
     following: str = ""
     leader: str = ""
     degraded: bool = False
+    absent: tuple[str, ...] = ()
+    """The nodes that are unreachable, or whose hactld does not run."""
+    drained: tuple[str, ...] = ()
+    revoked: tuple[str, ...] = ()
+    maintenance: bool = False
+    stopped: bool = False
 
 
-DrillRole = Literal["primary", "backup", "third", "server", "leader", "client", "target", "nodes", "array-a", "array-b"]
+DrillRole = Literal[
+    "primary", "backup", "third", "server", "leader", "follower", "client", "target", "nodes", "array-a", "array-b"
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,9 +1,13 @@
 """The lock: kept, lost or stolen, and what is missing before "kept" may be said. Pure."""
 
 from collections.abc import Iterator
+from itertools import pairwise
 
 from hwlab.checker.history import LockState, Reason, RunHistory, invalid, unknown
 from hwlab.checker.judgement import Judgement
+
+IDLE_MS_MAX = 5000.0
+"""The contender may pause for this long between two attempts. An attempt that waits for the server is no pause."""
 
 
 def judge_lock(history: RunHistory, judgement: Judgement) -> Iterator[Reason]:
@@ -58,6 +62,9 @@ def lock_doubts(history: RunHistory, held_until: float) -> Iterator[Reason]:
         return
     if history.distinct_clients is not True:
         yield unknown("the server did not show the other client as one of its own")
+    pauses_ms = (after.submit_ms - before.done_ms for before, after in pairwise(attempts))
+    if (idle_ms := max(pauses_ms, default=0.0)) > IDLE_MS_MAX:
+        yield unknown(f"the other client did not ask for the lock for {idle_ms:.0f} ms")
     # After whatever the client went through: it writes until then, and holds the lock still.
     written_ms = max(history.acks_ms, default=float("inf"))
     if not any(a.outcome == "refused" and a.submit_ms > written_ms for a in attempts):

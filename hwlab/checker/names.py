@@ -15,7 +15,7 @@ from hwlab.checker.judgement import Judgement
 
 LOST_BY = (
     *("cut", "cut-in", "cut-out", "cut-from-nodes", "cut-storage", "hang-storage"),
-    *("kill", "pause", "hang-daemon"),
+    *("kill", "pause", "hang-daemon", "kill-nodewatch"),
     *("clients-down", "clients-unplug"),
 )
 """Faults after which a server cannot end in order what its clients asked of it. `hang-daemon` stops node watch, too:
@@ -23,8 +23,8 @@ then nobody is left who could hold requests back before the kernel lets the addr
 (docs/manual/applications.md)."""
 IN_ORDER = ("stop-node", "stop-daemon", "reboot", "hang-controller")
 REGRACE_MS = 2500
-"""Shut for so long, a quarter of the lab's NFS lease, an export is started anew (`regrace_ms`,
-hactl/volume/state_machine/)."""
+"""Shut for so long, a quarter of the lab's NFS lease, an export is started anew (REGRACE_MS in
+nodewatch/config/timing.py)."""
 DONE_ALREADY = {"EEXIST": ("mkdir", "create", "link", "symlink"), "ENOENT": ("rename", "unlink", "rmdir")}
 """What a server answers to an operation that was carried out before."""
 

@@ -14,7 +14,7 @@ UNREPORTED_MS_MAX = 5000.0
 NO_ANSWER = (None, 3, 4)
 """The node did not answer `hactl status --check`, or the command failed because hactld did not."""
 RISK = "its storage fails requirements"
-"""The status always says this of a volume with an accepted risk, so it reports no outage."""
+"""Release 0.2.0 lists an accepted risk among the problems. That line reports no outage."""
 
 
 def stalls_of(history: RunHistory) -> tuple[Stall, ...]:
@@ -117,21 +117,30 @@ def first_unreported(
 
 
 def cannot_know(history: RunHistory, check: StatusCheck) -> bool:
-    """Whether the node gave no status, failed for lack of a quorum, or ran the previous release."""
+    """Whether the node gave no status, failed for lack of a quorum, or ran the oldest release."""
     if check.status in NO_ANSWER or (check.status and "no quorum" in check.output):
         return True
-    return in_effect(history, check.node, "previous-release", "this-release", check.submit_ms, check.done_ms)
+    return in_effect(history, check.node, "oldest-release", "this-release", check.submit_ms, check.done_ms)
 
 
 def excuse_for(history: RunHistory, log: StatusLog, start_ms: float, end_ms: float) -> str:
     """Why a stall is no outage of the volume, or ""."""
     if in_effect(history, log.client, "cut", "heal", start_ms, end_ms):
         return "the client was cut off"
+    if stopped_by_order(history, log.volume, start_ms, end_ms):
+        return "an administrator stopped the volume"
     holders = [state.holder for state in history.reservations if state.holder and state.at_ms <= end_ms]
     server = history.nodes.get(key_node(holders[-1]), "") if holders else ""
     if any(in_effect(history, host, "lossy", "heal", start_ms, end_ms) for host in (server, log.client)):
         return "packet loss delayed the client's TCP connection"
     return ""
+
+
+def stopped_by_order(history: RunHistory, volume: str, start_ms: float, end_ms: float) -> bool:
+    """Whether the drill stopped the volume, and started it again only within the interval."""
+    return any(mark.what == f"hactl volume stop {volume}" and mark.at_ms <= end_ms for mark in history.marks) and any(
+        mark.what == f"hactl volume start {volume}" and start_ms <= mark.at_ms <= end_ms for mark in history.marks
+    )
 
 
 def in_effect(history: RunHistory, host: str, fault: str, undo: str, start_ms: float, end_ms: float) -> bool:

@@ -53,6 +53,11 @@ def degraded(volume: dict[str, Any]) -> bool:
     return not set(volume.get("mirror", {}).values()) <= {"complete", "witness"}
 
 
+def _absent(node: dict[str, Any]) -> bool:
+    """The state of a revoked node does not show whether it is reachable, but its reasons do."""
+    return "unreachable" in node.get("reasons", ()) or node.get("daemon") not in ("ok", "only votes")
+
+
 def parse_status(table: dict[str, Any], volume: str) -> ClusterStatus:
     """Pick what the drills need out of `hactl status --json`."""
     nodes = table.get("nodes", [])
@@ -64,4 +69,9 @@ def parse_status(table: dict[str, Any], volume: str) -> ClusterStatus:
         following=mine.get("next") or "",
         degraded=degraded(mine),
         ready=tuple(node["name"] for node in nodes if node.get("ready")),
+        absent=tuple(node["name"] for node in nodes if _absent(node)),
+        drained=tuple(node["name"] for node in nodes if node.get("drained")),
+        revoked=tuple(node["name"] for node in nodes if node.get("state") == "revoked"),
+        maintenance=bool(table.get("maintenance")),
+        stopped=mine.get("state") == "stopped",
     )

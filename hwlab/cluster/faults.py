@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from hwlab.cluster import host_faults, service_faults
 from hwlab.errors import LabError
-from hwlab.image.package import Release, ensure_package, ensure_previous
+from hwlab.image.package import Release, ensure_oldest, ensure_package, ensure_previous
 from hwlab.machines.protocols import Host, Link
 from hwlab.machines.topology import CLIENTS, LAN, SAN, HostRole
 
@@ -229,6 +229,11 @@ FAULTS = {
         undo="clock-true",
     ),
     "clock-true": FaultKind("undo clock-fast and clock-slow", _script(host_faults.clock_rate(0))),
+    # The root file system, which holds the state of the daemons.
+    "fill-root": FaultKind(
+        "fill the root file system, also for root", _script(host_faults.FILL_ROOT), undo="free-root"
+    ),
+    "free-root": FaultKind("undo fill-root", _script(host_faults.FREE_ROOT)),
     # The daemons.
     "stop-daemon": FaultKind("stop hactld cleanly", _run("systemctl", "stop", DAEMON), undo="start-daemon"),
     # In this order: `systemctl stop` makes a job for each in turn, and the node watch's brings hactl-drain first.
@@ -253,6 +258,15 @@ FAULTS = {
     ),
     "thaw-daemon": FaultKind(
         "undo hang-daemon and hang-controller", _run("systemctl", "kill", "--signal=CONT", NODEWATCH, DAEMON)
+    ),
+    "kill-nodewatch": FaultKind(
+        "SIGKILL to hactl-nodewatch, and keep systemd from starting it",
+        _script(host_faults.KILL_NODEWATCH),
+        undo="revive-nodewatch",
+    ),
+    "revive-nodewatch": FaultKind("undo kill-nodewatch", _script(host_faults.REVIVE_NODEWATCH)),
+    "oldest-release": FaultKind(
+        "install the oldest release that can share a cluster", _install(ensure_oldest), undo="this-release"
     ),
     "previous-release": FaultKind(
         "install the previous release of hactl", _install(ensure_previous), undo="this-release"

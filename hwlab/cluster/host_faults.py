@@ -134,3 +134,25 @@ BUSY = """systemd-run --quiet --collect --unit=hwlab-busy sh -c '
 for i in $(seq $(($(nproc) * 4))); do (while :; do :; done) & done; while :; do /bin/true; done'
 """
 IDLE = "systemctl kill --signal=KILL hwlab-busy 2>/dev/null; systemctl stop hwlab-busy 2>/dev/null; true\n"
+
+# The condition is needed because hactld.service wants node watch, and would start it with each of its own starts.
+_KEEP_DOWN = "/run/systemd/system/hactl-nodewatch.service.d/hwlab-down.conf"
+KILL_NODEWATCH = f"""mkdir -p $(dirname {_KEEP_DOWN}) &&
+printf '[Unit]\\nConditionPathExists=!{_KEEP_DOWN}\\n[Service]\\nRestart=no\\n' >{_KEEP_DOWN} &&
+systemctl daemon-reload && systemctl kill --signal=KILL hactl-nodewatch
+"""
+REVIVE_NODEWATCH = f"""if [ -e {_KEEP_DOWN} ]; then
+    rm {_KEEP_DOWN} && systemctl daemon-reload && systemctl start hactl-nodewatch
+fi
+"""
+
+# Each pass allocates pieces of one size until none fits. The script fails if root can still store one byte afterwards.
+# It can be repeated, and then takes the space that was freed in the meantime.
+_BALLAST = "/var/lib/hwlab-ballast"
+FILL_ROOT = f"""sync --file-system /; touch {_BALLAST} {_BALLAST}.probe || exit
+for bytes in 1073741824 67108864 4194304 262144 16384 1024; do
+    while fallocate --offset $(stat --format=%s {_BALLAST}) --length $bytes {_BALLAST} 2>/dev/null; do :; done
+done
+if printf x | dd of={_BALLAST}.probe conv=fsync 2>/dev/null; then echo "/ still has free space" >&2; exit 1; fi
+"""
+FREE_ROOT = f"if [ -e {_BALLAST} ]; then rm -f {_BALLAST} {_BALLAST}.probe && sync --file-system /; fi\n"

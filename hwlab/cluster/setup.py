@@ -90,13 +90,14 @@ def undo_faults(lab: Lab, log: LogFunction) -> None:
 
 
 def undo_commands(lab: Lab) -> None:
-    """Undo what faults did on the hosts themselves: filters, interfaces, load, clocks, frozen file systems."""
+    """Undo what faults did on the hosts themselves: filters, interfaces, load, clocks, frozen or full file systems."""
 
     def on(host: Host) -> None:
         names = {network: host.interfaces.get(network, network) for network in host.links}
         script = "".join(host_faults.unfiltered(names[network]) for network in (LAN, CLIENTS) if network in names)
         script += "".join(service_faults.fast_storage(names[san]) for san in lab.topology.sans if san in names)
         script += service_faults.interface_up(names[CLIENTS]) if CLIENTS in names else ""
+        script += host_faults.FREE_ROOT + host_faults.REVIVE_NODEWATCH
         host.sh(script + service_faults.THAW + host_faults.IDLE + host_faults.TRUE_CLOCKS)
 
     for target in lab.with_role(HostRole.TARGET):
@@ -170,7 +171,7 @@ def configure(lab: Lab, nodes: Sequence[Host], log: LogFunction) -> None:
             if host.name in lab.topology.non_voters:
                 nodes[0].command.run(["sed", "-i", f'/^name = "{host.name}"$/a voter = false', CONFIG])
         found[0] = read(nodes[0])
-    # Nodes may differ in their kind of link, for example after one of them ran the previous release.
+    # Nodes may differ in their kind of link, for example after one of them ran the oldest release.
     existing = {(re.sub(rb"(?m)^floating_ip_link.*\n", b"", each[0]), each[1]): each for each in found if each}
     if len(existing) != 1:
         raise LabError("the nodes have different configurations, or none: take the lab down and up again")

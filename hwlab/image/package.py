@@ -1,4 +1,4 @@
-"""Debian packages of hactl: of the source tree that hwlab itself belongs to, and of the release before."""
+"""Debian packages of hactl: of the source tree that hwlab itself belongs to, and of earlier releases."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ MODULES = ("fencing", "fs", "hactl", "hwlab", "nodewatch")
 KEPT = 30
 INSTALL_S = 180.0
 """On a machine that has little time for the lab. It restarts the daemons."""
-PREVIOUS = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
-"""The oldest release that can share a cluster with this one, as the drill rolling-upgrade proves."""
+PREVIOUS = "f94137ab80d784b18cb53178e252e21fd91ce908"
+"""The latest release, 0.2.0. The drill rolling-upgrade starts from it."""
+OLDEST = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
+"""The oldest release that can share a cluster with this one, as the drill rolling-upgrade-oldest proves."""
 _DOWNGRADE = """[ ! -e /etc/hactl/hactl.toml ] || sed -i '/^floating_ip_link/d' /etc/hactl/hactl.toml
 {install} || exit
 for link in /sys/class/net/hactl[0-9]*; do [ ! -e $link ] || ip link delete ${{link##*/}}; done
@@ -32,7 +34,7 @@ for path in /run/netns/hactl-*; do
     done
 done
 """
-"""The previous release knows neither the setting nor ipvlan. It replaces the deleted links by macvlan links."""
+"""The oldest release knows neither the setting nor ipvlan. It replaces the deleted links by macvlan links."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,14 +52,14 @@ class Package:
         log(f"cluster: installing hactl {self.version} on {host.name}")
         # apt only where packages are missing that hactl needs. sync: a drill may take the power away a second later.
         install = "dpkg --install /run/hactl.deb || apt-get --yes --fix-broken install"
-        if PREVIOUS[:12] in self.version:
+        if OLDEST[:12] in self.version:
             install = _DOWNGRADE.format(install=install) + "true"
         script = f"cat >/run/hactl.deb && {{ {install}; }} && rm /run/hactl.deb && sync"
         host.command.run(["sh", "-c", script], input=self.file.read_bytes(), timeout_s=INSTALL_S)
 
 
 Release = Callable[[LogFunction], Package]
-"""`ensure_package` or `ensure_previous`."""
+"""`ensure_package`, `ensure_previous` or `ensure_oldest`."""
 
 
 def ensure_package(log: LogFunction) -> Package:
@@ -80,16 +82,29 @@ def _source_tree(work: Path) -> Path:
 
 
 def ensure_previous(log: LogFunction) -> Package:
-    """The package of the release before, from the repository's history."""
+    """Returns the package of the latest release."""
+    return _ensure_released(PREVIOUS, log)
+
+
+def ensure_oldest(log: LogFunction) -> Package:
+    """Returns the package of the oldest release that supports a rolling upgrade."""
+    return _ensure_released(OLDEST, log)
+
+
+RELEASES: dict[str, Release] = {"this": ensure_package, "previous": ensure_previous, "oldest": ensure_oldest}
+
+
+def _ensure_released(commit: str, log: LogFunction) -> Package:
+    """Builds the package from the repository's history, unless the cache has it."""
 
     def sources(work: Path) -> Path:
         archived = work / "previous.tar"
-        run(["git", "-C", str(PROJECT_DIR), "archive", f"--output={archived}", PREVIOUS])
+        run(["git", "-C", str(PROJECT_DIR), "archive", f"--output={archived}", commit])
         (work / "previous").mkdir()
         run(["tar", "--extract", f"--file={archived}", f"--directory={work / 'previous'}"])
         return work / "previous"
 
-    return _ensure(f"~previous.{PREVIOUS[:12]}", sources, log)
+    return _ensure(f"~previous.{commit[:12]}", sources, log)
 
 
 def _ensure(suffix: str, sources: Callable[[Path], Path], log: LogFunction) -> Package:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Literal, Self, get_args
 
 from hwlab.checker.history import DrillRole, ExpectedOutcome, KernelDetection
-from hwlab.cluster.faults import FAULTS
+from hwlab.cluster.faults import FAULTS, REPAIRS
 from hwlab.errors import PreconditionError
 from hwlab.paths import PACKAGE_DIR
 from nodewatch.config.text import BadText, decoded, tables
@@ -19,7 +19,7 @@ from nodewatch.decode import CONVERTER, DecodeError, structure
 FOLDER = PACKAGE_DIR / "drills"
 ConditionName = Literal[
     "new-holder", "no-new-holder", "writes", "ready", "no-answer", "reads", "held-in-target", "held-in-socket",
-    "serving", "degraded", "mirrored",
+    "serving", "degraded", "mirrored", "lock-refused", "settled", "drained", "fenced", "maintenance", "stopped",
 ]  # fmt: skip
 
 
@@ -53,6 +53,8 @@ class CommandStep:
     start: bool = False
     deadline_s: float = 60.0
     stall_ms_max: float | None = None
+    repair: bool = False
+    """The command withdraws an order, so it also runs after an earlier step has failed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +65,8 @@ class ExpectStep:
     on: DrillRole = "primary"
     count: int = 20
     deadline_s: float = 30.0
+    hold_s: float = 0.0
+    """Once the condition is true, it must stay true for this long."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,6 +166,8 @@ class Drill:
     end: ExpectedOutcome
     topology: str = ""
     """The topology that it needs; "" = any with a target, nodes, a client and a volume."""
+    release: Literal["this", "previous", "oldest"] = "this"
+    """The release that all nodes run when the drill begins."""
     duration_s: float | None = None
     """What `duration` stands for in its steps."""
 
@@ -218,6 +224,11 @@ def _written_out(value: Any, duration_s: Any) -> Any:
     if "fault" in full and isinstance(full.get("on"), str):
         full["on"] = [full["on"]]
     return full
+
+
+def is_repair(step: DrillStep) -> bool:
+    """Whether the step undoes a fault or withdraws an order."""
+    return (isinstance(step, FaultStep) and step.fault in REPAIRS) or (isinstance(step, CommandStep) and step.repair)
 
 
 def flat(steps: tuple[DrillStep, ...]) -> Iterator[DrillStep]:

@@ -246,6 +246,11 @@ class Observers:
         after = [event for event in self._feeds["writer"].all("ack") if clock.from_mono_ns(event["ack"]) > since_ms]
         return int(after[-1]["acknowledged"] - after[0]["acknowledged"] + 1) if after else 0
 
+    def refused_since(self, since_ms: float) -> bool:
+        """Whether the contender's latest attempt began after that moment of the drill's clock, and was refused."""
+        attempt, clock = self.last("lock_contender", "try"), self.clocks[self._stage.client].before
+        return bool(attempt and attempt["outcome"] == "refused" and clock.from_mono_ns(attempt["submit"]) > since_ms)
+
     def _lock_outcome(self) -> str:
         return str(self.last("lock_contender", "try").get("outcome", "never tried"))
 

@@ -11,12 +11,12 @@ from typing import TypeVar
 
 from hwlab.checker import clocks, gather, history
 from hwlab.cluster import client as cluster
-from hwlab.cluster.faults import DAEMON, REPAIRS
+from hwlab.cluster.faults import DAEMON
 from hwlab.errors import LabError
 from hwlab.machines.protocols import Stage
 from hwlab.machines.topology import QEMU
 from hwlab.paths import LogFunction
-from hwlab.runner import drillfile
+from hwlab.runner import conditions, drillfile
 from hwlab.runner.feed import wait
 from hwlab.runner.observers import NotReady, Observers
 
@@ -25,8 +25,6 @@ POLL_S = 1.0
 HEALTHY_S = 120.0
 END_S = 20.0
 JOURNAL_LINES = 2000
-SILENT_MS = 2000.0
-"""Nobody answered for the served address for that long: nobody has it. Replies are reported twice a second."""
 EMULATED_SLOWDOWN = 8
 """Of the load and of polling in QEMU. At the full rate, either would saturate the primary's emulated CPU."""
 
@@ -76,6 +74,7 @@ class DrillRun:
             "backup": status.following,
             "third": next((n for n in nodes if n not in (status.server, status.following)), ""),
             "leader": status.leader,
+            "follower": status.following if status.server == status.leader else status.server,
             "client": client,
             "target": target,
             **dict(zip(("array-a", "array-b"), self._stage.share.arrays, strict=False)),
@@ -144,7 +143,7 @@ class DrillRun:
         failed = False
         for step in self._drill.step:
             # After a failed step only the repairs are left: a host that stays frozen gives no evidence.
-            if failed and not (isinstance(step, drillfile.FaultStep) and step.fault in REPAIRS):
+            if failed and not drillfile.is_repair(step):
                 continue
             try:
                 failed = not self._step(step) or failed
@@ -159,7 +158,7 @@ class DrillRun:
             case drillfile.FaultStep():
                 self._do_fault(step)
             case drillfile.CommandStep():
-                return self._do_command(step)
+                return all(self._do_command(step, host) for host in self._hosts(step.on))
             case drillfile.StampStep():
                 for host in self._hosts(step.stamp):
                     self._observers.stamp(host)
@@ -202,7 +201,7 @@ class DrillRun:
         self._marks.append(replace(mark, stall_ms_max=step.stall_ms_max, detection=step.detection) if step else mark)
         if kind in ("kill", "reboot"):
             self._rebooted_ms[host] = at_ms
-        if kind in ("power-on", "reboot", "previous-release", "this-release"):
+        if kind in ("power-on", "reboot") or kind.endswith("-release"):
             self._observers.status.renew(host)
         if kind in ("kill", "pause"):
             self._silent.add(host)
@@ -229,8 +228,7 @@ class DrillRun:
         if start and not self._fault_ms:
             self._fault_ms = at_ms
 
-    def _do_command(self, step: drillfile.CommandStep) -> bool:
-        (host,) = self._hosts(step.on)
+    def _do_command(self, step: drillfile.CommandStep, host: str) -> bool:
         argv = [word.format(volume=self._stage.share.volume, **self._cast) for word in step.command]
         at_ms = clocks.now_ms()
         self._acted(at_ms, step.start)
@@ -245,23 +243,25 @@ class DrillRun:
         return False
 
     def _expect(self, step: drillfile.ExpectStep) -> bool:
-        what, met = self._meaning(step)
-        began_ms = clocks.now_ms()
-        self._log(f"waiting: {what}")
-        by_status: dict[str, Callable[[history.ClusterStatus], bool]] = {
-            "ready": lambda status: not self._missing(status, step.on),
-            "serving": lambda status: bool(status.server),
-            "degraded": lambda status: status.degraded,
-            "mirrored": lambda status: bool(status.server) and not status.degraded,
-        }
-        if shows := by_status.get(step.expect):
+        hosts, began_ms = self._hosts(step.on), clocks.now_ms()
+        # Records count from the last action on, or from the takeover that answered it.
+        taken = [mark.at_ms for mark in self._marks if mark.kind == "condition" and mark.what == conditions.NEW_HOLDER]
+        since_ms = max([self._acted_ms, *taken])
+        if shown := conditions.in_status(step, hosts):
+            what, shows = shown
+            self._log(f"waiting: {what}")
             status = self._poll(self._status, shows, step.deadline_s)
             came = status is not None and shows(status)
+            if came and step.hold_s:
+                status = self._poll(self._status, lambda status: not shows(status), step.hold_s)
+                came = status is not None and shows(status)
         else:
-            came = wait(met, step.deadline_s)
-        if step.expect == "no-new-holder":
-            came = not came
-        self._condition(what, came, began_ms, step.deadline_s)
+            what, met = conditions.observed(step, hosts, self._observers, self._epoch_acted, since_ms, began_ms)
+            self._log(f"waiting: {what}")
+            came = wait(met, step.deadline_s) != (step.expect == "no-new-holder")
+            if came and step.hold_s:
+                came = not wait(lambda: not met(), step.hold_s)
+        self._condition(f"{what}, for {step.hold_s:g} s" if step.hold_s else what, came, began_ms, step.deadline_s)
         return came
 
     def _condition(self, what: str, met: bool, began_ms: float, deadline_s: float) -> None:
@@ -271,33 +271,6 @@ class DrillRun:
         )
         self._marks.append(history.Mark(at_ms=now_ms, what=what if met else f"missed: {what}", kind="condition"))
         self._log(f"{'seen' if met else 'MISSED'}: {what}")
-
-    def _meaning(self, step: drillfile.ExpectStep) -> tuple[str, Callable[[], bool]]:
-        """A condition in words, and how it is checked against what was observed."""
-        watch, epoch = self._observers, self._epoch_acted
-        # Records count from the last action on, or from the takeover that answered it.
-        taken = [mark.at_ms for mark in self._marks if mark.kind == "condition" and "holds the disk" in mark.what]
-        since_ms = max([self._acted_ms, *taken])
-        who = " and ".join(self._hosts(step.on))
-        match step.expect:
-            case "new-holder":
-                return "another epoch holds the disk", lambda: watch.holder_epoch() > epoch
-            case "no-new-holder":
-                return "nobody takes the disk", lambda: watch.holder_epoch() > epoch
-            case "writes":
-                return f"{step.count} more records acknowledged", lambda: watch.acks_since(since_ms) >= step.count
-            case "no-answer":
-                return "nobody answers for the served address", lambda: watch.silent_ms() > SILENT_MS
-            case "held-in-target":
-                return f"writes of {who} wait in its block layer and in the target", watch.held_in_target
-            case "held-in-socket":
-                return f"writes of {who} wait in its block layer and in its socket", watch.held_in_socket
-            case "reads":
-                return "the reader is answered again", lambda: watch.reads_since(since_ms)
-            case "serving" | "degraded" | "mirrored":
-                return f"the volume is {step.expect}", lambda: False
-            case _:
-                return f"{who} ready", lambda: False
 
     def _answering(self) -> list[str]:
         """Nodes to ask, those first that nothing was done to."""

@@ -1,9 +1,9 @@
 """Random faults for hours: each round is a drill drawn from a seed, played and judged as every other drill.
 
 A round breaks one thing or two, lets that last for a while, and takes it away again: the power is back, the link is
-healed, the process runs. Nobody gives an order to the cluster after that. It must serve, lose nothing and have every
-node ready again by itself, within READY_S. The same seed draws the same rounds, and each can be played without those
-before it.
+healed, the process runs. The cluster must then serve, lose nothing and have every node ready again by itself, within
+READY_S. In some rounds an administrator's order is in force meanwhile (orders.py). The same seed draws the same rounds,
+and each can be played without those before it.
 """
 
 import itertools
@@ -21,8 +21,10 @@ from hwlab.paths import LogFunction
 from hwlab.report import page, timeline
 from hwlab.report.data import DrillSeries
 from hwlab.report.ledger import commit
+from hwlab.runner import orders
 from hwlab.runner.drillfile import Drill, parse
 from hwlab.runner.evidence import collect
+from hwlab.runner.orders import Step
 from hwlab.runner.series import DrillExit, play_once
 
 SERVED_S = 120.0
@@ -48,7 +50,11 @@ TOPOLOGY = "clientnet"
 """Of a lab that the soak starts itself."""
 UNKNOWN_MAX = 3
 """After so many unknown rounds in a row the lab itself is broken."""
-Step = dict[str, Any]
+ORDER_EVERY = 3
+"""A round whose number is a multiple of this gives an order."""
+MAY_LAPSE = ("lossy", "busy", "freeze-fs", "cut-storage", "hang-storage", *CLIENT_NETWORK)
+"""These faults, and those of the target, can keep the writer from renewing its NFS lease while the floating IP is open.
+In every other round it must keep its lock, however long the outage lasts."""
 
 
 def kinds(*, several_paths: bool, client_network: bool) -> dict[str, tuple[str, ...]]:
@@ -85,36 +91,57 @@ def choose(rng: random.Random, possible: dict[str, tuple[str, ...]]) -> list[tup
     return sorted(((kind, role) for role, kind in chosen.items()), key=lambda one: one[0] not in first)
 
 
-def draw(seed: int, number: int, *, several_paths: bool = False, client_network: bool = False) -> Drill:
+def draw(
+    seed: int, number: int, *, several_paths: bool = False, client_network: bool = False, live_timing: bool = True
+) -> Drill:
     """Round `number` of a seed."""
     rng = random.Random(f"{seed}/{number}")
-    chosen = choose(rng, kinds(several_paths=several_paths, client_network=client_network))
-    steps: list[Step] = [{"stamp": "primary"}]
+    end: dict[str, Any] = {"server": "any", "recoveries_min": 0}
+    if number % ORDER_EVERY:
+        chosen = choose(rng, kinds(several_paths=several_paths, client_network=client_network))
+        steps, titles = disturbance(rng, chosen), []
+        steps[0]["start"] = True
+    else:
+        ordered = orders.order_of(seed, number // ORDER_EVERY - 1, live_timing=live_timing)
+        order = orders.ORDERS[ordered]
+        chosen = [rng.choice(order.faults)]
+        steps, titles = orders.around(order, disturbance(rng, chosen)), [ordered]
+        end["moves_max"] = order.moves_max
+    if any(kind in MAY_LAPSE or role == TARGET for kind, role in chosen):
+        end["lease_lapse_s"] = 10
+    steps = [
+        {"stamp": "primary"},
+        *steps,
+        {"expect": "writes", "count": 50, "deadline_s": SERVED_S},
+        {"expect": "ready", "on": "nodes", "deadline_s": READY_S},
+    ]
+    name = f"soak-{seed}-{number}"
+    foreign = any(kind == "hang-foreign-lun" for kind, _ in chosen)
+    table = {
+        "name": name,
+        "title": " and ".join([*titles, *(f"{kind} {role}" for kind, role in chosen)]),
+        "about": f"Round {number} of seed {seed}: {steps}",
+        "prepare": [{"fault": "foreign-lun", "on": on} for on in (TARGET, "nodes")] if foreign else [],
+        "load": {"mixed": True},
+        "step": steps,
+        "end": end,
+    }
+    return parse(table, f"{name}.toml")
+
+
+def disturbance(rng: random.Random, chosen: list[tuple[str, str]]) -> list[Step]:
+    """Returns the steps that inject the faults, wait, and undo them."""
+    steps: list[Step] = []
     repairs: list[list[Step]] = []
     for kind, role in chosen:
         done, undone = play(kind, role)
         steps += [*done, {"watch_s": rng.choice((0.0, 0.5, 2.0, 5.0))}]
         repairs.append(undone)
-    steps[1]["start"] = True
     steps.append({"watch_s": float(rng.randint(3, 25))})
     rng.shuffle(repairs)
     # A thaw writes to the disk, so it would wait for a target that is still away.
     repairs.sort(key=lambda undone: any(step["fault"] == "thaw-fs" for step in undone))
-    steps += itertools.chain.from_iterable(repairs)
-    steps.append({"expect": "writes", "count": 50, "deadline_s": SERVED_S})
-    steps.append({"expect": "ready", "on": "nodes", "deadline_s": READY_S})
-    name = f"soak-{seed}-{number}"
-    foreign = any(kind == "hang-foreign-lun" for kind, _ in chosen)
-    table = {
-        "name": name,
-        "title": " and ".join(f"{kind} {role}" for kind, role in chosen),
-        "about": f"Round {number} of seed {seed}: {steps}",
-        "prepare": [{"fault": "foreign-lun", "on": on} for on in (TARGET, "nodes")] if foreign else [],
-        "load": {"mixed": True},
-        "step": steps,
-        "end": {"server": "any", "recoveries_min": 0, "lease_lapse_s": 10},
-    }
-    return parse(table, f"{name}.toml")
+    return [*steps, *itertools.chain.from_iterable(repairs)]
 
 
 def play(kind: str, role: str) -> tuple[list[Step], list[Step]]:
@@ -154,13 +181,14 @@ def soak(
     first: int = 1,
     several_paths: bool = False,
     client_network: bool = False,
+    live_timing: bool = True,
 ) -> SoakResult:
     """Play rounds on a healthy lab until the time is over or one is invalid. After that the lab is left as it is."""
     result = SoakResult(soak=seed, commit=commit())
     began = time.time()
     unknown = 0
     for number in itertools.count(first):
-        drill = draw(seed, number, several_paths=several_paths, client_network=client_network)
+        drill = draw(seed, number, several_paths=several_paths, client_network=client_network, live_timing=live_timing)
         log(f"round {number} of seed {seed}: {drill.title}")
         # Without any help before it: a cluster that is not healthy now did not heal after the last round.
         played = play_once(drill, number, stage, log, heal=False)

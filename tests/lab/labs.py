@@ -19,6 +19,7 @@ from hwlab.cluster.setup import serve, status, wait_until, wait_until_serving
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
 from hwlab.image.archive import Archive, host_suite
+from hwlab.image.package import RELEASES
 from hwlab.image.preconditions import preconditions
 from hwlab.machines.guests import lun_file
 from hwlab.machines.open import open_lab, remove_lab
@@ -251,8 +252,9 @@ class WritingClient:
 def assert_valid(lab: Lab, drill: str, duration_s: float | None = None, runs: int = 1) -> None:
     """Play a drill and judge it; its reports stay in build/drills, by the process that ran the test."""
     out = Path("build/drills", os.environ.get("PYTEST_XDIST_WORKER", ""))
+    loaded = load_drill(drill, duration_s=duration_s)
     for _ in range(TRIES):
-        code = run_drill(load_drill(drill, duration_s=duration_s), runs=runs, stage=LabStage(lab), out_dir=out)
+        code = run_drill(loaded, runs=runs, stage=LabStage(lab, RELEASES[loaded.release]), out_dir=out)
         if code is not DrillExit.UNKNOWN:
             break
     # Where not a single run could begin there is no report of it: the output shows why.

@@ -8,7 +8,7 @@ import pytest
 
 from hwlab.machines.protocols import Lab
 from hwlab.runner.drillfile import load_drill
-from tests.lab.labs import assert_valid, served_lab
+from tests.lab.labs import assert_valid, fresh_lab, served_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 
@@ -25,7 +25,10 @@ NAMES = (
     "saturated",
     "stop-node",
     "maintenance",
-    "rolling-upgrade",
+    "lock-outages",
+    "lock-outages-maintenance",
+    "full-root-disk",
+    "rolling-upgrade-oldest",
     "planned-moves",
     "restart-all",
     "target-power-loss",
@@ -63,3 +66,8 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
 )
 def test_a_drill_is_valid(lab: Lab, name: str) -> None:
     assert_valid(lab, name, SHORT_S.get(name), runs=RUNS.get(name, 1))
+
+
+def test_a_cluster_that_the_previous_release_created_is_upgraded() -> None:
+    with fresh_lab("upgrade") as made:
+        assert_valid(made, "rolling-upgrade")

@@ -76,10 +76,11 @@ def test_a_lock_survives_moves_and_kills(volume: Volume) -> None:
     volume.kill()
 
 
-def test_a_lock_survives_moves_to_the_previous_release_and_back(volume: Volume) -> None:
+@pytest.mark.parametrize("release", ["oldest", "previous"])
+def test_a_lock_survives_moves_to_an_earlier_release_and_back(volume: Volume, release: str) -> None:
     first = volume.server()
     second = next(node for node in volume.nodes if node is not first)
-    inject("previous-release", second)
+    inject(f"{release}-release", second)
     for node in (second, first):
         volume.move(node.name)
         assert volume.recorder() == APART
@@ -105,7 +106,7 @@ def test_a_lock_survives_the_import_in_a_failover_and_in_an_adoption(volume: Vol
     """Release 8e4190b serves with nfsdcld, as e040837 did, while some node reports that it reads only old labels."""
     _, previous, third = sorted(volume.nodes, key=lambda node: node is not volume.server())
     previous.sh(f"cp -a {CODE} {CODE}.this")
-    inject("previous-release", previous)
+    inject("oldest-release", previous)
     previous.sh("sync")
     report_label_format(third, previous, 2)
 

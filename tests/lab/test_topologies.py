@@ -8,7 +8,7 @@ from itertools import takewhile
 import pytest
 
 from hwlab.cluster.setup import CONFIG, install, serve, wait_until, wait_until_serving
-from hwlab.image.package import ensure_previous
+from hwlab.image.package import ensure_oldest
 from hwlab.machines import netns
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import CLIENTS, LAN, HostRole
@@ -237,9 +237,9 @@ class TestDoctorOnAClientNetwork:
             node.sh(f"ip link delete wrong && ip address add {address} dev clients && systemctl restart hactld")
             wait_until_ready(lab)
 
-    def test_the_result_of_a_node_with_the_previous_release_is_unknown(self, lab: Lab) -> None:
+    def test_the_result_of_a_node_with_the_oldest_release_is_unknown(self, lab: Lab) -> None:
         node = lab.hosts["n3" if server(lab).name == "n2" else "n2"]  # n1 runs the new command.
-        ensure_previous(print).install(node, print)
+        ensure_oldest(print).install(node, print)
         wait_until_ready(lab)
         assert doctor(lab) == ALL_OK | {node.name: "unknown link-unknown"}
         assert "floating_ips" not in json.loads(node.sh("hactl doctor --json", timeout_s=120, check=False))

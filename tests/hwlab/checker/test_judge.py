@@ -170,6 +170,14 @@ def test_a_lock_contender_that_could_never_take_the_lock_proves_nothing(history:
     assert judge(history(attempts=refused)).verdict is RunVerdict.UNKNOWN
 
 
+def test_a_lock_contender_must_poll_or_wait_for_the_server_all_the_time(history):
+    before = [a for a in history().attempts if a.done_ms < 9_000]
+    after = [a for a in history().attempts if a.submit_ms > 16_000]
+    waiting = LockAttempt(submit_ms=9_000, done_ms=16_000, outcome="refused")
+    assert "did not ask for the lock" in why(history(attempts=(*before, *after)))
+    assert judge(history(attempts=(*before, waiting, *after))).lock is LockState.KEPT
+
+
 def test_a_lock_contender_that_was_silent_after_the_takeover_proves_nothing(history: Any) -> None:
     early = tuple(a for a in history().attempts if a.done_ms < 11_000 or a.outcome == "took")
     assert judge(history(attempts=early)).verdict is RunVerdict.UNKNOWN

@@ -71,9 +71,9 @@ def test_a_node_that_cannot_know_does_not_have_to_name_the_volume(answer: Answer
     assert verdicts(answers("n1", answer, 3, 19) + answers("n2", NAMED, 3, 19)) == []
 
 
-def test_a_node_with_the_previous_release_is_not_judged() -> None:
-    assert verdicts(answers("n1", FINE, 3, 19), 20, ("previous-release n1", -5)) == []
-    assert verdicts(answers("n1", FINE, 3, 19), 20, ("previous-release n1", -5), ("this-release n1", -2)) == ["invalid"]
+def test_a_node_with_the_oldest_release_is_not_judged() -> None:
+    assert verdicts(answers("n1", FINE, 3, 19), 20, ("oldest-release n1", -5)) == []
+    assert verdicts(answers("n1", FINE, 3, 19), 20, ("oldest-release n1", -5), ("this-release n1", -2)) == ["invalid"]
 
 
 def test_packet_loss_excuses_a_stall_only_on_the_path_of_the_client_and_while_it_lasts() -> None:
@@ -82,6 +82,13 @@ def test_packet_loss_excuses_a_stall_only_on_the_path_of_the_client_and_while_it
     assert verdicts(silent, 20, ("cut c1", 0)) == []
     assert verdicts(silent, 20, ("lossy n3", -5)) == ["invalid"]
     assert verdicts(silent, 20, ("lossy n2", -5), ("heal n2", -1)) == ["invalid"]
+
+
+def test_a_stopped_volume_excuses_only_the_stall_in_which_it_is_started():
+    silent, stop, start = answers("n1", FINE, 3, 19), "hactl volume stop v1", "hactl volume start v1"
+    assert verdicts(silent, 20, (stop, -0.1), (start, 19)) == []
+    assert verdicts(silent, 20, (stop, -9), (start, -1)) == ["invalid"]
+    assert verdicts(silent, 20, (start, 19)) == ["invalid"]
 
 
 def test_an_outage_that_never_ends_is_judged_with_the_other_rules() -> None:

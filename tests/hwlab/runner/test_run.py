@@ -106,7 +106,7 @@ def play(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[.
     monkeypatch.setattr("hwlab.runner.run.HEALTHY_S", 0.3)
     monkeypatch.setattr("hwlab.runner.run.POLL_S", 0.1)
 
-    monkeypatch.setattr("hwlab.runner.run.SILENT_MS", 300.0)
+    monkeypatch.setattr("hwlab.runner.conditions.SILENT_MS", 300.0)
 
     def start(
         flaw: str = "", runs: int = 1, deadline_s: float = 10.0, text: str = DRILL, tries: int = 3
@@ -148,6 +148,29 @@ def test_a_takeover_that_keeps_all_promises_is_valid_twice_in_a_row(
     assert [phase["name"] for phase in run["phases"]][:4] == ["detect", "decide", "fence", "mount"]
     assert "test: valid (2 valid, 0 invalid, 0 unknown" in capsys.readouterr().out
     assert (world.folder / "out" / "latest" / "report.html").is_file()
+
+
+def test_a_condition_that_does_not_last_fails_and_the_order_is_still_withdrawn(play, tmp_path, monkeypatch):
+    status, modes = World._status, iter([{"by": "root"}] * 3)
+    monkeypatch.setattr(World, "_status", lambda world: {**status(world), "maintenance": next(modes, None)})
+    steps = f"""
+[[step]]
+expect = "maintenance"
+deadline_s = 0
+hold_s = 5
+[[step]]
+command = ["touch", "{tmp_path}/skipped"]
+on = "primary"
+[[step]]
+command = ["touch", "{tmp_path}/withdrawn"]
+on = "primary"
+repair = true
+[[step]]
+stamp"""
+    code, world = play(text=DRILL.replace("\n[[step]]\nstamp", steps), tries=1)
+    assert code is DrillExit.INVALID and "maintenance mode is on, for 5 s" in reasons(world)
+    assert next(modes, None) is None
+    assert (tmp_path / "withdrawn").exists() and not (tmp_path / "skipped").exists()
 
 
 TARGET_LOSS = DRILL.replace(

@@ -13,8 +13,8 @@ from hwlab.cluster.faults import FAULTS, REPAIRS
 from hwlab.errors import LabLost
 from hwlab.machines.ssh import Completed
 from hwlab.report.data import RunResult
-from hwlab.runner import soak
-from hwlab.runner.drillfile import Drill, FaultStep
+from hwlab.runner import orders, soak
+from hwlab.runner.drillfile import CommandStep, Drill, ExpectStep, FaultStep
 from hwlab.runner.series import DrillExit
 from tests.hwlab.histories import Histories
 from tests.hwlab.world import World
@@ -50,7 +50,7 @@ def test_whatever_a_round_breaks_it_makes_whole_on_the_same_host_before_it_expec
 
 def test_faults_of_the_client_network_are_drawn_only_where_there_is_one_and_on_all_nodes_only_alone() -> None:
     assert not any("clients-" in soak.draw(1, number).title for number in ROUNDS)
-    titles = {soak.draw(1, number, client_network=True).title for number in ROUNDS}
+    titles = {soak.draw(1, number, client_network=True).title for number in ROUNDS if number % soak.ORDER_EVERY}
     on_all = {title for title in titles if any(what.endswith(" nodes") for what in title.split(" and "))}
     assert on_all == {"clients-down nodes", "clients-unplug nodes"}
 
@@ -61,6 +61,32 @@ def test_a_fault_of_the_service_hits_the_primary_first_and_a_thaw_comes_last() -
         for place, step in enumerate(faults):
             assert step.fault not in soak.ONLY_ON_PRIMARY or (place, step.on) == (0, ("primary",))
             assert step.fault != "thaw-fs" or step is faults[-1]
+
+
+def test_every_order_is_given_within_fifteen_rounds():
+    for seed in range(20):
+        assert {soak.draw(seed, number).title.split(" ")[0] for number in range(1, 16)} >= set(orders.ORDERS)
+
+
+def test_the_timing_is_left_alone_where_it_cannot_be_changed():
+    assert not any("timing" in soak.draw(1, number, live_timing=False).title for number in range(1, 100))
+
+
+def test_an_order_is_checked_after_the_last_fault_and_then_withdrawn():
+    for number in range(3, 300, 3):
+        drill = soak.draw(1, number)
+        order = orders.ORDERS[drill.title.split(" ")[0]]
+        _, give, *_, check, withdraw, _, _ = drill.step
+        assert " ".join(give.command) == f"hactl {order.give}"
+        assert " ".join(withdraw.command) == f"hactl {order.withdraw}" and withdraw.repair
+        assert isinstance(check, CommandStep) or (isinstance(check, ExpectStep) and check.hold_s > 0)
+        assert (drill.end.moves_max == 0) == drill.title.startswith("maintenance")
+
+
+def test_no_outage_of_a_daemon_or_a_host_excuses_a_lost_lock():
+    lapse_s = {drill.title: drill.end.lease_lapse_s for drill in (soak.draw(1, number) for number in ROUNDS)}
+    assert {lapse_s[f"maintenance and {kind} {role}"] for kind, role in orders.OUTAGES} == {None}
+    assert (lapse_s["stop-daemon primary"], lapse_s["freeze-fs primary"]) == (None, 10)
 
 
 class Stage(World):
