@@ -19,7 +19,8 @@ from typing import Protocol
 
 from fencing.acquisition._threads import Threads
 from fencing.acquisition.acquire import Intent, Settle, drained_epoch, fence, offer, stamp
-from fencing.acquisition.handle import Handle, labelled, read_labels, require_data_luns
+from fencing.acquisition.adoption import is_reserved_by_us
+from fencing.acquisition.handle import Handle, labelled, read_labels, refuse_unfinished, require_data_luns, unfinished
 from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.ownership import foreign_keys
 from fencing.acquisition.timing import Stopwatch
@@ -39,7 +40,7 @@ from fencing.devices._partitions import (
 )
 from fencing.errors import FencingError, FormatFailed, FormatRefused, some
 from fencing.foreign import describe_key
-from fencing.label import MEMBERS_MAX, MIRROR, NO_MEMBER, Label, VolumeSettings, common_label, newest_label
+from fencing.label import ADOPTED, MEMBERS_MAX, MIRROR, NO_MEMBER, Label, VolumeSettings, common_label, newest_label
 from fencing.mirror import members
 from fencing.mirror.members import MirrorMember
 from fencing.model import Identity, Key
@@ -200,7 +201,8 @@ def stopped_volume(
     `whole` demands all LUNs; of a mirror, a majority with a complete leg. A minority of a mirror is fenced but gets no
     label, because that would overrule the majority. `stopped_at` is the epoch of a label that may still say "started":
     the caller knows that the cluster holds the volume stopped. `settle` is that of `acquire`. `data` are the data LUNs
-    of an adopted volume, which are not among `devices`.
+    of an adopted volume, which are not among `devices`. An unfinished adoption is refused, unless `whole` is false and
+    this cluster has already reserved all of `data`.
 
     FormatRefused, LabelError, DeviceBusy, ForeignOwner: nothing was changed, but the disks may have been fenced.
     """
@@ -212,6 +214,8 @@ def stopped_volume(
             """The label, and whether these disks may overwrite it."""
             found = read_labels(luns, spread, stopwatch)
             label = newest_label(found, identity)
+            if unfinished(label) and (whole or not all(is_reserved_by_us(lun, identity) for lun in adopted)):
+                refuse_unfinished(label)
             if whole:
                 require_data_luns(label, luns)
             if label.stack != MIRROR:
@@ -241,7 +245,10 @@ def stopped_volume(
                 devices[0], f"a node has acquired volume {label.volume} in the meantime", "see `hactl status`"
             )
         if change and writable:
+            # Without an owner, the stop would make a finished adoption look unfinished.
+            offered = label.stack == ADOPTED and not label.owner and not unfinished(label)
             label = replace(change(label), wanted="stopped", epoch=handle.epoch, seq=label.seq + 1)
+            label = replace(label, owner=identity.node_name) if offered else label
             stamp(handle, label, stopwatch=stopwatch)
         yield label, handle
 

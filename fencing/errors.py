@@ -142,6 +142,7 @@ class LabelProblem(Enum):
     COPIED = "unmap the copy from the nodes, or restore the LUN's WWID; hactl will not use it until then"
     SHRANK = "restore the LUN's original size; until then the data beyond its end is missing"
     RESTORED = "undo the restore, or see `hactl volume accept-restore --help`"
+    UNFINISHED = "repeat `hactl volume adopt`, or give the adoption up with `hactl volume remove`"
     TOO_LONG = "name fewer clients, for example one network instead of its hosts"
 
 

@@ -52,6 +52,7 @@ from fencing.acquisition.handle import (
     labelled,
     must_be_good,
     read_labels,
+    refuse_unfinished,
     require_data_luns,
     write_copy,
 )
@@ -119,6 +120,7 @@ def acquire(
     sizes = {lun.wwid: lun.size_bytes() for lun in ordered}
     found = read_labels(ordered, spread, stopwatch)
     label = common_label(found, identity, sizes)
+    refuse_unfinished(label)
     require_data_luns(label, ordered)
     refuse_restored(label, found, ordered, spread)
     handle = fence(
@@ -302,6 +304,14 @@ def offer(handle: Handle, wanted: str) -> None:
     handle.label = label
 
 
+def register(lun: Lun, key: int) -> None:
+    """Registers the key on every path of this node, without reserving the LUN."""
+    if isinstance(lun.port, MultipathPort):
+        lun.port.enter(key)
+    else:
+        enter(lun.port, key)
+
+
 class Contest:
     """The acquisition of one device: read it, decide (`ownership.plan`), send one command, until it is decided."""
 
@@ -414,15 +424,11 @@ class Contest:
                 assert_never(unreachable)
 
     def _enter(self) -> None:
-        port = self._lun.port
         try:
-            if isinstance(port, MultipathPort):
-                port.enter(self._key.value)
-            else:
-                enter(port, self._key.value)
+            register(self._lun, self._key.value)
         except Refused:
             # a node with the same initiator may have registered between the survey and this step
-            refuse_shared(self._lun, port.read(), self._key)
+            refuse_shared(self._lun, self._lun.port.read(), self._key)
             raise
 
     def _no_effect(self, step: Action, state: ReservationState) -> NoEffect:

@@ -8,7 +8,8 @@ steps makes every interruption harmless:
 2. All LUNs are fenced. From then on the old server cannot write, so one more look at the data is final.
 3. The label gets the new epoch, and one last write offers the volume to the nodes.
 
-Until a node has taken the volume, the label shows that the adoption is `unfinished`, and it can be repeated.
+Until that last write, the label shows that the adoption is `unfinished`. The old server may then be running again, so
+only a repeated adoption may reserve the data LUNs. Everything else that takes a volume calls `refuse_unfinished`.
 """
 
 from __future__ import annotations
@@ -16,23 +17,32 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from fencing.acquisition.acquire import Intent, fence, offer, stamp, survey_state
+from fencing.acquisition.acquire import Intent, fence, offer, register, stamp, survey_state
 from fencing.acquisition.handle import Handle, label_of, require_data_luns
 from fencing.acquisition.ownership import foreign_keys
 from fencing.acquisition.timing import Stopwatch
 from fencing.errors import FormatRefused, LostRace, some
-from fencing.label import ADOPTED, Label
+from fencing.label import Label
 from fencing.model import Identity
 from fencing.port import Lun
-
-
-def unfinished(label: Label) -> bool:
-    return label.stack == ADOPTED and label.wanted == "stopped" and not label.owner
 
 
 def has_our_key(lun: Lun, identity: Identity) -> bool:
     keys = lun.port.read().keys
     return len(foreign_keys(keys, identity.tag)) < len(keys)
+
+
+def is_reserved_by_us(lun: Lun, identity: Identity) -> bool:
+    holders = lun.port.read().holders
+    return len(foreign_keys(holders, identity.tag)) < len(holders)
+
+
+def remove_our_keys(lun: Lun, identity: Identity, key: int) -> None:
+    """Removes the keys that an interrupted command left on an unreserved data LUN. The LUN stays open to all hosts."""
+    if has_our_key(lun, identity):
+        survey_state(lun, identity)
+        register(lun, key)
+        lun.port.clear(key)
 
 
 def take_data(

@@ -30,7 +30,7 @@ from fencing.errors import (
     is_shortage,
     some,
 )
-from fencing.label import FoundLabel, Label, newest_label
+from fencing.label import ADOPTED, FoundLabel, Label, newest_label
 from fencing.model import OUR_TYPE, Identity, Key, ReservationState, show_key
 from fencing.port import Lun, evict
 
@@ -189,6 +189,18 @@ def require_data_luns(label: Label, luns: Sequence[Lun]) -> None:
     if {lun.wwid for lun in luns if not lun.labelled} != set(label.data_wwids):
         what = f"the adopted data of volume {label.volume} is on {some(label.data_wwids) or 'no LUN'}"
         raise LabelError(what, device=label.wwids[0], problem=LabelProblem.WRONG_SET)
+
+
+def unfinished(label: Label) -> bool:
+    """Returns whether an adoption wrote this label, and has not offered the volume to the nodes (`adoption.py`)."""
+    return label.stack == ADOPTED and label.wanted == "stopped" and not label.owner
+
+
+def refuse_unfinished(label: Label) -> None:
+    """Raises LabelError for an unfinished adoption, because reserving its data LUNs would fence the old server."""
+    if unfinished(label):
+        what = f"the adoption of volume {label.volume} is not finished, so the old server may still be using its data"
+        raise LabelError(what, device=label.wwids[0], problem=LabelProblem.UNFINISHED)
 
 
 def read_labels(luns: Sequence[Lun], spread: Spread, stopwatch: Stopwatch) -> dict[str, FoundLabel | None]:

@@ -20,6 +20,7 @@ from hactl.protocol.client import call
 from hactl.protocol.placement import StartVolume, StopVolume
 from hactl.protocol.status import GetStatus, VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import RECORD_STOP_S, RescanDisks, StopState, WriteStop
+from hactl.volume.offline.disks import refuse_unfinished_adoption
 
 HUNG_S = 10.0
 """How long `stop --force` lets a node try to release a volume."""
@@ -144,6 +145,7 @@ def volume_start(name: str, timeout_s: float) -> None:
     Example: hactl volume start v1
     """
     before = look(name)[1]
+    refuse_unfinished_adoption(before)
     call(StartVolume(volume=name))  # It also withdraws a stop that only the leader knows of.
     after = wait_for_volume(name, lambda one: one.is_served, timeout_s)
     if before.is_served and before.epoch == after.epoch:

@@ -11,7 +11,8 @@ from pathlib import Path
 
 from fencing._format import erase_labels, opened_data, refuse_full
 from fencing.acquisition.acquire import fence
-from fencing.acquisition.adoption import has_our_key, take_data, unfinished
+from fencing.acquisition.adoption import has_our_key, take_data
+from fencing.acquisition.handle import unfinished
 from fencing.acquisition.ownership import foreign_keys
 from fencing.acquisition.timing import Stopwatch
 from fencing.devices._disk import MIB, in_use, label_on, open_lun

@@ -10,6 +10,7 @@ from typing import TypedDict
 
 from fencing._joining import refuse_misfit
 from fencing.acquisition.acquire import Intent
+from fencing.acquisition.handle import refuse_unfinished
 from fencing.devices import _discover
 from fencing.devices._disk import wwid as wwid_of
 from fencing.devices._partitions import known_data_bytes
@@ -97,6 +98,13 @@ def refuse_adopted(device: str) -> None:
     """A disk with adopted data has no label that would protect it from `--force`."""
     if volume := adopted_luns(read_disks()).get(named_wwid(device)):
         raise RequestRefused(f"{device} holds the data of the adopted volume {volume}. Nothing was changed")
+
+
+def refuse_unfinished_adoption(volume: VolumeStatus) -> None:
+    """Raises LabelError if this node sees that no node would take the volume. One that had an owner needs no look."""
+    for disk in read_disks() if volume.owner is None else ():
+        if isinstance(disk.label, Label) and disk.label.volume_uuid == volume.uuid:
+            refuse_unfinished(disk.label)
 
 
 def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:

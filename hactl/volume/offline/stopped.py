@@ -10,8 +10,8 @@ from functools import partial
 
 from fencing._format import opened_data, remove_volume, stopped_volume
 from fencing.acquisition import restored
-from fencing.acquisition.adoption import has_our_key
-from fencing.acquisition.handle import Handle, label_of, read_labels, update_label
+from fencing.acquisition.adoption import is_reserved_by_us, remove_our_keys
+from fencing.acquisition.handle import Handle, label_of, read_labels, refuse_unfinished, unfinished, update_label
 from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.timing import Stopwatch
 from fencing.devices._partitions import extend_data, partition, wipe
@@ -29,6 +29,7 @@ from fs.stack import KINDS, Stack
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings
+from hactl.protocol.status import Wanted
 from hactl.protocol.volumes import StopState
 from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
@@ -66,6 +67,7 @@ class StoppedVolume:
 
     def require_usable(self) -> None:
         """All LUNs must be there; of a mirror, a majority with a complete leg."""
+        refuse_unfinished(self.luns.label)
         if self.luns.gone:
             ready = self.state().ready
             elsewhere = f"; run this command on {ready[0]}" if ready else ""
@@ -74,7 +76,9 @@ class StoppedVolume:
     def record_stop(self) -> None:
         """Makes the stop survive a new leader and restarts. One LUN is enough, since the newest label counts."""
         label, state = self.luns.label, self.state()
-        if label.wanted == "stopped" and label.epoch >= state.epoch_meant and not state.holders:
+        if unfinished(label):  # No node can have taken it.
+            return
+        if label.wanted == Wanted.STOPPED and label.epoch >= state.epoch_meant and not state.holders:
             return
         if label.stack == MIRROR and not members.is_majority(label, self.luns.devices):
             raise RequestRefused(f"volume {self.name}: {self.luns.gone}")
@@ -157,10 +161,14 @@ class StoppedVolume:
         """Removes label and reservation from the LUNs that are left.
 
         The label's LUN of an adopted volume is emptied, and its data LUNs are never written. One that this cluster has
-        not reserved is left alone, because the old server may be using it again after an interrupted command."""
-        with opened_data(list(self.luns.data.values())) as luns:
-            reserved = [self.luns.data[lun.wwid] for lun in luns if has_our_key(lun, self.cluster.identity)]
+        not reserved stays unreserved, because the old server may be using it again after an interrupted command."""
+        identity, data = self.cluster.identity, self.luns.data
+        with opened_data(list(data.values())) as luns:
+            reserved = [data[lun.wwid] for lun in luns if is_reserved_by_us(lun, identity)]
         with self._owned(whole=False, data=reserved) as (label, handle):
+            with opened_data([device for device in data.values() if device not in reserved]) as luns:
+                for lun in luns:
+                    remove_our_keys(lun, identity, handle.key.value)
             remove_volume(handle, list(self.luns.labelled.values()), with_data=with_data or label.stack == ADOPTED)
 
     def accept_restore(self) -> tuple[str, ...]:

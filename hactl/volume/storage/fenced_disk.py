@@ -276,6 +276,7 @@ class FencedDisk:
             raise wrong[min(wrong)]
         sizes = {lun.wwid: lun.size_bytes() for lun in handles.labelled(self.luns())}
         label = common_label({wwid: found[wwid] for wwid in sizes}, self.identity, sizes)
+        handles.refuse_unfinished(label)
         refuse_restored(label, found, self.luns(), self._spread)
         return label
 

@@ -32,6 +32,7 @@ from fs.mount.adoption.layout import DataLayout, LunPlace, MapSegment
 from fs.mount.superblock import SuperBlock
 from hactl.cli import options
 from hactl.cli.volume import adopt as cli
+from hactl.cli.volume import start_stop
 from hactl.cluster.messages import ORDER_NONE
 from hactl.doctor import _host
 from hactl.errors import HaError, RequestRefused
@@ -44,9 +45,11 @@ from hactl.volume.offline.adopt import Adoption
 from hactl.volume.offline.foreign import ForeignData
 from hactl.volume.offline.stopped import StoppedVolume
 from hactl.volume.storage import lun_set
+from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.sets import gather
 from hactl.volume.wiring import make_volume
 from tests.fencing.conftest import CLUSTER, at_once, counting_clock, label_for
+from tests.hactl.cli.examples import run
 
 NODES = {number: Identity(cluster_uuid=CLUSTER, node=number, node_name=f"n{number}") for number in (1, 2, 3)}
 CONFIG: Any = SimpleNamespace(identity=NODES[1], cluster=SimpleNamespace(uuid=CLUSTER))
@@ -210,8 +213,21 @@ def test_an_adoption_that_is_cut_at_any_step_can_be_undone(site: Site, fault: Fa
         if not site.cut(site.adopt, at, fault):
             break
         if site.label is not None:
-            site.remove()
+            remove_beside_old_server(site)
         site.assert_returned()
+
+
+def remove_beside_old_server(site: Site) -> None:
+    """The old server keeps, at every step of the removal, each LUN that it can write now."""
+    in_use = [wwid for wwid in DATA if "old" in site.writers(wwid)]
+
+    def look(operation: str, changes: bool) -> Fault:
+        assert all("old" in site.writers(wwid) for wwid in in_use), operation
+        return Fault.NONE
+
+    site.choose = look
+    site.remove()
+    site.choose = lambda operation, changes: Fault.NONE
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -239,6 +255,78 @@ def test_a_file_system_that_is_mounted_at_the_last_moment_is_released_again(site
         site.adopt(mounted_again)
     assert site.label.wanted == "stopped"
     site.assert_returned()
+
+
+@pytest.fixture
+def backed_off(site: Site) -> Site:
+    """The adoption is unfinished, and the old server has the file system mounted again."""
+
+    def mounted_again() -> OldClients:
+        site.file_system = replace(EXT4, dirty=True)
+        return CLIENTS
+
+    with pytest.raises(FormatRefused):
+        site.adopt(mounted_again)
+    return site
+
+
+def stopped_v1(**state: Any) -> StoppedVolume:
+    return StoppedVolume.find("v1", CONFIG, lambda: StopState(stopped=True, **state), print)
+
+
+def take_stopped(whole: bool) -> None:
+    with _format.stopped_volume(["m"], NODES[1], floor=0, intent=print, whole=whole, settle=at_once, data=DATA):
+        pass
+
+
+def check_readiness(site: Site) -> None:
+    data = [replace(site.open(wwid, labelled=False, node=2), labels=Mock(read=lambda: None)) for wwid in DATA]
+    luns = (site.open("m", node=2), *data)
+    disk = FencedDisk(volume="v1", find=lambda: luns, identity=NODES[2], records=Mock(), machine=Mock(), clock=Mock())
+    with contextlib.closing(disk):
+        disk.check()
+
+
+TAKERS: dict[str, Callable[[Site], object]] = {
+    "failover": lambda site: site.acquire(2),
+    "readiness": check_readiness,
+    "set": lambda site: stopped_v1().change(changes.ChangeSettings(volume="v1", threads=16)),
+    "check": lambda site: stopped_v1().check(repair=False, discard_log=False),
+    "whole": lambda site: take_stopped(whole=True),
+    "partial": lambda site: take_stopped(whole=False),
+}
+
+
+@pytest.mark.parametrize("taker", TAKERS)
+def test_an_unfinished_adoption_cannot_be_taken(backed_off: Site, taker: str) -> None:
+    label = backed_off.label
+    with pytest.raises(LabelError, match=r"not finished.*repeat `hactl volume adopt`"):
+        TAKERS[taker](backed_off)
+    assert backed_off.label == label
+    backed_off.assert_returned()
+
+
+def test_stopping_an_unfinished_adoption_reserves_nothing(backed_off: Site) -> None:
+    stopped_v1(epoch_meant=9).record_stop()
+    backed_off.assert_returned()
+
+
+def test_an_unfinished_adoption_is_not_started(backed_off: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent = Mock()
+    monkeypatch.setattr(start_stop, "call", sent)
+    monkeypatch.setattr(start_stop, "look", lambda name: (None, Mock(owner=None, uuid=backed_off.label.volume_uuid)))
+    monkeypatch.setattr(start_stop, "wait_for_volume", Mock())
+    done = run("volume", "start", "v1")
+    assert (done.exit_code, sent.called) == (1, False)
+    assert "the adoption of volume v1 is not finished" in done.output
+
+
+def test_a_finished_adoption_that_is_stopped_before_any_node_took_it_can_be_started(site: Site) -> None:
+    site.adopt()
+    stopped_v1().record_stop()
+    assert site.label.wanted == "stopped"
+    site.acquire(2)
+    assert site.writers("a") == ["n2"]
 
 
 def test_a_file_system_that_this_node_uses_is_not_reserved(site: Site) -> None:
