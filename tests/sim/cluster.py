@@ -9,19 +9,23 @@ import logging
 import zlib
 from collections.abc import Container, Iterator
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from cryptography.exceptions import InvalidTag
 
+from fencing.acquisition.witness import WITNESS_FS
 from fencing.errors import FencingError
 from fencing.label import Disk, Label
 from fencing.model import Identity
 from fencing.testing.fake import own, seed_label
 from hactl.cluster.history.store import History
+from hactl.cluster.witness import RECORD as WITNESS_RECORD
 from hactl.config.settings import Config
 from hactl.volume.record import Held, Records
-from nodewatch.config.cluster import ClusterConfig, NodeConfig
+from nodewatch.config.cluster import ClusterConfig
+from nodewatch.config.options import RESERVATION
 from nodewatch.config.timing import Timing
 from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
@@ -29,46 +33,27 @@ from nodewatch.core.watch import NodeWatch
 from . import files
 from .checker import Checker
 from .clients import Clients
+from .config import UUID, WITNESS_WWID, cluster_config, parsed, toml
 from .disk import Path, SimLabels, Unit, open_lun
-from .host import FOREIGN_DEVICE, Host
+from .host import FOREIGN_DEVICE, WITNESS_DEVICE, Host
 from .kernel import Kernel, SimVolumeService
+from .locks import GRACE_S, LEASE_S, ContendedLock
 from .network import Network
+from .observers import Observers
 from .outages import Outages
-from .process import KEY, DaemonProcess, SimClient, WatchProcess
+from .power import FenceAgents
+from .process import CONFIG, KEY, DaemonProcess, SimClient, WatchProcess
 from .world import World
 
 if TYPE_CHECKING:
     from .process import Process
 
-UUID = "5b0c7a4e-3a55-4b7c-9a0e-5a5d3c1f0a11"
 FIRST_EPOCH = 3
 
 
-def cluster_config(count: int, timing: Timing | None = None, links: int = 1, non_voters: int = 0) -> ClusterConfig:
-    """Nodes n1, n2, ..., of which the first ones do not vote."""
-    return ClusterConfig(
-        name="sim",
-        uuid=UUID,
-        key_file="/nonexistent",
-        this=None,
-        nodes=tuple(
-            NodeConfig(
-                name=f"n{number}",
-                number=number,
-                address=f"10.0.{number >> 8}.{number & 255}",
-                further=tuple(f"10.{link}.{number >> 8}.{number & 255}" for link in range(1, links)),
-                voter=number > non_voters,
-            )
-            for number in range(1, count + 1)
-        ),
-        timing=timing or Timing(),
-        port=7747,
-        metrics_listen=None,
-    )
-
-
 class Cluster:
-    """`make_watch`: a subclass of the core, for tests that break it or look at it."""
+    """`make_watch` is a subclass of the core, for tests that break it or look at it. With `together`, n1 had all
+    volumes last. With `locks`, each volume has a contended lock, and its clients determine the grace periods."""
 
     def __init__(
         self,
@@ -83,10 +68,17 @@ class Cluster:
         aborts: bool = True,
         queue_s: int = 0,
         timing: Timing | None = None,
+        together: bool = False,
+        locks: bool = False,
+        witness: bool = False,
+        levels: tuple[str, ...] = (RESERVATION,),
+        distrust: tuple[str, ...] = (),
         make_watch: type[NodeWatch] = NodeWatch,
     ) -> None:
         self.world = world
-        self.config = cluster_config(nodes, timing, links, non_voters)
+        self.config = cluster_config(nodes, timing, links, non_voters, witness=witness, levels=levels, distrust=distrust)
+        """As the cluster was created. `config_on` returns what a host has now."""
+        self._toml = toml(self.config)
         self.make_watch = make_watch
         self.writers = writers
         self.queue_s = queue_s
@@ -100,14 +92,20 @@ class Cluster:
         """Volumes with damage that no journal replay repairs."""
         self.numbers = {node.name: node.number for node in self.config.nodes}
         self.checker = Checker(self)
+        self.observers = Observers()
         self.network = Network(self)
+        self.agents = FenceAgents(self)
+        self.locks = {volume: ContendedLock(self, volume) for volume in self.volumes if locks}
         self.units = {f"/dev/sd{chr(96 + i)}": self._unit(f"lun{i}", persists) for i in range(1, volumes + 1)}
         self.foreign = self._unit("foreign", True)
         self.checker.add_disk(self.foreign, "", 0)
+        self.witness = self._unit(WITNESS_WWID, True) if witness else None
         drift = self.config.timing.drift_percent / 100
         self.hosts = {node.number: self._host(node.number, drift) for node in self.config.nodes}
         for index, volume in enumerate(self.volumes):
-            self._format(volume, list(self.units.values())[index], self.hosts[index % nodes + 1])
+            self._format(volume, list(self.units.values())[index], self.hosts[1 if together else index % nodes + 1])
+        if self.witness is not None:
+            self._format_witness(self.witness)
         self.clients = Clients(self)
         self.outages = Outages(self)
 
@@ -118,7 +116,10 @@ class Cluster:
         host = Host(self.world, number, drift)
         host.cluster = self  # type: ignore[attr-defined]
         host.kernel = Kernel(host)
+        host.install(self._toml)
         devices = {**self.units, FOREIGN_DEVICE: self.foreign}
+        if self.witness is not None:
+            devices[WITNESS_DEVICE] = self.witness
         found = reversed(devices.items()) if self.world.chance(0.5) else devices.items()
         host.paths = {device: Path(host, unit) for device, unit in found}
         host.watch = WatchProcess(host)
@@ -131,6 +132,13 @@ class Cluster:
         key = Identity(cluster_uuid=UUID, node=owner.number, node_name=owner.name).key(FIRST_EPOCH)
         own(unit, owner.paths[self.device_of(unit)].nexus, key.value)
         self.checker.add_disk(unit, volume, FIRST_EPOCH)
+
+    def _format_witness(self, unit: Unit) -> None:
+        """As `hactl witness add` on n1 leaves it."""
+        seed_label(unit, replace(self._label("witness", unit.name, ""), fstype=WITNESS_FS, address="", risk=""))
+        key = Identity(cluster_uuid=UUID, node=1, node_name="n1").key(FIRST_EPOCH)
+        own(unit, self.hosts[1].paths[WITNESS_DEVICE].nexus, key.value)
+        self.checker.add_disk(unit, "", FIRST_EPOCH)
 
     def label_foreign(self, volume: str) -> None:
         """Labels the foreign disk as this volume, with a newer epoch."""
@@ -149,8 +157,8 @@ class Cluster:
             wwids=(wwid,),
             fstype="ext4",
             address="10.9.0.1/24",
-            lease_s=10,
-            grace_s=10,
+            lease_s=LEASE_S,
+            grace_s=GRACE_S,
             seq=1,
             risk=self._risk,
             records_apart=True,
@@ -165,13 +173,24 @@ class Cluster:
     def units_of(self, volume: str) -> list[Unit]:
         return [list(self.units.values())[self.volumes.index(volume)]]
 
+    def path_to(self, host: Host, volume: str) -> Path:
+        return host.paths[self.device_of(self.units_of(volume)[0])]
+
+    def config_on(self, host: Host) -> ClusterConfig:
+        """Returns what the host's hactl.toml says."""
+        text = host.files.present[CONFIG]
+        return self.config if text == self._toml else parsed(text)
+
+    def newest_toml(self) -> str:
+        return max(self.hosts.values(), key=lambda host: self.config_on(host).version).files.present[CONFIG]
+
     def config_of(self, host: Host) -> Config:
-        return Config(cluster=self.config, me=host.name, number=host.number)
+        return Config(cluster=self.config_on(host), me=host.name, number=host.number)
 
     def make_core(self, host: Host, stored: Stable) -> NodeWatch:
-        me = self.config.nodes[host.number - 1]
+        config, me = self.config_on(host), self.config.nodes[host.number - 1]
         return self.make_watch(
-            config=self.config, me=me, key=KEY, stored=stored, now_ms=host.clock_ms(), exact_gates=host.exact
+            config=config, me=me, key=KEY, stored=stored, now_ms=host.clock_ms(), exact_gates=host.exact
         )
 
     def start(self) -> None:
@@ -180,6 +199,8 @@ class Cluster:
             self.world.after(self.world.random.uniform(100, 500), host.daemon.start)
         self.clients.start()
         self.outages.start()
+        for lock in self.locks.values():
+            lock.start()
 
     def leader(self) -> Host | None:
         """Of several, the one with the newest term."""
@@ -199,7 +220,7 @@ class Cluster:
 
     def unsettled(self, since: float, excused: Container[str] = ()) -> str | None:
         """None if all nodes but the excused follow one leader, none of them is revoked, and every client was served
-        since then; else what is missing."""
+        since then; else what is missing. `excused` may also name volumes."""
         hosts = [host for host in self.hosts.values() if host.name not in excused]
         views = [host.watch.core.view(host.clock_ms()) for host in hosts if host.watch.alive]
         leaders = {view.leader for view in views}
@@ -215,7 +236,11 @@ class Cluster:
         late = self.checker.late_keys()
         if late:
             return f"registered by late commands and not removed: {late}"
-        waiting = [client.name for client in self.clients.all if client.answered_at <= since]
+        clients = [client for client in self.clients.all if client.volume not in excused]
+        waiting = [client.name for client in clients if client.answered_at <= since]
+        for volume, lock in self.locks.items():
+            if volume not in excused and lock.undecided(since):
+                waiting.append(f"the lock of {volume}")
         return f"not served: {waiting}" if waiting else None
 
     def bury(self) -> None:
@@ -254,8 +279,11 @@ class SimRecords(Records):
 
     def intend(self, volume: str, epoch: int) -> None:
         super().intend(volume, epoch)
+        if volume == WITNESS_RECORD:
+            return
         cluster = self._host.cluster
         cluster.checker.intended(self._host, cluster.first_name(volume), epoch)
+        cluster.observers.acquiring(self._host, cluster.first_name(volume))
 
     def hold(self, volume: str, held: Held) -> None:
         super().hold(volume, held)
@@ -336,6 +364,10 @@ def seams(world: World) -> Iterator[None]:
             "nodewatch.wire.frames.ChaCha20Poly1305": FastSeal,
             "hactl.daemon.NodeWatchClient": lambda: SimClient(process()),
             "hactl.node.clock_ms": lambda: process().host.clock_ms(),
+            "hactl.cluster.witness.clock_ms": lambda: process().host.clock_ms(),
+            "hactl.cluster.witness.time": SimpleNamespace(monotonic=lambda: process().host.clock() / 1000),
+            "hactl.cluster.witness.open_lun": lambda device: open_lun(process().host, device),
+            "hactl.cluster._fence_agent._execute": lambda *run: process().host.cluster.agents.execute(*run[:2]),
             "hactl.daemon.NvmeNotices": NoNotices,
             "hactl.daemon.watch_links": lambda changed: asyncio.Event().wait(),
             "hactl.daemon.boot_id": lambda: str(process().host.boots),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from nodewatch.consensus.stable import Stable
 
 from .files import Files
+from .process import CONFIG
 from .world import Action, World
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 INPUTS_MAX = 5000
 FOREIGN_DEVICE = "/dev/sdzz"
 """A disk that every host sees, and that is not a volume."""
+WITNESS_DEVICE = "/dev/sdzw"
 
 
 class Host:
@@ -42,6 +44,8 @@ class Host:
         self.exact = draw.random() < 0.8
         """Its kernel takes the filter that shuts gates at a deadline."""
         self.up = True
+        self.switched_off = False
+        """It does not boot until it is switched on."""
         self.frozen = False
         self.boots = 0
         self.files = Files(world)
@@ -107,7 +111,9 @@ class Host:
         self._stopped_at = None
         self.offset -= self.rate * stopped_ms
         self.kernel.clocks_were_stopped(stopped_at, stopped_ms)
-        self.outdated_until = self.world.now + self.cluster.config.timing.lease_ms / self.rate
+        timing = self.watch.core.state.config.timing if self.watch.alive else self.cluster.config_on(self).timing
+        lease_ms = max(each.lease_ms for each in (timing, getattr(timing, "before", timing)))
+        self.outdated_until = self.world.now + lease_ms / self.rate
 
     def crash(self) -> None:
         if not self.up:
@@ -123,14 +129,29 @@ class Host:
             path.crash()
         self.files.crash()
 
+    def switch_off(self) -> None:
+        self.crash()
+        self.switched_off = True
+
+    def switch_on(self) -> None:
+        if self.switched_off:
+            self.switched_off = False
+            self.boot()
+
+    def install(self, toml: str) -> None:
+        self.files.present[CONFIG] = self.files.durable[CONFIG] = toml
+
     def lose_state(self) -> None:
-        """Its own disk is replaced, and the host installed again with the same configuration."""
+        """Its own disk is replaced, and the host is installed again with the cluster's configuration."""
+        toml = self.cluster.newest_toml()
         self.files.lose_all()
+        self.install(toml)
         self.watch.stable = Stable()
         self.cluster.checker.reinstalled(self)
+        self.cluster.observers.reinstalled(self)
 
     def boot(self) -> None:
-        if self.up:
+        if self.up or self.switched_off:
             return
         self.up = True
         self.boots += 1

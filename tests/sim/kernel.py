@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from .host import Host
 
 GRACE_MS = 300
+"""The length of a grace period in a cluster without locks."""
 FIRST_DATA_BLOCK = 100
 UNMOUNT_PATIENCE_MS = 2000
 DAMAGE_FOUND_MS = 2000
@@ -112,8 +113,11 @@ class Kernel:
     def renew_gate(self, volume: str, until_ms: float) -> None:
         """`until_ms`: on this host's clock."""
         volume = self.host.cluster.first_name(volume)
+        was_open = self.gate_open(volume)
         self._shut_at[volume] = self.host.true_time(until_ms)
         self.host.cluster.checker.gate_renewed(self.host, volume, self._shut_at[volume])
+        if not was_open and self.gate_open(volume):
+            self.host.cluster.observers.opened(self.host, volume)
 
     def close_gate(self, volume: str) -> None:
         self._shut_at.pop(self.host.cluster.first_name(volume), None)
@@ -150,6 +154,13 @@ class Kernel:
 
     def _replies(self, volume: str) -> bool:
         return self.admits(volume) and self.reachable(volume) and not self.mounts[volume].overloaded
+
+    def renews_leases(self, volume: str) -> bool:
+        """A renewal needs a thread of nfsd, but no disk. An overloaded nfsd frees threads while its disk answers."""
+        if self.host.frozen or not (self.admits(volume) and self.reachable(volume)):
+            return False
+        mount = self.mounts[volume]
+        return not (mount.overloaded and mount.path.cuts)
 
     def takes_reads(self, volume: str) -> bool:
         """Readers stand for new clients, which nfsd accepts only after the client-tracking daemon has recorded them."""
@@ -192,6 +203,7 @@ class SimVolumeService:
         self._kernel = host.kernel
         self._path = host.paths[spec.device]
         self._name = host.cluster.first_name(spec.name)
+        self._lock = host.cluster.locks.get(self._name)
         self.spec = spec
         self.snapshots = NoSnapshots()
 
@@ -302,6 +314,8 @@ class SimVolumeService:
         if self._name not in self._kernel.exported:
             self._kernel.exported.add(self._name)
             self._kernel.grace_since[self._name] = self._host.world.now
+            if self._lock is not None:
+                self._lock.nfsd_started(self._host)
             self._kernel.host.cluster.checker.exported(self._host, self._name)
 
     def _must_be_mounted(self) -> None:
@@ -320,6 +334,8 @@ class SimVolumeService:
     def wake_clients(self) -> None:
         if self._kernel.connected:
             self._host.cluster.clients.announced(self._host, self._name)
+            if self._lock is not None:
+                self._host.world.after(1, self._lock.send_requests)
 
     def gate(self) -> GateMessages:
         self.prepare()
@@ -347,6 +363,8 @@ class SimVolumeService:
         return self.grace_status()
 
     def grace_status(self) -> GraceStatus:
+        if self._lock is not None and (nfsd := self._lock.nfsd_on(self._host)):
+            return nfsd.status()
         since = self._kernel.grace_since.get(self._name)
         over = since is None or self._host.world.now - since > GRACE_MS
         active = None if self._name not in self._kernel.exported else not over
@@ -354,6 +372,8 @@ class SimVolumeService:
 
     def end_grace(self) -> None:
         self._kernel.grace_since.pop(self._name, None)
+        if self._lock is not None and (nfsd := self._lock.nfsd_on(self._host)):
+            nfsd.end_grace()
 
     def recall_delegations(self, within_s: float) -> str:
         """The simulated nfsd grants none."""

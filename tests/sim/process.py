@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Coroutine
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from hactl.api.handlers import Handlers
@@ -24,7 +24,9 @@ from nodewatch import events as ev
 from nodewatch.consensus.membership import change_from
 from nodewatch.consensus.stable import Stable, next_generation
 from nodewatch.ipc._client import MAX_BODY_BYTES, NodeWatchUnreachable
+from nodewatch.ipc.commands import event_of
 from nodewatch.ipc.view import View
+from nodewatch.witness.rules import RaceCall
 
 from .files import Refusal, SimPath
 from .loop import VirtualLoop, block
@@ -310,6 +312,10 @@ class WatchProcess(Process):
                 if self._link is not None:
                     link = self._link
                     link.to_daemon(lambda: link.client.receive(effect.sender, effect.message))
+            case RaceCall():
+                self._order_witness({"t": "race", **asdict(effect)})
+            case ev.WatchWitness():
+                self._order_witness({"t": "watch", "epoch": effect.epoch})
             case ev.Publish():
                 self._show()
             case ev.Log():
@@ -317,6 +323,10 @@ class WatchProcess(Process):
                 if "INVARIANT BROKEN" in effect.text:
                     self.world.fail(f"{host.name}: {effect.text}")
         return None
+
+    def _order_witness(self, order: dict[str, Any]) -> None:
+        if (link := self._link) is not None:
+            link.to_daemon(lambda: link.client.on_witness(order))
 
     def _renew(self, volume: str, effect: ev.RenewGates) -> bool:
         host = self.host
@@ -380,7 +390,6 @@ class SimClient:
         self.on_view: Callable[[View], None] = lambda view: None
         self.on_message: Callable[[str, Any], None] = lambda sender, body: None
         self.on_witness: Callable[[dict[str, Any]], None] = lambda order: None
-        """Clusters here have no witness; `tests/nodewatch` simulates that."""
         self.on_lost: Callable[[], None] = lambda: None
 
     async def connect(self, path: str = "", timeout_s: float = 5.0) -> View:
@@ -399,7 +408,7 @@ class SimClient:
         return self.view
 
     def witness(self, message: dict[str, Any]) -> None:
-        raise AssertionError(f"no witness is configured: {message}")
+        self._order(lambda now: event_of(json.loads(json.dumps(message)), now))
 
     def send(self, to: str, body: dict[str, Any]) -> None:
         message = json.dumps(body, separators=(",", ":")).encode()

@@ -16,7 +16,6 @@ from hactl.cluster import messages
 from hactl.cluster.messages import Assign
 from hactl.volume.state_machine import LeaseChanged, StepFailed, Volume, VolumeEvent
 from nodewatch import events as ev
-from nodewatch.config.cluster import ClusterConfig
 from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
@@ -24,7 +23,7 @@ from nodewatch.ipc.view import View
 from .cluster import Cluster, seams
 from .disk import SimPort
 from .kernel import Kernel
-from .process import CONFIG, SimClient
+from .process import SimClient
 from .world import World
 
 if TYPE_CHECKING:
@@ -85,18 +84,9 @@ def recorded_cluster(nodes: int, volumes: int) -> Iterator[tuple[Cluster, Transc
         ):
             stack.enter_context(patch.object(target, name, stand_in))
         cluster = Cluster(world, nodes=nodes, volumes=volumes, make_watch=_recorded_watch(add))
-        for host in cluster.hosts.values():
-            host.files.present[CONFIG] = _toml(cluster.config)
         yield cluster, transcript
         cluster.checker.nothing_unhandled()
         cluster.bury()
-
-
-def _toml(config: ClusterConfig) -> str:
-    nodes = [f'[[node]]\nname = "{n.name}"\nnumber = {n.number}\naddress = "{n.address}"\n' for n in config.nodes]
-    return f'[cluster]\nname = "{config.name}"\nuuid = "{config.uuid}"\nkey_file = "{config.key_file}"\n' + "".join(
-        nodes
-    )
 
 
 def _recorded_watch(add: Add) -> type[NodeWatch]:

@@ -1,0 +1,191 @@
+"""NFS leases, grace periods and one contended lock per volume, with the invariant that a lock keeps its owner.
+
+The server follows knfsd (fs/nfsd/nfs4state.c):
+
+- Its state is in memory, so each start of nfsd forgets all clients and begins a grace period.
+- During the grace period it grants no new lock, and the clients in the record on the disk may reclaim theirs. The
+  period ends when all of them are back, when hactld ends it, or by the kernel's timer. The others then leave the record.
+- NFS leases and that timer run on the host's clock, whether the gate is open or not.
+- A client whose NFS lease has expired keeps its lock until another client asks for it (a courtesy client).
+
+The clients follow Linux. One holds the lock, and the other polls for it, as with F_SETLK. When both are waiting for the
+server, the contender's request arrives first.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from fs.model import GraceStatus
+from fs.nfs.grace import longest_s
+
+if TYPE_CHECKING:
+    from .cluster import Cluster
+    from .host import Host
+
+LEASE_S = GRACE_S = 10
+LEASE_MS = LEASE_S * 1000
+POLL_MS = 200
+RENEW_AGAIN_MS = 5000
+"""The shortest time of a Linux client's renewal timer (nfs4_schedule_state_renewal)."""
+
+
+@dataclass(eq=False)
+class LockClient:
+    name: str
+    holds: bool = False
+    """Its application believes that it has the lock."""
+    heard_at: float = 0.0
+    """When the server last replied."""
+    timer_at: float = 0.0
+    waits: bool = True
+    """It has a request that the server has not answered."""
+
+
+class Nfsd:
+    """One run of a volume's nfsd on one host."""
+
+    def __init__(self, host: Host, lock: ContendedLock) -> None:
+        self.host = host
+        self._lock = lock
+        self._started_ms = host.clock_ms()
+        self._may_reclaim = frozenset(lock.recorded)
+        self._in_grace = bool(self._may_reclaim)
+        self._renewed_ms: dict[LockClient, int] = {}
+        self._owner: LockClient | None = None
+
+    @property
+    def in_grace(self) -> bool:
+        if self._in_grace and self.host.clock_ms() - self._started_ms > longest_s(GRACE_S) * 1000:
+            self.end_grace()
+        return self._in_grace
+
+    def end_grace(self) -> None:
+        if self._in_grace:
+            self._in_grace = False
+            self._lock.record(self, set(self._renewed_ms))
+
+    def status(self) -> GraceStatus:
+        awaited = sorted(client.name for client in self._may_reclaim - self._renewed_ms.keys() if self.in_grace)
+        known, back = len(self._may_reclaim), len(self._may_reclaim) - len(awaited)
+        states = int(self._owner is not None)
+        return GraceStatus(
+            active=self.in_grace, known=known, returned=back, reclaimed=back, states=states, awaited=tuple(awaited)
+        )
+
+    def renew(self, client: LockClient) -> bool:
+        """Every request renews the NFS lease. Returns False if a new client must wait for the recorder."""
+        if client not in self._renewed_ms:
+            if self._lock.volume not in self.host.kernel.tracked:
+                return False
+            if client.holds and self.in_grace and client in self._may_reclaim:
+                self._owner = client
+                self._lock.reclaims += 1
+            self._lock.record(self, self._lock.recorded | {client})
+        self._renewed_ms[client] = self.host.clock_ms()
+        if self._in_grace and self._may_reclaim <= self._renewed_ms.keys():
+            self.end_grace()
+        return True
+
+    def try_lock(self, client: LockClient) -> str | None:
+        """Outside the grace period: returns why the lock was free, or None if it is refused."""
+        owner, reason = self._owner, "nobody reclaimed it in the grace period"
+        if owner is not None:
+            silent_ms = self.host.clock_ms() - self._renewed_ms[owner]
+            if silent_ms <= LEASE_MS:
+                return None
+            del self._renewed_ms[owner]
+            self._lock.record(self, self._lock.recorded - {owner})
+            reason = f"nfsd has not heard its owner for {silent_ms} ms, and began no grace period"
+        self._owner = client
+        return reason
+
+
+class ContendedLock:
+    """The lock of one volume, its two clients, and the record of clients on the volume's disk."""
+
+    def __init__(self, cluster: Cluster, volume: str) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._dice = random.Random(f"lock {volume} {cluster.world.seed}")
+        self.volume = volume
+        self.clients = [LockClient(f"l1@{volume}"), LockClient(f"l2@{volume}")]
+        self.recorded: set[LockClient] = set()
+        self.grants = self.reclaims = 0
+        self._servers: dict[Host, Nfsd] = {}
+        self._newest: Nfsd | None = None
+        self._decided_at = 0.0
+        self._busy = self._dice.choice((0.0, 0.02, 0.5, 0.5))
+        """The probability that the owner does I/O in one interval of `POLL_MS`."""
+
+    def start(self) -> None:
+        self._world.after(self._dice.uniform(0, POLL_MS), self._turn)
+
+    def nfsd_started(self, host: Host) -> None:
+        self._newest = self._servers[host] = Nfsd(host, self)
+
+    def nfsd_on(self, host: Host) -> Nfsd | None:
+        return self._servers.get(host) if self.volume in host.kernel.exported else None
+
+    def record(self, writer: Nfsd, clients: set[LockClient]) -> None:
+        """The disk refuses the writes of an earlier primary."""
+        if writer is self._newest:
+            self.recorded = clients
+
+    @property
+    def owner(self) -> LockClient | None:
+        return next((client for client in self.clients if client.holds), None)
+
+    def undecided(self, since: float) -> bool:
+        """Returns True until the server has answered the contender after that time, outside a grace period. Only then
+        is it known that the owner has kept the lock."""
+        return self._decided_at <= since
+
+    def kill_owner(self) -> None:
+        """Its host is switched off, and another client begins to poll. The server is not told."""
+        if (owner := self.owner) is not None:
+            self.clients.remove(owner)
+            self.clients.append(LockClient(f"l{self.grants + 2}@{self.volume}"))
+
+    def _turn(self) -> None:
+        self._world.after(POLL_MS, self._turn)
+        for client in self.clients:
+            client.waits = client.waits or not client.holds or self._dice.random() < self._busy or self._timer(client)
+        self.send_requests()
+
+    def _timer(self, client: LockClient) -> bool:
+        """Returns whether a renewal is due. Within a third of the NFS lease after a reply, none is (nfs4_renew_state)."""
+        now = self._world.now
+        if now < client.timer_at:
+            return False
+        client.timer_at = now + RENEW_AGAIN_MS
+        return now - client.heard_at >= LEASE_MS / 3
+
+    def send_requests(self) -> None:
+        """Clients repeat what was not answered. They also do so at once when a server wakes them."""
+        hosts = [host for host in self._servers if host.kernel.renews_leases(self.volume)]
+        if not hosts:
+            return
+        nfsd = self._servers[self._newest.host if self._newest.host in hosts else hosts[0]]
+        for client in sorted(self.clients, key=lambda client: client.holds):
+            if not client.waits or not nfsd.renew(client):
+                continue
+            now = self._world.now
+            if now - client.heard_at >= LEASE_MS / 3:
+                client.timer_at = now + LEASE_MS * 2 / 3 - POLL_MS
+            client.waits, client.heard_at = False, now
+            if not client.holds and not nfsd.in_grace:
+                self._decided_at = now
+                if reason := nfsd.try_lock(client):
+                    self._granted(client, nfsd, reason)
+
+    def _granted(self, client: LockClient, nfsd: Nfsd, reason: str) -> None:
+        if (owner := self.owner) is not None:
+            self._world.fail(
+                f"{nfsd.host.name} grants {client.name} the lock of {owner.name}, which was only waiting: {reason}"
+            )
+        self._world.note(nfsd.host.name, f"nfsd grants the lock to {client.name}")
+        client.holds = True
+        self.grants += 1
