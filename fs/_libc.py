@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import struct
 
 CLONE_FS, CLONE_NEWUTS, CLONE_NEWNET = 0x00000200, 0x04000000, 0x40000000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_SYNCHRONOUS, MS_REMOUNT = 1, 2, 4, 8, 16, 32
@@ -20,6 +21,7 @@ _libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctype
 _libc.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
 _libc.setns.argtypes = [ctypes.c_int, ctypes.c_int]
 _libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
+_libc.open_by_handle_at.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_int]
 _libc.unshare.argtypes = [ctypes.c_int]
 
 
@@ -63,6 +65,12 @@ def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:
         call(_FSCONFIG, context, _CREATE, None, None, 0)
     finally:
         os.close(context)
+
+
+def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
+    fd = int(_libc.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
+    _check(min(fd, 0))
+    return fd
 
 
 def syncfs(fd: int) -> None:

@@ -24,8 +24,10 @@ from fs.address._served import FOREVER, ServedAddress
 from fs.address.links._follower import HostFollower
 from fs.address.peers import NfsClient, Seen, TcpPeer
 from fs.errors import FsError, NotPossible
+from fs.health._host_settings import HOST
 from fs.health._inspector import Inspector
 from fs.health.faults import ServiceCheck
+from fs.health.host_settings import LEASES
 from fs.model import GateMessages, GraceStatus, Interface, Mounted, Tracking, Usage, VolumeSpec
 from fs.mount import superblock
 from fs.mount._assemble import Assembly
@@ -36,6 +38,7 @@ from fs.mount._snapshots import Snapshots
 from fs.mount.adoption import _legacy_records
 from fs.mount.record import split_room
 from fs.nfs._clients import ClientRoster
+from fs.nfs._delegations import Delegations
 from fs.nfs._groups import GroupResponder
 from fs.nfs._kerberos import Kerberos
 from fs.nfs._nfsd import Server
@@ -85,6 +88,7 @@ class VolumeService:
         self._tracker = Tracker(spec.name, self._server.pipefs, self._server.run, for_clients, str(self._mount.export))
         self._peer_file = PeerFile(Record(for_peers), for_peers.reserved)
         self.clients = ClientRoster(self._namespace, self._server, self._tracker, spec.grace_s)
+        self._delegations = Delegations(self._mount)
         self._kerberos = Kerberos(spec.name, spec.rules)
         self._tls = Tls(spec.name, spec.rules)
         self._nfs3 = nfs3_of(spec, self._server, self.exports, self._background, self._mount.path)
@@ -271,7 +275,10 @@ class VolumeService:
             self._nfs3.resume()
 
     def check(self, served: bool) -> ServiceCheck:
-        """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread."""
+        """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread.
+
+        A changed host setting is restored at once. It is not a fault, because a repair or a move would only do harm."""
+        HOST.restore()
         return self._inspector.check(self._namespace.links, self._network.routed, self._nfs3.fault, served=served)
 
     def reset(self) -> bool:
@@ -311,6 +318,7 @@ class VolumeService:
                 self._start_threads()
         elif running < self.spec.threads:  # left by `finish_requests`
             self._governor.start_threads(running)
+        HOST.watch(LEASES, name)
         self._governor.start(max(running, self.spec.threads))
         self._nfs3.resume()
         self._server.listen()
@@ -374,8 +382,9 @@ class VolumeService:
         return "; ".join(filter(None, (stopped, self.snapshots.release(max(0.0, until_s - time.monotonic())))))
 
     def failed_units(self) -> str:
-        """What clients or services lack while the volume is served, or ""."""
-        return self._units.failed() or self._kerberos.trouble() or self.exports.trouble()
+        """What clients or services lack while the volume is served, and what puts their locks at risk, or ""."""
+        lacking = self._units.failed() or self._kerberos.trouble() or self.exports.trouble()
+        return "; ".join(filter(None, (lacking, HOST.trouble(self.spec.name), self._delegations.risk)))
 
     def save_peers(self) -> GraceStatus:
         """Only while the address is there: without it the connections seem gone. During grace the clients of the
@@ -384,6 +393,7 @@ class VolumeService:
         enable_io_stats(self.spec.name, self._assembly.stack.members)  # a tuning tool may have switched them off
         in_grace = self._server.in_grace()
         found = self.clients.count(in_grace)
+        self._delegations.recall(found)
         if (left_s := self._address.left_s()) is not None and self._mount.mounted() is Mounted.OURS:
             self._network.follow(expiring=left_s != FOREVER)
             peers = connected()
@@ -427,6 +437,12 @@ class VolumeService:
             self._mount.drop_names()
         self._mount.flush()
 
+    def recall_delegations(self, within_s: float) -> str:
+        """Before a planned move, while clients are still served. Returns a note, or "" if there were none."""
+        self._namespace.enter()
+        HOST.restore()
+        return self._delegations.recall_and_wait(self._server.clients, within_s)
+
     def finish_requests(self, within_s: float) -> None:
         """Before the address is removed: accepts no more requests, and returns when all replies have left. `prepare`
         undoes it. FsError: some may not have left, and their clients repeat the requests."""
@@ -452,6 +468,8 @@ class VolumeService:
         self._server.close_listener()
         self._nfs3 = self._nfs3.stopped()
         self._exporting = False
+        HOST.release(LEASES, self.spec.name)
+        self._delegations.forget()
         self._groups.close()
         self._notices.close()
         self.exports.withdraw()

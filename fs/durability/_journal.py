@@ -16,11 +16,11 @@ from typing import Protocol
 from fs import _libc
 from fs.durability import _xfs_replay, journal
 from fs.durability.journal import Backlog, Commits
+from fs.health._host_settings import HOST
+from fs.health.host_settings import XFS_INTERVAL
 
 JBD2 = Path("/proc/fs/jbd2")
 XFS = Path("/sys/fs/xfs")
-XFS_INTERVAL = Path("/proc/sys/fs/xfs/xfssyncd_centisecs")
-_XFS_INTERVAL_MIN = "100"
 _XFS_WORKER_WITHIN_S, _XFS_POLL_S = 1.5, 0.01
 _XFS_SHORT_BYTES = 128 << 10
 _CATCH_UP_S = 0.05
@@ -76,7 +76,9 @@ class XfsLog:
             _xfs_replay.prepare(self._volume)
 
     def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
-        self._shorten_interval()
+        # The mount schedules the worker's first run with the interval that it finds. The module may not be loaded yet.
+        with contextlib.suppress(OSError):  # `start` tries again, and reports a failure.
+            HOST.set(XFS_INTERVAL)
         if expect_clean:
             return None
         try:
@@ -85,23 +87,13 @@ class XfsLog:
             _log.warning("volume=%s the fast replay failed, so the mount replays the log: %s", self._volume, error)
             return None
 
-    def _shorten_interval(self) -> None:
-        """The mount schedules the worker's first run with the interval that it finds."""
-        try:
-            if _libc.read_text(XFS_INTERVAL).strip() != _XFS_INTERVAL_MIN:
-                XFS_INTERVAL.write_text(_XFS_INTERVAL_MIN)
-                _log.info("volume=%s set fs.xfs.xfssyncd_centisecs=%s", self._volume, _XFS_INTERVAL_MIN)
-        except FileNotFoundError:  # The mount will load the module, and `start` tries again.
-            pass
-        except OSError as error:
-            _log.warning("volume=%s cannot limit the replay of its log: %s", self._volume, error)
-
     def start(self) -> None:
-        self._shorten_interval()
+        HOST.watch(XFS_INTERVAL, self._volume)
         with contextlib.suppress(OSError):  # The file system may have shut itself down.
             self._log_bytes = journal.xfs_log_bytes(_ioctl(self._mount_point, _XFS_GEOMETRY, bytes(256)))
 
     def stop(self) -> None:
+        HOST.release(XFS_INTERVAL, self._volume)
         self._log_bytes = 0
 
     def empty(self) -> None:

@@ -23,6 +23,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from fs.health.host_settings import IO_STATS, PASSTHROUGH_STATS
+
 SYS = Path("/sys")
 RECORDER_IO = Path("/run/hactl/recorder-io")
 """The recorder is a separate process. It publishes its own I/O here, in one file for each namespace."""
@@ -166,10 +168,10 @@ def enable(number: str) -> list[str]:
     """
     device = _folder(number)
     disk = device.parent if (device / "partition").exists() else device
-    wanted = {disk / "queue/iostats": "1"}
+    wanted = {disk / IO_STATS.path: str(IO_STATS.value)}
     if _namespace(device) is not None:
-        wanted |= {path / "queue/iostats": "1" for path in _paths(disk)}
-        wanted[disk / "queue/iostats_passthrough"] = "0"
+        wanted |= {path / IO_STATS.path: str(IO_STATS.value) for path in _paths(disk)}
+        wanted[disk / PASSTHROUGH_STATS.path] = str(PASSTHROUGH_STATS.value)
     changed = []
     for setting, value in wanted.items():
         with contextlib.suppress(OSError):  # the device is gone, or this kernel lacks the setting

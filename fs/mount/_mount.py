@@ -195,11 +195,11 @@ class MountPoint:
             _flusher.start(self.spec.name, self._protection.flush_after, self._sync)
 
     def _sync(self) -> None:
-        with self._root() as top:
+        with self.open_root() as top:
             _libc.syncfs(top)
 
     @contextlib.contextmanager
-    def _root(self) -> Iterator[int]:
+    def open_root(self) -> Iterator[int]:
         fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             yield fd
@@ -244,7 +244,7 @@ class MountPoint:
         lock that a client is about to reclaim."""
         if self.spec.adopted:
             return
-        with self._root() as top:
+        with self.open_root() as top:
             os.fchmod(top, 0o700)
             if self.spec.exported:
                 self._make_export(top)
@@ -290,7 +290,7 @@ class MountPoint:
             if not self._unused():
                 return False
             self._remount(_libc.MS_RDONLY)
-            with self._root() as top:
+            with self.open_root() as top:
                 fcntl.ioctl(top, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
         except OSError as error:
             _log.info("volume=%s the move waits for the unmount: %s", self.spec.name, error)

@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 
 from fs.address._namespace import Namespace
 from fs.address.peers import NfsClient
+from fs.health._host_settings import HOST
 from fs.model import GraceStatus
 from fs.nfs import clients
 from fs.nfs._nfsd import Server
@@ -29,7 +30,7 @@ class ClientRoster:
         self.previous: Mapping[bytes, NfsClient] = {}
         """The clients as the previous server last recorded them."""
         self._counted: tuple[Client, ...] = ()
-        self._counted_in_grace: bool | None = None
+        self._counted_under: tuple[bool | None, int] | None = None
         self._count_again_s = 0.0
         self._grace_since_s = 0.0
         self._evicted_in_grace: set[bytes] = set()
@@ -43,12 +44,12 @@ class ClientRoster:
 
         The kernel lists every open file and lock, which can take long and delays nfsd. Counts are therefore frequent
         only when the end of the grace period depends on them: on the clients' progress (`grace.py`), or on whether an
-        evicted client comes back."""
+        evicted client comes back. A restored host setting also causes a count, which finds new delegations."""
         if not in_grace:
             self._evicted_in_grace.clear()
-        now_s = time.monotonic()
-        if now_s >= self._count_again_s or self._evicted_in_grace or in_grace != self._counted_in_grace:
-            self._counted, self._counted_in_grace = self._server.clients(), in_grace
+        now_s, conditions = time.monotonic(), (in_grace, HOST.changes)
+        if now_s >= self._count_again_s or self._evicted_in_grace or conditions != self._counted_under:
+            self._counted, self._counted_under = self._server.clients(), conditions
             rest_s = (time.monotonic() - now_s) * _REST_FACTOR
             if in_grace:
                 left_s = self._grace_since_s + self._grace_s - now_s

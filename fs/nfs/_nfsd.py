@@ -17,6 +17,8 @@ from pathlib import Path
 from fs import _libc
 from fs._tools import load_modules
 from fs.address.peers import NFS_PORT
+from fs.health._host_settings import HOST
+from fs.health.host_settings import LEASES
 from fs.model import NFS_VERSIONS, VolumeSpec
 from fs.mount import mountinfo
 from fs.mount._device import mounts
@@ -29,8 +31,6 @@ CONNECTIONS_MAX = 8192
 another. After a takeover all of them come at once."""
 _LEASE = "nfsv4leasetime"
 _MODULES = ("nfsd",)
-# For the whole host. nfsd reads it whenever it could give a delegation.
-_LEASES = Path("/proc/sys/fs/leases-enable")
 _ORPHAN_RETRIES = Path("/proc/sys/net/ipv4/tcp_orphan_retries")
 """This setting belongs to the namespace, and also applies to IPv6."""
 _DISCARD_AT_CLOSE = struct.pack("ii", 1, 0)
@@ -123,7 +123,7 @@ class Server:
         for name, value in values.items():
             if self._read(name) not in ("", str(value)):  # "": some kernels have no max_connections
                 self._write(name, str(value))
-        refuse_delegations()
+        HOST.set(LEASES)
 
     def listen(self) -> None:
         """Gives the kernel a listening socket. The floating IP need not be there yet.
@@ -203,13 +203,3 @@ def versions_line(wanted: tuple[str, ...]) -> str:
     """The kernel reads from left to right, and `+4` enables every minor version if none is enabled."""
     three, *minors = (f"{'+' if version in wanted else '-'}{version}" for version in NFS_VERSIONS)
     return " ".join((three, "+4", *minors))
-
-
-def refuse_delegations() -> None:
-    """After a takeover, NFSv4 delegations would let one client take a lock that another is about to reclaim.
-
-    Of two clients that had a file open, the first to reclaim is alone for a moment, and gets a delegation. From then on
-    it grants itself locks without asking the server. Seen with Linux 7.3; delegations for writing came with 6.6.
-    """
-    if _libc.read_text(_LEASES).strip() != "0":
-        _LEASES.write_text("0\n")

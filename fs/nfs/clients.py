@@ -22,6 +22,7 @@ IDLE_S = 2
 _NAMED_AFTER_S = 3.0
 """A client that holds a lock through shorter pauses is not reported as idle."""
 _LINUX = re.compile(r"Linux NFSv4\.\d (?P<host>[^/]+)(/.*)?")
+_DELEGATION = re.compile(r': \{ type: deleg,[^"\n]*superblock: "\w+:\w+:([0-9]{1,19})"')
 
 
 class ClientState(StrEnum):
@@ -48,6 +49,8 @@ class Client:
     """None: this kernel does not tell."""
     opens: int
     locks: int
+    delegated: frozenset[int] = frozenset()
+    """The inode numbers of the files for which it seems to have a delegation."""
 
     @property
     def confirmed(self) -> bool:
@@ -60,6 +63,7 @@ def parse_client(entry: str, info: str, states: str) -> Client:
         **parse_info(entry, info)._asdict(),
         opens=len(re.findall(r"^- \S+: \{ type: open[,\s]", states, re.MULTILINE)),
         locks=len(re.findall(r"^- \S+: \{ type: lock[,\s]", states, re.MULTILINE)),
+        delegated=frozenset(map(int, _DELEGATION.findall(states))),
     )
 
 

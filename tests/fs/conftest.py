@@ -1,8 +1,26 @@
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
+from fs.health import host_settings
+from fs.health._host_settings import HOST, HostSettings
 from fs.model import VolumeSpec
+
+
+@pytest.fixture(autouse=True)
+def host(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A root directory with the kernel's default settings, which takes the place of this machine's."""
+    root = tmp_path_factory.mktemp("host")
+    defaults = {host_settings.LEASES: 1, host_settings.XFS_INTERVAL: 3000}
+    for setting in vars(host_settings).values():
+        if isinstance(setting, host_settings.HostSetting):
+            (root / setting.path).parent.mkdir(parents=True, exist_ok=True)
+            (root / setting.path).write_text(f"{defaults.get(setting, 0)}\n")
+    for name, value in vars(HostSettings(root)).items():
+        monkeypatch.setattr(HOST, name, value)
+    return root
 
 
 @pytest.fixture

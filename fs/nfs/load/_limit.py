@@ -8,33 +8,36 @@ from pathlib import Path
 
 from fs import _libc
 from fs._atomic_file import write_atomic
+from fs.health._host_settings import HOST
+from fs.health.host_settings import CONNECTION_LIMIT
 
 
 class ConnectionLimit:
     """May be used by any thread."""
 
-    def __init__(self, parameter: Path, original: Path) -> None:
+    def __init__(self, original: Path) -> None:
         """While a limit is set, the file `original` keeps the administrator's value, also for the next hactld."""
-        self._parameter = parameter
         self._original = original
         self._lock = threading.Lock()
         self._wishes: dict[str, int] = {}
 
     def wish(self, volume: str, limit: int | None) -> None:
         with self._lock:
+            for user in self._wishes:
+                HOST.release(CONNECTION_LIMIT, user)
             self._wishes.pop(volume, None)
             if limit is not None:
                 self._wishes[volume] = limit
                 if not self._original.exists():
-                    write_atomic(self._original, _libc.read_text(self._parameter), stable=False)
+                    write_atomic(self._original, f"{HOST.read(CONNECTION_LIMIT)}\n", stable=False)
             with contextlib.suppress(FileNotFoundError):  # No limit was set.
                 original = int(_libc.read_text(self._original))
                 lowest = min(filter(None, (original, *self._wishes.values())), default=0)  # 0 means no limit.
-                self._parameter.write_text(f"{lowest}\n")
+                HOST.set(CONNECTION_LIMIT, lowest)
+                for user in self._wishes:
+                    HOST.watch(CONNECTION_LIMIT, user, lowest)
                 if not self._wishes:
                     self._original.unlink()
 
 
-HOST_LIMIT = ConnectionLimit(
-    Path("/sys/module/sunrpc/parameters/svc_rpc_per_connection_limit"), Path("/run/hactl/connection-limit")
-)
+HOST_LIMIT = ConnectionLimit(Path("/run/hactl/connection-limit"))

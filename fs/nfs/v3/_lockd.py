@@ -9,9 +9,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from fs import _libc
-from fs.nfs.v3.portmap import NLM_PORT
+from fs.health._host_settings import HOST
+from fs.health.host_settings import NLM_GRACE, NLM_TCP_PORT, NLM_UDP_PORT
 
-SETTINGS = Path("/proc/sys/fs/nfs")
+HOST_STATE = Path("/proc/sys/fs/nfs/nsm_local_state")
 END_GRACE = Path("/proc/fs/lockd/nlm_end_grace")
 LOCKS = Path("/proc/locks")
 _GRACE_S_MAX = 240
@@ -23,11 +24,11 @@ def settings(longest_grace_s: int) -> Iterator[None]:
     """Surrounds the start of nfsd, at which lockd reads its ports and its grace time.
 
     In Linux 6.1 these are settings of the whole host, so the host's values are restored afterwards."""
-    wanted = {"nlm_tcpport": NLM_PORT, "nlm_udpport": NLM_PORT, "nlm_grace_period": min(longest_grace_s, _GRACE_S_MAX)}
+    wanted = {NLM_TCP_PORT: None, NLM_UDP_PORT: None, NLM_GRACE: min(longest_grace_s, _GRACE_S_MAX)}
     with _starting, contextlib.ExitStack() as restore:
-        for name, value in wanted.items():
-            restore.callback((SETTINGS / name).write_text, _libc.read_text(SETTINGS / name))
-            (SETTINGS / name).write_text(f"{value}\n")
+        for setting, value in wanted.items():
+            restore.callback(HOST.set, setting, HOST.read(setting))
+            HOST.set(setting, value)
         yield
 
 
@@ -38,7 +39,7 @@ def end_grace() -> None:
 
 def host_state() -> int:
     """The state number that the host's own NFS client sends to its servers. Every reply to SM_MON replaces it."""
-    return int(_libc.read_text(SETTINGS / "nsm_local_state")) & 0xFFFFFFFF
+    return int(_libc.read_text(HOST_STATE)) & 0xFFFFFFFF
 
 
 def count_locks(mount_point: Path) -> int:

@@ -10,6 +10,8 @@ import pytest
 from fs.durability import _journal, journal
 from fs.durability._journal import Ext4Journal, XfsLog
 from fs.durability.journal import AGE_MAX_S, BACKLOG_MAX_BYTES, Backlog, Commits
+from fs.health._host_settings import HOST
+from fs.health.host_settings import XFS_INTERVAL
 
 
 def statistics(count: int) -> str:
@@ -110,13 +112,16 @@ def test_the_xfs_backlog_is_measured_across_the_end_of_the_log() -> None:
     assert journal.xfs_backlog_bytes("4:10\n", f"3:{log_bytes // 512 - 6}\n", log_bytes) == 16 * 512
 
 
-def test_the_log_worker_of_xfs_gets_its_shortest_interval(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    setting = tmp_path / "xfssyncd_centisecs"
-    setting.write_text("3000\n")
-    monkeypatch.setattr(_journal, "XFS_INTERVAL", setting)
+def test_the_log_worker_of_xfs_has_its_shortest_interval_until_the_unmount(tmp_path: Path, host: Path) -> None:
+    setting = host / XFS_INTERVAL.path
     log = XfsLog("v1", "/dev/hactl-test2", tmp_path)
     assert log.prepare("nouuid", expect_clean=False) is None, "the mount must still be tried"
-    assert setting.read_text() == "100"
+    assert setting.read_text() == "100\n"
+    for step, expected in ((log.start, "100\n"), (log.stop, "3000\n")):
+        step()
+        setting.write_text("3000\n")
+        HOST.restore()
+        assert setting.read_text() == expected
 
 
 def test_the_replay_grows_with_the_backlog_and_with_the_time_of_a_request() -> None:

@@ -3,16 +3,15 @@ from pathlib import Path
 
 import pytest
 
+from fs.health.host_settings import LEASES
 from fs.model import VolumeSpec
 from fs.nfs import _nfsd
 
 
 def test_a_server_gives_no_delegations_from_its_first_thread_on(
-    spec: VolumeSpec, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    spec: VolumeSpec, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: Path
 ) -> None:
-    leases = tmp_path / "leases-enable"
-    leases.write_text("1\n")
-    monkeypatch.setattr(_nfsd, "_LEASES", leases)
+    leases = host / LEASES.path
     monkeypatch.setattr(_nfsd, "RUN", tmp_path)
     server = _nfsd.Server(spec)
     server.control.mkdir(parents=True)
@@ -28,7 +27,6 @@ def test_a_server_gives_no_delegations_from_its_first_thread_on(
 def test_hundreds_of_clients_may_connect_at_once_where_the_kernel_has_a_limit(
     spec: VolumeSpec, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: str | None, after: str | None
 ) -> None:
-    monkeypatch.setattr(_nfsd, "refuse_delegations", lambda: None)
     monkeypatch.setattr(_nfsd, "RUN", tmp_path)
     server = _nfsd.Server(spec)
     server.control.mkdir(parents=True)

@@ -8,6 +8,8 @@ import time
 
 import pytest
 
+from fs.health._host_settings import HOST
+from fs.health.host_settings import CONNECTION_LIMIT
 from fs.model import VolumeSpec
 from fs.nfs._nfsd import Server
 from fs.nfs.load import _governor, _threads
@@ -58,13 +60,12 @@ def proc(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def parameter(tmp_path):
-    (tmp_path / "limit").write_text("0\n")
-    return tmp_path / "limit"
+def parameter(host):
+    return host / CONNECTION_LIMIT.path
 
 
 def test_a_full_pool_grows_and_is_limited_until_the_governor_stops(spec, proc, parameter, monkeypatch):
-    monkeypatch.setattr(_governor, "HOST_LIMIT", ConnectionLimit(parameter, parameter.with_name("original")))
+    monkeypatch.setattr(_governor, "HOST_LIMIT", ConnectionLimit(parameter.with_name("original")))
     server = BusyServer(spec, proc)
     governor = Governor(server, itertools.count().__next__)
     governor.start_threads(0)
@@ -112,13 +113,22 @@ def test_threads_are_found_when_process_ids_wrap_around(proc, tmp_path):
 
 def test_the_lowest_limit_counts_and_the_administrators_value_returns(parameter):
     parameter.write_text("20\n")
-    limit, seen = ConnectionLimit(parameter, parameter.with_name("original")), []
+    limit, seen = ConnectionLimit(parameter.with_name("original")), []
     for volume, wish in [("v1", None), ("v1", 60), ("v2", 8), ("v1", 4), ("v1", None)]:
         limit.wish(volume, wish)
         seen.append(int(parameter.read_text()))
     assert seen == [20, 20, 8, 4, 8]
-    ConnectionLimit(parameter, parameter.with_name("original")).wish("v1", None)  # hactld was killed.
+    ConnectionLimit(parameter.with_name("original")).wish("v1", None)  # hactld was killed.
     assert (parameter.read_text(), parameter.with_name("original").exists()) == ("20\n", False)
+
+
+def test_a_changed_limit_is_restored_only_while_a_volume_wishes_for_one(parameter):
+    limit = ConnectionLimit(parameter.with_name("original"))
+    for volume, wish, expected in [("v1", 8, 8), ("v2", 4, 4), ("v2", None, 8), ("v1", None, 50)]:
+        limit.wish(volume, wish)
+        parameter.write_text("50\n")
+        HOST.restore()
+        assert int(parameter.read_text()) == expected
 
 
 def test_the_kernels_counters_are_read_by_operation_number():

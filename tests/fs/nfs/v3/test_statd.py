@@ -340,12 +340,12 @@ def test_the_directory_of_rpc_statd_is_imported(tmp_path):
         read_statd_directory(tmp_path)
 
 
-def test_the_lock_settings_of_the_host_are_restored_even_if_nfsd_does_not_start(tmp_path, monkeypatch):
-    monkeypatch.setattr(_lockd, "SETTINGS", tmp_path)
+def test_the_lock_settings_of_the_host_are_restored_even_if_nfsd_does_not_start(host):
+    folder = host / "proc/sys/fs/nfs"
     own = {"nlm_tcpport": "32803\n", "nlm_udpport": "0\n", "nlm_grace_period": "0\n"}
     for name, value in own.items():
-        (tmp_path / name).write_text(value)
+        (folder / name).write_text(value)
     with contextlib.suppress(TimeoutError), _lockd.settings(540):
-        assert [(tmp_path / name).read_text() for name in own] == ["4045\n", "4045\n", "240\n"]
+        assert [(folder / name).read_text() for name in own] == ["4045\n", "4045\n", "240\n"]
         raise TimeoutError
-    assert {name: (tmp_path / name).read_text() for name in own} == own
+    assert {name: (folder / name).read_text() for name in own} == own
