@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from fs.model import GateMessages
 from hactl.errors import HaError
+from nodewatch._host import clock_ms as clock_ms
 from nodewatch.ipc._client import NodeWatchClient
 
 

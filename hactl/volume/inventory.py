@@ -27,6 +27,7 @@ from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.disks import Disks
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.wiring import make_volume
+from nodewatch.ipc.view import View
 
 _log = logging.getLogger(__name__)
 
@@ -47,6 +48,7 @@ class Inventory:
     unusable: dict[str, str] = field(default_factory=dict)
     """Device (or "volume NAME") -> why it is not used."""
     _disks: Disks = field(init=False)
+    _gates: dict[str, str] = field(default_factory=dict)
     _removed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -69,6 +71,15 @@ class Inventory:
                 if disk.wwid in luns.labelled:
                     self._disks.assume(replace(disk, label=label.on(disk.wwid)))
             self._add(luns)
+
+    def follow_gates(self, view: View) -> None:
+        """Must be called for every view of node watch."""
+        self.node.gate.note()
+        before, self._gates = self._gates, dict(view.gates)
+        for runtime in self.running():
+            reopened = (before.get(runtime.name), view.gates.get(runtime.name)) == ("closed", "open")
+            if reopened and runtime.machine.takes_requests:
+                runtime.wake()
 
     def check_health(self) -> None:
         for volume in self.seen.values():
