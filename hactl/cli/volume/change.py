@@ -11,7 +11,6 @@ from typing import Unpack
 import click
 
 from fencing.label import SINCE, format_of
-from fs.nfs.exports.access import as_chosen
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, progress, wait_until
@@ -32,12 +31,12 @@ from hactl.cli.options import (
 )
 from hactl.cli.volume.create import SettingOptions, checked_address
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
+from hactl.cli.volume.show import describe
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
-from hactl.protocol.codec import encode
 from hactl.protocol.placement import MoveVolume
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks, SetVolume
@@ -83,9 +82,7 @@ def volume_list(json_wanted: bool) -> None:
 def volume_show(name: str, json_wanted: bool) -> None:
     """Show all settings and the state of one volume."""
     one = _find(name)
-    shown = encode(one) | {"clients": [as_chosen(rule) for rule in one.clients]}
-    text = "\n".join(f"{key:9} {render.plain(value)}" for key, value in shown.items())
-    render.show(one, text, json_wanted)
+    render.show(one, describe(one), json_wanted)
 
 
 @click.command("move")

@@ -329,3 +329,36 @@ def test_a_move_or_start_waits_while_the_volume_is_in_transit(daemon, monkeypatc
     daemon["move"] = daemon["start"] = {"ok": True, "result": {"target": "n2"}}
     result = run("volume", *words, "--timeout", "0.15")
     assert (result.exit_code, "is served by n2" in result.stdout) == (code, code == 0), result.output
+
+
+def shown(daemon: dict[str, Any], **fields: Any) -> list[str]:
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, **fields}]})
+    output = run("volume", "show", "v1").output
+    assert not set(output) & set("=[]{}'"), output
+    return [" ".join(line.split()) for line in output.splitlines()]
+
+
+NFS = {"known": 1, "back": 1, "awaited": [], "states": 2, "states_before": 0, "grace_left_s": 0}
+
+
+def test_volume_show_describes_nested_objects_in_words(daemon: dict[str, Any]) -> None:
+    copy = {"percent": 40, "left_bytes": 600 << 20, "bytes_per_s": 10 << 20, "left_s": 60}
+    change = {"what": "naa.2 joins", "next": ["n2"]}
+    lines = shown(daemon, nfs=NFS, copy=copy, change=change, mirror={"naa.1": "complete", "naa.2": "copying"})
+    assert {
+        "nfs 1 client is connected, with 2 opens and locks",
+        "copy 40% is copied; 600 MiB remain at 10.0 MiB/s, which takes about 0:01:00",
+        "mirror naa.1: complete",
+        "naa.2: copying",
+        "it continues with a move to n2",
+        "phases serving on n1; standby on n2, n3",
+    } <= set(lines)
+
+
+def test_volume_show_says_whom_the_grace_period_waits_for(daemon: dict[str, Any]) -> None:
+    nfs = NFS | {"known": 3, "awaited": ["c2\nstate down"], "states_before": 5, "grace_left_s": 8}
+    assert {
+        "nfs 1 of 3 clients are back, with 2 opens and locks (5 before the failover)",
+        "the grace period ends within 8 s",
+        "the server waits for c2\\nstate down, ...",
+    } <= set(shown(daemon, nfs=nfs))

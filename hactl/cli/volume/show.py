@@ -1,0 +1,78 @@
+"""The text of `hactl volume show`: one field of the JSON on each line, with its nested objects in words."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import timedelta
+
+from fs.nfs.exports.access import as_chosen
+from hactl.cli import render
+from hactl.cli.client import harmless
+from hactl.protocol.codec import encode
+from hactl.protocol.status import CopyStatus, LunChangeStatus, NfsStatus, VolumeStatus
+
+MIB = 1 << 20
+
+
+def describe(volume: VolumeStatus) -> str:
+    """A field with several statements continues on further lines."""
+    in_words = {
+        "clients": [render.plain([as_chosen(rule) for rule in volume.clients])],
+        "exports": [*volume.exports],
+        "nfs": [*_clients(volume.nfs)] if volume.nfs else [],
+        "mirror": [f"{wwid}: {state}" for wwid, state in volume.mirror.items()],
+        "copy": [_copy(volume.copy)] if volume.copy else [],
+        "devices": _on_nodes(volume.devices),
+        "change": [*_change(volume.change)] if volume.change else [],
+        "phases": ["; ".join(_on_nodes(volume.phases))],
+        "problems": [*volume.problems],
+    }
+    fields = {key: in_words.get(key, [render.plain(value)]) for key, value in encode(volume).items()}
+    width = max(map(len, fields))
+    return "\n".join(
+        f"{'' if number else key:{width}}  {harmless(line, keep='')}"
+        for key, lines in fields.items()
+        for number, line in enumerate(lines or ["-"])
+    )
+
+
+def _on_nodes(values: Mapping[str, str]) -> list[str]:
+    """Names all nodes with the same value together."""
+    nodes: dict[str, list[str]] = {}
+    for node, value in values.items():
+        nodes.setdefault(value, []).append(node)
+    return [f"{value} on {', '.join(names)}" for value, names in nodes.items()]
+
+
+def _clients(nfs: NfsStatus) -> Iterator[str]:
+    states = "1 open or lock" if nfs.states == 1 else f"{nfs.states} opens and locks"
+    if nfs.grace_left_s or nfs.back < nfs.known:
+        before = f" ({nfs.states_before} before the failover)" if nfs.states_before else ""
+        yield f"{nfs.back} of {nfs.known} clients are back, with {states}{before}"
+    elif nfs.known:
+        yield f"{'1 client is' if nfs.known == 1 else f'{nfs.known} clients are'} connected, with {states}"
+    else:
+        yield "no NFSv4 client is connected"
+    if nfs.grace_left_s:
+        yield f"the grace period ends within {nfs.grace_left_s} s"
+    if nfs.awaited:
+        more = ", ..." if nfs.known - nfs.back > len(nfs.awaited) else ""
+        yield f"the server waits for {', '.join(nfs.awaited)}{more}"
+    if nfs.lock_grace_left_s:
+        yield f"NFSv3 clients may reclaim their locks for about {nfs.lock_grace_left_s} s more"
+    if nfs.unnotified:
+        yield f"these NFSv3 hosts have not answered the request to reclaim: {', '.join(nfs.unnotified)}"
+    for reason in nfs.delaying:
+        yield f"a failover may take several seconds longer, because {reason}"
+
+
+def _copy(copy: CopyStatus) -> str:
+    left = "" if copy.left_s is None else f", which takes about {timedelta(seconds=copy.left_s)}"
+    speed = f"{copy.bytes_per_s / MIB:.1f} MiB/s"
+    return f"{copy.percent}% is copied; {copy.left_bytes / MIB:.0f} MiB remain at {speed}{left}"
+
+
+def _change(change: LunChangeStatus) -> Iterator[str]:
+    yield change.what
+    if change.next is not None:
+        yield f"it continues with a move{f' to {change.next[0]}' if change.next else ', for which no node is ready'}"
