@@ -16,8 +16,8 @@ from typing import Any
 from hwlab.report.ledger import commit
 
 from . import fast  # noqa: F401
-from .faults import KINDS, draw_faults
-from .run import Outcome, draw_setup, run_many, run_seed
+from .run import Outcome, draw_schedule, draw_setup, run_many, run_seed
+from .schedule import KINDS
 from .shrink import shrink
 
 SHOW_EVERY_S = 20.0
@@ -68,7 +68,7 @@ def print_smallest(seed: int, storms: int, often: str) -> int:
         print(f"seed {seed} keeps every promise")
         return 0
     print(f"seed {seed}: {whole.violation}")
-    schedule, _ = draw_faults(seed, draw_setup(seed).nodes, storms, often)
+    schedule, _ = draw_schedule(seed, draw_setup(seed), storms, often)
     smallest = shrink(schedule, lambda part: bool(run_seed(seed, storms=storms, schedule=part).violation))
     print(f"{len(smallest)} of {len(schedule)} faults are enough:")
     for fault in smallest:

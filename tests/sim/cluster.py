@@ -76,7 +76,9 @@ class Cluster:
         make_watch: type[NodeWatch] = NodeWatch,
     ) -> None:
         self.world = world
-        self.config = cluster_config(nodes, timing, links, non_voters, witness=witness, levels=levels, distrust=distrust)
+        self.config = cluster_config(
+            nodes, timing, links, non_voters, witness=witness, levels=levels, distrust=distrust
+        )
         """As the cluster was created. `config_on` returns what a host has now."""
         self._toml = toml(self.config)
         self.make_watch = make_watch
@@ -364,6 +366,7 @@ def seams(world: World) -> Iterator[None]:
             "nodewatch.wire.frames.ChaCha20Poly1305": FastSeal,
             "hactl.daemon.NodeWatchClient": lambda: SimClient(process()),
             "hactl.node.clock_ms": lambda: process().host.clock_ms(),
+            "hactl.volume.gate.clock_ms": lambda: process().host.clock_ms(),
             "hactl.cluster.witness.clock_ms": lambda: process().host.clock_ms(),
             "hactl.cluster.witness.time": SimpleNamespace(monotonic=lambda: process().host.clock() / 1000),
             "hactl.cluster.witness.open_lun": lambda device: open_lun(process().host, device),

@@ -55,17 +55,18 @@ def cluster_config(
 
 
 def toml(config: ClusterConfig) -> str:
-    fencing = config.fencing
+    fencing, nodes = config.fencing, config.nodes
     sections = [
         _section("[cluster]", name=config.name, uuid=config.uuid, key_file=config.key_file),
         _section("[timing]", **asdict(config.timing)),
         _section("[fencing]", levels=fencing.levels, distrust=fencing.distrust),
         *(_section("[[fencing.agent]]", node=a.node, agent=a.agent, timeout_s=a.timeout_s) for a in fencing.agents),
         *([_section("[witness]", wwids=config.witness)] if config.witness else []),
-        *(_section("[[node]]", name=n.name, number=n.number, addresses=n.addresses, voter=n.voter) for n in config.nodes),
+        *(_section("[[node]]", name=n.name, number=n.number, addresses=n.addresses, voter=n.voter) for n in nodes),
     ]
     return "".join(sections)
 
 
 def _section(heading: str, **values: object) -> str:
-    return "".join([f"{heading}\n", *(f"{key} = {json.dumps(value)}\n" for key, value in values.items() if value != ())])
+    lines = [f"{key} = {json.dumps(value)}\n" for key, value in values.items() if value != ()]
+    return "".join([f"{heading}\n", *lines])

@@ -1,7 +1,6 @@
-"""Faults, drawn from the seed before the run begins. Each can be left out.
+"""Carries out the faults and orders of a schedule.
 
-A fault strikes a role ("server", "leader") or a node by its number. Many wait for a takeover or a planned move, and
-strike in the middle of it. `heal` ends all faults but those without end, `heal_lasting` these, too.
+`heal` ends all faults but those without end, and `heal_lasting` ends these too.
 """
 
 from __future__ import annotations
@@ -10,13 +9,14 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hactl.errors import HaError
-
+from .administrator import Administrator
+from .conditions import Conditions
 from .files import Refusal
 from .host import FOREIGN_DEVICE
+from .orders import Orders
+from .schedule import ORDERS, STORM_MS, Fault, draw_faults
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -24,9 +24,7 @@ if TYPE_CHECKING:
     from .host import Host
     from .kernel import Mount
 
-STORM_MS = 4500.0
-CALM_MS = 3500.0
-"""Before the first storm, so that a node serves."""
+__all__ = ["Fault", "Faults", "draw_faults"]
 
 GIVE_UP_MS = (None, 5000.0, 8000.0)
 """When an initiator fails commands that hang. Never before hactl doubts the disk (3 s): docs/manual/storage.md."""
@@ -40,110 +38,8 @@ MOMENT_WAIT_MS = 4000.0
 """A fault that waits for a moment strikes after this time all the same."""
 
 
-@dataclass(frozen=True, slots=True)
-class Fault:
-    """From `at` on for `lasts` milliseconds; `math.inf` is without end. `draw` seeds its choices when it strikes.
-
-    `moment`: "" is at once, "takeover" when a node is about to acquire a disk, "leave" when one begins to release a
-    volume. `who` may then be "mover": that node."""
-
-    at: float
-    kind: str
-    who: str
-    lasts: float
-    draw: int
-    moment: str = ""
-
-    def __str__(self) -> str:
-        lasts = "without end" if math.isinf(self.lasts) else f"for {self.lasts:.0f} ms"
-        when = f" in the next {self.moment}" if self.moment else ""
-        return f"{self.at:.0f} {self.kind} {self.who} {lasts}{when}"
-
-
-KINDS = {
-    "freeze": 4,
-    "crash": 4,
-    "pause-nodewatch": 3,
-    "kill-nodewatch": 4,
-    "stop-nodewatch": 1,
-    "pause-hactld": 4,
-    "kill-hactld": 4,
-    "lose-hactld": 2,
-    "mute": 2,
-    "deaf": 2,
-    "isolate": 3,
-    "cut-pair": 3,
-    "cut-link": 2,
-    "split": 2,
-    "loss": 3,
-    "slow": 3,
-    "cut-disk": 4,
-    "flaky-disk": 3,
-    "flaky-disks": 2,
-    "blind-takeover": 4,
-    "interrupted-takeover": 4,
-    "power-off-target": 2,
-    "pause-array": 3,
-    "log-in-anew": 1,
-    "slow-files": 2,
-    "move": 3,
-    "fence": 1,
-    "silent-storage": 4,
-    "refuse-state": 3,
-    "reinstall": 2,
-    "pause-vm": 3,
-    "foreign-disk": 3,
-    "same-name": 2,
-    "late-commands": 3,
-    "client-network-down": 3,
-    "client-switch-down": 2,
-    "stop-nfsd": 2,
-    "delete-link": 2,
-    "remove-address": 2,
-    "kill-recorder": 2,
-    "freeze-file-system": 2,
-    "overload": 2,
-    "damage": 2,
-}
-LASTING = frozenset({"silent-storage", "refuse-state", "foreign-disk"})
-"""Kinds that may be without end."""
-
 LASTING_CUT = "for good"
 """Names the cut of a path without end."""
-
-ROLES = ("server", "server", "server", "leader", "any", "any")
-MOVERS = ("mover", "mover", "leader", "any")
-TRIGGERS = {"takeover": ("crash", "freeze", "move"), "leave": ("move",)}
-"""Faults that bring about the moment for which others wait."""
-
-
-def draw_faults(seed: int, nodes: int, storms: int, often: str = "") -> tuple[list[Fault], float]:
-    """The schedule of a seed, and when it ends. Every second fault is of the kind `often`."""
-    dice = random.Random(f"faults {seed}")
-    weights = dict(KINDS)
-    if often:
-        weights[often] = sum(weight for kind, weight in weights.items() if kind != often)
-
-    def fault(at: float, kind: str, moment: str = "", roles: tuple[str, ...] = ROLES) -> Fault:
-        role = dice.choice(roles)
-        who = f"n{dice.randint(1, nodes)}" if role == "any" else role
-        lasts = dice.choice((100, 400, 1000, 2000, 4000, 6000)) * dice.uniform(0.5, 1.5)
-        if kind in LASTING and dice.random() < 0.25:
-            lasts = math.inf
-        return Fault(at, kind, who, lasts, dice.getrandbits(32), moment)
-
-    found = []
-    begin = CALM_MS
-    for _ in range(storms):
-        moment = dice.choice(("", "takeover", "takeover", "leave"))
-        if moment:
-            found.append(fault(begin + dice.uniform(0, 1000), dice.choice(TRIGGERS[moment]), roles=("server",)))
-        for _ in range(dice.choice((1, 2, 2, 3)) if moment else dice.choice((1, 2, 2, 3, 4))):
-            kind = dice.choices(list(weights), list(weights.values()))[0]
-            waits = (moment, MOVERS) if moment and dice.random() < 0.7 else ()
-            found.append(fault(begin + dice.uniform(0, 2000), kind, *waits))
-        begin += STORM_MS
-    return sorted(found, key=lambda fault: fault.at), begin + 2000
 
 
 class Faults:
@@ -155,7 +51,10 @@ class Faults:
     def __init__(self, cluster: Cluster, schedule: list[Fault]) -> None:
         self._cluster = cluster
         self._world = cluster.world
-        self._fenced: set[str] = set()
+        self.conditions = Conditions(cluster)
+        self.orders = Orders(cluster, self.conditions)
+        self.administrator = Administrator(cluster, self.orders)
+        self._healed = False
         self._lasting: list[Callable[[], None]] = []
         self.struck: Counter[str] = Counter()
         self.in_transit = 0
@@ -184,13 +83,34 @@ class Faults:
         self._after(MOMENT_WAIT_MS, lambda: strike(None))
 
     def _strike(self, fault: Fault, mover: Host | None) -> None:
+        if self._healed:
+            return
         dice = random.Random(fault.draw)
         host = self._whom(fault.who, mover, dice)
         self._world.note("***", f"{fault} strikes {host.name}")
         self.struck[fault.kind] += 1
-        # Only one at a time is without end: otherwise no node might be left to serve.
-        lasts = STORM_MS if self._lasting and math.isinf(fault.lasts) else fault.lasts
-        getattr(self, "_" + fault.kind.replace("-", "_"))(host, lasts, dice)
+        if fault.kind in ORDERS:
+            self._give_order(fault.kind, host, fault.lasts, dice)
+        else:
+            # Only one at a time is without end: otherwise no node might be left to serve.
+            lasts = STORM_MS if self._lasting and math.isinf(fault.lasts) else fault.lasts
+            getattr(self, "_" + fault.kind.replace("-", "_"))(host, lasts, dice)
+        self._cluster.observers.look()
+
+    def _give_order(self, kind: str, host: Host, lasts: float, dice: random.Random) -> None:
+        administrator, volume = self.administrator, dice.choice(self._cluster.volumes)
+        {
+            "move": lambda: administrator.move(volume, dice.choice(["", *self._cluster.numbers])),
+            "maintenance": lambda: administrator.maintenance(lasts, expires=False),
+            "timed-maintenance": lambda: administrator.maintenance(lasts, expires=True),
+            "drain": lambda: administrator.drain(host, lasts),
+            "fence": lambda: administrator.fence(host, lasts, power=False),
+            "fence-power": lambda: administrator.fence(host, lasts, power=True),
+            "confirm-off": lambda: administrator.confirm_off(host, lasts),
+            "stop": lambda: administrator.stop(volume, lasts),
+            "start": lambda: administrator.start(volume),
+            "change-timing": administrator.change_timing,
+        }[kind]()
 
     def _whom(self, who: str, mover: Host | None, dice: random.Random) -> Host:
         cluster = self._cluster
@@ -238,6 +158,9 @@ class Faults:
     def _kill_nodewatch(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.watch.kill(restart_ms=dice.choice((50, 500, min(lasts, 3000))))
 
+    def _lose_nodewatch(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.watch.kill(restart_ms=lasts)
+
     def _stop_nodewatch(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.watch.stop()
         self._after(lasts, lambda: self._start_nodewatch(host))
@@ -256,14 +179,38 @@ class Faults:
     def _lose_hactld(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.daemon.kill(restart=True, restart_ms=lasts)
 
+    def _restart_hactlds(self, host: Host, lasts: float, dice: random.Random) -> None:
+        for each in self._cluster.hosts.values():
+            each.daemon.kill(restart=True)
+
+    def _lose_hactlds(self, host: Host, lasts: float, dice: random.Random) -> None:
+        for each in self._cluster.hosts.values():
+            self._lose_hactld(each, lasts + (0 if each is host else dice.uniform(0, 400)), dice)
+
+    def _failing_agents(self, host: Host, lasts: float, dice: random.Random) -> None:
+        """The server fails while the fence agents are unreliable."""
+        agents = self._cluster.agents
+        agents.failure_rate = dice.choice((0.3, 1.0))
+        self._after(max(lasts, 3000.0), lambda: setattr(agents, "failure_rate", 0.0))
+        self._lose(host, lasts, dice)
+
+    def _lose_lock_owner(self, host: Host, lasts: float, dice: random.Random) -> None:
+        if lock := self._cluster.locks.get(dice.choice(self._cluster.volumes)):
+            lock.kill_owner()
+
     def _slow_files(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.files.slow = True
         self._after(lasts, lambda: setattr(host.files, "slow", False))
 
     def _refuse_state(self, host: Host, lasts: float, dice: random.Random) -> None:
-        """Its state directory is full, or its own disk hangs."""
-        host.files.refuse(dice.choice((Refusal.FULL, Refusal.HUNG)))
-        self._end_after(lasts, host.files.accept, [host])
+        """Its state directory is full or read-only, or its own disk hangs.
+
+        Only a node with a full disk still votes. Two nodes that hear each other need both votes, since the quorum
+        witness stands in only for a silent node."""
+        refusal = dice.choice(list(Refusal))
+        host.files.refuse(refusal)
+        needs_vote = self._cluster.witness is not None and refusal is not Refusal.FULL
+        self._end_after(min(lasts, STORM_MS) if needs_vote else lasts, host.files.accept, [host])
 
     def _cut(self, ways: list[tuple[int, ...]], lasts: float, dice: random.Random) -> None:
         """Not all ways of a fault fail and heal in the same moment."""
@@ -285,6 +232,12 @@ class Faults:
     def _isolate(self, host: Host, lasts: float, dice: random.Random) -> None:
         self._mute(host, lasts, dice)
         self._deaf(host, lasts, dice)
+
+    def _cut_heartbeats(self, host: Host, lasts: float, dice: random.Random) -> None:
+        network = self._cluster.network
+        for way in [(each.number, other) for each in self._cluster.hosts.values() for other in self._others(each)]:
+            network.cut(way)
+            self._after(lasts, lambda way=way: network.heal(way))
 
     def _cut_pair(self, host: Host, lasts: float, dice: random.Random) -> None:
         other = dice.choice(self._others(host))
@@ -330,8 +283,14 @@ class Faults:
         """Several nodes lose their paths, but not all."""
         others = self._others(host)
         dice.shuffle(others)
-        struck = [host, *(self._cluster.hosts[number] for number in others[: dice.randint(1, len(others) - 1)])]
+        count = dice.randint(1, len(others) - 1) if len(others) > 1 else 0
+        struck = [host, *(self._cluster.hosts[number] for number in others[:count])]
         self._silence([path for each in struck for path in each.paths.values()], lasts, dice, struck)
+
+    def _cut_lun(self, host: Host, lasts: float, dice: random.Random) -> None:
+        """One node loses one LUN. It is still expected to work for all other volumes."""
+        volume = dice.choice(sorted(host.kernel.mounts) or self._cluster.volumes)
+        self._silence([self._cluster.path_to(host, volume)], lasts, dice, [])
 
     def _foreign_disk(self, host: Host, lasts: float, dice: random.Random) -> None:
         """A LUN that is not a volume stops answering, for one node or for all, and hactld is restarted there."""
@@ -411,17 +370,20 @@ class Faults:
     def _power_off_target(self, host: Host, lasts: float, dice: random.Random) -> None:
         give_up_ms = dice.choice(GIVE_UP_MS)
         paths = [path for each in self._cluster.hosts.values() for path in each.paths.values()]
-        for unit in self._cluster.units.values():
+        for unit in filter(None, [*self._cluster.units.values(), self._cluster.witness]):
             unit.lose_power()
         for path in paths:
             path.cut("target", give_up_ms)
             self._after(lasts, path.target_is_back)
 
     def _pause_array(self, host: Host, lasts: float, dice: random.Random) -> None:
+        self._pause_storage(host, lasts * PAUSE_FACTOR, dice)
+
+    def _pause_storage(self, host: Host, lasts: float, dice: random.Random) -> None:
         """No node reaches the storage. Afterwards they log in again at different times."""
         give_up_ms = dice.choice(GIVE_UP_MS)
         for each in self._cluster.hosts.values():
-            back_ms = lasts * PAUSE_FACTOR + dice.choice((0, dice.uniform(0, 3000)))
+            back_ms = lasts + dice.choice((0, dice.uniform(0, 3000)))
             for path in each.paths.values():
                 path.cut("pause", give_up_ms)
                 self._after(back_ms, lambda path=path: path.heal("pause"))
@@ -441,7 +403,10 @@ class Faults:
             self._client_network_down(each, lasts, dice)
 
     def _volume_on(self, host: Host, dice: random.Random) -> str:
-        return dice.choice(sorted(host.kernel.mounts) or self._cluster.volumes)
+        """Chooses the volume whose service a fault strikes."""
+        volume = dice.choice(sorted(host.kernel.mounts) or self._cluster.volumes)
+        host.kernel.service_faults[volume] += 1
+        return volume
 
     def _stop_nfsd(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.kernel.exported.discard(self._volume_on(host, dice))
@@ -472,37 +437,10 @@ class Faults:
         self._cluster.damaged.add(volume)
         self._after(lasts * SERVICE_FACTOR, lambda: self._cluster.damaged.discard(volume))
 
-    def _move(self, host: Host, lasts: float, dice: random.Random) -> None:
-        target = dice.choice(["", *self._cluster.numbers])
-        volume = dice.choice(self._cluster.volumes)
-        self._ask("move", {"volume": volume, "node": target}, dice)
-
-    def _fence(self, host: Host, lasts: float, dice: random.Random) -> None:
-        if self._ask("fence", {"node": host.name}, dice):
-            self._fenced.add(host.name)
-            self._after(lasts, lambda: self._ask("unfence", {"node": host.name}, dice))
-
-    def _ask(self, verb: str, args: dict[str, str], dice: random.Random) -> bool:
-        """`hactl VERB` on any host, whatever the result. False: hactld runs nowhere."""
-        running = [host.daemon for host in self._cluster.hosts.values() if host.daemon.ready]
-        dice.shuffle(running)
-        if not running:
-            return False
-        process = running[0]
-
-        async def ask() -> None:
-            try:
-                await process.command(verb, args)
-                answer = "done"
-            except HaError as refused:
-                answer = str(refused)
-            process.note(f"command {verb} {args}: {answer}")
-
-        process.when_running(lambda: process.spawn(ask()))
-        return True
-
     def heal(self) -> None:
-        """Ends all faults but those without end. Fenced nodes are unfenced."""
+        """Ends all faults but those without end. Orders stay in force."""
+        self._healed = True
+        self._cluster.agents.failure_rate = 0.0
         self._world.note("***", f"healed{', but ' if self._lasting else ''}{', '.join(sorted(self.excused))}")
         self._cluster.network.cuts.clear()
         self._cluster.foreign.blocks.clear()
@@ -526,7 +464,10 @@ class Faults:
             self._start_nodewatch(host)
             host.daemon.resume()
             host.daemon.start()
-        self._unfence_all()
+
+    @property
+    def has_lasting(self) -> bool:
+        return bool(self._lasting)
 
     def heal_lasting(self) -> bool:
         """Ends the faults without end. False: there was none."""
@@ -537,11 +478,3 @@ class Faults:
         for end in lasting:
             end()
         return bool(lasting)
-
-    def _unfence_all(self) -> None:
-        """Repeatedly: there may be no leader now, or a new one that learned of the fence."""
-        dice = random.Random(self._world.seed)
-        for name in sorted(self._fenced):
-            self._ask("unfence", {"node": name}, dice)
-        if self._fenced:
-            self._after(1500, self._unfence_all)

@@ -111,7 +111,7 @@ class Host:
         self._stopped_at = None
         self.offset -= self.rate * stopped_ms
         self.kernel.clocks_were_stopped(stopped_at, stopped_ms)
-        timing = self.watch.core.state.config.timing if self.watch.alive else self.cluster.config_on(self).timing
+        timing = self.watch.core.state.timing if self.watch.alive else self.cluster.config_on(self).timing
         lease_ms = max(each.lease_ms for each in (timing, getattr(timing, "before", timing)))
         self.outdated_until = self.world.now + lease_ms / self.rate
 

@@ -6,6 +6,7 @@ system answers reads from its cache: so a node that serves for too long gives ou
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -93,6 +94,8 @@ class Kernel:
         """The interface to the client network has a carrier. A reboot does not change that."""
         self.without_link: set[str] = set()
         self.without_address: set[str] = set()
+        self.service_faults: Counter[str] = Counter()
+        """How often a fault has struck the service of each volume."""
 
     def crash(self) -> None:
         self.mounts, self.dying = {}, []
@@ -317,6 +320,9 @@ class SimVolumeService:
             if self._lock is not None:
                 self._lock.nfsd_started(self._host)
             self._kernel.host.cluster.checker.exported(self._host, self._name)
+
+    def nfsd_runs(self) -> bool:
+        return self._name in self._kernel.exported
 
     def _must_be_mounted(self) -> None:
         if self._name not in self._kernel.mounts:

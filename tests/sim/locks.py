@@ -4,7 +4,7 @@ The server follows knfsd (fs/nfsd/nfs4state.c):
 
 - Its state is in memory, so each start of nfsd forgets all clients and begins a grace period.
 - During the grace period it grants no new lock, and the clients in the record on the disk may reclaim theirs. The
-  period ends when all of them are back, when hactld ends it, or by the kernel's timer. The others then leave the record.
+  period ends when all of them are back, when hactld ends it, or by the kernel's timer. The others leave the record.
 - NFS leases and that timer run on the host's clock, whether the gate is open or not.
 - A client whose NFS lease has expired keeps its lock until another client asks for it (a courtesy client).
 
@@ -156,7 +156,7 @@ class ContendedLock:
         self.send_requests()
 
     def _timer(self, client: LockClient) -> bool:
-        """Returns whether a renewal is due. Within a third of the NFS lease after a reply, none is (nfs4_renew_state)."""
+        """Returns whether a renewal is due. None is for a third of the NFS lease after a reply (nfs4_renew_state)."""
         now = self._world.now
         if now < client.timer_at:
             return False

@@ -6,11 +6,14 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from .host import Host
+    from .world import World
+
+LOOK_MS = 100
 
 
 class Observer:
     def look(self) -> None:
-        """Is called ten times a second, and whenever a fault strikes."""
+        """Is called every `LOOK_MS`, and whenever a fault strikes."""
 
     def acquiring(self, host: Host, volume: str) -> None:
         """The host is about to register a new reservation key."""
@@ -35,6 +38,14 @@ class Observers:
         self.all: list[Observer] = []
         self.primaries: dict[str, Host] = {}
         """The host that last opened the gate of each volume."""
+
+    def start(self, world: World, observers: list[Observer]) -> None:
+        def look() -> None:
+            world.after(LOOK_MS, look)
+            self.look()
+
+        self.all = observers
+        look()
 
     def look(self) -> None:
         for observer in self.all:

@@ -9,12 +9,15 @@ such an outage.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from fencing.testing.fake import FakeLabels
 from hactl.cli.render import wrong
 
 if TYPE_CHECKING:
+    from hactl.protocol.status import ClusterStatus
+
     from .cluster import Cluster
     from .host import Host
 
@@ -23,19 +26,27 @@ LOOK_EVERY_MS = 100
 REINSTALLED = "has no record of its votes and promises"
 
 
-def complaints(host: Host) -> list[str] | None:
-    """Returns the lines that make `hactl status --check` fail on this host, or None if its hactld cannot answer."""
-    daemon, lines = host.daemon, []
+def status_on(host: Host) -> ClusterStatus | None:
+    """Returns None if the host's hactld cannot answer."""
+    daemon, replies = host.daemon, []
     if host.frozen or daemon.paused or not daemon.ready or not daemon.listening:
         return None
-    daemon.run(lambda: lines.extend(wrong(daemon.handlers.state())))
-    return lines
+    daemon.run(lambda: replies.append(daemon.handlers.state()))
+    return replies[0] if replies else None
+
+
+def complaints(host: Host) -> list[str] | None:
+    """Returns the lines that make `hactl status --check` fail on this host, or None if its hactld cannot answer."""
+    status = status_on(host)
+    return None if status is None else list(wrong(status))
 
 
 class Outages:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
+        self.may_be_stopped: Callable[[str], bool] = lambda volume: False
+        """Tells of an order that the label may not show yet."""
         self._usable_at = dict.fromkeys(cluster.volumes, 0.0)
         self._clients = {
             volume: [client for client in cluster.clients.all if client.volume == volume] for volume in cluster.volumes
@@ -71,7 +82,7 @@ class Outages:
         return found is not None and found.label.wanted == "stopped"
 
     def _must_be_reported(self, volume: str, outage_ms: float) -> None:
-        if self._stopped(volume):
+        if self.may_be_stopped(volume) or self._stopped(volume):
             self._usable_at[volume] = self._world.now
             return
         for host in self._cluster.hosts.values():

@@ -16,7 +16,7 @@ from hactl.volume.gate import GateKeeper
 from nodewatch.config.timing import Timing
 from tests.nodewatch.broken_cores import QuickLeaseTooLong, VotesBeforeTheDisk
 
-from .faults import Fault
+from .schedule import Fault
 
 COLD_START_WITH_A_NAMESAKE = {
     "nodes": 3,

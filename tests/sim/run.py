@@ -6,14 +6,19 @@ import multiprocessing
 import random
 import time
 from collections import Counter
-from collections.abc import Iterable
-from dataclasses import asdict, dataclass, field
+from collections.abc import Callable, Iterable
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from nodewatch.config.options import POWER, RESERVATION
 from nodewatch.config.timing import Timing
 
 from .cluster import Cluster, seams
-from .faults import Fault, Faults, draw_faults
+from .faults import Faults
+from .obedience import MaintenanceHolds, OrdersHold
+from .orders import SPREAD_MS, Kind
+from .schedule import Fault, draw_faults
+from .service import HealthyVolumesStay
 from .world import Violation, World
 
 RECOVERY_MS = 30_000.0
@@ -38,21 +43,35 @@ class Setup:
     non_voters: int
     aborts: bool
     queue_s: int
+    together: bool
+    witness: bool
+    levels: tuple[str, ...]
+    distrust: tuple[str, ...]
+    locks: bool = True
 
 
 def draw_setup(seed: int) -> Setup:
     dice = random.Random(f"setup {seed}")
-    nodes = dice.choice((3, 3, 3, 3, 3, 3, 3, 3, 4, 5))
+    nodes = dice.choice((2, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5))
+    levels = dice.choice(((RESERVATION,), (RESERVATION,), (RESERVATION, POWER), (POWER, RESERVATION)))
     return Setup(
         nodes=nodes,
         links=dice.choice((1, 1, 1, 2)),
         volumes=dice.choice((1, 1, 2, 3)),
         persists=dice.random() < 0.85,
-        timing=dice.choice(TIMINGS),
-        non_voters=dice.choice((0, nodes - 3)),
+        timing=dice.choice([each for each in TIMINGS if nodes > 2 or not each.witness_violations()]),
+        non_voters=dice.choice((0, max(0, nodes - 3))),
         aborts=dice.random() < 0.85,
         queue_s=dice.choice((0, 0, 12, 120)),
+        together=dice.random() < 0.5,
+        witness=nodes == 2,
+        levels=levels,
+        distrust=("v1",) if POWER in levels and dice.random() < 0.2 else (),
     )
+
+
+def draw_schedule(seed: int, setup: Setup, storms: int, often: str) -> tuple[list[Fault], float]:
+    return draw_faults(seed, setup.nodes, storms, often, volumes=setup.volumes, administrator=True)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -85,7 +104,9 @@ def run_seed(
 ) -> Outcome:
     """`schedule` replaces the faults of the seed; `changes` are for the Cluster."""
     setup = draw_setup(seed)
-    drawn, whole = draw_faults(seed, setup.nodes, storms, often)
+    if "nodes" in changes:
+        setup = replace(setup, nodes=changes["nodes"], witness=changes["nodes"] == 2, non_voters=0)
+    drawn, whole = draw_schedule(seed, setup, storms, often)
     world = World(seed, trace=trace)
     outcome = Outcome(seed=seed)
     began = time.process_time()
@@ -108,22 +129,46 @@ def run_seed(
 
 def _live(world: World, cluster: Cluster, schedule: list[Fault], whole: float, outcome: Outcome) -> None:
     faults = Faults(cluster, schedule)
+    conditions, orders, administrator = faults.conditions, faults.orders, faults.administrator
+    orders_hold = OrdersHold(cluster, conditions, orders)
+    invariants = [orders_hold, MaintenanceHolds(cluster, orders), HealthyVolumesStay(cluster, conditions, orders)]
+    cluster.observers.start(world, [conditions, orders, *invariants])
+    cluster.outages.may_be_stopped = lambda volume: orders.possible(Kind.STOP, volume)
     outcome.faults = faults.struck
     cluster.start()
     world.run_until(whole)
     outcome.in_transit = faults.in_transit
     cluster.checker.nothing_unhandled()
     faults.heal()
-    outcome.recovery_ms = _recover(world, cluster, faults.excused)
+    if not faults.has_lasting and orders.any_outstanding():
+        _recover(cluster, lambda since: _unsettled_under_orders(cluster, faults, since) or orders_hold.unfulfilled())
+    administrator.withdraw_all()
+
+    def unsettled(since: float) -> str | None:
+        missing = cluster.unsettled(since, faults.excused)
+        return missing if faults.has_lasting else missing or administrator.unfinished()
+
+    outcome.recovery_ms = _recover(cluster, unsettled, faults.excused)
     if faults.heal_lasting():
-        outcome.recovery_ms = max(outcome.recovery_ms, _recover(world, cluster, set()))
+        outcome.recovery_ms = max(outcome.recovery_ms, _recover(cluster, unsettled))
     cluster.checker.at_the_end()
 
 
-def _recover(world: World, cluster: Cluster, excused: set[str]) -> float:
-    """Returns how many ms it takes until every client is served, without an administrator."""
-    begin = world.now
-    while (missing := cluster.unsettled(begin, excused)) is not None:
+def _unsettled_under_orders(cluster: Cluster, faults: Faults, since: float) -> str | None:
+    """Nothing is expected of a node that may be fenced, or of a volume that may be stopped or has no node left."""
+    orders = faults.orders
+    if faults.conditions.calm_ms() < SPREAD_MS:
+        return "the daemons do not keep running"
+    excused = {name for name in cluster.numbers if orders.possible(Kind.FENCE, name)}
+    placeable = orders.unrestricted_hosts()
+    excused |= {volume for volume in cluster.volumes if orders.possible(Kind.STOP, volume) or not placeable}
+    return faults.administrator.unfinished() or cluster.unsettled(since, excused)
+
+
+def _recover(cluster: Cluster, unsettled: Callable[[float], str | None], excused: Iterable[str] = ()) -> float:
+    """Returns how many ms it takes until nothing is missing."""
+    world, begin = cluster.world, cluster.world.now
+    while (missing := unsettled(begin)) is not None:
         if world.now > begin + RECOVERY_MS:
             without = f" without {', '.join(sorted(excused))}" if excused else ""
             world.fail(f"no recovery{without} within {RECOVERY_MS / 1000:.0f} s: {missing}")

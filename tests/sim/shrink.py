@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from .faults import Fault
+from .schedule import Fault
 
 Breaks = Callable[[list[Fault]], bool]
 

@@ -16,9 +16,9 @@ from nodewatch.config.cluster import VOTERS
 from nodewatch.config.parser import NODES_MAX
 from nodewatch.config.timing import Timing
 
-from .faults import KINDS, draw_faults
 from .run import draw_setup, run_many, run_seed
 from .scale import watch_cost
+from .schedule import KINDS, draw_faults
 from .shrink import shrink
 
 pytestmark = pytest.mark.sim
