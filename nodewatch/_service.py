@@ -29,7 +29,6 @@ from nodewatch.config.parser import parse_config
 from nodewatch.config.text import BYTES_MAX, BadText, decoded
 from nodewatch.consensus._stable import StableFile, StableWriter
 from nodewatch.consensus.membership import Change, ChangeRefused, change_from
-from nodewatch.consensus.stable import next_generation
 from nodewatch.core.watch import NodeWatch
 from nodewatch.decode import structure
 from nodewatch.engines._builtin import BuiltinEngine
@@ -94,8 +93,7 @@ class Service:
         loaded = file.load()
         self._config, self._me = config, me
         self._engine = self._open_engine()
-        stored = replace(loaded, generation=next_generation(loaded, int(time.time() * 1000)))
-        file.save(stored)
+        stored = file.begin_generation(loaded, int(time.time() * 1000))
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._writer = StableWriter(file, self._wake_fd, _log.warning)
         self._watchdog = HostWatchdog(config, Path(socket_path).with_name("watchdog-armed"))

@@ -1,4 +1,4 @@
-"""The stable file: /var/lib/hactl/nodewatch.json, replaced as a whole, and the thread that waits for the disk.
+"""The stable file: /var/lib/hactl/nodewatch.json, in reserved space, and the thread that waits for the disk.
 
 A disk that is slow must not silence the heartbeats, so the loop hands every new state to this thread and hears of it
 through an eventfd when fsync is done. Of several that wait only the newest is written.
@@ -10,9 +10,12 @@ import fcntl
 import os
 import threading
 from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
 
 from nodewatch._host import StartError
-from nodewatch.consensus.stable import Stable, StableCorrupt, from_text, to_text
+from nodewatch.consensus import _reserved_file
+from nodewatch.consensus.stable import Stable, StableCorrupt, from_text, next_generation, to_text
 
 FILE = "nodewatch.json"
 _RETRY_S = 1.0
@@ -23,8 +26,7 @@ class StableFile:
     ended."""
 
     def __init__(self, directory: str) -> None:
-        self._directory = directory
-        self._path = os.path.join(directory, FILE)
+        self._path = Path(directory, FILE)
         try:
             os.makedirs(directory, mode=0o755, exist_ok=True)
             self._fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -49,15 +51,23 @@ class StableFile:
 
     def save(self, stable: Stable) -> None:
         """Returns when it is on the disk. Raises OSError."""
-        temporary = self._path + ".new"
-        fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        _reserved_file.write(self._path, to_text(stable), mode=0o600)
+
+    def begin_generation(self, loaded: Stable, wall_clock_ms: int) -> Stable:
+        """Returns the state of a new process. Raises StartError.
+
+        A node that cannot write still starts, because it can acknowledge leases and report the fault. Its generation
+        must then come from the wall clock: one that was only counted up would be used again by the next process."""
+        stored = replace(loaded, generation=next_generation(loaded, wall_clock_ms))
         try:
-            os.write(fd, to_text(stable).encode())
-            os.fsync(fd)
-        finally:
-            os.close(fd)
-        os.rename(temporary, self._path)
-        os.fsync(self._fd)
+            self.save(stored)
+        except OSError as error:
+            if stored.generation != wall_clock_ms:
+                raise StartError(
+                    f"{self._path}: {error.strerror}, and the clock is earlier than at the last start; make the "
+                    "directory writable, or correct the clock"
+                ) from error
+        return stored
 
 
 class StableWriter:

@@ -17,6 +17,8 @@ Rules
       term was heard the vote has done its work: when that leader falls silent nobody waits on its account.
   E6  Whose vote for itself is not on stable storage after a while does not ask again before it is. A node whose storage
       takes no writes can never win; it would end every other candidate's term before that one's vote is on the disk.
+      A node that already knows this does not ask at all, and others do not count it as able. If it leads, it goes on,
+      because its successor might need its vote.
   E7  A non-voter only follows. Nothing that it says counts but its term, or it could never follow again.
   E8  A node that only votes does not ask while it can reach an able node. If it won, it would resign before
       announcing it (E4), and its voters would wait by E5.
@@ -56,6 +58,7 @@ class Observed:
     durable_term: int
     durable_vote: int
     """The newest term and vote on stable storage."""
+    can_store: bool = True
     witness_after: int | None = None
     """The witness votes for this node, in terms beyond this one (W5 of `witness/rules.py`)."""
 
@@ -172,6 +175,8 @@ class Election:
             if claim.role == Role.PRE_CANDIDATE and claim.term == self.term and claim.hears_me
         ]
         if self.role == Role.PRE_CANDIDATE:
+            if not seen.can_store:
+                return self._follow(seen)
             asking.append(self.me)
         best = 0 if self._vote_pends(seen) else min(asking, key=lambda number: self._rank(number, seen), default=0)
         if best != self.supports:
@@ -231,7 +236,7 @@ class Election:
 
     def _may_stand(self, seen: Observed) -> bool:
         """E6 and E8."""
-        if self.votes_only and _able_node_hears_me(seen):
+        if not seen.can_store or (self.votes_only and _able_node_hears_me(seen)):
             return False
         return self.stood <= seen.durable_term or seen.now_ms - self.unwritten_ms < self.retry_ms
 

@@ -124,6 +124,7 @@ class Peer:
     """When this process first reported that it has no state; None = it has."""
     went_back: bool = False
     """This process began with an older state than the one before had reported."""
+    cannot_vote: bool = False
     inbox: Inbox = field(default_factory=Inbox)
     table: ReceivedTable = field(default_factory=ReceivedTable)
 
@@ -190,7 +191,7 @@ class Peer:
         self.departed = False
         self.status, self.status_bytes, self.beat_seq = None, b"", 0
         self.my_entry, self.my_place, self.claim = None, 0, None
-        self.granted = self.went_back = False
+        self.granted = self.went_back = self.cannot_vote = False
         self.stateless_ms = None
         self.inbox, self.table, self.seldom_due_ms = Inbox(), ReceivedTable(), 0
 
@@ -212,6 +213,8 @@ class Peer:
         for place, entry in enumerate(status.entries):
             if entry.number == me and entry.generation == generation:
                 self.my_entry, self.my_place = entry, place
+            elif entry.number == self.number:
+                self.cannot_vote = bool(entry.flags & EntryFlag.CANNOT_VOTE)
         return True
 
     def make_claim(self) -> Claim:
@@ -224,6 +227,6 @@ class Peer:
             role=status.role,
             voted_for=status.voted_for if self.config.voter else 0,
             supports=status.supports,
-            able=self.config.voter and works and not status.revocation_mark,
+            able=self.config.voter and works and not (status.revocation_mark or self.cannot_vote),
             hears_me=mine is not None and not mine.flags & EntryFlag.OVERDUE,
         )

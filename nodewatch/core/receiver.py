@@ -141,7 +141,8 @@ def _take_news(state: State, peer: Peer, before: NodeStatus | None, pulses: byte
 
 def _shown(status: NodeStatus) -> tuple[object, ...]:
     """What a view shows of it."""
-    return status.flags, status.daemon, status.revocation_mark, [e.flags & EntryFlag.OVERDUE for e in status.entries]
+    shown = EntryFlag.OVERDUE | EntryFlag.CANNOT_VOTE
+    return status.flags, status.daemon, status.revocation_mark, [entry.flags & shown for entry in status.entries]
 
 
 def _take_message(state: State, peer: Peer, admitted: Admitted) -> None:

@@ -161,7 +161,9 @@ def _make_status(state: State, *, gave_up: bool, goodbye: bool) -> NodeStatus:
     flags |= 0 if has_state else HeartbeatFlag.WITHOUT_STATE
     flags |= pace.flag(state)
     # The last entry tells others that this node was restored, which they may have missed.
-    own_entry = PeerEntry(state.me.number, 0, 0, 0, state.revocation.promises.restored.get(state.me.number, 0), 0, 0)
+    restored = state.revocation.promises.restored.get(state.me.number, 0)
+    own_flags = EntryFlag.CANNOT_VOTE if state.consensus.storing.failing else 0
+    own_entry = PeerEntry(state.me.number, own_flags, 0, 0, restored, 0, 0)
     return NodeStatus(
         flags=flags,
         role=Role.FOLLOWER if goodbye else role,

@@ -148,6 +148,7 @@ def _me(state: State) -> NodeView:
         promised_by=promised_by,
         config_version=state.membership.config.version,
         quick=state.liveness.quick,
+        cannot_vote=state.consensus.storing.failing,
     )
 
 
@@ -182,6 +183,7 @@ def _peer(state: State, number: int, heard_by: dict[int, tuple[str, ...]]) -> No
         config_version=status.config_version if status is not None else 0,
         quick=peer.quick,
         messages_delayed=peer.inbox.has_gap,
+        cannot_vote=peer.alive and peer.cannot_vote,
     )
 
 

@@ -18,6 +18,7 @@ from nodewatch.consensus.election import Election
 from nodewatch.consensus.membership import Membership
 from nodewatch.consensus.rejoin import Rejoin
 from nodewatch.consensus.stable import Stable
+from nodewatch.consensus.storing import Storing
 from nodewatch.core.peer import Peer
 from nodewatch.lease.gates import Gates, GateState
 from nodewatch.lease.own import OwnLease
@@ -104,6 +105,7 @@ class ConsensusState:
     """What is on the disk."""
     requested: Stable
     """What was last sent there."""
+    storing: Storing
     rejoin: Rejoin | None
     """None: this node has state, or will as soon as it is durable."""
     declared_off: set[int] = field(default_factory=set)

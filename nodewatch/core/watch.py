@@ -29,6 +29,7 @@ from nodewatch.consensus.election import Election, Observed
 from nodewatch.consensus.membership import Membership
 from nodewatch.consensus.rejoin import Rejoin
 from nodewatch.consensus.stable import Stable
+from nodewatch.consensus.storing import Storing
 from nodewatch.core import (
     changes,
     detector,
@@ -128,6 +129,7 @@ class NodeWatch:
                 ),
                 durable=stored,
                 requested=stored,
+                storing=Storing(next_probe_ms=now_ms),
                 rejoin=None if stored.joined else Rejoin(now_ms),
                 arbitration=Arbitration(
                     me=me.number,
@@ -162,6 +164,7 @@ class NodeWatch:
         unseen_ms, state.now_ms = now - state.now_ms, now
         if stall_ms > 0:
             detector.excuse(state, stall_ms)
+            state.consensus.storing.excuse(stall_ms)
             state.serving.gates.stalled(now - stall_ms, now)
             if stall_ms >= STALL_WORTH_LOGGING_MS:
                 state.log(f"this process did not run for {stall_ms} ms more than it should have")
@@ -169,6 +172,7 @@ class NodeWatch:
         pace.look(state, unseen_ms)
         if isinstance(event, ev.Farewell):
             return state.take_effects()
+        _watch_the_store(state)
         time_matters = state.revocation.postponed or state.consensus.rejoin is not None
         if state.unsettled or time_matters or (state.consensus.arbitration.wwids and vote.busy(state)):
             _settle(state)
@@ -206,8 +210,10 @@ class NodeWatch:
                 state.daemon.watch.gone(now)
                 _look_at_daemon(state)
             case ev.Persisted():
-                state.consensus.durable = event.stable
-                state.unsettled = state.urgent = True
+                state.consensus.storing.answered(now, newest=event.stable == state.consensus.requested)
+                if event.stable != state.consensus.durable:
+                    state.consensus.durable = event.stable
+                    state.unsettled = state.urgent = True
             case ev.GateGiven():
                 state.serving.gates.register(
                     event.volume,
@@ -264,6 +270,7 @@ class NodeWatch:
             state.sending.next_beat_ms,
             daemon.published_ms + state.spacing_ms if state.changed else FAR_MS,
             detector.deadline_ms(state),
+            state.revocation.patience_ends_ms,
             # What a datagram's step came too late to see is due at once: only a tick looks at hactld.
             (FAR_MS if daemon_ms is None else daemon_ms) if daemon.watch.state(now) == daemon.status else now,
             serving.deadline_ms(state),
@@ -301,6 +308,16 @@ def _look_at_daemon(state: State) -> None:
         state.announce(f"hactld {change}", serious=status == DaemonStatus.HUNG, event=status.name.lower())
         if status == DaemonStatus.OK:
             vote.resume(state)
+
+
+def _watch_the_store(state: State) -> None:
+    storing = state.consensus.storing
+    if storing.probe_due(state.now_ms):
+        _write(state)
+    if storing.failing != storing.overdue(state.now_ms, state.consensus.election.retry_ms):
+        storing.failing = not storing.failing
+        verdict = "cannot vote, because it cannot write its state file" if storing.failing else "can vote again"
+        state.announce(f"this node {verdict}", serious=storing.failing)
 
 
 def _publish(state: State) -> None:
@@ -367,6 +384,7 @@ def _observe(state: State) -> Observed:
         quorum=state.liveness.quorate and state.has_state and votes >= state.needed,
         witness_after=consensus.arbitration.after_term if consensus.arbitration.uses else None,
         able=able and not (state.revocation.own_mark or state.serving.stopping or state.membership.leaving),
+        can_store=not consensus.storing.failing,
         durable_term=consensus.durable.term,
         durable_vote=consensus.durable.voted_for,
     )
@@ -388,4 +406,9 @@ def _persist(state: State) -> None:
     )
     if wanted != consensus.requested:
         consensus.requested = replace(wanted, writes=wanted.writes + 1)
-        state.effects.append(ev.Persist(stable=consensus.requested))
+        _write(state)
+
+
+def _write(state: State) -> None:
+    state.consensus.storing.asked(state.now_ms)
+    state.effects.append(ev.Persist(stable=state.consensus.requested))

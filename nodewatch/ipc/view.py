@@ -117,7 +117,7 @@ class NodeView(FromAnyRelease):
     messages_delayed: bool = False
     """A message of its hactld was lost on the network, and later ones wait until it is sent again."""
     cannot_vote: bool = False
-    """Its node watch cannot store its state, because a write was refused or hangs."""
+    """Its node watch cannot store its state, because a write was refused or hangs. False while it is silent."""
     last_life: int | None = None
     """Only the leader fills this in, for a confirmed revocation. If it is equal on two occasions, the node has held no
     node lease between them. None means that this cannot be proved."""

@@ -89,6 +89,9 @@ class EntryFlag:
     """An operator says that it is off, or was never installed (J2)."""
     WENT_BACK: Final = 128
     """Its state is older than what an earlier process of it reported."""
+    CANNOT_VOTE: Final = 128
+    """In the sender's entry about itself: it cannot write its state. No bit is free, and every release reads
+    WENT_BACK only in the entry about the reader."""
 
 
 class OrderKind(IntEnum):

@@ -25,6 +25,8 @@ MEMORY = "/run/"
 
 class Refusal(Enum):
     FULL = "No space left on device"
+    """Only files with reserved space can be written."""
+    READ_ONLY = "Read-only file system"
     HUNG = "no write comes back"
 
 
@@ -33,6 +35,8 @@ class Files:
         self.world = world
         self.present: dict[str, str] = {}
         self.durable: dict[str, str] = {}
+        self.reserved: set[str] = set()
+        """The files that have a spare."""
         self.slow = False
         """Flushes take long."""
         self.refusal: Refusal | None = None
@@ -64,7 +68,7 @@ class Files:
         self._hung.clear()
 
     def lose_all(self) -> None:
-        self.present, self.durable = {}, {}
+        self.present, self.durable, self.reserved = {}, {}, set()
 
     def flush_ms(self) -> float:
         draw = self.world.random
@@ -115,13 +119,17 @@ class SimPath:
         return self.name < other.name
 
 
-def must_take(path: SimPath) -> None:
-    """Before each write to this file: OSError if the disk is full; blocks while it hangs."""
+def must_take(path: SimPath, *, allocates: bool = True) -> None:
+    """Before each write to this file: OSError if the disk refuses it; blocks while it hangs."""
     files = path.files
     if files.refusal is None or path.name.startswith(MEMORY):
         return
+    if files.refusal is Refusal.READ_ONLY:
+        raise OSError(errno.EROFS, Refusal.READ_ONLY.value, path.name)
     if files.refusal is Refusal.FULL:
-        raise OSError(errno.ENOSPC, Refusal.FULL.value, path.name)
+        if allocates:
+            raise OSError(errno.ENOSPC, Refusal.FULL.value, path.name)
+        return
     process: Process = files.world.current
     if getcurrent().parent is not None:
         loop.block(process, lambda answer: files.when_accepted(lambda: answer(None)))
@@ -132,8 +140,32 @@ def must_take(path: SimPath) -> None:
 
 def write(path: SimPath, text: str, *, stable: bool, mode: int = 0) -> None:
     """Stands in for `fs._atomic_file.write_atomic`. Takes time only in a worker."""
-    files = path.files
     must_take(path)
+    _store(path, text, stable=stable)
+
+
+def write_reserved(path: SimPath, text: str, *, mode: int = 0) -> None:
+    """Stands in for `nodewatch.consensus._reserved_file.write`."""
+    must_take(path, allocates=not _is_reserved(path))
+    path.files.reserved.add(path.name)
+    _store(path, text, stable=True)
+
+
+def reserve(path: SimPath, initial: str, *, mode: int = 0) -> None:
+    """Stands in for `nodewatch.consensus._reserved_file.reserve`."""
+    if not _is_reserved(path):
+        must_take(path)
+        path.files.reserved.add(path.name)
+        if not path.exists():
+            path.files.present[path.name] = path.files.durable[path.name] = initial
+
+
+def _is_reserved(path: SimPath) -> bool:
+    return path.exists() and path.name in path.files.reserved
+
+
+def _store(path: SimPath, text: str, *, stable: bool) -> None:
+    files = path.files
     files.present[path.name] = text
     if not stable:
         return

@@ -371,7 +371,7 @@ class WatchProcess(Process):
                 self._write()
 
         host = self.host
-        if host.files.refusal is Refusal.FULL:
+        if host.files.refusal is Refusal.READ_ONLY:  # The state has reserved space, so a full disk takes it.
             self.world.after(WRITE_AGAIN_MS, failed)
         else:
             flushed = lambda: host.files.when_accepted(lambda: host.when_unfrozen(synced))  # noqa: E731

@@ -43,3 +43,11 @@ def test_a_damaged_stable_file_stops_the_start_with_advice(tmp_path: Path) -> No
     (tmp_path / FILE).write_text("garbage")
     with pytest.raises(StartError, match=r"Move the file away.*once it has reached every other node"):
         StableFile(str(tmp_path)).load()
+
+
+def test_a_node_that_cannot_write_starts_only_with_a_generation_from_the_clock(tmp_path: Path) -> None:
+    file = StableFile(str(tmp_path))
+    (tmp_path / f"{FILE}.spare").mkdir()
+    assert file.begin_generation(Stable(generation=500, term=3), 900) == Stable(generation=900, term=3)
+    with pytest.raises(StartError, match="make the directory writable, or correct the clock"):
+        file.begin_generation(Stable(generation=500), 100)

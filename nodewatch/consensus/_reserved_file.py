@@ -1,0 +1,117 @@
+"""Replaces a small text file atomically without allocating space, so that votes and epochs fit on a full disk.
+
+Each file has a spare beside it, and both are padded with blanks to a whole block. A write overwrites the spare, flushes
+it, and exchanges the two names. A torn write can therefore damage only the spare, which is never read. The file itself
+is always complete and current, so a release that knows no spare can read and replace it.
+
+A copy-on-write file system allocates for every write, and one without RENAME_EXCHANGE needs a new spare each time.
+Writes are still atomic there, but they can fail when it is full. All functions raise OSError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+BLOCK_BYTES = 4096
+_AT_FDCWD = -100
+_RENAME_EXCHANGE = 2
+_NOTHING_TO_EXCHANGE = (errno.ENOENT, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
+"""The file does not exist yet, or its file system cannot exchange names."""
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def write(path: Path, text: str, *, mode: int = 0o644) -> None:
+    """The text is on stable storage when this returns. Its readers must accept trailing blanks."""
+    with _locked_spare(path, mode) as spare:
+        _overwrite(spare, path, text)
+        _publish(path)
+    with contextlib.suppress(OSError):  # This write has succeeded. The next one reports the lack of space.
+        _allocate_spare(path, mode)
+
+
+def reserve(path: Path, initial: str, *, mode: int = 0o644) -> None:
+    """Allocates what later writes need, and writes nothing if it exists. A missing file gets the text `initial`."""
+    if not path.exists():
+        with _locked_spare(path, mode) as spare:
+            if not path.exists():
+                _overwrite(spare, path, initial)
+                _publish(path)
+    _allocate_spare(path, mode)
+
+
+def _spare_of(path: Path) -> Path:
+    return path.with_name(path.name + ".spare")
+
+
+def _allocate_spare(path: Path, mode: int) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        if _spare_of(path).stat().st_size >= BLOCK_BYTES:
+            return
+    with _locked_spare(path, mode) as spare:
+        _overwrite(spare, path, "")
+
+
+@contextlib.contextmanager
+def _locked_spare(path: Path, mode: int) -> Iterator[int]:
+    """Keeps other threads and processes from writing the same spare."""
+    if not path.parent.exists():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        _flush_directory(path.parent.parent)
+    while True:
+        spare = os.open(_spare_of(path), os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, mode)
+        try:
+            fcntl.flock(spare, fcntl.LOCK_EX)
+            if _has_name(spare, _spare_of(path)):  # The writer that held the lock may have published it.
+                yield spare
+                return
+        finally:
+            os.close(spare)
+
+
+def _has_name(descriptor: int, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(descriptor), path.stat())
+    except FileNotFoundError:
+        return False
+
+
+def _overwrite(spare: int, path: Path, text: str) -> None:
+    # If the previous writer died before it flushed its exchange, the disk still has the spare under the file's name.
+    _flush_directory(path.parent)
+    content = text.encode()
+    content = content.ljust((len(content) // BLOCK_BYTES + 1) * BLOCK_BYTES - 1) + b"\n"
+    written = 0
+    while written < len(content):
+        written += os.pwrite(spare, content[written:], written)
+    os.ftruncate(spare, written)
+    os.fsync(spare)
+
+
+def _publish(path: Path) -> None:
+    try:
+        _exchange(_spare_of(path), path)
+    except OSError as error:
+        if error.errno not in _NOTHING_TO_EXCHANGE:
+            raise
+        os.rename(_spare_of(path), path)
+    _flush_directory(path.parent)
+
+
+def _exchange(first: Path, second: Path) -> None:
+    if _libc.renameat2(_AT_FDCWD, bytes(first), _AT_FDCWD, bytes(second), _RENAME_EXCHANGE):
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number), str(second))
+
+
+def _flush_directory(path: Path) -> None:
+    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
