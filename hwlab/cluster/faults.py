@@ -9,7 +9,7 @@ from hwlab.cluster import host_faults, service_faults
 from hwlab.errors import LabError
 from hwlab.image.package import Release, ensure_oldest, ensure_package, ensure_previous
 from hwlab.machines.protocols import Host, Link
-from hwlab.machines.topology import CLIENTS, LAN, SAN, HostRole
+from hwlab.machines.topology import CLIENTS, LAN, MGMT, SAN, HostRole
 
 DAEMON = "hactld.service"
 NODEWATCH = "hactl-nodewatch.service"
@@ -142,6 +142,21 @@ def _renew_path(host: Host) -> None:
     host.sh(host_faults.renewed_session(_last_path(host)))
 
 
+def _addresses_by_interface(host: Host) -> dict[str, str]:
+    """Returns the host's addresses, except the one for ssh."""
+    return {host.interfaces.get(name, name): address for name, address in host.addresses.items() if name != MGMT}
+
+
+def _lag(host: Host) -> None:
+    for interface, address in _addresses_by_interface(host).items():
+        host.sh(service_faults.lagging(interface, address))
+
+
+def without_lag(host: Host) -> str:
+    """Returns the script that undoes the fault `lag`."""
+    return "".join(map(service_faults.full_speed, _addresses_by_interface(host)))
+
+
 def _reboot(host: Host) -> None:
     # The connection may end before the command's status arrives.
     host.command.run(["systemctl", "--no-block", "reboot"], check=False)
@@ -190,6 +205,12 @@ FAULTS = {
         undo="relieve",
     ),
     "relieve": FaultKind("undo saturate", _script(service_faults.RELIEVE)),
+    "lag": FaultKind(
+        f"client: delay its packets by {service_faults.LAG_MS} ms, so that the lock contender reaches a server first",
+        _lag,
+        undo="no-lag",
+    ),
+    "no-lag": FaultKind("undo lag", lambda host: host.sh(without_lag(host))),
     # The storage networks.
     "cut-storage": FaultKind("the host loses every storage network", _cut_storage, undo="heal-storage"),
     "hang-storage": FaultKind("as cut-storage, but commands hang (iSCSI)", _hang_storage, undo="heal-storage"),
@@ -204,7 +225,7 @@ FAULTS = {
         _script_for_storage(service_faults.slow_storage),
         undo="fast-storage",
     ),
-    "fast-storage": FaultKind("undo slow-storage", _script_for_storage(service_faults.fast_storage)),
+    "fast-storage": FaultKind("undo slow-storage", _script_for_storage(service_faults.full_speed)),
     "renew-path": FaultKind("log the last path's iSCSI session out, and in with another ISID", _renew_path),
     # Other LUNs, and the target itself.
     "foreign-lun": FaultKind("target: export a working LUN that is not a volume; node: scan for it", _foreign_lun),

@@ -6,6 +6,7 @@ A script that damages a served volume fails on a node that serves none, because 
 _FROZEN = "/run/hwlab-frozen"
 _SLOWED = "/run/hwlab-slowed"
 SATURATING_WRITERS = 48
+LAG_MS = 100
 
 
 def _on_served_volumes(command: str) -> str:
@@ -63,8 +64,19 @@ def slow_storage(interface: str) -> str:
     return f"touch {_SLOWED}-{interface}; tc qdisc replace dev {interface} root {netem}\n"
 
 
-def fast_storage(interface: str) -> str:
-    """Undo `slow_storage`. The queueing discipline of an interface that was not slowed is left alone."""
+def lagging(interface: str, address: str) -> str:
+    """Delay the packets from one address. The lock contender shares the interface, but has another address."""
+    protocol = "ipv6" if ":" in address else "ip"
+    return f"""touch {_SLOWED}-{interface}; tc -batch - <<'END'
+qdisc replace dev {interface} root handle 1: prio bands 2 priomap {" ".join("0" * 16)}
+qdisc replace dev {interface} parent 1:2 netem delay {LAG_MS}ms limit 100000
+filter add dev {interface} parent 1: protocol {protocol} flower src_ip {address} classid 1:2
+END
+"""
+
+
+def full_speed(interface: str) -> str:
+    """Undo `slow_storage` and `lagging`. The queueing discipline of an interface that was not slowed is left alone."""
     marker = f"{_SLOWED}-{interface}"
     return f"if [ -e {marker} ]; then tc qdisc del dev {interface} root; rm {marker}; fi\n"
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from hwlab.cluster import host_faults, service_faults
 from hwlab.cluster.client import degraded
-from hwlab.cluster.faults import DAEMON, NODEWATCH
+from hwlab.cluster.faults import DAEMON, NODEWATCH, without_lag
 from hwlab.errors import LabError
 from hwlab.image.package import MODULES_DIR, Release, ensure_package
 from hwlab.machines import bmc
@@ -95,7 +95,7 @@ def undo_commands(lab: Lab) -> None:
     def on(host: Host) -> None:
         names = {network: host.interfaces.get(network, network) for network in host.links}
         script = "".join(host_faults.unfiltered(names[network]) for network in (LAN, CLIENTS) if network in names)
-        script += "".join(service_faults.fast_storage(names[san]) for san in lab.topology.sans if san in names)
+        script += "".join(service_faults.full_speed(names[san]) for san in lab.topology.sans if san in names)
         script += service_faults.interface_up(names[CLIENTS]) if CLIENTS in names else ""
         script += host_faults.FREE_ROOT + host_faults.REVIVE_NODEWATCH
         host.sh(script + service_faults.THAW + host_faults.IDLE + host_faults.TRUE_CLOCKS)
@@ -104,7 +104,7 @@ def undo_commands(lab: Lab) -> None:
         target.sh(host_faults.ANSWER_FOREIGN_LUN)
     in_parallel(on, [*lab.with_role(HostRole.NODE), *lab.with_role(HostRole.VOTER)])
     for client in lab.with_role(HostRole.CLIENT):
-        client.sh(service_faults.RELIEVE)
+        client.sh(without_lag(client) + service_faults.RELIEVE)
 
 
 def install(nodes: Sequence[Host], log: LogFunction, release: Release = ensure_package) -> None:

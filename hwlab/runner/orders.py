@@ -71,10 +71,13 @@ def around(order: Order, disturbance: list[Step]) -> list[Step]:
     return [
         {"command": ["hactl", *order.give.split()], "on": "third", "start": True},
         {**order.holds, "hold_s": 0.0} if "expect" in order.holds else order.holds,
+        # The lock contender is the first to reach a server that returns.
+        {"fault": "lag", "on": "client"},
         *disturbance,
         {"expect": "settled", "deadline_s": SETTLED_S},
         # Ending maintenance mode before the primary has recovered would rightly move the volume.
         *([{"expect": "serving", "deadline_s": SETTLED_S}] if order.moves_max == 0 else []),
+        {"fault": "no-lag", "on": "client"},
         order.holds,
         {"command": ["hactl", *order.withdraw.split()], "on": "backup", "repair": True},
     ]

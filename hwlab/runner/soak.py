@@ -43,7 +43,7 @@ ONLY_ON_PRIMARY = (
     *("stop-nfsd", "delete-link", "link-down", "remove-address", "remove-routes"),
     *("kill-recorder", "freeze-fs"),
 )
-NOT_DRAWN = ("saturate",)
+NOT_DRAWN = ("saturate", "lag")
 """Faults of the client."""
 ALL_NODES = "nodes"
 TOPOLOGY = "clientnet"

@@ -32,7 +32,7 @@ def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
     rounds = [soak.draw(1, number, several_paths=True, client_network=True).title.split(" and ") for number in ROUNDS]
     for number in (1, 2):
         drawn = Counter(what.split(" ")[0] for done in rounds if len(done) == number for what in done)
-        missing = set(FAULTS) - REPAIRS - {"saturate"} - set(drawn)
+        missing = set(FAULTS) - REPAIRS - {"saturate", "lag"} - set(drawn)
         assert missing == (set() if number == 1 else {"volatile"})
 
 
