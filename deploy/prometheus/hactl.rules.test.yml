@@ -97,6 +97,41 @@ tests:
               summary: "Node n2 cannot take a volume: its state directory is not writable"
               action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl node list` shows the error."
 
+  - name: a node that cannot vote, in clusters of two, three and five nodes
+    interval: 5s
+    input_series:
+      - {series: 'hactl_quorum{cluster="two", instance="n1"}', values: "1x30"}
+      - {series: 'hactl_spare_votes{cluster="two", instance="n1"}', values: "-1x30"}
+      - {series: 'hactl_node_cannot_vote{cluster="two", node="n1", instance="n1"}', values: "1 1 0x30"}
+      - {series: 'hactl_node_cannot_vote{cluster="two", node="n2", instance="n1"}', values: "1x30"}
+      - {series: 'hactl_quorum{cluster="three", instance="n1"}', values: "1x30"}
+      - {series: 'hactl_spare_votes{cluster="three", instance="n1"}', values: "0x30"}
+      - {series: 'hactl_node_cannot_vote{cluster="three", node="n1", instance="n1"}', values: "1 1 0x30"}
+      - {series: 'hactl_node_cannot_vote{cluster="three", node="n2", instance="n1"}', values: "1x30"}
+      - {series: 'hactl_quorum{cluster="five", instance="n1"}', values: "1x30"}
+      - {series: 'hactl_spare_votes{cluster="five", instance="n1"}', values: "1x30"}
+      - {series: 'hactl_node_cannot_vote{cluster="five", node="n1", instance="n1"}', values: "1 1 0x30"}
+      - {series: 'hactl_node_cannot_vote{cluster="five", node="n2", instance="n1"}', values: "1x30"}
+      - {series: 'hactl_quorum{cluster="five", instance="n5"}', values: "0x30"}
+      - {series: 'hactl_spare_votes{cluster="five", instance="n5"}', values: "-2x30"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: HactlNodeCannotVote}
+      - eval_time: 45s
+        alertname: HactlNodeCannotVote
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: two, node: n2}
+            exp_annotations:
+              summary: "Node n2 cannot vote: no volume can fail over"
+              action: "Repair the file system of /var/lib/hactl on that node, and restart no other node until then. `hactl status` shows how many failures the cluster still survives."
+          - exp_labels: {severity: warning, cluster: three, node: n2}
+            exp_annotations:
+              summary: "Node n2 cannot vote: one more failure stops all volumes"
+              action: "Repair the file system of /var/lib/hactl on that node, and restart no other node until then. `hactl status` shows how many failures the cluster still survives."
+          - exp_labels: {severity: warning, cluster: five, node: n2}
+            exp_annotations:
+              summary: "Node n2 cannot vote"
+              action: "Repair the file system of /var/lib/hactl on that node, and restart no other node until then. `hactl status` shows how many failures the cluster still survives."
+
   - name: every hactld is dead or unreachable, and no metric tells of it
     interval: 5s
     input_series:

@@ -97,6 +97,16 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} cannot take a volume: its state directory is not writable"
           action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl node list` shows the error."
+      - alert: HactlNodeCannotVote
+        # The value is the number of votes beyond a majority.
+        expr: >
+          (max by (cluster, node) (hactl_node_cannot_vote and on (cluster, instance) hactl_quorum > 0) > 0)
+          * on (cluster) group_left min by (cluster) (hactl_spare_votes and on (cluster, instance) hactl_quorum > 0)
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} cannot vote{{ if eq $value 0.0 }}: one more failure stops all volumes{{ else if lt $value 0.0 }}: no volume can fail over{{ end }}"
+          action: "Repair the file system of /var/lib/hactl on that node, and restart no other node until then. `hactl status` shows how many failures the cluster still survives."
       - alert: HactlVolumeFull
         expr: >
           min by (cluster, volume) (hactl_volume_free_bytes / hactl_volume_size_bytes) < 0.05

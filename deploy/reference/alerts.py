@@ -35,7 +35,8 @@ def _value(rule: str, key: str) -> str:
 
 
 def _expand(template: str) -> str:
-    """Fills in the name of each label, in capitals."""
+    """Fills in the name of each label, in capitals, and drops the parts that depend on the alert's value."""
+    template = re.sub(r"{{ if .*?{{ end }}", "", template)
     conditional = r"{{ with (\S+) }}(.*?)(?:{{ else }}.*?)?{{ end }}"
     template = re.sub(conditional, lambda found: found[2].replace("{{ . }}", f"{{{{ {found[1]} }}}}"), template)
     return re.sub(r"{{ \$labels\.(\w+) }}", lambda found: found[1].upper(), template)

@@ -61,6 +61,9 @@ def _cluster(status: ClusterStatus) -> Iterator[Metric]:
     yield one("hactl_leader", "1 if this node is the leader", status.leader == status.me)
     yield one("hactl_problems", "Number of cluster-wide problems in `hactl status`", len(status.problems))
     yield one("hactl_maintenance", "1 if maintenance mode is on", status.maintenance is not None)
+    if status.spare_votes is not None:
+        text = "Number of votes beyond a majority that a failover could get; negative if there is no majority"
+        yield one("hactl_spare_votes", text, status.spare_votes)
     if witness := status.witness:
         reachable = all(lun.reachable for lun in witness.luns)
         yield one("hactl_witness_reachable", "1 if this node can read every LUN of the quorum witness", reachable)
@@ -83,6 +86,8 @@ def _nodes(nodes: Sequence[MemberStatus]) -> Iterator[Metric]:
     yield each("hactl_node_ready", "1 if the node could take any volume now", lambda node: node.ready)
     yield each("hactl_node_drained", "1 after `hactl node drain NODE`", lambda node: node.drained)
     yield each("hactl_node_unfit", "1 if the node's state directory is not writable", lambda node: bool(node.unfit))
+    text = "1 if the node is a reachable voter that cannot store its votes"
+    yield each("hactl_node_cannot_vote", text, lambda node: node.cannot_vote)
 
 
 def _timing(answer: NodeMetrics) -> Iterator[Metric]:

@@ -51,6 +51,7 @@ def verdicts(view: View, name: str, *, votes_only: bool = False) -> list[str]:
         f"{node.state}: {node.why}",
         "it only votes: it runs only hactl-nodewatch and never serves a volume" if votes_only else _daemon(node),
         *([_pace(node)] if node.state == "alive" else []),
+        *(["it cannot vote: its node watch cannot write to /var/lib/hactl"] if node.cannot_vote else []),
         *_probe(node),
         _revoke(view, node),
         *_witness(view, name),

@@ -10,6 +10,7 @@ from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.cluster import placement
+from hactl.cluster.explain import count_votes
 from hactl.cluster.members import UNREACHABLE, ClusterFacts, MemberFacts, node_reasons
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
@@ -28,6 +29,7 @@ from hactl.protocol.status import (
     VolumeState,
     VolumeStatus,
     Wanted,
+    votes_problem,
 )
 from nodewatch.ipc.view import NodeView, View
 
@@ -71,18 +73,20 @@ def cluster_status(
         volume = _volume(name, facts, plan)
         doubts = _doubts(volume, view, view_is_current, catching_up)
         volumes.append(replace(volume, problems=(*volume.problems, *doubts)))
-    return ClusterStatus(
+    votes = count_votes(view, config.cluster)
+    state = ClusterStatus(
         cluster=config.cluster.name,
         me=view.me,
         leader=view.leader,
         term=view.term,
         quorum=view.quorum,
         nodes=tuple(
-            _node(name, number, view.nodes[name], facts.nodes.get(name), fenced.get(name))
+            _node(name, number, view.nodes[name], facts.nodes.get(name), fenced.get(name), name in votes.cannot_vote)
             for name, number in sorted(config.numbers.items(), key=lambda item: item[1])
             if name in view.nodes  # node watch may not have the newest configuration yet
         ),
         non_voters=tuple(sorted(config.cluster.non_voters)),
+        spare_votes=votes.spare,
         volumes=tuple(volumes),
         missing_volumes=tuple(MissingVolume(name=name, uuid=uuid) for name, uuid in missing.items()),
         problems=tuple(problems),
@@ -90,6 +94,7 @@ def cluster_status(
         config=progress,
         watchdog=view.watchdog,
     )
+    return replace(state, problems=(*problems, problem)) if (problem := votes_problem(state)) else state
 
 
 def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up: Collection[str]) -> Iterator[str]:
@@ -110,7 +115,12 @@ def _missing(volume: str) -> str:
 
 
 def _node(
-    name: str, number: int, view: NodeView, facts: MemberFacts | None, fenced: Mapping[str, str] | None
+    name: str,
+    number: int,
+    view: NodeView,
+    facts: MemberFacts | None,
+    fenced: Mapping[str, str] | None,
+    cannot_vote: bool,
 ) -> MemberStatus:
     """`facts`: None for a node that only votes. It has no hactld, and is ready when it is reachable."""
     alive = view.state == "alive"
@@ -133,6 +143,7 @@ def _node(
         config_version=view.config_version,
         fenced=fenced,
         standby=alive and report is not None and report.standby,
+        cannot_vote=cannot_vote,
     )
 
 

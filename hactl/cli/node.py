@@ -28,7 +28,7 @@ from hactl.protocol.nodes import (
     SetTiming,
     StartWithout,
 )
-from hactl.protocol.status import ConfigProgress, GetStatus, NodeStanding
+from hactl.protocol.status import ConfigProgress, GetStatus, NodeStanding, votes_problem
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +54,8 @@ def node_list(json_wanted: bool) -> None:
     lines = [f"\n  {one.name}: {line}" for one in each for line in (*one.reasons, one.evidence)]
     if state.non_voters:
         lines.append(f"\n  voters: {', '.join(one.name for one in each if one.name not in state.non_voters)}")
+    if problem := votes_problem(state):
+        lines.append(f"\n  {problem}")
     render.show(each, render.nodes(state, details=True) + "".join(lines), json_wanted)
 
 

@@ -202,6 +202,9 @@ def without(found: Explanation, lost: Iterable[str]) -> str:
     lines = [f"If {' and '.join(lost)} lost power now:"]
     if found.votes_left < found.votes_needed:
         what = f"votes left: {found.votes_left}, needed: {found.votes_needed}"
+        if found.cannot_vote and found.votes_left + len(found.cannot_vote) >= found.votes_needed:
+            unable = ", ".join(found.cannot_vote)
+            return f"{lines[0]}\n  NO VOLUME could fail over, because {unable} cannot vote: {what}"
         return f"{lines[0]}\n  NO VOLUME would be served: {what}"
     for each in found.after_loss:
         waits = f", but not immediately: {each.waits}" if each.waits else ""

@@ -4,7 +4,7 @@ answers, on a copy of what the leader knows. Pure."""
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from hactl.cluster import placement
@@ -18,6 +18,32 @@ from nodewatch.config.quorum import majority
 from nodewatch.ipc.view import View
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VoteCount:
+    left: int
+    needed: int
+    cannot_vote: tuple[str, ...]
+    """The reachable voters that cannot store a vote."""
+
+    @property
+    def spare(self) -> int:
+        return self.left - self.needed
+
+
+def count_votes(view: View, cluster: ClusterConfig, lost: Collection[str] = ()) -> VoteCount:
+    """Counts the votes that a failover could get if the nodes in `lost` failed.
+
+    A node that cannot store its votes still acknowledges heartbeats, so node leases continue. It counts toward no
+    election and no revocation. The quorum witness does not replace it, because the witness votes only while the
+    reachable voters are one short of a majority, and those include the node that cannot vote.
+    """
+    uncounted = {*lost, *cluster.non_voters}
+    voters = {name: node for name, node in view.nodes.items() if node.state == "alive" and name not in uncounted}
+    unable = tuple(sorted(name for name, node in voters.items() if node.cannot_vote))
+    witness = bool(cluster.witness) and not unable
+    return VoteCount(left=len(voters) - len(unable) + witness, needed=majority(cluster.votes), cannot_vote=unable)
+
+
 def explain(
     request: Explain, plan: PlacementPlan, facts: ClusterFacts, view: View, cluster: ClusterConfig
 ) -> Explanation:
@@ -25,17 +51,16 @@ def explain(
     lost = set(request.lost) - {""}
     if unknown := lost - view.nodes.keys():
         raise RequestRefused(f"no node {min(unknown)!r}; the nodes are {', '.join(sorted(view.nodes))}")
-    uncounted = lost | cluster.non_voters
-    left = sum(node.state == "alive" for name, node in view.nodes.items() if name not in uncounted)
-    left += bool(cluster.witness)
+    votes = count_votes(view, cluster, lost)
     return Explanation(
         volumes=tuple(
             Succession(volume=name, server=facts.holder(name), others=successors(plan, name, facts))
             for name in facts.volumes()
         ),
         after_loss=after_loss(plan, facts, lost),
-        votes_left=left,
-        votes_needed=majority(cluster.votes),
+        votes_left=votes.left,
+        votes_needed=votes.needed,
+        cannot_vote=votes.cannot_vote,
     )
 
 

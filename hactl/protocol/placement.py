@@ -96,6 +96,7 @@ class Explanation(Payload):
     after_loss: tuple[PredictedMove, ...]
     votes_left: int
     votes_needed: int
+    cannot_vote: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -62,6 +62,7 @@ class MemberStatus(Payload):
     drained: bool = False
     standby: bool = False
     """The node takes no volumes: it is drained, locally or by name, or it has not joined the cluster yet."""
+    cannot_vote: bool = False
 
     modernize = staticmethod(older_daemons.node_status)
 
@@ -221,6 +222,7 @@ class ClusterStatus(Payload):
     quorum: bool
     nodes: tuple[MemberStatus, ...]
     non_voters: tuple[str, ...] = ()
+    spare_votes: int | None = None
     volumes: tuple[VolumeStatus, ...]
     missing_volumes: tuple[MissingVolume, ...] = ()
     problems: tuple[str, ...]
@@ -246,6 +248,20 @@ class LogLine(Payload):
 class WatchedStatus(ClusterStatus):
     events: tuple[LogLine, ...]
     """The last lines of hactld's log."""
+
+
+def votes_problem(state: ClusterStatus) -> str | None:
+    """Says which nodes cannot vote, and what that means for the cluster."""
+    names, spare = [node.name for node in state.nodes if node.cannot_vote], state.spare_votes
+    if not names or spare is None:
+        return None
+    if spare > 0:
+        meaning = f"the cluster survives only {spare} more {'failure' if spare == 1 else 'failures'}"
+    elif spare == 0:
+        meaning = "one more failure stops all volumes"
+    else:
+        meaning = "too few votes are left, so no volume can fail over"
+    return f"{', '.join(names)} cannot vote, because node watch cannot write to /var/lib/hactl there: {meaning}"
 
 
 class GetStatus(DaemonRequest[ClusterStatus]):

@@ -87,6 +87,8 @@ def order(state: ClusterStatus) -> list[str]:
 def obstacle(state: ClusterStatus, name: str) -> str:
     """Why the cluster cannot do without this node now; "" = it can. `name` may be "": is every node ready?"""
     for node in state.nodes:
+        if node.name != name and node.cannot_vote:
+            return f"{node.name} cannot vote; see `hactl status`"
         if node.name != name and not _is_in_place(node):
             local = node.standby and not node.drained
             advice = f" (to keep it on standby, run `hactl node drain {node.name}`)" if local else ""

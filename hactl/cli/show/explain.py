@@ -11,7 +11,7 @@ from hactl.protocol.client import call
 from hactl.protocol.codec import encode
 from hactl.protocol.history import GetHistory
 from hactl.protocol.placement import Explain
-from hactl.protocol.status import GetStatus
+from hactl.protocol.status import GetStatus, votes_problem
 
 
 @click.command()
@@ -46,6 +46,8 @@ def explain(name: str | None, lost: tuple[str, ...], json_wanted: bool) -> None:
             shown.append(encode(volume) | {"last_takeover": last})
     if name in nodes:
         text.append("\n  ".join([f"node {name}: {nodes[name].evidence}", *nodes[name].reasons]))
+    if problem := votes_problem(state):
+        text.append(problem)
     if lost:
         text.append(render.without(found, lost))
     render.show(encode(found) | {"volumes": shown}, "\n\n".join(text), json_wanted)

@@ -11,8 +11,6 @@ from hactl.cli.client import harmless
 from hactl.protocol.codec import encode
 from hactl.protocol.status import CopyStatus, LunChangeStatus, NfsStatus, VolumeStatus
 
-MIB = 1 << 20
-
 
 def describe(volume: VolumeStatus) -> str:
     """A field with several statements continues on further lines."""
@@ -68,8 +66,8 @@ def _clients(nfs: NfsStatus) -> Iterator[str]:
 
 def _copy(copy: CopyStatus) -> str:
     left = "" if copy.left_s is None else f", which takes about {timedelta(seconds=copy.left_s)}"
-    speed = f"{copy.bytes_per_s / MIB:.1f} MiB/s"
-    return f"{copy.percent}% is copied; {copy.left_bytes / MIB:.0f} MiB remain at {speed}{left}"
+    speed = f"{copy.bytes_per_s / 1e6:.1f} MB/s"
+    return f"{copy.percent}% is copied; {copy.left_bytes / 1e6:.0f} MB remain at {speed}{left}"
 
 
 def _change(change: LunChangeStatus) -> Iterator[str]:

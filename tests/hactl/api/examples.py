@@ -99,7 +99,8 @@ def typed_status(
         for name, node in nodes.items()
     }
     config: Any = SimpleNamespace(
-        cluster=SimpleNamespace(name="demo", non_voters=()), numbers={name: int(name[1:]) for name in nodes}
+        cluster=SimpleNamespace(name="demo", non_voters=(), votes=len(nodes), witness=()),
+        numbers={name: int(name[1:]) for name in nodes},
     )
     return cluster_status(
         config,

@@ -342,12 +342,12 @@ NFS = {"known": 1, "back": 1, "awaited": [], "states": 2, "states_before": 0, "g
 
 
 def test_volume_show_describes_nested_objects_in_words(daemon: dict[str, Any]) -> None:
-    copy = {"percent": 40, "left_bytes": 600 << 20, "bytes_per_s": 10 << 20, "left_s": 60}
+    copy = {"percent": 40, "left_bytes": 600_000_000, "bytes_per_s": 10_000_000, "left_s": 60}
     change = {"what": "naa.2 joins", "next": ["n2"]}
     lines = shown(daemon, nfs=NFS, copy=copy, change=change, mirror={"naa.1": "complete", "naa.2": "copying"})
     assert {
         "nfs 1 client is connected, with 2 opens and locks",
-        "copy 40% is copied; 600 MiB remain at 10.0 MiB/s, which takes about 0:01:00",
+        "copy 40% is copied; 600 MB remain at 10.0 MB/s, which takes about 0:01:00",
         "mirror naa.1: complete",
         "naa.2: copying",
         "it continues with a move to n2",
