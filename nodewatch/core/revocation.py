@@ -35,10 +35,11 @@ def lead(state: State) -> None:
     for number, promise in state.revocation.promises.held.items():
         if promised_mark(state, number):
             end_ms = now if promise.free else promise.ref_ms + guard_ms
-            _count(state, number, state.me.number, promise.mark, end_ms)
+            _count(state, number, state.me.number, promise.mark, end_ms, promise.first)
             if arbitration.uses:  # W4. With two nodes: who gave up before its silence got nothing from the witness.
                 free = promise.free and len(state.peers) == 1
-                _count(state, number, WITNESS, promise.mark, now if free else arbitration.clear_ms + guard_ms)
+                end_ms = now if free else arbitration.clear_ms + guard_ms
+                _count(state, number, WITNESS, promise.mark, end_ms, promise.first)
 
 
 def revoke(state: State, name: str) -> None:
@@ -75,18 +76,32 @@ def count_promises(state: State, peer: Peer, pulses: bytes) -> None:
     now, guard_ms = state.now_ms, state.guard_ms
     if peer.gave_up and state.revocation.table.accepted(peer.number, peer.status.revocation_mark, now):
         _report(state, peer.number, "revocation confirmed by=itself")
+    firsts = {order.number: order.mark for order in peer.status.orders if order.kind == OrderKind.HELD_SINCE}
     for place, entry in enumerate(peer.status.entries if peer.config.voter else ()):
         if entry.flags & EntryFlag.PROMISE:
             end_ms = now if entry.flags & EntryFlag.FREE else now + guard_ms - pulse_at(pulses, place).age_ms
-            _count(state, entry.number, peer.number, entry.mark, end_ms)
+            _count(state, entry.number, peer.number, entry.mark, end_ms, firsts.get(entry.number, entry.mark))
 
 
-def _count(state: State, number: int, by: int, mark: int, end_ms: int) -> None:
+def _count(state: State, number: int, by: int, mark: int, end_ms: int, first: int) -> None:
     # Of the past it is known only that it is over: durations of another clock are not exact enough to say since when.
     if number != by and state.revocation.table.promised(number, by, mark, max(end_ms, state.now_ms)):
         promisers = state.revocation.table.promisers(number)
         names = [THE_WITNESS if each == WITNESS else state.name(each) for each in promisers]
         _report(state, number, f"revocation confirmed by={','.join(names)}")
+    state.changed |= state.revocation.table.note_first(number, by, mark, first)
+
+
+def last_life(state: State, number: int) -> int | None:
+    """`NodeView.last_life`. The argument of `lease/promises.py` compares majorities of one configuration, so the
+    number includes its version. The witness remembers no promise, so the number includes the claim that was used."""
+    table, arbitration = state.revocation.table, state.consensus.arbitration
+    since, claim = table.held_since(number, without=WITNESS), 0
+    if since is None and arbitration.uses:
+        since, claim = table.held_since(number), arbitration.epoch
+    if since is None or not state.leads:
+        return None
+    return claim << 96 | state.membership.config.version << 64 | since
 
 
 def _inherit(state: State) -> None:
@@ -219,6 +234,21 @@ def promised_mark(state: State, number: int) -> int:
     if promise is None or (number, promise.first, promise.mark) not in state.consensus.durable.promises:
         return 0
     return promise.mark
+
+
+def held_since(state: State) -> tuple[RevocationOrder, ...]:
+    """Reports those promises on the disk that have outlived the order for which they were made."""
+    return tuple(
+        RevocationOrder(number, OrderKind.HELD_SINCE, 0, first)
+        for number, first, mark in state.consensus.durable.promises
+        if first != mark and promised_mark(state, number)
+    )
+
+
+def has_promised(state: State, number: int) -> bool:
+    """A promise binds while it is on the disk, because the next process would take it for unbroken."""
+    stored = state.consensus.durable.promises
+    return number in state.revocation.promises.held or any(promise[0] == number for promise in stored)
 
 
 def known_revoked(state: State) -> set[int]:

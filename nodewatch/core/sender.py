@@ -181,7 +181,7 @@ def _make_status(state: State, *, gave_up: bool, goodbye: bool) -> NodeStatus:
         revocation_mark=min(state.revocation.own_mark, durable.revoked),
         writes=durable.writes,
         entries=(*(_entry(state, peer) for peer in state.watched), own_entry),
-        orders=state.revocation.table.orders() if state.leads and not goodbye else (),
+        orders=state.revocation.table.orders() if state.leads and not goodbye else revocation.held_since(state),
         witness=tuple(state.consensus.arbitration.seen),
     )
 
@@ -215,7 +215,7 @@ def _entry(state: State, peer: Peer) -> PeerEntry:
 def acknowledges(state: State, peer: Peer) -> bool:
     """R2."""
     fresh = state.now_ms - state.start_ms < state.guard_ms or not state.revocation.heard_leader
-    promised = peer.number in state.revocation.promises.held
+    promised = revocation.has_promised(state, peer.number)
     return state.me.voter and state.has_state and not fresh and peer.granted and not promised
 
 

@@ -149,6 +149,7 @@ def _me(state: State) -> NodeView:
         config_version=state.membership.config.version,
         quick=state.liveness.quick,
         cannot_vote=state.consensus.storing.failing,
+        last_life=revocation.last_life(state, state.me.number),
     )
 
 
@@ -184,6 +185,7 @@ def _peer(state: State, number: int, heard_by: dict[int, tuple[str, ...]]) -> No
         quick=peer.quick,
         messages_delayed=peer.inbox.has_gap,
         cannot_vote=peer.alive and peer.cannot_vote,
+        last_life=revocation.last_life(state, number),
     )
 
 

@@ -119,8 +119,8 @@ class NodeView(FromAnyRelease):
     cannot_vote: bool = False
     """Its node watch cannot store its state, because a write was refused or hangs. False while it is silent."""
     last_life: int | None = None
-    """Only the leader fills this in, for a confirmed revocation. If it is equal on two occasions, the node has held no
-    node lease between them. None means that this cannot be proved."""
+    """Only the leader fills this in, for a confirmed revocation. If it is equal on two occasions, even under different
+    leaders, no node lease of that node began between them. None means that this cannot be proved yet."""
 
 
 FALLBACK_REASONS = ("acknowledgement", "stall", "loss")

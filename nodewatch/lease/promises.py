@@ -11,6 +11,16 @@ leader's term and never repeat.
 A promise outlives its leader. A new leader that sees one orders the revocation again under a mark of its own, forced,
 because the old leader may have acted on it: only hactld may end it then. A promise under an older mark is not counted:
 a recording of an earlier promise cannot confirm anything.
+
+A later leader can prove that a node has held no lease since an earlier leader saw it revoked. Each promiser reports the
+mark since which it has held its promise without a break. `held_since` is the lowest mark v since which a majority has.
+If it is v on two occasions, no lease began between them. For such a lease, a node of the first majority must have been
+ordered to restore a mark >= v, and a node D of the second must have acknowledged the revoked node after that. D
+acknowledges only once its old promise is gone from its disk, so it promised again later, under a mark <= v. But D
+refuses a mark that it knows to be restored, and the heartbeats of the restored node and of every node that restored it
+say so. With more than three voters, or for a non-voter, D need not belong to the first majority. Two cases are then
+outside the argument: a leader's heartbeat that is delayed in the network while all those nodes restart, and a promise
+that reaches D's disk only after the node was restored and acknowledged, just before D crashes.
 """
 
 from __future__ import annotations
@@ -59,7 +69,7 @@ class Promises:
                     return False
                 self.held[node] = replace(held, mark=order.mark)
                 return True
-            case OrderKind.REVOKE if overdue or order.forced:
+            case OrderKind.REVOKE if (overdue or order.forced) and order.mark > self.restored.get(node, 0):
                 self.held[node] = Promise(first=order.mark, mark=order.mark, ref_ms=ref_ms, free=free)
                 return True
             case OrderKind.RESTORE:
@@ -94,6 +104,8 @@ class StandingOrder:
     """REVOKE or WITHDRAW."""
     ends: dict[int, int] = field(default_factory=dict)
     """Who promised -> my clock when no lease rests on that promiser any more."""
+    firsts: dict[int, int] = field(default_factory=dict)
+    """Who promised -> the mark since which it has held that promise, if that is older than this order."""
     accepted_ms: int | None = None
     """My clock when the node had accepted the revocation itself (R8)."""
 
@@ -169,12 +181,29 @@ class RevocationTable:
         standing.order = standing.order._replace(forced=1)
         return True
 
+    def note_first(self, node: int, by: int, mark: int, first: int) -> bool:
+        """`by` has held its promise under `mark` since the mark `first`. Returns whether that is news."""
+        standing = self.revoked(node)
+        if standing is None or standing.order.mark != mark or first >= standing.firsts.get(by, mark):
+            return False
+        standing.firsts[by] = first
+        return True
+
+    def held_since(self, node: int, *, without: int | None = None) -> int | None:
+        """The lowest mark since which a majority has held its promises. None if no majority has promised."""
+        standing = self.revoked(node)
+        if standing is None:
+            return None
+        firsts = (standing.firsts.get(by, standing.order.mark) for by in standing.ends if by != without)
+        return kth_smallest(firsts, self.needed)
+
     def forget(self, by: int) -> None:
         """`by` lost its state (J1 of `rejoin.py`): its promises count only where they already confirmed a revocation,
         which it is ordered to promise again."""
         for node, standing in self._orders.items():
             if not self.confirmed(node):
                 standing.ends.pop(by, None)
+                standing.firsts.pop(by, None)
 
     def accepted(self, node: int, mark: int, now_ms: int) -> bool:
         """The node itself reports that it keeps its gates shut for the revocation `mark`. True if that confirmed it."""

@@ -99,6 +99,9 @@ class OrderKind(IntEnum):
     RESTORE = 2
     WITHDRAW = 3
     """End a revocation that was never confirmed."""
+    HELD_SINCE = 4
+    """A follower's report: it has held its promise without a break since this mark, which is older than the mark in
+    its entry. Every release obeys only the orders of a leader, so older ones ignore it."""
 
 
 class LunClaim(NamedTuple):
