@@ -343,6 +343,7 @@ class Service:
                 case ev.Configured():
                     self._config = effect.config
                     self._engine.configure(effect.config)
+                    self._watchdog.configure(effect.config)
                 case RaceCall():
                     self._tell_daemon(encode({"t": "race", **asdict(effect)}))
                 case ev.WatchWitness():

@@ -112,4 +112,6 @@ def _follow_timing(state: State, timing: Timing) -> None:
     state.serving.gates.timing = state.daemon.watch.timing = timing
     state.consensus.election = replace(state.consensus.election, retry_ms=timing.overdue_ms)
     state.consensus.arbitration.head_start_ms = timing.head_start_ms
+    if state.serving.watchdog is not None:
+        state.serving.watchdog.next_timeout_ms = timing.watchdog_s * 1000
     pace.judge(state)

@@ -34,6 +34,7 @@ class WatchdogDevice:
 
     def __init__(self, path: str, timeout_s: int) -> None:
         """Raises WatchdogUnusable; the device is then disarmed again."""
+        self._path = path
         try:
             self._fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         except OSError as error:
@@ -44,12 +45,14 @@ class WatchdogDevice:
             )
             raise WatchdogUnusable(f"[watchdog] device {path}: {error.strerror}; {hint}") from error
         try:
-            self.identity, self.timeout_s = self._set_up(path, timeout_s)
+            self.set_timeout(timeout_s)
         except BaseException:
             self.disarm()
             raise
 
-    def _set_up(self, path: str, timeout_s: int) -> tuple[str, int]:
+    def set_timeout(self, timeout_s: int) -> None:
+        """This also pats the device. Raises WatchdogUnusable."""
+        path, self.wanted_s = self._path, timeout_s
         try:
             options, _, identity = INFO.unpack(fcntl.ioctl(self._fd, WDIOC_GETSUPPORT, bytes(INFO.size)))
             if options & WDIOF_SETTIMEOUT:
@@ -67,7 +70,7 @@ class WatchdogDevice:
                 f"daemon_restart_ms = {timeout_s} s: it would reset a node that recovers; use another device, or "
                 "shorten daemon_restart_ms"
             )
-        return identity.split(b"\0")[0].decode(errors="replace"), real_s
+        self.identity, self.timeout_s = identity.split(b"\0")[0].decode(errors="replace"), real_s
 
     def pat(self) -> None:
         """Raises OSError."""
@@ -108,6 +111,10 @@ class HostWatchdog:
         self._mark.touch()
         _log.info("watchdog %s (%s) armed: %s s", path, device.identity, device.timeout_s)
 
+    def configure(self, config: ClusterConfig) -> None:
+        """The next pat applies its timing (D7)."""
+        self._config = config
+
     def pat(self, not_after_ms: int | None) -> None:
         if not_after_ms is not None and clock_ms() >= not_after_ms:
             return
@@ -116,8 +123,20 @@ class HostWatchdog:
                 self.open()
             if self._device is not None:
                 self._device.pat()
+                self._follow_timing(self._device)
         except (WatchdogUnusable, OSError) as error:
             _log.warning("cannot feed the watchdog: %s", error)
+
+    def _follow_timing(self, device: WatchdogDevice) -> None:
+        """Tries each new timeout once."""
+        if device.wanted_s == self._config.timing.watchdog_s:
+            return
+        try:
+            device.set_timeout(self._config.timing.watchdog_s)
+        except WatchdogUnusable as error:
+            _log.error("%s; hactl-nodewatch will not start again with this timing", error)
+        else:
+            _log.info("the watchdog's timeout is now %s s", device.timeout_s)
 
     def disarm(self) -> None:
         if self._device is not None:

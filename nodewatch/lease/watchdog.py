@@ -19,6 +19,8 @@ Rules
   D6  There, a node watch that follows one that died with the watchdog armed opens the device (which reloads it) only
       when it may pat, and takes something for in hand until hactld says otherwise. So dying and starting again puts
       the reset off once, not again and again.
+  D7  A new timing takes effect with the next pat, because setting the timeout reloads the device. That pat is due at
+      once. The timing between the old and the new one (M7) has the longer timeout, so it grows first and shrinks last.
 
 It begins to count when the rule is first broken, so a node that stops in time is never reset.
 """
@@ -76,6 +78,8 @@ class Watchdog:
     def __init__(self, timeout_ms: int, now_ms: int, *, left_armed: bool = False) -> None:
         """`left_armed`: by a node watch that died in this boot (D6)."""
         self.timeout_ms = timeout_ms
+        """Counts from the last pat."""
+        self.next_timeout_ms = timeout_ms
         self.held, self.lost = int(left_armed), 0
         """What hactld reported with its newest beat."""
         self.objection = ""
@@ -84,9 +88,9 @@ class Watchdog:
     def due(self, seen: Condition, now_ms: int) -> bool:
         """Is a pat to be given now?"""
         self.objection = objection(seen)
-        if self.objection or now_ms - self.patted_ms < PAT_MS:
+        if self.objection or (now_ms - self.patted_ms < PAT_MS and self.timeout_ms == self.next_timeout_ms):
             return False
-        self.patted_ms = now_ms
+        self.patted_ms, self.timeout_ms = now_ms, self.next_timeout_ms
         return True
 
     @staticmethod

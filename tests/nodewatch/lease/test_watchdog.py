@@ -22,10 +22,11 @@ from nodewatch.config.timing import Timing
 from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
 from nodewatch.lease import _watchdog
-from nodewatch.lease._watchdog import WatchdogDevice, WatchdogUnusable
+from nodewatch.lease._watchdog import HostWatchdog, WatchdogDevice, WatchdogUnusable
 from nodewatch.lease.watchdog import Condition, Watchdog, objection
 from nodewatch.wire.heartbeat import DaemonStatus
-from tests.nodewatch.cluster_sim import SimNode, Simulation
+from tests.nodewatch.cluster_sim import KEY, SimNode, Simulation, cluster
+from tests.nodewatch.consensus.test_timing_change import step
 from tests.nodewatch.examples import GOOD
 
 WELL = Condition(lease=True, shut=False, daemon=DaemonStatus.OK, held=1, lost=0)
@@ -317,6 +318,49 @@ def test_the_timeout_is_set_and_read_back(device: Path, monkeypatch: pytest.Monk
     dog.pat()
     dog.disarm()
     assert device.read_bytes() == b"\0V"
+
+
+SLOW = Timing(daemon_restart_ms=60_000)
+
+
+def test_the_core_follows_a_new_timing_with_the_next_pat_that_is_allowed() -> None:
+    kennel = Kennel()
+
+    def change_timing(timing: Timing) -> None:
+        for _ in range(2):
+            for node in kennel.sim.nodes.values():
+                change = step(node.watch.state.membership.config, timing)
+                node.feed(ev.ChangeMade(now_ms=node.clock(), change=change, keys=(KEY,)))
+
+    def reset_in_s() -> float:
+        return float(kennel.view().watchdog.split(" in ")[1].split()[0])
+
+    kennel.beat(held=0, lost=1)
+    kennel.effects.clear()
+    change_timing(SLOW)
+    assert not any(isinstance(effect, ev.Pat) for effect in kennel.effects)
+    assert 12 < reset_in_s() <= 14
+    kennel.beat(held=1, lost=0)
+    kennel.beat(held=0, lost=1)
+    assert reset_in_s() == SLOW.watchdog_s == 64
+
+
+@pytest.mark.parametrize(("most_s", "real_s", "errors"), [(65535, 64, 0), (30, 30, 1)])
+def test_the_device_gets_a_new_timeout_with_a_pat(device, monkeypatch, caplog, most_s, real_s, errors) -> None:
+    driver, config = FakeDriver(most_s), replace(cluster(3), watchdog=str(device))
+    monkeypatch.setattr(fcntl, "ioctl", driver.ioctl)
+    dog = HostWatchdog(config, device.with_name("armed"))
+    dog.open()
+    dog.configure(replace(config, timing=SLOW))
+    dog.pat(not_after_ms=0)
+    assert driver.timeout_s == 14, "setting the timeout would reload the device"
+    dog.pat(None)
+    dog.pat(None)
+    assert (driver.timeout_s, caplog.text.count("will not start again")) == (real_s, errors)
+    dog.configure(config)
+    dog.pat(None)
+    dog.disarm()
+    assert (driver.timeout_s, device.read_bytes()) == (14, b"\0\0\0V")
 
 
 def test_a_device_that_cannot_wait_so_long_is_refused_and_disarmed(
