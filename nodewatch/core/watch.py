@@ -322,7 +322,7 @@ def _watch_the_store(state: State) -> None:
 
 def _publish(state: State) -> None:
     """hactld gets a view of what changed, and of the rest once a second."""
-    gates = state.serving.gates.states(state.now_ms) if state.serving.gates.held else {}
+    gates = state.serving.gates.states(state.now_ms)
     pause_ms = state.spacing_ms if state.changed else PUBLISH_MS
     if gates != state.daemon.shown_gates or state.now_ms - state.daemon.published_ms >= pause_ms:
         state.daemon.shown_gates, state.daemon.published_ms, state.changed = gates, state.now_ms, False

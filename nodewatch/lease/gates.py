@@ -47,7 +47,8 @@ class Gates:
         self.held: dict[str, _Gate] = {}
         self.closures: dict[str, Closure] = {}
         """These outlive the registration of a gate, as nfsd does."""
-        self._forgotten_until_ms = 0
+        self._forgotten: dict[str, int] = {}
+        """For each gate that could not be closed when hactld took it back, when the kernel will have shut it."""
         self._batch_ms = 0
         self._until_ms = 0
         """The newest deadline of exact gates."""
@@ -75,7 +76,11 @@ class Gates:
         self._cut((volume,), now_ms)
         gate = self.held.pop(volume, None)
         if gate is not None and not closed and not gate.closed:
-            self._forgotten_until_ms = max(self._forgotten_until_ms, gate.kernel_until_ms)
+            self._forgotten[volume] = max(self._forgotten.get(volume, 0), gate.kernel_until_ms)
+
+    @property
+    def _forgotten_until_ms(self) -> int:
+        return max(self._forgotten.values(), default=0)
 
     def stalled(self, from_ms: int, to_ms: int) -> None:
         """Node watch did not run in this period, so the whole host may have been frozen."""
@@ -158,7 +163,7 @@ class Gates:
         """Gates that take no more requests from now on; they stay open for the answers, but not beyond `shut_by_ms`."""
         if self.closes_ms is not None or now_ms >= shut_by_ms:
             return ()
-        found = tuple(volume for volume, state in self.states(now_ms).items() if state == "open")
+        found = tuple(volume for volume, gate in self.held.items() if now_ms < self._open_until_ms(gate))
         if found:
             self.closes_ms = min(now_ms + ANSWER_MS, shut_by_ms)
             self._cut(self.held, now_ms)
@@ -202,8 +207,12 @@ class Gates:
         )
 
     def states(self, now_ms: int) -> dict[str, GateState]:
-        """As a client would see it: open from the first renewal until its lifetime may have run out."""
-        return {
+        """As a client would see it: open from the first renewal until its lifetime may have run out. A gate
+        that hactld took back is listed for as long as it may be open, because hactld reports its absence as closed."""
+        lingering: dict[str, GateState] = {
+            volume: "open" for volume, until_ms in self._forgotten.items() if now_ms < until_ms
+        }
+        return lingering | {
             volume: "open" if now_ms < self._open_until_ms(gate) else "closed" for volume, gate in self.held.items()
         }
 

@@ -84,6 +84,7 @@ def test_a_gate_taken_back_unclosed_counts_until_its_lifetime_ended() -> None:
     mine = gates("v1")
     mine.renewed({"v1": True}, 0, 9999)
     mine.forget("v1", now_ms=0, closed=False)
+    assert (mine.states(1249), mine.states(1250)) == ({"v1": "open"}, {})
     assert not mine.all_shut(1249)
     assert mine.all_shut(1250)
 
