@@ -378,6 +378,8 @@ def seams(world: World) -> Iterator[None]:
             "hactl.daemon.History": SimHistory,
             "hactl.daemon.Api": lambda verbs, streams: NoApi(process().host.daemon),
             "hactl.volume.record.write_atomic": files.write,
+            "nodewatch.consensus._reserved_file.write": files.write_reserved,
+            "nodewatch.consensus._reserved_file.reserve": files.reserve,
             "hactl.config.directives.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
