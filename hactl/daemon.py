@@ -78,6 +78,7 @@ BEATS_PER_NOTICE = 6
 """To systemd, which waits ten times as long (WATCHDOG_S)."""
 CHECK_AGENTS_S = 600.0
 EXCHANGE_S = 2.0
+STORE_EVERY_S = 0.2
 COUNT_PATHS_S = 10.0
 NOT_NEEDED = 69
 """Exit status on a node that only votes: hactld.service takes it for success, and does not restart hactld."""
@@ -140,6 +141,7 @@ class Hactld:
             background=background,
             changed=changed,
         )
+        directives = Directives(paths.stable / "directives.json", self._files, lambda: self.node.dirty.set())
         context = NodeContext(
             config=config,
             records=records,
@@ -173,11 +175,12 @@ class Hactld:
                 restore=lambda name: self.node.restore(name),
                 send=lambda assign: self.node.send_assign(assign),
                 fencer=fencer,
+                directives=directives,
             ),
             changes=Changes(
                 files=ConfigFile(config, paths.config, paths.stable), watch=nodewatch, send=send, taken=self._configured
             ),
-            directives=Directives(paths.stable / "directives.json", self._files),
+            directives=directives,
         )
 
     def _build_router(self, messenger: Messenger) -> Router:
@@ -294,7 +297,7 @@ class Hactld:
         paths = PathWatch(node.volumes.seen)
         work = [
             repeat("restoring disk paths", paths.bring_back, REPEAT_S),
-            repeat("storing drains and maintenance mode", node.store_directives, REPEAT_S),
+            repeat("storing the orders of administrators", node.directives.store, STORE_EVERY_S),
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
             repeat("recording the boot of this node", self._record_reboot, EXCHANGE_S),
             repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),

@@ -28,7 +28,8 @@ from hactl.cluster.members import ClusterFacts, MemberReports
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.updates import Updates, can_wait
-from hactl.config.directives import MAINTENANCE, Directives, drain_of
+from hactl.config.directives import Directive, Directives, standby_of
+from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
 from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
@@ -71,8 +72,6 @@ class Node:
     leader: Leader
     changes: Changes
     directives: Directives
-    standby: bool = False
-    """This node was drained until hactld restarts."""
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     _assign: Assign | None = None
@@ -143,8 +142,7 @@ class Node:
             case Report():
                 node = self.view.nodes.get(sender)
                 self.replica.heard(sender, message.history)
-                if self.directives.learn(message.directives or {}):
-                    self.dirty.set()
+                self.directives.learn(message.directives or {})
                 if node is not None and self.members.add(sender, node.generation, message):
                     self.dirty.set()
             case Assign():
@@ -161,8 +159,9 @@ class Node:
         known = self._assign
         if assign.term < self.view.term or (known and (assign.term, assign.base) < (known.term, known.base)):
             return
-        if sender != self.config.me:
-            self.leader.kept_out = frozenset(assign.kept_out)  # in case this node leads next
+        if not assign.stores_orders:
+            for subject, directive in list(from_older_leader(self.orders(), assign.kept_out)):
+                self.directives.issue(subject, directive, assign.term)
         self._assign = assign
         self.expected.follow(assign.volumes)
         self.dirty.set()  # a leader that was restarted waits for a report with its `base`
@@ -228,7 +227,7 @@ class Node:
         facts = self.facts()
         self.leader.decide(facts, repeat=repeat)
         with self.background.attempt("recording node changes in the history"):
-            for kind, change in list(self.history.changes(self.view, facts, self.leader.kept_out)):
+            for kind, change in list(self.history.changes(self.view, facts)):
                 self.replica.record(kind, change)
 
     def repeat(self) -> None:
@@ -254,7 +253,8 @@ class Node:
             term=term,
             base=assign.base if assign is not None and assign.term == term else 0,
             # Without state, its node watch gives it no lease.
-            standby=self.standby or self.config.me in self.drained or self.view.waits_for is not None,
+            standby=self.standby or self.config.me in self.orders().drained or self.view.waits_for is not None,
+            without_state=self.view.waits_for is not None,
             unfit=self.state_check.trouble,
             volumes=self.volumes.reports(self.state_check.trouble),
             version=__version__,
@@ -288,29 +288,22 @@ class Node:
             now_ms=self.clock.now_ms(),
             now_unix_ms=int(self.clock.unix_ms()),
         )
-        facts = self.fencer.add_proofs(seen)
+        facts = self.fencer.add_proofs(replace(seen, orders=self.orders()))
         drained = {  # A node that was away reports before it has learned that.
             name: replace(node, report=replace(node.report, standby=True))
-            for name in self.drained
+            for name in facts.orders.drained
             if (node := facts.nodes.get(name)) is not None and node.report is not None
         }
-        return replace(
-            facts,
-            nodes={**facts.nodes, **drained},
-            domains=self.config.domains,
-            restoring=self._restoring,
-            maintenance=self.directives[MAINTENANCE].in_force(facts.now_unix_ms),
-        )
+        return replace(facts, nodes={**facts.nodes, **drained}, domains=self.config.domains, restoring=self._restoring)
+
+    def orders(self) -> Orders:
+        return orders_in_force(self.directives.known, self.config.numbers, int(self.clock.unix_ms()))
 
     @property
-    def drained(self) -> list[str]:
-        numbers = self.config.numbers if self.directives.known else {}
-        return [name for name, number in numbers.items() if self.directives[drain_of(number)].on]
-
-    async def store_directives(self) -> None:
-        if not self.directives.are_stored:
-            await self.directives.store()
-            self.dirty.set()
+    def standby(self) -> bool:
+        """This node was drained until hactld restarts."""
+        order = self.directives[standby_of(self.config.number)]
+        return order.on and order.boot == self.boot
 
     @property
     def fenced(self) -> dict[str, dict[str, str]]:
@@ -347,9 +340,8 @@ class Node:
 
     def stand_by(self, wanted: bool) -> None:
         """The leader moves the volumes of a node on standby away, and assigns none to it."""
-        self.standby = wanted
+        self.directives.issue(standby_of(self.config.number), Directive(on=wanted, boot=self.boot), self.view.term)
         _log.info("standby %s", "requested: volumes will be moved away" if wanted else "ended")
-        self.dirty.set()
 
     def rescan(self, removed: str) -> None:
         """Reads the labels again. `removed` is the UUID of a volume that no longer exists, or ""."""

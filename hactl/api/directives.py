@@ -1,16 +1,17 @@
-"""Requests that drain a node or switch maintenance mode. `hactl/config/directives.py` explains how they are kept."""
+"""Issues directives, and waits until they are stored. `hactl/config/directives.py` explains how they are kept."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Report
-from hactl.config.directives import MAINTENANCE, Directive, drain_of
-from hactl.errors import NoAnswer, RequestRefused
+from hactl.cluster.placement.commands import standing_order
+from hactl.config.directives import MAINTENANCE, NO_DIRECTIVE
+from hactl.errors import NoAnswer
 from hactl.node import Node
-from hactl.protocol.nodes import DirectiveIssued, DirectiveRequest, SetDrained
+from hactl.protocol.nodes import DirectiveIssued, DirectiveRequest
+from hactl.protocol.placement import PlacementReply
 from hactl.protocol.status import MaintenanceStatus
 
 STORED_S = 10.0
@@ -18,47 +19,42 @@ LOOK_S = 0.05
 
 
 def issue(node: Node, request: DirectiveRequest) -> DirectiveIssued:
-    """Runs on the leader. Raises RequestRefused."""
+    """Raises RequestRefused."""
     facts = node.facts()
-    for name, report in _working(facts):
-        if report is None or report.directives is None:
-            raise RequestRefused(f"{name} has not reported yet, or runs an older release. Nothing was changed")
-    if isinstance(request, SetDrained):
-        if request.node not in facts.nodes:
-            raise RequestRefused(f"{request.node!r} is not a node that can serve; those are {', '.join(facts.nodes)}")
-        subject, until_unix_ms = drain_of(node.config.numbers[request.node]), 0
-    else:
-        subject = MAINTENANCE
-        until_unix_ms = facts.now_unix_ms + request.for_s * 1000 if request.on and request.for_s else 0
-    before = node.directives[subject]
-    changed = before.in_force(facts.now_unix_ms) != request.on or (request.on and before.until_unix_ms != until_unix_ms)
-    if changed:
-        node.directives.issue(subject, facts.term, on=request.on, by=request.by, until_unix_ms=until_unix_ms)
-        node.changed()
-    now = node.directives[subject]
-    return DirectiveIssued(changed=changed, subject=subject, term=now.term, number=now.number)
+    order = standing_order(request, facts)
+    issued = node.directives.issue(order.subject, order.directive, facts.term, facts.base)
+    return DirectiveIssued(changed=order.changed, subject=order.subject, term=issued.term, number=issued.number)
 
 
-async def await_stored(node: Node, issued: DirectiveIssued) -> None:
-    """Raises NoAnswer. A node whose state directory is not writable is not waited for, unless all of them are."""
-    wanted = Directive(term=issued.term, number=issued.number)
+async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> None:
+    """Raises NoAnswer. Every working hactld must know the directive, and must have stored it if it can. Half of the
+    nodes must have stored it in any case, or all that are reachable. Releases without directives do not count."""
 
-    def has_stored(report: Report | None) -> bool:
-        if report is None or report.directives is None or not report.directives_stored:
-            return False
-        return report.directives.get(issued.subject, Directive()) >= wanted
+    def knows(report: Report | None) -> bool:
+        known = (report.directives or {}) if report is not None else {}
+        return known.get(issued.subject, NO_DIRECTIVE).serial >= (issued.term, issued.number)
 
     for _ in range(round(STORED_S / LOOK_S)):
-        reports = dict(_working(node.facts()))
-        able = [name for name, report in reports.items() if report is None or not report.unfit] or list(reports)
-        if not (late := [name for name in able if not has_stored(reports[name])]):
+        facts = node.facts()
+        nodes = {name: member for name, member in facts.nodes.items() if not _is_too_old(member.report)}
+        reachable = {name for name, member in nodes.items() if member.alive}
+        reports = {name: report for name, report in facts.working() if name in nodes}
+        stored = {name for name, report in reports.items() if report and report.directives_stored and knows(report)}
+        unable = {name for name, report in reports.items() if report and report.unfit and knows(report)}
+        if reports.keys() <= stored | unable and len(stored) >= min((len(nodes) + 1) // 2, len(reachable)):
             return
         await asyncio.sleep(LOOK_S)
-    raise NoAnswer(f"{', '.join(late)} has not stored the change, so it may not last; repeat the command")
+    late = ", ".join(sorted(reachable - stored))
+    raise NoAnswer(f"{late} has not stored the change, so it may not last; repeat the command")
 
 
-def _working(facts: ClusterFacts) -> Iterator[tuple[str, Report | None]]:
-    return ((name, each.report) for name, each in facts.nodes.items() if each.alive and each.daemon == "ok")
+def leader_is_too_old(node: Node) -> bool:
+    leader = node.facts().nodes.get(node.view.leader or "")
+    return leader is not None and _is_too_old(leader.report)
+
+
+def _is_too_old(report: Report | None) -> bool:
+    return report is not None and report.directives is None
 
 
 def maintenance_status(node: Node, facts: ClusterFacts) -> MaintenanceStatus | None:

@@ -8,6 +8,7 @@ import os
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import get_args
 
 from fencing.errors import FencingError
 from fencing.model import ReservationState
@@ -22,7 +23,7 @@ from hactl.api.routing import FOR_LEADER, Router
 from hactl.api.server import Streams, Verb, Verbs
 from hactl.api.status import cluster_status
 from hactl.api.stopping import stop_state
-from hactl.cluster import config_changes, placement
+from hactl.cluster import config_changes
 from hactl.cluster.history.events import subscribe
 from hactl.cluster.history.store import COMMAND, TAKEOVER
 from hactl.cluster.messages import Rescan
@@ -44,7 +45,7 @@ from hactl.protocol.nodes import (
     SetMaintenance,
     StartWithout,
 )
-from hactl.protocol.placement import Explain
+from hactl.protocol.placement import Explain, PlacementRequest
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
 from hactl.protocol.volumes import (
     EvictClient,
@@ -110,6 +111,7 @@ class Handlers:
             GetClients: self.clients,
             EvictClient: self.clients,
             **dict.fromkeys(FOR_LEADER.values(), self.router.ask_leader),
+            **dict.fromkeys(get_args(PlacementRequest), self.router.order),
             SetDrained: self.router.direct,
             SetMaintenance: self.router.direct,
             Explain: self.router.explain,
@@ -159,7 +161,8 @@ class Handlers:
         )
         exercise = self.exerciser.show() if self.exerciser is not None else None
         witness = self.witness.show(view.witness) if view.witness else None
-        nodes = tuple(replace(row, drained=True) if row.name in node.drained else row for row in state.nodes)
+        drained = facts.orders.drained
+        nodes = tuple(replace(row, drained=True) if row.name in drained else row for row in state.nodes)
         state = replace(state, nodes=nodes, maintenance=maintenance_status(node, facts))
         return aliases.of_status(replace(state, exercise=exercise, witness=witness))
 
@@ -240,13 +243,14 @@ class Handlers:
     async def stop_state(self, request: GetStopState) -> StopState:
         """Any node can answer, because all of them receive the leader's orders."""
         node, volume = self.node, request.volume
-        facts, plan = node.facts(), node.leader.plan
+        facts = node.facts()
+        known = facts.reports_of(volume) and (node.leads or facts.pending(volume) is not None)
         return stop_state(
             volume,
             facts,
             has_leader=bool(node.view.leader),
             order=node.assignments.get(volume),
-            wanted=placement.wanted(plan, volume, facts) if plan is not None and facts.reports_of(volume) else None,
+            wanted=facts.wanted(volume) if known else None,
             fenced=node.fenced,
         )
 

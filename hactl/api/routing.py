@@ -85,9 +85,17 @@ class Router:
         return request.parse_reply(await self.messenger.request(leader, message, COMMAND_S))
 
     async def direct(self, request: DirectiveRequest) -> DirectiveIssued:
-        issued = await self.ask_leader(request)
+        """A leader of a release without directives cannot withdraw one, so this node does that itself."""
+        too_old = directives.leader_is_too_old(self.node)
+        issued = directives.issue(self.node, request) if too_old else await self.ask_leader(request)
         await directives.await_stored(self.node, issued)
         return issued
+
+    async def order(self, request: PlacementRequest) -> PlacementReply:
+        reply = await self.ask_leader(request)
+        if reply.subject:
+            await directives.await_stored(self.node, reply)
+        return reply
 
     async def explain(self, request: Explain) -> Explanation:
         """Only the leader knows what was tried. Without a leader, this node answers from what it knows."""
@@ -180,7 +188,7 @@ class Router:
         seen = self.node.view.nodes.get(request.node) if isinstance(request, ConfirmOff) else None
         if seen is not None and seen.state != "alive" and seen.reachable_from:
             raise RequestRefused(f"it is not off: {', '.join(seen.reachable_from)} can reach it. Nothing was changed")
-        return self.node.leader.request(request, self.node.facts())
+        return self.node.leader.request(request, self.node.facts)
 
     def _lead(self, message: LeaderRequest) -> object:
         self._require_leadership()
@@ -201,7 +209,7 @@ class Router:
 
     def _explain_here(self, request: Explain) -> Explanation:
         node, facts = self.node, self.node.facts()
-        plan = node.leader.plan or placement.begin(facts.term, facts, node.leader.kept_out)
+        plan = node.leader.plan or placement.begin(facts.term, facts)
         return explain(request, plan, facts, node.view, node.config.cluster)
 
 

@@ -1,6 +1,6 @@
 """Decides whether a command may take the disks of a volume that an administrator stopped. Pure.
 
-A stop is first an order in the leader's memory, and becomes permanent when the label records it. Normally the primary
+A stop is first a directive on the nodes. The label then records it, so that it travels with the disks. The primary
 writes the label. If no node can mount the volume there is no primary, and the command takes the disks and writes it.
 The command must not take them from a node that serves clients.
 """
@@ -25,7 +25,7 @@ def stop_state(
     wanted: str | None,
     fenced: Mapping[str, Mapping[str, str]],
 ) -> StopState:
-    """`order` is the leader's assignment for the volume. Only the leader itself knows `wanted`."""
+    """`order` is the leader's assignment for the volume. `wanted` is None if this node must infer it."""
     doubt = _unknown_node(facts) if has_leader else "there is no leader"
     if not facts.reports_of(volume):
         return StopState(doubt=doubt)

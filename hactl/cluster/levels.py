@@ -95,9 +95,11 @@ class FencingVerdict:
     why: str = ""
 
 
-def judge(order: Sequence[Level], proof: Proof, *, reserves: bool, refused: bool) -> FencingVerdict:
+def judge(
+    order: Sequence[Level], proof: Proof, *, reserves: bool, refused: bool, may_switch: bool = True
+) -> FencingVerdict:
     """May a volume of this lost node be given away? `reserves`: its storage holds reservations. `refused`: takers tried
-    to fence the node on the disk, and all failed."""
+    to fence the node on the disk, and all failed. Without `may_switch`, the power level counts as failed."""
     if proof.stopped_by is not None:
         return FencingVerdict(level=proof.stopped_by)
     failures: list[str] = []
@@ -108,6 +110,8 @@ def judge(order: Sequence[Level], proof: Proof, *, reserves: bool, refused: bool
                 if reserves and not refused:
                     return FencingVerdict(level=level, power=power)
                 failures.append("disk fencing failed" if reserves else "its storage enforces no reservations")
+            case Level.POWER if not may_switch:
+                failures.append("in maintenance mode, only `hactl fence --level power` switches it off")
             case Level.POWER:
                 if not proof.tries:
                     return FencingVerdict(level=None, power=True, why="its power is being switched off")

@@ -7,11 +7,14 @@ older term may still follow an older leader.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from hactl.cluster.levels import NO_PROOF, Level, Proof, reservations_hold
 from hactl.cluster.messages import Report, VolumeReport
+from hactl.config.directives import Directive
+from hactl.config.orders import Orders
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import ON_STANDBY
 from nodewatch.ipc.view import NodeView
 
@@ -30,7 +33,7 @@ class MemberFacts:
     safe_in_ms: int = 0
     daemon: str = "ok"
     """Its hactld, as its node watch reports it: "ok", "hung", "gone" (it may come back) or "absent"."""
-    answering: bool = False
+    finishing_requests: bool = False
     """Its hactld hangs or did not come back, and its node watch has not yet closed the gates: running requests are
     still being answered."""
     deaf: bool = False
@@ -41,6 +44,13 @@ class MemberFacts:
     heard_unix_ms: int = 0
     overdue_unix_ms: int = 0
     proof: Proof = NO_PROOF
+    generation: int = 0
+    last_life: int | None = None
+    """`NodeView` explains these two."""
+
+    @property
+    def lease_ended(self) -> bool:
+        return self.revoked and self.confirmed and not self.safe_in_ms
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,8 +73,25 @@ class ClusterFacts:
     """Names that two volumes claim, each with an explanation."""
     restoring: frozenset[str] = frozenset()
     """Nodes that node watch was asked to restore, and has shown no view since."""
-    maintenance: bool = False
-    """The leader starts no failover or move of its own (P10)."""
+    orders: Orders = field(default_factory=Orders)
+
+    @property
+    def maintenance(self) -> bool:
+        return self.orders.maintenance
+
+    def wanted(self, volume: str) -> str:
+        """Returns "started" or "stopped"."""
+        label = self.latest(volume)
+        return self.orders.wanted(label.uuid, label.seq) or label.wanted
+
+    def pending(self, volume: str) -> Directive | None:
+        """Returns the start, stop or move of the volume that has not been carried out yet."""
+        return self.orders.pending(self.latest(volume).uuid) if self.orders.directives else None
+
+    def working(self) -> Iterator[tuple[str, Report | None]]:
+        """Yields the nodes whose hactld exchanges messages with this one, each with its report."""
+        nodes = self.nodes.items()
+        return ((name, node.report) for name, node in nodes if node.alive and node.daemon == "ok" and not node.deaf)
 
     def stays_revoked(self, name: str) -> bool:
         """It gets no new lease unless this leader asks for that later."""
@@ -112,7 +139,7 @@ class ClusterFacts:
         holders = [
             (report.order, name)
             for name, report in self.reports_of(volume).items()
-            if report.holding and report.may_serve and report.phase not in ("leaving", "stuck")
+            if report.holding and report.may_serve and report.phase not in (VolumePhase.LEAVING, VolumePhase.STUCK)
         ]
         return [name for _, name in sorted(holders, reverse=True)]
 
@@ -213,17 +240,18 @@ class MemberReports:
         for name, node in nodes.items():
             self._note_silence(name, node, seen_ms)
             confirmed = node.confirmed and node.safe_in_ms is not None
-            reported = name in self._reports and self._of_this_life(name, node)
             members[name] = MemberFacts(
                 alive=node.state == "alive",
                 revoked=node.revoked,
                 confirmed=confirmed,
                 safe_in_ms=max(0, (node.safe_in_ms or 0) - (now_ms - seen_ms)) if confirmed else 0,
                 daemon=node.daemon,
-                answering=(node.daemon == "hung" or (node.daemon == "absent" and reported)) and not node.gave_up,
+                finishing_requests=node.daemon in ("hung", "absent") and not node.gave_up,
                 deaf=self._deaf(name, node, now_ms),
                 report=self._current(name, node, (term, base), rivals, renamed),
-                reported=reported,
+                reported=name in self._reports and self._of_this_life(name, node),
+                generation=node.generation,
+                last_life=node.last_life,
                 heard_unix_ms=unix_ms(self._heard_ms.get(name)),
                 overdue_unix_ms=unix_ms(self._overdue_ms.get(name)),
             )

@@ -15,6 +15,7 @@ from typing import Any, get_args
 from fs.mount.mirror import CopyProgress
 from hactl.config.directives import Directive
 from hactl.protocol.changes import VolumeChange as VolumeChange
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.volumes import SnapshotRow
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
@@ -147,7 +148,7 @@ class VolumeReport(FromAnyRelease):
 
     def lost_the_disk(self, order: OrderNumber) -> bool:
         """Returns whether it cannot serve under this assignment, because the disk does not answer."""
-        return self.phase in ("suspended", "adopting") and self.failed == order
+        return self.phase in (VolumePhase.SUSPENDED, VolumePhase.ADOPTING) and self.failed == order
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,6 +186,8 @@ class Report(FromAnyRelease):
     directives: dict[str, Directive] | None = None
     """None if its release has no directives."""
     directives_stored: bool = False
+    without_state: bool = False
+    """It is on standby because its node watch has lost its state, which is not an order."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -223,12 +226,15 @@ class Assignment(FromAnyRelease):
     """`source` sealed the file system, so the taker can expect a clean journal."""
     outage_ms: int | None = None
     """For how long nobody had served the volume when this was decided, as far as the leader knows: for the history."""
+    ordered: bool = False
+    """An administrator's order caused it, and not a fault."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assign(FromAnyRelease):
-    """The leader's whole table. `kept_out`: nodes that an administrator fenced. `fenced`: of each revoked node, the
-    state of each level of fencing (`levels.status`), for `hactl status` only.
+    """The leader's whole table. `fenced` has the state of each level of fencing (`levels.status`) for each revoked
+    node, and is only displayed. `kept_out` lists the nodes that an administrator fenced, for release 0.2.0 and earlier.
+    A leader of those releases does not send `stores_orders`.
 
     The numbers of this leader's orders begin above `base`. It is 0 unless its hactld was restarted within the term: it
     does not know what it assigned before, and nobody follows that any more who received the new base.
@@ -239,6 +245,7 @@ class Assign(FromAnyRelease):
     volumes: dict[str, Assignment] = field(default_factory=dict)
     kept_out: tuple[str, ...] = ()
     fenced: dict[str, dict[str, str]] = field(default_factory=dict)
+    stores_orders: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -447,7 +454,9 @@ _ADDED = {
     "replaces",
     "sites",
     "witness",
+    "without_state",
     "snapshot_percent",
+    "stores_orders",
     "threads",
     "unseen",
     "version",

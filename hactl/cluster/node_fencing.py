@@ -1,7 +1,8 @@
 """Finds out whether the nodes that a majority revoked have stopped: is their power off, has their watchdog reset them?
 
 Runs on the leader, by the rules of `levels.py`. What was proved counts until the node is restored. The next leader does
-not learn it: it runs the agent again, and waits for the watchdog from the start.
+not learn it: it runs the agent again, and waits for the watchdog from the start. An administrator's confirmation cannot
+be repeated in that way, so it is a directive.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from hactl.background import Background
 from hactl.cluster import _fence_agent, levels
 from hactl.cluster.levels import NO_PROOF, Level, Power, Proof
 from hactl.cluster.members import ClusterFacts, MemberFacts
+from hactl.config.directives import Directive, power_off_of
 from hactl.errors import RequestRefused
 from nodewatch.config.options import Agent, Fencing
 from nodewatch.ipc.view import NodeView
@@ -54,8 +56,7 @@ class Fencer:
     background: Background
     changed: Callable[[], None]
     revoked: dict[str, RevokedNode] = field(default_factory=dict)
-    _requested: set[str] = field(default_factory=set)
-    """Nodes that an administrator wants switched off."""
+    _switching_on: set[str] = field(default_factory=set)
 
     def observe(self, nodes: Mapping[str, NodeView], seen_ms: int) -> None:
         """A view of node watch that came at `seen_ms`."""
@@ -70,8 +71,6 @@ class Fencer:
                 if lost.power is Power.OFF and lost.generation > lost.generation_off:
                     lost.power, lost.text = Power.UNTRIED, ""
                     _log.info("fencing: %s has power again", name)
-                if name in self._requested:
-                    self.switch_off([name])
 
     def _forget(self, name: str) -> None:
         lost = self.revoked.pop(name, None)
@@ -82,47 +81,30 @@ class Fencer:
         for name in list(self.revoked):
             self._forget(name)
 
-    def fence(self, name: str, level: str) -> None:
-        """An administrator wants the node fenced by this level ("": by the configured ones, as needed). Its agent is
-        run as soon as a majority has revoked it. Raises RequestRefused."""
+    def require_level(self, name: str, level: str) -> None:
+        """Raises RequestRefused unless this level can be used on the node. "" stands for the configured levels."""
         if level == Level.POWER:
             self._agent(name)
-            self._requested.add(name)
         elif level == Level.WATCHDOG and self.reset_after_ms is None:
             raise RequestRefused('"watchdog" is not in [fencing] levels, so nodes do not reset themselves')
         elif level not in ("", *Level):
             raise RequestRefused(f"there is no level {level!r}; the levels are {', '.join(Level)}")
 
-    def confirm_off(self, name: str, node: MemberFacts, by: str) -> bool:
-        """An administrator's word counts like an agent's "off". Returns False if that was known. Raises RequestRefused
-        before the node lease has ended, so that a mistake cannot shorten the wait for it."""
-        lost = self.revoked.get(name)
-        if node.alive:
-            raise RequestRefused(f"{name} is not off: it still sends heartbeats. Nothing was changed")
-        if lost is None or self.now_ms() < lost.lease_over_ms:
-            raise RequestRefused(f"the node lease of {name} may not have ended yet; try again in a few seconds")
-        if lost.power is Power.OFF:
-            return False
-        if lost.task is not None:
-            lost.task.cancel()
-        lost.power, lost.generation_off, lost.text = Power.OFF, lost.generation, f"confirmed by {by}"
-        _log.warning("fencing: node=%s level=power off, %s", name, lost.text)
-        self.changed()
-        return True
+    def switch_on(self, name: str, done: Callable[[], object]) -> None:
+        """Runs the node's agent, unless it is running or has just failed. Calls `done` when it has confirmed "on"."""
+        agent, lost = self.config.agent(name), self.revoked.get(name)
+        if agent is not None and name not in self._switching_on and (lost is None or lost.power is not Power.RUNNING):
+            self._switching_on.add(name)
+            self.background.start(self._switch_on(agent, done))
 
-    def unfence(self, name: str, *, power_on: bool = False) -> None:
-        """The node need not be off any longer; with `power_on`, its agent switches it on. Raises RequestRefused."""
-        agent = self._agent(name) if power_on else None
-        self._requested.discard(name)
-        if agent is not None:
-            self.background.start(self._switch_on(agent))
-
-    async def _switch_on(self, agent: Agent) -> None:
+    async def _switch_on(self, agent: Agent, done: Callable[[], object]) -> None:
         try:
-            result = await _fence_agent.switch(agent, "on")
+            _log.info("fencing: node=%s %s", agent.node, await _fence_agent.switch(agent, "on"))
+            done()
         except Exception as failed:
-            result = f"power-on was not confirmed: {failed}"
-        _log.info("fencing: node=%s %s", agent.node, result)
+            _log.warning("fencing: node=%s power-on was not confirmed: %s", agent.node, failed)
+            await asyncio.sleep(RETRY_MS / 1000)
+        self._switching_on.discard(agent.node)
 
     def _agent(self, name: str) -> Agent:
         agent = self.config.agent(name)
@@ -177,16 +159,29 @@ class Fencer:
 
     def add_proofs(self, facts: ClusterFacts) -> ClusterFacts:
         """The facts, with what is configured and proved."""
+
+        def proved(name: str, node: MemberFacts) -> MemberFacts:
+            proof, word = self.proof(name, alive=node.alive), facts.orders.about(power_off_of, name)
+            if _still_off(word, node, facts.term):
+                proof = replace(proof, power=Power.OFF, text=f"confirmed by {word.by}")
+            return replace(node, proof=proof)
+
         return replace(
             facts,
             levels=tuple(map(Level, self.config.levels)),
             distrust=frozenset(self.config.distrust),
-            nodes={
-                name: replace(node, proof=self.proof(name, alive=node.alive)) if name in self.revoked else node
-                for name, node in facts.nodes.items()
-            },
+            nodes={name: proved(name, node) if name in self.revoked else node for name, node in facts.nodes.items()},
         )
 
     def status(self, facts: ClusterFacts) -> dict[str, dict[str, str]]:
         """Of each revoked node (`levels.status`)."""
         return {name: levels.status(node.proof) for name, node in facts.nodes.items() if name in self.revoked}
+
+
+def _still_off(word: Directive, node: MemberFacts, term: int) -> bool:
+    """An administrator's word counts like an agent's "off", as long as the node cannot have run since.
+
+    The leader that got the word knows that itself, and withdraws the word when the node returns. A later leader may
+    have missed both, so it needs node watch's proof."""
+    unchanged = word.generation == node.generation if word.term == term else 0 < word.life == node.last_life
+    return word.on and unchanged and node.lease_ended and not node.alive

@@ -14,13 +14,25 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from hactl.cluster.messages import Assign, Message, Report, Update, UpdateWanted
+from hactl.config.directives import VOLUME_SUBJECT
+from hactl.protocol.phases import VolumePhase
 from nodewatch.ipc.view import NodeView
 
 AGAIN = (0, 1, 3, 7)
 """In which rounds after a change its version is sent again. Node watch tries each message for five seconds."""
 IN_TURN = 10
 """Rounds between two versions that are sent for no reason."""
-PASSING = frozenset({"acquiring", "mounting", "exporting", "verifying", "opening", "reclaiming", "leaving"})
+PASSING = frozenset(
+    {
+        VolumePhase.ACQUIRING,
+        VolumePhase.MOUNTING,
+        VolumePhase.EXPORTING,
+        VolumePhase.VERIFYING,
+        VolumePhase.OPENING,
+        VolumePhase.RECLAIMING,
+        VolumePhase.LEAVING,
+    }
+)
 
 
 def can_wait(before: Report, after: Report) -> bool:
@@ -32,6 +44,16 @@ def can_wait(before: Report, after: Report) -> bool:
         new.phase in PASSING and new.holding and (new.failed, new.fault) == (old.failed, old.fault)
         for old, new in changed
     )
+
+
+def _without_known_orders(report: Report, before: Report) -> Report:
+    """There may be an order for each of many volumes, so an update has only those that changed."""
+    if not report.directives or not before.directives:
+        return report
+    known = before.directives
+    orders = report.directives.items()
+    new = {key: order for key, order in orders if not key.startswith(VOLUME_SUBJECT) or known.get(key) != order}
+    return replace(report, directives=new)
 
 
 def _update(before: str, after: str, part: Report | Assign, gone: tuple[str, ...] = ()) -> Update:
@@ -78,6 +100,8 @@ class Updates:
         known: Mapping[str, object] = {} if before is None else before.volumes
         changed: Any = {name: each for name, each in whole.volumes.items() if known.get(name) != each}
         gone = tuple(name for name in known if name not in whole.volumes)
+        if isinstance(whole, Report) and isinstance(before, Report):
+            whole = _without_known_orders(whole, before)
         self.send("*", _update(version, following, replace(whole, volumes=changed), gone))
 
     def step_down(self) -> None:
@@ -129,5 +153,7 @@ class Updates:
         for name in update.gone:
             volumes.pop(name, None)
         whole = replace(part, volumes=volumes)
+        if isinstance(whole, Report) and isinstance(known, Report) and known.directives:
+            whole = replace(whole, directives=known.directives | (whole.directives or {}))
         self._theirs[sender, update.of] = update.after, whole
         return whole

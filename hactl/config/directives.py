@@ -1,16 +1,21 @@
-"""Standing orders of administrators: drained nodes and maintenance mode.
+"""The one store of administrators' orders. `hactl/config/orders.py` says what each of them means.
 
 The leader numbers each directive. Every node reports all that it knows, and keeps the newest one for each subject on
 its disk. A command succeeds only when every reachable node has stored it, so the next leader knows it. A node that was
-away learns it from the first report that it receives.
+away learns it from the first report that it receives. A subject is never removed, because a node that returns would
+bring an older directive back.
+
+Release 0.2.0 passes on subjects that it does not know, but only with the fields up to `until_unix_ms`. Each later field
+therefore has a default that orders nothing and that compares lowest, so the complete directive replaces such a copy.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from fs._atomic_file import write_atomic
@@ -20,11 +25,29 @@ from nodewatch.decode import FromAnyRelease, structure
 _log = logging.getLogger(__name__)
 
 MAINTENANCE = "maintenance"
+VOLUME_SUBJECT = "volume "
 
 
 def drain_of(number: int) -> str:
-    """The subject of a drain. A later node may get the same name, but never the same number."""
+    """Subjects name a node by its number. A later node may get the same name, but never the same number."""
     return f"drain {number}"
+
+
+def standby_of(number: int) -> str:
+    return f"standby {number}"
+
+
+def fence_of(number: int) -> str:
+    return f"fence {number}"
+
+
+def power_off_of(number: int) -> str:
+    return f"off {number}"
+
+
+def placement_of(uuid: str) -> str:
+    """Subjects name a volume by its UUID, because a volume may get another name, and another volume its name."""
+    return VOLUME_SUBJECT + uuid
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -37,18 +60,47 @@ class Directive(FromAnyRelease):
     by: str = ""
     until_unix_ms: int = 0
     """0 means that it does not expire."""
+    power: bool = False
+    """A fence also switches the node off, and its withdrawal switches the node on."""
+    boot: str = ""
+    """A local drain lasts as long as this run of hactld."""
+    generation: int = 0
+    life: int = 0
+    """`NodeView.generation` and `NodeView.last_life` of a node when it was confirmed to be off."""
+    wanted: str = ""
+    """The state that a volume is to have: "started" or "stopped"."""
+    source: str = ""
+    target: str = ""
+    cause: str = ""
+    """These three describe a planned move."""
+    done: bool = False
+    """A start, stop, move or power-on has been carried out. This keeps the number, so it never hides a newer order."""
+    label_seq: int = 0
+    """The sequence number of the volume's label when the order was given, or when it was done."""
+
+    @property
+    def serial(self) -> tuple[int, int]:
+        return self.term, self.number
+
+    def expired(self, now_unix_ms: float) -> bool:
+        return 0 < self.until_unix_ms <= now_unix_ms
 
     def in_force(self, now_unix_ms: float) -> bool:
-        return self.on and (not self.until_unix_ms or now_unix_ms < self.until_unix_ms)
+        return self.on and not self.expired(now_unix_ms)
+
+
+NO_DIRECTIVE = Directive()
 
 
 class Directives:
     """All methods run on the event loop."""
 
-    def __init__(self, path: Path, files: FileThread) -> None:
-        self._path, self._files = path, files
+    def __init__(self, path: Path, files: FileThread, changed: Callable[[], None] = lambda: None) -> None:
+        """`changed` is called when a directive was learned or stored."""
+        self._path, self._files, self._changed = path, files, changed
         self.known = self._load()
         self._stored = self.known
+        self._unstored = asyncio.Event()
 
     def _load(self) -> dict[str, Directive]:
         try:
@@ -60,28 +112,34 @@ class Directives:
             return {}
 
     def __getitem__(self, subject: str) -> Directive:
-        return self.known.get(subject, Directive())
+        return self.known.get(subject, NO_DIRECTIVE)
 
     @property
     def are_stored(self) -> bool:
         return self._stored == self.known
 
-    def issue(self, subject: str, term: int, *, on: bool, by: str, until_unix_ms: int = 0) -> None:
-        """Only the leader of `term` may call this."""
+    def issue(self, subject: str, directive: Directive, term: int, base: int = 0) -> Directive:
+        """Numbers the directive above all earlier ones, and returns it. `term` and `base` are the leader's: a hactld
+        that restarted within its term may not know the numbers that it used before."""
         before = self[subject]
-        term, number = max(term, before.term), before.number + 1
-        self.learn({subject: Directive(term=term, number=number, on=on, by=by, until_unix_ms=until_unix_ms)})
+        self.learn({subject: replace(directive, term=max(term, before.term), number=max(base, before.number) + 1)})
+        return self[subject]
 
-    def learn(self, reported: Mapping[str, Directive]) -> bool:
-        """Returns whether any of them is new."""
+    def learn(self, reported: Mapping[str, Directive]) -> None:
         newer = {subject: directive for subject, directive in reported.items() if directive > self[subject]}
         if newer:
             self.known = self.known | newer
-        return bool(newer)
+            self._unstored.set()
+            self._changed()
 
     async def store(self) -> None:
-        """Raises HaError or OSError. The directives apply even if they cannot be stored."""
+        """Waits until there is something to store, and stores it. Raises HaError or OSError. The directives apply even
+        if they cannot be stored."""
+        while self.are_stored:
+            self._unstored.clear()
+            await self._unstored.wait()
         known = self.known
         text = json.dumps({subject: asdict(directive) for subject, directive in known.items()})
         await self._files.result(lambda: write_atomic(self._path, text, stable=True))
         self._stored = known
+        self._changed()

@@ -15,6 +15,10 @@ class PlacementReply(Payload):
     """The node was already fenced, unfenced or confirmed as requested."""
     withdrawn: bool = False
     """The stop replaced an order to start the volume."""
+    subject: str = ""
+    term: int = 0
+    number: int = 0
+    """These three identify the directive that keeps the order. A leader of release 0.2.0 or earlier issues none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,6 +23,7 @@ from datetime import datetime, timedelta
 from hactl.cluster.members import ClusterFacts, node_reasons
 from hactl.cluster.messages import OrderNumber
 from hactl.cluster.placement import PlacementPlan
+from hactl.protocol.phases import VolumePhase
 from nodewatch.config.options import Window
 
 SWAP_MS = 180_000
@@ -97,7 +98,7 @@ def next_swap(
         if reasons := node_reasons(node):
             return "", f"{name} is not ready: {reasons[0]}"
     for name, stable in served.items():
-        if not stable and facts.latest(name).wanted == "started":
+        if not stable and facts.wanted(name) == "started":
             return "", f"{name} has no stable primary"
     return left[0], ""
 
@@ -105,10 +106,10 @@ def next_swap(
 def _served(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> bool:
     """Does the assigned node serve it, by its newest assignment, with the clients back?"""
     current = plan.table.get(volume)
-    if current is None or not current.node or plan.prefer.get(volume):
+    if current is None or not current.node or plan.prefer.get(volume) or facts.pending(volume):
         return False
     report = facts.reports_of(volume).get(current.node)
-    return report is not None and report.phase == "serving" and report.order == current.order
+    return report is not None and report.phase == VolumePhase.SERVING and report.order == current.order
 
 
 def outcome(swap: Swap, facts: ClusterFacts, plan: PlacementPlan) -> str | None:

@@ -6,7 +6,7 @@ import pytest
 
 from .faults import Faults, draw_faults
 from .outages import complaints
-from .test_hangs import server
+from .test_hangs import revoked, server
 from .test_storage import backups, run, running, time_until_served_ms
 
 pytestmark = pytest.mark.sim
@@ -92,3 +92,45 @@ def test_no_storm_of_faults_moves_the_volume_or_breaks_a_promise(seed):
 
 def later(cluster, fault):
     return replace(fault, at=fault.at + cluster.world.now)
+
+
+@pytest.mark.parametrize("maintenance", ["yes", "no"])
+def test_a_lost_lun_leaves_the_other_volumes_of_its_primary_alone(maintenance):
+    with running(volumes=2, queue_s=120) as cluster:
+        primary = server(cluster)
+        order(cluster, "move", volume="v2", node=primary.name)
+        order(cluster, "maintenance", on=maintenance)
+        primary.paths["/dev/sda"].cut("cut", None)
+        for _ in range(200):
+            run(cluster, 100)
+            assert primary.kernel.admits("v2")
+        assert (server(cluster) is primary) == (maintenance == "yes")
+
+
+def test_a_node_with_one_silent_lun_takes_other_volumes():
+    with running(volumes=2, queue_s=120) as cluster:
+        n1, n2, _ = cluster.hosts.values()
+        order(cluster, "set-drained", node="n3", on="yes")
+        n1.paths["/dev/sda"].cut("cut", None)
+        run(cluster, 10_000)
+        assert cluster.server("v1") is cluster.server("v2") is n2
+        n1.freeze()
+        run(cluster, 4000)
+        n1.thaw()
+        run(cluster, 6000)
+        n2.crash()
+        run(cluster, 10_000)
+        assert cluster.server("v2") is n1
+
+
+def test_a_fence_holds_through_every_restart_until_it_is_withdrawn():
+    with running() as cluster:
+        fenced = next(host for host in cluster.hosts.values() if host is not cluster.leader())
+        order(cluster, "fence", node=fenced.name)
+        cluster.leader().daemon.kill(restart=True)
+        run(cluster, 8000)
+        assert revoked(cluster) == {fenced.name}
+        restart(cluster, *cluster.hosts.values())
+        assert revoked(cluster) == {fenced.name} and server(cluster) is not fenced
+        order(cluster, "unfence", node=fenced.name)
+        assert not revoked(cluster)

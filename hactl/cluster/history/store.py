@@ -271,9 +271,7 @@ class History:
 
     # -- what happened to the nodes ------------------------------------------------------------------------------------
 
-    def changes(
-        self, view: View, facts: ClusterFacts, kept_out: Collection[str]
-    ) -> Iterator[tuple[str, Mapping[str, object]]]:
+    def changes(self, view: View, facts: ClusterFacts) -> Iterator[tuple[str, Mapping[str, object]]]:
         """What the leader has to add: each node whose state is not the one that the history has. So nothing is missed
         while there is no leader, or while its hactld restarts."""
         if not self._loaded:
@@ -292,7 +290,7 @@ class History:
                 state, cause = "back", "it may serve again"
             elif node.state == "alive" and before == "back":
                 state = "revoked"
-                if name in kept_out:
+                if name in facts.orders.fenced:
                     cause = "fenced by an administrator"
                 elif node.daemon != "ok":
                     cause = f"its hactld is {node.daemon}"

@@ -24,14 +24,17 @@ Rules
   P8  A revoked node is restored only when it reports that it follows every order that names another node, or none. That
       it holds nothing is not enough: an older order to take a volume may still wait for it. Once node watch was asked
       to restore it, its revocation clears nothing until a view shows what came of that.
-  P9  A node whose disk is silent is revoked only if another node reaches that disk. Otherwise the storage pauses, and
-      the volume stays. Nodes log in again at different times, so after a pause the primary gets `RETURN_MS` more.
-  P10 In maintenance mode, no volume is taken from a node for a fault, and no node is switched off for one. A volume
-      that lost its primary goes back to that node only. Moves that an administrator caused are completed as usual.
+  P9  A volume is withdrawn from a node whose disk is silent only if another node reaches that disk. Otherwise the
+      storage pauses, and the volume stays. Nodes log in again at different times, so after a pause the primary gets
+      `RETURN_MS` more. The node keeps its other volumes, unless the disk cannot fence it: then it is revoked.
+  P10 Every revocation, power action, release and assignment has a cause, which is a fault or an order, and passes the
+      filter in `effects.py`. In maintenance mode, a fault takes no volume from a node and switches no node off. A
+      volume that lost its primary goes back to that node only.
+  P11 A new leader acts on nodes only when it knows all orders, which takes one report of each running hactld.
 """
 
 from hactl.cluster.placement.decision import begin, decide
-from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign, release, wanted
+from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign, wanted
 from hactl.cluster.placement.progress import PROGRESS_MS, progress_table
 from hactl.cluster.placement.ranking import PREFERRED, candidates, ranked, unfit
 
@@ -46,7 +49,6 @@ __all__ = [
     "decide",
     "progress_table",
     "ranked",
-    "release",
     "unfit",
     "wanted",
 ]

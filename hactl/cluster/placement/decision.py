@@ -7,20 +7,22 @@ from dataclasses import replace
 
 from hactl.cluster.levels import Level
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import HANDED_OVER, Assignment
-from hactl.cluster.placement.pause import note_pauses
-from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign, release, wanted
-from hactl.cluster.placement.progress import stall_timers, stalled, withdraw
+from hactl.cluster.messages import HANDED_OVER, Assignment, VolumeReport
+from hactl.cluster.placement.effects import Cause, Give, Release, SwitchOff, enact, last_primary, permitted
+from hactl.cluster.placement.ordered import begin_order, cause_of_change, ended_orders, new_order, on_standby
+from hactl.cluster.placement.pause import is_cut_off, note_pauses
+from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign
+from hactl.cluster.placement.progress import note_withdrawal, stall_timers, stalled
 from hactl.cluster.placement.ranking import candidates
-from hactl.cluster.placement.revocation import nodes_to_restore, nodes_to_revoke
+from hactl.cluster.placement.revocation import node_effects, nodes_to_restore
 from hactl.cluster.placement.safety import cleared, fencing_verdicts, longest_wait, shorten_wait
+from hactl.protocol.phases import VolumePhase
 
 
-def begin(term: int, facts: ClusterFacts, kept_out: frozenset[str]) -> PlacementPlan:
+def begin(term: int, facts: ClusterFacts, _: object = None) -> PlacementPlan:
     """The plan of a new term: a node that holds a volume keeps it. Not if it is revoked: another one may have the
     volume by now, and not have reported yet."""
-    plan = PlacementPlan(term=term, base=facts.base, count=facts.base, begun_ms=facts.now_ms, kept_out=kept_out)
-    plan = _weigh(plan, facts)
+    plan = _weigh(PlacementPlan(term=term, base=facts.base, count=facts.base, begun_ms=facts.now_ms), facts)
     for volume in facts.volumes():
         holder = facts.holder(volume)
         if holder and not facts.nodes[holder].revoked:
@@ -31,16 +33,20 @@ def begin(term: int, facts: ClusterFacts, kept_out: frozenset[str]) -> Placement
 def decide(plan: PlacementPlan, facts: ClusterFacts) -> PlacementPlan:
     """The next plan. Called on every change of the facts and once a second; the same facts give the same plan."""
     if plan.term != facts.term:
-        plan = begin(facts.term, facts, plan.kept_out)
+        plan = begin(facts.term, facts)
     volumes = facts.volumes()
     plan = _weigh(_forget_renamed(plan, volumes, facts), facts)
-    plan = replace(plan, power=frozenset(), stalls=stall_timers(plan, facts), pauses=note_pauses(plan, facts))
+    plan = replace(plan, power=frozenset(), revokes=(), stalls=stall_timers(plan, facts))
+    plan = replace(plan, pauses=note_pauses(plan, facts))
     blocked: dict[str, str] = {}
     for volume in volumes:
         plan, why = _place(plan, volume, facts)
         if why:
             blocked[volume] = why
-    return replace(plan, revokes=nodes_to_revoke(plan, facts), restores=nodes_to_restore(plan, facts), blocked=blocked)
+    plan = replace(plan, blocked=blocked)
+    for effect in node_effects(plan, facts):
+        plan = enact(effect, plan, facts) or plan
+    return replace(plan, restores=nodes_to_restore(plan, facts), ended=ended_orders(plan, facts))
 
 
 def _forget_renamed(plan: PlacementPlan, volumes: list[str], facts: ClusterFacts) -> PlacementPlan:
@@ -66,24 +72,14 @@ def _place(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Place
     """The plan with the volume's assignment, and why the volume has to wait ("" = it does not)."""
     plan = _note_result(plan, volume, facts)
     current = plan.table.get(volume)
-    if wanted(plan, volume, facts) == "stopped":
+    if facts.wanted(volume) == "stopped":
         if current is not None and not current.node and current.stop:
             return plan, ""
         source = current.node or current.source if current is not None else facts.holder(volume)
-        details = {"cause": "stopped by an administrator", "source": source, "uuid": facts.uuid(volume)}
-        return assign(plan, volume, "", stop=True, **details), ""
+        stop = Release(Cause.ORDER, volume, source, {"cause": "stopped by an administrator", "stop": True})
+        return enact(stop, plan, facts) or plan, ""
     if current is not None and current.node and not _vacant(plan, volume, current, facts):
-        if _on_standby(current.node, facts) and candidates(plan, volume, facts):
-            plan = replace(plan, ordered=plan.ordered | {volume})
-            return release(plan, volume, current.node, f"{current.node} is on standby", facts), ""
-        if facts.maintenance and volume not in plan.ordered:
-            return shorten_wait(plan, volume, current, facts), ""
-        if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):
-            plan = replace(plan, prefer={**plan.prefer, volume: others[0]})  # The last owner would rank first.
-            return release(plan, volume, current.node, f"{current.node} {HANDED_OVER}: {why}", facts), ""
-        if stalled(plan, volume, facts) and set(candidates(plan, volume, facts)) - {current.node}:
-            return withdraw(plan, volume, current, facts), ""
-        return shorten_wait(plan, volume, current, facts), ""
+        return _take_away(plan, volume, current, facts) or shorten_wait(plan, volume, current, facts), ""
     holder = facts.holder(volume)
     other = current is None or current.uuid != facts.uuid(volume)  # that had the name before, and was removed
     if other and holder and not facts.nodes[holder].revoked:
@@ -91,7 +87,35 @@ def _place(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Place
     source = current.source if current is not None and not current.node else ""
     if source in facts.nodes and not cleared(plan, source, volume, facts):  # it may have been removed since
         return plan, f"waiting for {source} to leave"
+    if order := new_order(plan, volume, facts):
+        plan = begin_order(plan, volume, order)
     return _give(plan, volume, facts)
+
+
+def _take_away(plan: PlacementPlan, volume: str, current: Assignment, facts: ClusterFacts) -> PlacementPlan | None:
+    """Returns the plan in which the assigned node is to leave the volume (P2, P4, P9), or None if it keeps it."""
+    node = current.node
+
+    def move(plan: PlacementPlan, cause: Cause, why: str) -> PlacementPlan | None:
+        return enact(Release(cause, volume, node, {"cause": why, "decided_unix_ms": facts.now_unix_ms}), plan, facts)
+
+    def withdraw(why: str) -> PlacementPlan | None:
+        release = Release(cause_of_change(plan, volume, facts), volume, node, {"cause": why})
+        return enact(release, note_withdrawal(plan, volume, node, facts), facts)
+
+    order = new_order(plan, volume, facts)
+    if order is not None and order.source == node and order.target in candidates(plan, volume, facts):
+        return move(begin_order(plan, volume, order), Cause.ORDER, order.cause)
+    if on_standby(node, facts) and candidates(plan, volume, facts):
+        return move(plan, Cause.ORDER, f"{node} is on standby")
+    if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):
+        preferring = replace(plan, prefer={**plan.prefer, volume: others[0]})  # The last owner would rank first.
+        return move(preferring, cause_of_change(plan, volume, facts), f"{node} {HANDED_OVER}: {why}")
+    if is_cut_off(plan, volume, facts) and facts.reserves(volume):
+        return withdraw(f"{node} does not reach its storage")
+    if stalled(plan, volume, facts) and set(candidates(plan, volume, facts)) - {node}:
+        return withdraw(f"{node} makes no progress ({facts.reports_of(volume)[node].phase})")
+    return None
 
 
 def _note_result(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> PlacementPlan:
@@ -108,11 +132,9 @@ def _note_result(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> Place
         return replace(plan, tried={**plan.tried, volume: {**tried, current.node: facts.now_ms}})
     if report.order != current.order:
         return plan
-    if report.phase in ("reclaiming", "serving") and volume in plan.outages:
+    if report.phase in (VolumePhase.RECLAIMING, VolumePhase.SERVING) and volume in plan.outages:
         plan = replace(plan, outages={name: each for name, each in plan.outages.items() if name != volume})
-    if report.phase == "serving" and volume in plan.ordered:
-        plan = replace(plan, ordered=plan.ordered - {volume})
-    if report.phase != "serving" or (not tried and volume not in plan.withdrawn and volume not in plan.prefer):
+    if report.phase != VolumePhase.SERVING or not (tried or volume in plan.withdrawn or volume in plan.prefer):
         return plan
     return replace(
         plan,
@@ -132,12 +154,6 @@ def _vacant(plan: PlacementPlan, volume: str, current: Assignment, facts: Cluste
     return current.node in plan.tried.get(volume, {}) and not facts.holds(current.node, volume)
 
 
-def _on_standby(name: str, facts: ClusterFacts) -> bool:
-    """It wants its volumes to be moved away, and is able to release them in order."""
-    node = facts.nodes.get(name)
-    return node is not None and node.alive and not node.revoked and node.report is not None and node.report.standby
-
-
 def _handover_reason(volume: str, current: Assignment, facts: ClusterFacts) -> str | None:
     """Why the assigned node asks to be relieved of the volume that it holds."""
     node = facts.nodes[current.node]
@@ -147,85 +163,72 @@ def _handover_reason(volume: str, current: Assignment, facts: ClusterFacts) -> s
     return report.why or report.fault
 
 
-def _kept_for(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> str | None:
-    """Returns the only node that may get the volume in maintenance mode (P10), or None if any node may."""
-    before = plan.table.get(volume)
-    if not facts.maintenance or volume in plan.ordered or (before is not None and not before.node):
-        return None
-    last = before.node if before is not None else facts.latest(volume).owner
-    node = facts.nodes.get(last)
-    relieved = node is None or last in plan.kept_out or _on_standby(last, facts)
-    return None if relieved else last
-
-
 def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[PlacementPlan, str]:
     """Assign the volume, which no node serves, to the best node, if that is safe (P1)."""
-    tried = plan.tried.get(volume, {})
-    fit = candidates(plan, volume, facts)
-    if kept_for := _kept_for(plan, volume, facts):
-        fit = [name for name in fit if name == kept_for]
-        if not fit and not _revoked_holder(plan, volume, facts):
-            ways_out = f"`hactl volume start {volume}` or `hactl maintenance off` lets another node take it"
-            return plan, f"maintenance mode is on, so it waits for {kept_for}; {ways_out}"
+    tried, before = plan.tried.get(volume, {}), plan.table.get(volume)
+    cause, source = cause_of_change(plan, volume, facts), last_primary(plan, volume, facts)
+
+    def allowed(names: list[str]) -> list[str]:
+        return [name for name in names if permitted(Give(cause, volume, source, name), plan, facts)]
+
+    fit = allowed(candidates(plan, volume, facts))
+    holders = [] if fit else allowed(_revoked_holders(volume, facts))
+    if not fit and not holders and len(allowed(list(facts.nodes))) < len(facts.nodes):
+        ways_out = f"`hactl volume start {volume}` or `hactl maintenance off` lets another node take it"
+        return plan, f"maintenance mode is on, so it waits for {source}; {ways_out}"
     choice = next((name for name in fit if name not in tried), "")
     if not choice and fit and facts.now_ms - max(tried[name] for name in fit) >= RETRY_MS:
         choice = fit[0]
         plan = replace(plan, tried={**plan.tried, volume: {}})
-    choice = choice or ("" if fit else _revoked_holder(plan, volume, facts))
+    choice = choice or next(iter(holders), "")
     uncleared = [n for n in sorted(facts.nodes) if n != choice and not cleared(plan, n, volume, facts)]
     if uncleared:
         return plan, f"waiting for confirmation that {', '.join(uncleared)} cannot serve it"
     verdicts = fencing_verdicts(plan, volume, choice, facts)
-    plan = replace(plan, power=plan.power | {name for name, verdict in verdicts.items() if verdict.power})
+    for name in [name for name, verdict in verdicts.items() if verdict.power]:
+        plan = enact(SwitchOff(Cause.FAULT, name), plan, facts) or plan
     unproved = [f"{name}: {verdict.why}" for name, verdict in verdicts.items() if verdict.level is None]
     if unproved:
         return plan, f"it may still be written by {'; by '.join(unproved)}"
     if not choice:
         return plan, "no node is ready to take it" if not fit else "every ready node failed; trying again soon"
-    before = plan.table.get(volume)
     if before is not None and before.node == choice and facts.nodes[choice].revoked:
         return plan, "no node is ready to take it"  # but the one that has it, which is being restored
-    source = before.node or before.source if before else facts.latest(volume).owner
     fenced = verdicts[source].level if source in verdicts else None
     if fenced is None and facts.holds(source, volume):
         fenced = Level.RESERVATION
     old = facts.nodes.get(source)
     revoked = old if old is not None and old.revoked else None
-    released = facts.reports_of(volume).get(source) if revoked is None else None
-    since_ms = _unserved_since(volume, before, source, revoked, facts)
+    released = facts.reports_of(volume).get(source) if revoked is None and not facts.holds(source, volume) else None
+    since_ms = _unserved_since(before, released, revoked, facts)
     if before is None or not before.stop:
         since_ms = plan.outages.get(volume, since_ms)
-    plan = assign(
-        replace(plan, outages={**plan.outages, volume: since_ms}),
-        volume,
-        choice,
-        cause=_cause(before, source, revoked),
-        source=source,
-        uuid=facts.uuid(volume),
-        wait_ms=longest_wait(facts),
-        heard_unix_ms=revoked.heard_unix_ms if revoked else 0,
-        overdue_unix_ms=revoked.overdue_unix_ms if revoked else 0,
-        decided_unix_ms=facts.now_unix_ms,
-        left_unix_ms=before.decided_unix_ms if before and not before.node else 0,
-        left=released.left if released else "",
-        sealed=released is not None and released.sealed,
-        leader=facts.me,
-        fenced=str(fenced or ""),
-        epoch_above=max(report.epoch_meant for report in facts.reports_of(volume).values()),
-        outage_ms=facts.now_ms - since_ms,
-    )
-    return plan, ""
+    details = {
+        "cause": _cause(before, source, revoked),
+        "wait_ms": longest_wait(facts),
+        "heard_unix_ms": revoked.heard_unix_ms if revoked else 0,
+        "overdue_unix_ms": revoked.overdue_unix_ms if revoked else 0,
+        "decided_unix_ms": facts.now_unix_ms,
+        "left_unix_ms": before.decided_unix_ms if before and not before.node else 0,
+        "left": released.left if released else "",
+        "sealed": released is not None and released.sealed,
+        "leader": facts.me,
+        "fenced": str(fenced or ""),
+        "epoch_above": max(report.epoch_meant for report in facts.reports_of(volume).values()),
+        "outage_ms": facts.now_ms - since_ms,
+    }
+    timed = replace(plan, outages={**plan.outages, volume: since_ms})
+    return enact(Give(cause, volume, source, choice, details), timed, facts) or plan, ""
 
 
 def _unserved_since(
-    volume: str, before: Assignment | None, source: str, revoked: MemberFacts | None, facts: ClusterFacts
+    before: Assignment | None, released: VolumeReport | None, revoked: MemberFacts | None, facts: ClusterFacts
 ) -> int:
-    """Since when nobody has served the volume that `source` had: as far as this is known, and by this node's clock."""
+    """Since when nobody has served the volume that is given away: as far as this is known, and by this node's clock."""
     if revoked is not None and not revoked.alive and revoked.heard_unix_ms:
         return facts.now_ms - (facts.now_unix_ms - revoked.heard_unix_ms)
-    report = facts.reports_of(volume).get(source)
     left = before is not None and not before.node and not before.stop
-    return facts.now_ms - (report.shut_ms if report is not None and left else 0)
+    return facts.now_ms - (released.shut_ms if released is not None and left else 0)
 
 
 def _cause(before: Assignment | None, source: str, revoked: MemberFacts | None) -> str:
@@ -240,12 +243,11 @@ def _cause(before: Assignment | None, source: str, revoked: MemberFacts | None) 
     return f"{source} is revoked" if revoked.alive else f"{source} is overdue and revoked"
 
 
-def _revoked_holder(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> str:
-    """A revoked node that still holds the volume and could serve it, once restored: where no other node can take it, it
-    need not release it. "" = there is none."""
-    for holder in facts.holders(volume):
-        node, report = facts.nodes[holder], facts.reports_of(volume)[holder]
-        usable = node.alive and node.revoked and node.daemon == "ok" and report.failed != report.order
-        if usable and holder not in plan.kept_out:
-            return holder
-    return ""
+def _revoked_holders(volume: str, facts: ClusterFacts) -> list[str]:
+    """Returns the revoked nodes that still hold the volume. Where no other node can take it, one of them keeps it and
+    is restored. One whose disk is silent comes last, and only for the sake of its other volumes."""
+    nodes, reports = facts.nodes, facts.reports_of(volume)
+    working = [name for name in facts.holders(volume) if nodes[name].alive and nodes[name].daemon == "ok"]
+    holders = [name for name in working if nodes[name].revoked and name not in facts.orders.fenced]
+    silent = [name for name in holders if reports[name].failed == reports[name].order]
+    return [name for name in holders if name not in silent] + (silent if facts.reserves(volume) else [])

@@ -9,6 +9,7 @@ from typing import Any
 
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Assign, Assignment, OrderNumber
+from hactl.config.directives import Directive
 
 RETRY_MS = 5000
 """How long a node that failed to take a volume is not asked again (P3)."""
@@ -25,7 +26,7 @@ class StallTimer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlacementPlan:
-    """The leader's memory for one term. All mappings are by the volume's name, but for `wanted`."""
+    """The leader's memory for one term. It holds no orders of administrators. Mappings are by the volume's name."""
 
     term: int = 0
     base: int = 0
@@ -37,10 +38,9 @@ class PlacementPlan:
     load: Mapping[str, int] = field(default_factory=dict)
     """By node: the weights of the volumes that it has in the table, added up."""
     prefer: Mapping[str, str] = field(default_factory=dict)
-    """The target of a planned move."""
-    wanted: Mapping[str, str] = field(default_factory=dict)
-    """What an administrator asked for: "started" or "stopped". By UUID: a volume may get another name, and another
-    volume its name."""
+    """The node that is to get a volume whose primary asked for a handover."""
+    begun: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    """The serial of the last start or move that this leader began, so that it begins each only once."""
     tried: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     """Which nodes failed since the volume was last served, and when."""
     withdrawn: Mapping[str, int] = field(default_factory=dict)
@@ -51,9 +51,6 @@ class PlacementPlan:
     """For a volume whose primary does not reach the disk: when no other node could take it either (P9)."""
     outages: Mapping[str, int] = field(default_factory=dict)
     """Since when a volume that is being taken over has not been served. For the history."""
-    kept_out: frozenset[str] = frozenset()
-    ordered: frozenset[str] = frozenset()
-    """Volumes that an administrator moved or started, until they are served (P10)."""
     # What the newest decision wants done:
     power: frozenset[str] = frozenset()
     """Nodes whose power is to be switched off."""
@@ -62,10 +59,18 @@ class PlacementPlan:
     """Nodes that node watch is to revoke, and those that it is to restore."""
     blocked: Mapping[str, str] = field(default_factory=dict)
     """Why nobody serves a volume."""
+    ended: Mapping[str, Directive] = field(default_factory=dict)
+    """The directives of orders that have been carried out, by subject."""
 
-    def message(self, fenced: dict[str, dict[str, str]]) -> Assign:
-        kept_out = tuple(sorted(self.kept_out))
-        return Assign(term=self.term, base=self.base, volumes=dict(self.table), kept_out=kept_out, fenced=fenced)
+    def message(self, facts: ClusterFacts, fenced: dict[str, dict[str, str]]) -> Assign:
+        return Assign(
+            term=self.term,
+            base=self.base,
+            volumes=dict(self.table),
+            kept_out=tuple(sorted(facts.orders.fenced)),
+            fenced=fenced,
+            stores_orders=True,
+        )
 
 
 def assign(plan: PlacementPlan, volume: str, node: str, **details: Any) -> PlacementPlan:
@@ -79,13 +84,5 @@ def assign(plan: PlacementPlan, volume: str, node: str, **details: Any) -> Place
     return replace(plan, count=plan.count + 1, table=table, load=load)
 
 
-def release(plan: PlacementPlan, volume: str, source: str, cause: str, facts: ClusterFacts) -> PlacementPlan:
-    """The first half of a planned move (P2)."""
-    uuid, now_ms = facts.uuid(volume), facts.now_unix_ms
-    return assign(plan, volume, "", cause=cause, source=source, uuid=uuid, decided_unix_ms=now_ms)
-
-
 def wanted(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> str:
-    """ "started" or "stopped": what an administrator asked for under this leader, else what the label says."""
-    label = facts.latest(volume)
-    return plan.wanted.get(label.uuid) or label.wanted
+    return facts.wanted(volume)

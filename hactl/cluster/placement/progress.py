@@ -1,12 +1,13 @@
-"""Detects a node that makes no progress with a volume, and withdraws the volume from it (P4, P7)."""
+"""Detects a node that makes no progress with a volume (P4, P7)."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 from hactl.cluster.members import ClusterFacts
-from hactl.cluster.messages import REPEAT_S, Assignment
-from hactl.cluster.placement.plan import PlacementPlan, StallTimer, assign
+from hactl.cluster.messages import REPEAT_S
+from hactl.cluster.placement.plan import PlacementPlan, StallTimer
+from hactl.protocol.phases import VolumePhase
 from nodewatch.config.timing import TimingRow
 
 PROGRESS_MS = 4000
@@ -38,7 +39,7 @@ def stall_timers(plan: PlacementPlan, facts: ClusterFacts) -> dict[str, StallTim
             continue
         report, timer = node.report.volumes[volume], plan.stalls.get(volume)
         left = not report.holding and report.order >= current.order
-        if report.phase in ("serving", "reclaiming") if current.node else left:
+        if report.phase in (VolumePhase.SERVING, VolumePhase.RECLAIMING) if current.node else left:
             continue
         silent = bool(current.node) and report.lost_the_disk(current.order)  # P9 decides about that.
         if silent or timer is None or (timer.order, timer.progress) != (current.order, report.progress):
@@ -56,10 +57,7 @@ def stalled(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
     return facts.now_ms - timer.since_ms >= PROGRESS_MS << doubled
 
 
-def withdraw(plan: PlacementPlan, volume: str, current: Assignment, facts: ClusterFacts) -> PlacementPlan:
-    phase = facts.reports_of(volume)[current.node].phase
-    tried = {**plan.tried.get(volume, {}), current.node: facts.now_ms}
+def note_withdrawal(plan: PlacementPlan, volume: str, node: str, facts: ClusterFacts) -> PlacementPlan:
+    tried = {**plan.tried.get(volume, {}), node: facts.now_ms}
     count = plan.withdrawn.get(volume, 0) + 1
-    plan = replace(plan, tried={**plan.tried, volume: tried}, withdrawn={**plan.withdrawn, volume: count})
-    cause = f"{current.node} makes no progress ({phase})"
-    return assign(plan, volume, "", cause=cause, source=current.node, uuid=facts.uuid(volume))
+    return replace(plan, tried={**plan.tried, volume: tried}, withdrawn={**plan.withdrawn, volume: count})

@@ -18,8 +18,10 @@ def unfit(plan: PlacementPlan, name: str, report: VolumeReport | None, facts: Cl
     node = facts.nodes.get(name)
     if node is None or not node.alive:
         return "it is unreachable" if node is not None else "it is not a member of the cluster"
-    if node.revoked or name in plan.kept_out:
-        return "a majority revoked its node lease" if name not in plan.kept_out else "an administrator fenced it"
+    if name in facts.orders.fenced:
+        return "an administrator fenced it"
+    if node.revoked:
+        return "a majority revoked its node lease"
     if node.daemon != "ok" or node.report is None:
         return f"its hactld is {node.daemon}" if node.daemon != "ok" else "its hactld has not reported yet"
     if report is None:
@@ -38,11 +40,13 @@ def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, t
     over the others."""
     label = facts.latest(volume)
     listed = label.nodes or tuple(sorted(facts.nodes))
+    order = facts.orders.pending(label.uuid)
+    target = order.target if order is not None and order.target else plan.prefer.get(volume)
 
     def rank(name: str) -> tuple[bool, bool, bool, int, int]:
         beside = not label.nodes and facts.shared_domain(name, label.owner) != ""
         load = 0 if label.nodes else plan.load.get(name, 0)
-        return (name != plan.prefer.get(volume), name != label.owner, beside, load, listed.index(name))
+        return (name != target, name != label.owner, beside, load, listed.index(name))
 
     ranks = {name: rank(name) for name in listed}
     return dict(sorted(ranks.items(), key=lambda each: each[1]))

@@ -1,53 +1,68 @@
-"""Which nodes the leader asks node watch to revoke or to restore (P6, P8, P9)."""
+"""Which nodes the leader revokes, switches off on an order, or restores (P6, P8, P9)."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import Report
-from hactl.cluster.placement.pause import cut_off_nodes, silent_volumes
-from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, wanted
+from hactl.cluster.messages import Report, VolumeReport
+from hactl.cluster.placement.effects import Cause, Revoke, SwitchOff, knows_all_orders
+from hactl.cluster.placement.ordered import cause_of_change
+from hactl.cluster.placement.pause import is_cut_off, is_silent
+from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan
 from hactl.cluster.placement.progress import stalled
 from hactl.cluster.placement.ranking import candidates
 from hactl.cluster.placement.safety import cleared
+from hactl.config.directives import fence_of
 
 
-def nodes_to_revoke(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]:
-    """Nodes that are heard, and must be revoked all the same: fenced by an administrator; without a daemon that works;
-    deaf, so that no assignment reaches them; unable to serve because a disk is silent; or not releasing a volume (P6).
+def node_effects(plan: PlacementPlan, facts: ClusterFacts) -> Iterator[Revoke | SwitchOff]:
+    """Node watch revokes a silent node without being asked. These are the effects on the other nodes."""
+    for name in facts.orders.fenced & facts.nodes.keys():
+        if facts.orders.about(fence_of, name).power:
+            yield SwitchOff(Cause.ORDER, name)
+    for revoke in _revocations(plan, facts):
+        if not facts.nodes[revoke.node].revoked:
+            yield revoke
 
-    A node that never reported may hold anything. Without a daemon it gets `RETRY_MS` to start one. A daemon that hangs
-    or has reported was there: node watch has given it the time to come back. A revocation closes the gates at once, so
-    it waits for the 100 ms in which node watch lets nfsd answer the running requests.
-    """
+
+def _revocations(plan: PlacementPlan, facts: ClusterFacts) -> Iterator[Revoke]:
     assigned = {current.node for current in plan.table.values()}
-    patient = facts.now_ms - plan.begun_ms < RETRY_MS
-    failing = _clinging(plan, facts) | cut_off_nodes(plan, facts)
-
-    def unusable(name: str, node: MemberFacts) -> bool:
-        if not node.alive or not (node.deaf or node.daemon in ("hung", "absent")):
-            return False
-        if node.answering and not node.deaf:
-            return False
-        starting = patient and node.daemon == "absent" and not node.reported
-        return node.deaf or name in assigned or not starting
-
-    return tuple(
-        name
-        for name, node in sorted(facts.nodes.items())
-        if not node.revoked and (name in plan.kept_out or name in failing or unusable(name, node))
-    )
+    for name, node in facts.nodes.items():
+        if name in facts.orders.fenced:
+            yield Revoke(Cause.ORDER, name)
+        elif _unusable(node, patient=name not in assigned and facts.now_ms - plan.begun_ms < RETRY_MS):
+            waiting = (volume for volume in plan.blocked if not cleared(plan, name, volume, facts))
+            ordered = any(cause_of_change(plan, volume, facts) is Cause.ORDER for volume in waiting)
+            yield Revoke(Cause.ORDER if ordered else Cause.FAULT, name)
+    for volume, current in plan.table.items():
+        if _clings(plan, volume, facts) or is_cut_off(plan, volume, facts):
+            if current.node and facts.reserves(volume):
+                continue  # The volume alone is withdrawn (P9).
+            yield Revoke(cause_of_change(plan, volume, facts), current.node or current.source)
 
 
-def _clinging(plan: PlacementPlan, facts: ClusterFacts) -> frozenset[str]:
-    """Nodes that do not leave a volume which another one could take."""
-    return frozenset(
-        current.source
-        for volume, current in ((volume, plan.table[volume]) for volume in plan.stalls)
-        if not current.node
+def _unusable(node: MemberFacts, *, patient: bool) -> bool:
+    """Returns whether the node is reachable, but receives no assignments or has no working hactld.
+
+    A `patient` leader lets a node that never reported start its hactld. Node watch has given any other hactld the time
+    to come back. A revocation closes the gates at once, so it waits until nfsd has answered the running requests.
+    """
+    if not node.alive or node.deaf:
+        return node.alive
+    starting = patient and node.daemon == "absent" and not node.reported
+    return node.daemon in ("hung", "absent") and not node.finishing_requests and not starting
+
+
+def _clings(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
+    """Returns whether the last primary does not leave a volume that another node could take."""
+    current = plan.table[volume]
+    return (
+        not current.node
         and stalled(plan, volume, facts)
-        and wanted(plan, volume, facts) != "stopped"
+        and facts.wanted(volume) != "stopped"
         and not cleared(plan, current.source, volume, facts)
-        and candidates(plan, volume, facts)
+        and bool(candidates(plan, volume, facts))
     )
 
 
@@ -61,15 +76,18 @@ def _follows(plan: PlacementPlan, name: str, report: Report) -> bool:
 
 
 def nodes_to_restore(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]:
-    """Revoked nodes that are back and released all that was assigned to others. Not one that would be revoked again at
-    once, because its disk is silent and no other node could take its volume."""
-    silent = {plan.table[volume].node for volume in silent_volumes(plan, facts)}
+    """Returns the revoked nodes that are back, and that can neither serve nor write a volume of another node."""
+
+    def harmless(name: str, volume: str, report: VolumeReport) -> bool:
+        if volume in plan.table and plan.table[volume].node == name:
+            return facts.reserves(volume) or not is_silent(plan, volume, facts)  # P9 would revoke it again.
+        return not report.holding or (not report.may_serve and facts.reserves(volume))
 
     def clean(name: str, node: MemberFacts) -> bool:
         if not (node.alive and node.revoked and node.report is not None and node.daemon == "ok"):
             return False
-        held = [volume for volume, report in node.report.volumes.items() if report.holding]
-        theirs = all(volume in plan.table and plan.table[volume].node == name for volume in held)
-        return theirs and _follows(plan, name, node.report) and name not in silent
+        volumes = node.report.volumes.items()
+        return _follows(plan, name, node.report) and all(harmless(name, volume, report) for volume, report in volumes)
 
-    return tuple(n for n, node in sorted(facts.nodes.items()) if n not in plan.kept_out and clean(n, node))
+    back = (name for name, node in sorted(facts.nodes.items()) if name not in facts.orders.fenced and clean(name, node))
+    return tuple(back) if knows_all_orders(plan, facts) else ()

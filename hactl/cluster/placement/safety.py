@@ -8,6 +8,7 @@ from hactl.cluster import levels
 from hactl.cluster.levels import FencingVerdict
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Assignment
+from hactl.cluster.placement.effects import Cause, SwitchOff, knows_all_orders, permitted
 from hactl.cluster.placement.plan import PlacementPlan
 from hactl.cluster.placement.progress import stalled
 
@@ -43,7 +44,10 @@ def fencing_verdicts(plan: PlacementPlan, volume: str, choice: str, facts: Clust
         works = node.alive and node.daemon == "ok" and node.report is not None
         released = works and not facts.holds(name, volume)
         if name != choice and node.revoked and node.confirmed and not released:
-            verdicts[name] = levels.judge(facts.levels, node.proof, reserves=holds, refused=refused)
+            may_switch = permitted(SwitchOff(Cause.FAULT, name), plan, facts) or not knows_all_orders(plan, facts)
+            verdicts[name] = levels.judge(
+                facts.levels, node.proof, reserves=holds, refused=refused, may_switch=may_switch
+            )
     return verdicts
 
 

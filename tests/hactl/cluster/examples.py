@@ -5,10 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 from hactl.api.routing import FOR_LEADER
-from hactl.cluster import leader
+from hactl.cluster import placement
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import OrderNumber, Report, VolumeReport
 from hactl.cluster.placement import PlacementPlan
+from hactl.cluster.placement.commands import placement_order, standing_order
+from hactl.config.directives import Directive
+from hactl.config.orders import orders_in_force
+from hactl.protocol.nodes import DirectiveRequest
 from nodewatch.ipc.view import LinkView, NodeView
 
 FOLLOWS_ALL = OrderNumber(term=99, number=0)
@@ -30,7 +34,7 @@ def volume(phase: str = "standby", **more: object) -> VolumeReport:
 
 
 def node(report: VolumeReport | None = None, **more: object) -> MemberFacts:
-    whole = Report(boot="b", term=3, standby=False, volumes={"v1": report or volume()})
+    whole = Report(boot="b", term=3, standby=False, volumes={"v1": report or volume()}, directives={})
     return replace(MemberFacts(alive=True, report=whole), **more)  # type: ignore[arg-type]
 
 
@@ -39,15 +43,38 @@ def gone(safe_in_ms: int = 900, *, confirmed: bool = True) -> MemberFacts:
 
 
 def facts(now_ms: int = 100_000, term: int = 3, **nodes: MemberFacts) -> ClusterFacts:
-    return ClusterFacts(me="n2", term=term, now_ms=now_ms, now_unix_ms=now_ms, nodes=nodes)
+    return ordered(ClusterFacts(me="n2", term=term, now_ms=now_ms, now_unix_ms=now_ms, nodes=nodes), {})
+
+
+def ordered(seen: ClusterFacts, directives) -> ClusterFacts:
+    numbers = {name: int(name[1:]) for name in seen.nodes}
+    return replace(seen, orders=orders_in_force(directives, numbers, seen.now_unix_ms))
 
 
 SERVED = {"n1": node(volume("serving")), "n2": node(), "n3": node()}
 
 
-def command(plan: PlacementPlan, seen: ClusterFacts, verb: str, **args: str) -> PlacementPlan:
-    """The plan after an administrator's command."""
-    return leader.apply(plan, FOR_LEADER[verb].from_args(args), seen)
+class Leading:
+    """Keeps what a leader keeps between decisions: the plan and the directives."""
+
+    def __init__(self, seen: ClusterFacts) -> None:
+        self.directives: dict[str, Directive] = {}
+        self.plan = placement.begin(seen.term, seen)
+        self.decide(seen)
+
+    def decide(self, seen: ClusterFacts) -> PlacementPlan:
+        self.seen = seen
+        self.plan = placement.decide(self.plan, ordered(seen, self.directives))
+        self.directives = self.directives | dict(self.plan.ended)
+        return self.plan
+
+    def command(self, verb: str, **args: str) -> PlacementPlan:
+        request, seen = FOR_LEADER[verb].from_args(args), ordered(self.seen, self.directives)
+        standing = isinstance(request, DirectiveRequest)
+        order = standing_order(request, seen) if standing else placement_order(request, self.plan, seen)
+        number = seen.orders[order.subject].number + 1
+        self.directives = self.directives | {order.subject: replace(order.directive, term=seen.term, number=number)}
+        return self.decide(self.seen)
 
 
 def view(*hears_us: bool | None, **more: object) -> NodeView:

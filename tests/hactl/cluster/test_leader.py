@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -11,10 +12,12 @@ from hactl.background import Background
 from hactl.cluster.leader import Leader
 from hactl.cluster.messages import Assign
 from hactl.cluster.node_fencing import Fencer
+from hactl.config.directives import Directive, Directives, fence_of, power_off_of
 from hactl.errors import RequestRefused
+from hactl.file_thread import FileThread
 from hactl.protocol.codec import encode
 from nodewatch.config.options import Fencing
-from tests.hactl.cluster.examples import SERVED, facts, gone, node
+from tests.hactl.cluster.examples import SERVED, facts, gone, node, ordered
 
 
 class Rig:
@@ -30,10 +33,14 @@ class Rig:
             restore=self.restored.append,
             send=self.sent.append,
             fencer=fencer,
+            directives=Directives(Path("/nonexistent"), FileThread()),
         )
 
+    def facts(self, **nodes):
+        return ordered(facts(**{**SERVED, **nodes}), self.leader.directives.known)
+
     def request(self, verb: str, **args: str) -> dict[str, str]:
-        return encode(self.leader.request(FOR_LEADER[verb].from_args(args), facts(**SERVED)))
+        return encode(self.leader.request(FOR_LEADER[verb].from_args(args), self.facts))
 
 
 def test_assignments_are_sent_when_they_change_and_when_they_are_to_be_repeated() -> None:
@@ -57,8 +64,8 @@ def test_a_restarted_leader_sends_its_base_at_once_and_numbers_its_orders_from_t
 
 def test_the_next_leader_goes_on_keeping_out_a_fenced_node() -> None:
     rig = Rig()
-    rig.leader.kept_out = frozenset({"n1"})
-    rig.leader.decide(facts(**SERVED))
+    rig.leader.directives.learn({fence_of(1): Directive(term=2, number=1, on=True)})
+    rig.leader.decide(rig.facts())
     assert rig.revoked == ["n1"]
     assert rig.sent[-1].kept_out == ("n1",)
 
@@ -74,14 +81,16 @@ def test_that_a_node_is_restored_is_logged_once_however_often_node_watch_is_aske
 def test_a_command_takes_effect_at_once_and_a_wrong_one_changes_nothing() -> None:
     rig = Rig()
     rig.leader.decide(facts(**SERVED))
-    assert rig.request("move", volume="v1", node="n3") == {"target": "n3", "unchanged": False, "withdrawn": False}
+    reply = rig.request("move", volume="v1", node="n3")
+    assert (reply["target"], reply["unchanged"], reply["withdrawn"]) == ("n3", False, False)
     assert rig.sent[-1].volumes["v1"].node == ""
-    before = rig.leader.plan
+    before = rig.leader.plan.table, rig.leader.directives.known
     wrong = [("move", {"volume": "v9"}), ("fence", {"node": "n9"}), ("fence", {"node": "n2"})]
+    wrong.append(("fence", {"node": "n1", "level": "power"}))
     for verb, args in wrong:
         with pytest.raises(RequestRefused):
             rig.request(verb, **args)
-        assert rig.leader.plan == before
+        assert (rig.leader.plan.table, rig.leader.directives.known) == before
 
 
 def test_a_node_that_does_not_lead_takes_no_commands() -> None:
@@ -95,3 +104,11 @@ def test_a_stop_reports_whether_it_replaced_a_start():
     rig.request("stop", volume="v1")
     replies = [rig.request(verb, volume="v1") for verb in ("stop", "start", "stop", "stop")]
     assert [reply["withdrawn"] for reply in replies] == [False, False, True, False]
+
+
+def test_a_confirmation_is_withdrawn_when_the_node_returns():
+    rig = Rig()
+    rig.leader.directives.learn({power_off_of(3): Directive(term=3, number=1, on=True)})
+    for n3, in_force in ((gone(0), True), (node(revoked=True, confirmed=True), False)):
+        rig.leader.decide(rig.facts(n3=n3))
+        assert rig.leader.directives[power_off_of(3)].on is in_force

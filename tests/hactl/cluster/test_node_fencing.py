@@ -13,10 +13,11 @@ from hactl.cluster import _fence_agent
 from hactl.cluster.levels import Level, Power
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.node_fencing import GONE_MS, RETRY_MS, Fencer
+from hactl.config.directives import Directive, power_off_of
 from hactl.errors import RequestRefused
 from nodewatch.config.options import Agent, Fencing
 from nodewatch.ipc.view import NodeView
-from tests.hactl.cluster.examples import facts, view
+from tests.hactl.cluster.examples import facts, gone, ordered, view
 
 CONFIG = Fencing(levels=("reservation", "power"), agents=(Agent(node="n1", agent="fence_lab"),), distrust=("v1",))
 
@@ -127,18 +128,6 @@ def test_the_watchdogs_time_counts_from_the_earliest_known_end_of_the_lease(rig:
     assert rig.fencer.proof("n1", alive=False).reset_in_ms == 30_900, "revoked again, another wait"
 
 
-def test_an_administrators_fence_waits_for_the_revocation_and_ends_with_unfence(rig: Rig) -> None:
-    rig.fencer.fence("n1", "power")
-    rig.see(lost(confirmed=False), demand=False)
-    assert rig.runs == []
-    rig.see(lost(), demand=False)
-    assert rig.runs == ["n1"]
-    rig.fencer.unfence("n1")
-    rig.see(lost(revoked=False), demand=False)
-    rig.see(lost(), demand=False)
-    assert rig.runs == ["n1"]
-
-
 def test_a_level_that_is_not_configured_or_unknown_is_refused(rig: Rig) -> None:
     rig.fencer.reset_after_ms = None
     for node, level, why in (
@@ -147,8 +136,8 @@ def test_a_level_that_is_not_configured_or_unknown_is_refused(rig: Rig) -> None:
         ("n1", "prayer", "no level 'prayer'"),
     ):
         with pytest.raises(RequestRefused, match=why):
-            rig.fencer.fence(node, level)
-    rig.fencer.fence("n1", "reservation")
+            rig.fencer.require_level(node, level)
+    rig.fencer.require_level("n1", "reservation")
 
 
 def test_an_agent_that_would_not_work_is_a_problem_before_it_is_needed(
@@ -179,14 +168,21 @@ def test_the_leader_decides_on_what_was_proved(rig: Rig) -> None:
     assert not rig.fencer.add_proofs(seen).distrust
 
 
-def test_an_administrators_word_counts_after_the_lease_and_until_the_node_returns(rig):
-    silent = MemberFacts(alive=False)
+@pytest.mark.parametrize(
+    ("term", "changes", "counts"),
+    [
+        (3, {"last_life": None}, True),
+        (3, {"generation": 6}, False),
+        (3, {"alive": True}, False),
+        (4, {"generation": 0}, True),
+        (4, {"safe_in_ms": 1}, False),
+        (4, {"last_life": 6}, False),
+        (4, {"last_life": None}, False),
+    ],
+)
+def test_an_administrators_word_counts_while_the_node_cannot_have_run_since(rig, term, changes, counts):
     rig.see(lost(), demand=False)
-    for node, why in ((MemberFacts(alive=True), "still sends heartbeats"), (silent, "may not have ended")):
-        with pytest.raises(RequestRefused, match=why):
-            rig.fencer.confirm_off("n1", node, "root")
-    rig.now_ms += 900
-    assert [rig.fencer.confirm_off("n1", silent, "root") for _ in range(2)] == [True, False]
-    assert rig.fencer.proof("n1", alive=False).stopped_by is Level.POWER and rig.runs == []
-    rig.see(lost(generation=6), demand=False)
-    assert rig.fencer.proof("n1", alive=False).stopped_by is None
+    word = Directive(term=3, number=1, on=True, by="root", generation=5, life=5)
+    silent = replace(gone(0), **{"generation": 5, "last_life": 5, **changes})
+    seen = rig.fencer.add_proofs(ordered(facts(term=term, n1=silent), {power_off_of(1): word}))
+    assert (seen.nodes["n1"].proof.stopped_by is Level.POWER, rig.runs) == (counts, [])

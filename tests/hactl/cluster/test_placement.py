@@ -12,11 +12,11 @@ from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import Assignment, OrderNumber, Report, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.errors import RequestRefused
-from tests.hactl.cluster.examples import SERVED, command, facts, gone, node, volume
+from tests.hactl.cluster.examples import SERVED, Leading, facts, gone, node, volume
 
 
 def decide(seen: ClusterFacts, plan: PlacementPlan | None = None) -> PlacementPlan:
-    return placement.decide(plan if plan is not None else placement.begin(seen.term, seen, frozenset()), seen)
+    return placement.decide(plan if plan is not None else placement.begin(seen.term, seen), seen)
 
 
 def test_a_new_leader_leaves_a_serving_volume_where_it_is() -> None:
@@ -121,22 +121,28 @@ def test_when_all_failed_they_are_tried_again_after_a_while_not_at_once() -> Non
 
 
 def test_a_move_to_a_node_that_could_not_serve_is_refused() -> None:
-    seen = facts(n1=node(volume("serving")), n2=node(volume(ready=False, why="x")), n3=gone())
-    plan = decide(seen)
+    leader = Leading(facts(n1=node(volume("serving")), n2=node(volume(ready=False, why="x")), n3=gone()))
     for volume_name, target, why in (
-        *(("v1", target, "not ready") for target in ("n2", "n3", "n9", "")),
+        ("v1", "n2", "^n2 is not ready to take v1: x"),
+        ("v1", "n3", "^n3 is not ready to take v1: it is unreachable"),
+        ("v1", "n9", "^n9 is not ready to take v1: it is not a member"),
+        ("v1", "", "^no other node is ready to take v1"),
         ("v1", "n1", "already"),
         ("v9", "n1", "no node knows"),
     ):
         with pytest.raises(RequestRefused, match=why):
-            command(plan, seen, "move", volume=volume_name, node=target)
+            leader.command("move", volume=volume_name, node=target)
+
+
+def moving() -> Leading:
+    leader = Leading(facts(**SERVED))
+    leader.command("move", volume="v1", node="n3")
+    return leader
 
 
 def test_a_planned_move_says_when_it_began() -> None:
     """The history shows how long it took from there: so long clients may wait the next time."""
-    seen = facts(**SERVED)
-    moved = command(decide(seen), seen, "move", volume="v1", node="n3")
-    given = decide(facts(now_ms=100_400, n1=node(), n2=node(), n3=node()), moved).table["v1"]
+    given = moving().decide(facts(now_ms=100_400, n1=node(), n2=node(), n3=node())).table["v1"]
     assert (given.node, given.left_unix_ms, given.decided_unix_ms) == ("n3", 100_000, 100_400)
 
 
@@ -160,14 +166,13 @@ def gone_since(heard_unix_ms: int) -> MemberFacts:
 
 def test_the_outage_of_a_planned_move_is_the_time_without_an_address() -> None:
     """Not the time that its services took to stop before; and a volume that was stopped is missed from its start on."""
-    seen = facts(**SERVED)
-    moved = command(decide(seen), seen, "move", volume="v1", node="n3")
     left = facts(now_ms=130_000, n1=node(volume(shut_ms=70, left="shut 10 ms")), n2=node(), n3=node())
-    given = decide(left, moved).table["v1"]
+    given = moving().decide(left).table["v1"]
     assert (given.outage_ms, given.left) == (70, "shut 10 ms")
-    stopped = command(decide(seen), seen, "stop", volume="v1")
-    started = command(decide(left, stopped), left, "start", volume="v1")
-    assert decide(left, started).table["v1"].outage_ms == 0
+    leader = Leading(facts(**SERVED))
+    leader.command("stop", volume="v1")
+    leader.decide(left)
+    assert leader.command("start", volume="v1").table["v1"].outage_ms == 0
 
 
 def test_what_was_assigned_to_an_earlier_volume_of_the_name_does_not_count() -> None:
@@ -181,61 +186,57 @@ def test_what_was_assigned_to_an_earlier_volume_of_the_name_does_not_count() -> 
 
 
 def test_a_target_that_dies_during_a_move_is_replaced_by_the_old_holder() -> None:
-    seen = facts(**SERVED)
-    moved = command(decide(seen), seen, "move", volume="v1", node="n3")
-    plan = decide(facts(n1=node(volume("leaving")), n2=node(), n3=node()), moved)
-    assert decide(facts(n1=node(), n2=node(), n3=gone(0)), plan).table["v1"].node == "n1"
+    leader = moving()
+    leader.decide(facts(n1=node(volume("leaving")), n2=node(), n3=node()))
+    back = leader.decide(facts(n1=node(), n2=node(), n3=gone(0))).table["v1"]
+    assert back.node == "n1"
+    serves = {**SERVED, "n1": node(volume("serving", order=back.order))}
+    assert [leader.decide(facts(term=term, **serves)).table["v1"].node for term in (3, 4)] == ["n1", "n1"]
 
 
 def test_a_stopped_volume_is_given_to_nobody_until_it_is_started() -> None:
-    seen = facts(**SERVED)
-    plan = command(decide(seen), seen, "stop", volume="v1")
-    given = decide(seen, plan).table["v1"]
+    leader = Leading(facts(**SERVED))
+    given = leader.command("stop", volume="v1").table["v1"]
     assert (given.node, given.stop) == ("", True)
     idle = facts(**{name: node(volume(wanted="stopped")) for name in ("n1", "n2", "n3")})
-    stopped = decide(idle, plan)
-    assert stopped.table["v1"].node == ""
+    assert leader.decide(idle).table["v1"].node == ""
     assert decide(idle).table["v1"].node == ""  # a new leader reads it off the label
-    started = command(stopped, idle, "start", volume="v1")
-    assert decide(idle, started).table["v1"].node == "n1"
+    assert leader.command("start", volume="v1").table["v1"].node == "n1"
 
 
 def test_a_new_volume_is_not_stopped_because_one_of_its_name_was() -> None:
     """`hactl volume remove` needs a stopped one."""
     old = facts(**{name: node(volume(wanted="stopped", uuid="old")) for name in ("n1", "n2", "n3")})
-    plan = command(decide(old), old, "stop", volume="v1")
+    leader = Leading(old)
+    leader.command("stop", volume="v1")
     none = {name: replace(each, report=replace(each.report, volumes={})) for name, each in old.nodes.items()}
-    plan = decide(facts(**none), decide(old, plan))
+    leader.decide(facts(**none))
     new = facts(**{name: node(volume(uuid="new")) for name in ("n1", "n2", "n3")})
-    assert decide(new, plan).table["v1"].node == "n1"
+    assert leader.decide(new).table["v1"].node == "n1"
 
 
 def test_a_volume_that_was_stopped_once_is_served_when_it_gets_the_name_back_that_it_had_then() -> None:
     """Found in the lab: the leader remembered the old command by that name."""
-    old = facts(n1=node(volume(uuid="one")), n2=node(volume(uuid="one")))
-    plan = decide(old, command(decide(old), old, "stop", volume="v1"))
+    leader = Leading(facts(n1=node(volume(uuid="one")), n2=node(volume(uuid="one"))))
+    leader.command("stop", volume="v1")
 
     def called(name: str, report: VolumeReport) -> ClusterFacts:
         whole = Report(boot="b", term=3, standby=False, volumes={name: report})
         return facts(n1=MemberFacts(alive=True, report=whole), n2=MemberFacts(alive=True, report=whole))
 
-    renamed = called("w1", volume(uuid="one", wanted="stopped"))
-    plan = decide(renamed, command(decide(renamed, plan), renamed, "start", volume="w1"))
-    assert plan.table["w1"].node == "n1"
-    assert not decide(called("v1", volume(uuid="one")), plan).table["v1"].stop
+    leader.decide(called("w1", volume(uuid="one", wanted="stopped")))
+    assert leader.command("start", volume="w1").table["w1"].node == "n1"
+    assert not leader.decide(called("v1", volume(uuid="one"))).table["v1"].stop
 
 
 def test_a_fenced_node_is_revoked_and_stays_out() -> None:
-    seen = facts(**SERVED)
-    plan = command(decide(seen), seen, "fence", node="n1")
-    assert decide(seen, plan).revokes == ("n1",)
+    leader = Leading(facts(**SERVED))
+    assert leader.command("fence", node="n1").revokes == ("n1",)
     revoked = replace(node(volume("suspended")), revoked=True, confirmed=True, safe_in_ms=500)
-    taken = decide(facts(n1=revoked, n2=node(), n3=node()), plan)
-    assert taken.table["v1"].node == "n2"
+    assert leader.decide(facts(n1=revoked, n2=node(), n3=node())).table["v1"].node == "n2"
     left = facts(n1=replace(node(), revoked=True, confirmed=True), n2=node(volume("serving")), n3=node())
-    assert decide(left, taken).restores == ()
-    let_in = command(taken, left, "unfence", node="n1")
-    assert decide(left, let_in).restores == ("n1",)
+    assert leader.decide(left).restores == ()
+    assert leader.command("unfence", node="n1").restores == ("n1",)
 
 
 def test_a_revoked_node_is_restored_only_after_it_released_what_others_took() -> None:
@@ -253,26 +254,29 @@ def test_a_node_with_a_silent_disk_is_not_restored_and_revoked_in_turn_while_nob
     silent = node(volume("suspended", order=order, failed=order))
     unready = node(volume(ready=False, why="its disk does not answer"))
     assert decide(facts(n1=silent, n2=unready, n3=unready), plan).revokes == ()
-    revoked = replace(silent, revoked=True, confirmed=True)
-    assert decide(facts(n1=revoked, n2=unready, n3=unready), plan).restores == ()
+    seen = facts(n1=replace(silent, revoked=True, confirmed=True), n2=unready, n3=unready)
+    assert decide(replace(seen, distrust=frozenset({"v1"})), plan).restores == ()
+    restored = decide(seen, plan)
+    assert restored.restores == ("n1",), "where the disk fences, the node is needed for its other volumes"
+    assert decide(facts(200_000, n1=silent, n2=node(), n3=node()), restored).revokes == ()
     answers = replace(node(volume("suspended", order=order)), revoked=True, confirmed=True)
     assert decide(facts(n1=answers, n2=unready, n3=unready), plan).restores == ("n1",)
 
 
-def test_a_node_with_a_silent_disk_is_revoked_only_if_another_one_has_a_recent_answer() -> None:
+def test_a_node_with_a_silent_disk_loses_the_volume_only_if_another_one_has_a_recent_answer() -> None:
     plan = decide(facts(**SERVED))
     order = plan.table["v1"].order
     silent, waiting = node(volume("suspended", order=order, failed=order)), node(volume(waiting=True))
     plan = decide(facts(n1=silent, n2=waiting, n3=waiting), plan)
-    assert plan.revokes == ()
-    assert decide(facts(n1=silent, n2=waiting, n3=node()), plan).revokes == ("n1",)
+    assert plan.table["v1"].node == "n1"
+    assert decide(facts(n1=silent, n2=waiting, n3=node()), plan).table["v1"].node == ""
 
 
 def test_an_owner_whose_daemon_hangs_is_revoked_though_its_host_is_heard() -> None:
     plan = decide(facts(**SERVED))
     hung = replace(SERVED["n1"], daemon="hung")
     assert decide(facts(n1=hung, n2=node(), n3=node()), plan).revokes == ("n1",)
-    assert decide(facts(n1=replace(hung, answering=True), n2=node(), n3=node()), plan).revokes == ()
+    assert decide(facts(n1=replace(hung, finishing_requests=True), n2=node(), n3=node()), plan).revokes == ()
     restarting = replace(SERVED["n1"], daemon="gone")
     assert decide(facts(n1=restarting, n2=node(), n3=node()), plan).revokes == ()
 
@@ -309,16 +313,19 @@ def test_an_owner_that_lost_sight_of_the_disk_is_replaced() -> None:
 
 
 @pytest.mark.parametrize("phase", ["suspended", "adopting"])
-def test_an_owner_whose_disk_does_not_answer_for_long_is_revoked_and_replaced(phase: str) -> None:
+def test_an_owner_whose_disk_does_not_answer_for_long_loses_that_volume_alone(phase: str) -> None:
     plan = decide(facts(**SERVED))
     order = plan.table["v1"].order
     doubting = node(volume(phase, order=order))
-    assert decide(facts(n1=doubting, n2=node(), n3=node()), plan).revokes == ()
+    assert decide(facts(n1=doubting, n2=node(), n3=node()), plan).table == plan.table
     gave_up = node(volume(phase, order=order, failed=order))
-    decision = decide(facts(n1=gave_up, n2=node(), n3=node()), plan)
-    assert decision.revokes == ("n1",)
-    revoked = replace(gave_up, revoked=True, confirmed=True)
-    assert decide(facts(n1=revoked, n2=node(), n3=node()), decision).table["v1"].node == "n2"
+    seen = facts(n1=gave_up, n2=node(), n3=node())
+    assert decide(replace(seen, distrust=frozenset({"v1"})), plan).revokes == ("n1",), "the disk cannot fence it"
+    decision = decide(seen, plan)
+    assert (decision.table["v1"].node, decision.revokes) == ("", ())
+    assert decide(seen, decision).blocked == {"v1": "waiting for n1 to leave"}
+    closed = node(volume(phase, order=decision.table["v1"].order, may_serve=False))
+    assert decide(facts(n1=closed, n2=node(), n3=node()), decision).table["v1"].node == "n2"
 
 
 def test_a_node_that_is_heard_but_hears_nobody_is_revoked_at_once_even_without_a_report() -> None:
@@ -450,14 +457,13 @@ def test_where_the_disk_fences_nobody_a_node_that_hangs_is_revoked_and_not_merel
 
 
 def test_a_node_that_leaves_in_order_gets_time_while_it_makes_progress() -> None:
-    seen = facts(**SERVED)
-    plan = command(decide(seen), seen, "move", volume="v1", node="n3")
+    leader = moving()
     flushing = {"n1": node(volume("leaving", may_serve=False)), "n2": node(), "n3": node()}
     for count in range(9):
         flushing["n1"] = node(volume("leaving", may_serve=False, progress=count))
-        plan = decide(facts(100_000 + count * (LATER_MS - 1), **flushing), plan)
+        plan = leader.decide(facts(100_000 + count * (LATER_MS - 1), **flushing))
         assert plan.blocked == {"v1": "waiting for n1 to leave"}
-    hangs = decide(facts(100_000 + 9 * LATER_MS, **flushing), plan)
+    hangs = leader.decide(facts(100_000 + 9 * LATER_MS, **flushing))
     assert (hangs.table["v1"].node, hangs.revokes) == ("n3", ())
 
 
@@ -470,13 +476,10 @@ def test_a_new_leader_does_not_give_the_volume_back_to_a_node_that_hangs_with_it
 
 
 def test_a_volume_whose_last_owner_was_removed_from_the_cluster_can_be_started() -> None:
-    seen = facts(**SERVED)
-    plan = command(decide(seen), seen, "stop", volume="v1")
-    plan = decide(seen, plan)
-    assert plan.table["v1"].source == "n1"
-    fewer = facts(n2=node(), n3=node())
-    started = command(plan, fewer, "start", volume="v1")
-    assert decide(fewer, started).table["v1"].node == "n2"
+    leader = Leading(facts(**SERVED))
+    assert leader.command("stop", volume="v1").table["v1"].source == "n1"
+    leader.decide(facts(n2=node(), n3=node()))
+    assert leader.command("start", volume="v1").table["v1"].node == "n2"
 
 
 def test_where_every_node_is_slow_one_of_them_gets_the_time_that_it_needs() -> None:

@@ -22,7 +22,7 @@ from hactl.storage_checks.exercise import (
 )
 from nodewatch.config.cluster import ConfigError
 from nodewatch.config.parser import parse_config
-from tests.hactl.cluster.examples import command, facts, node, volume
+from tests.hactl.cluster.examples import Leading, facts, node, volume
 from tests.hactl.storage_checks.examples import NOW, at, config, result, served
 from tests.nodewatch.examples import GOOD as FILE
 
@@ -119,7 +119,7 @@ def test_no_swap_begins_after_a_fault_or_while_anything_is_under_way() -> None:
     ):
         assert next_swap(record, NOW, seen, plan, ())[0] == ""
         assert "fault" in next_swap(record, NOW, seen, plan, ())[1]
-    moving = command(plan, seen, "move", volume="v1", node="n2")
+    moving = Leading(seen).command("move", volume="v1", node="n2")
     assert next_swap(ExerciseRecord(), NOW, seen, moving, ()) == ("", "")
 
 

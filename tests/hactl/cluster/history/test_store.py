@@ -13,6 +13,7 @@ from hactl.cluster.history import store as history
 from hactl.cluster.history.store import History, Takeover
 from hactl.cluster.levels import Power, Proof
 from hactl.cluster.messages import Assignment, OrderNumber
+from hactl.config.orders import Orders
 from hactl.protocol.codec import encode
 from hactl.protocol.history import TimedStep
 from hactl.volume.timeline import HostClock, Timeline
@@ -126,10 +127,11 @@ def test_each_change_of_a_nodes_state_is_an_entry_once(tmp_path: Path) -> None:
 
     def step(node_view: dict[str, Any], member: Any, kept_out: tuple[str, ...] = ()) -> list[str]:
         view = replace(VIEW, nodes={"n1": ME, "n2": replace(ME, **node_view)})
-        made = list(kept.changes(view, facts(n1=node(), n2=member), kept_out))
+        seen = replace(facts(n1=node(), n2=member), orders=Orders(fenced=frozenset(kept_out)))
+        made = list(kept.changes(view, seen))
         for kind, change in made:
             kept.add(kept.make(kind, change, 0))
-        assert not list(kept.changes(view, facts(n1=node(), n2=member), kept_out))
+        assert not list(kept.changes(view, seen))
         return [f"{change['node']} {change.get('state', 'leads')}: {change['cause']}" for _, change in made]
 
     assert step({}, node()) == ["n1 leads: elected in term 3"]
@@ -142,7 +144,7 @@ def test_each_change_of_a_nodes_state_is_an_entry_once(tmp_path: Path) -> None:
     assert step({}, node()) == ["n2 back: it may serve again"]
     assert step({"revoked": True}, node(revoked=True), ("n2",)) == ["n2 revoked: fenced by an administrator"]
     own = replace(VIEW, nodes={"n1": replace(ME, revoked=True)})
-    assert [change["cause"] for _, change in kept.changes(own, facts(n1=node()), ())] == ["its node lease was revoked"]
+    assert [change["cause"] for _, change in kept.changes(own, facts(n1=node()))] == ["its node lease was revoked"]
 
 
 class Clocks:

@@ -1,0 +1,113 @@
+"""Turns an administrator's command into a directive, or refuses it. Pure; runs on the leader."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import assert_never
+
+from hactl.cluster.levels import Level, Power
+from hactl.cluster.members import ClusterFacts
+from hactl.cluster.placement.plan import PlacementPlan
+from hactl.cluster.placement.ranking import candidates, unfit
+from hactl.config.directives import MAINTENANCE, Directive, drain_of, fence_of, placement_of, power_off_of
+from hactl.errors import RequestRefused
+from hactl.protocol.nodes import DirectiveRequest, SetDrained
+from hactl.protocol.placement import (
+    ConfirmOff,
+    FenceNode,
+    MoveVolume,
+    PlacementRequest,
+    StartVolume,
+    StopVolume,
+    UnfenceNode,
+)
+
+DEADLINE_MS = 600_000
+"""A move or a power-on that has not been carried out within this time is given up."""
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """The directive is issued even if it changes nothing, so that it replaces one that only an absent node knows."""
+
+    subject: str
+    directive: Directive
+    changed: bool
+
+
+def standing_order(request: DirectiveRequest, facts: ClusterFacts) -> Order:
+    """Raises RequestRefused. A withdrawal is never refused, because an older release does not obey the order anyway."""
+    for name, report in facts.working() if request.on else ():
+        if report is None or report.directives is None:
+            raise RequestRefused(f"{name} has not reported yet, or runs an older release. Nothing was changed")
+    if isinstance(request, SetDrained):
+        if request.node not in facts.nodes:
+            raise RequestRefused(f"{request.node!r} is not a node that can serve; those are {', '.join(facts.nodes)}")
+        subject, until_unix_ms = drain_of(facts.orders.numbers[request.node]), 0
+    else:
+        subject = MAINTENANCE
+        until_unix_ms = facts.now_unix_ms + request.for_s * 1000 if request.on and request.for_s else 0
+    before = facts.orders[subject]
+    changed = before.in_force(facts.now_unix_ms) != request.on or (request.on and before.until_unix_ms != until_unix_ms)
+    by = request.by if changed else before.by
+    return Order(subject, Directive(on=request.on, by=by, until_unix_ms=until_unix_ms), changed)
+
+
+def placement_order(request: PlacementRequest, plan: PlacementPlan, facts: ClusterFacts) -> Order:
+    """Raises RequestRefused."""
+    if isinstance(request, FenceNode | UnfenceNode | ConfirmOff):
+        return _node_order(request, facts)
+    volume = request.volume
+    if volume not in facts.volumes():
+        raise RequestRefused(f"no node knows a volume {volume!r}; see `hactl volume list`")
+    label, wanted = facts.latest(volume), "stopped" if isinstance(request, StopVolume) else "started"
+    directive = Directive(on=True, by=request.by, wanted=wanted, label_seq=label.seq)
+    if not isinstance(request, StartVolume | StopVolume):
+        directive = _move(request, directive, plan, facts)
+    return Order(placement_of(label.uuid), directive, changed=facts.wanted(volume) != wanted or bool(directive.target))
+
+
+def _node_order(request: FenceNode | UnfenceNode | ConfirmOff, facts: ClusterFacts) -> Order:
+    name = request.node
+    if name not in facts.nodes:
+        raise RequestRefused(f"no node {name!r} in the configuration; it has {', '.join(sorted(facts.nodes))}")
+    node, number, fence = facts.nodes[name], facts.orders.numbers[name], facts.orders.about(fence_of, name)
+    match request:
+        case FenceNode():
+            if name == facts.me:
+                what = f"{name} is the leader and cannot fence itself"
+                raise RequestRefused(f"{what}: run `systemctl stop hactl-nodewatch` there, or cut its power")
+            power = request.level == Level.POWER or (fence.on and fence.power)
+            return Order(fence_of(number), Directive(on=True, by=request.by, power=power), changed=not fence.on)
+        case UnfenceNode():
+            power = request.level == Level.POWER or facts.orders.to_switch_on(name)
+            directive = Directive(by=request.by, power=power, until_unix_ms=facts.now_unix_ms + DEADLINE_MS)
+            return Order(fence_of(number), directive, changed=fence.on)
+        case ConfirmOff():
+            if node.alive:
+                raise RequestRefused(f"{name} is not off: it still sends heartbeats. Nothing was changed")
+            if not node.lease_ended:  # A mistaken confirmation must not shorten the wait for the node lease.
+                raise RequestRefused(f"the node lease of {name} may not have ended yet; try again in a few seconds")
+            directive = Directive(on=True, by=request.by, generation=node.generation, life=node.last_life or 0)
+            return Order(power_off_of(number), directive, changed=node.proof.power is not Power.OFF)
+        case _ as unreachable:
+            assert_never(unreachable)
+
+
+def _move(request: MoveVolume, start: Directive, plan: PlacementPlan, facts: ClusterFacts) -> Directive:
+    """A volume that waits for its lost primary can be moved, too."""
+    volume, current = request.volume, plan.table.get(request.volume)
+    if facts.wanted(volume) == "stopped" or (current is not None and not current.node):
+        raise RequestRefused(f"volume {volume} is not being served; start it with `hactl volume start {volume}`")
+    source = current.node if current is not None else facts.latest(volume).owner
+    if request.node and request.node == source:
+        raise RequestRefused(f"volume {volume} is already on {source}")
+    others = [name for name in candidates(plan, volume, facts) if name != source]
+    if not request.node and not others:
+        raise RequestRefused(f"no other node is ready to take {volume}; see `hactl explain`")
+    target = request.node or others[0]
+    if target not in others:
+        why = unfit(plan, target, facts.reports_of(volume).get(target), facts)
+        raise RequestRefused(f"{target} is not ready to take {volume}: {why or 'it is not in its list of nodes'}")
+    cause = request.cause + (f" by {request.by}" if request.by else "")
+    return replace(start, source=source, target=target, cause=cause, until_unix_ms=facts.now_unix_ms + DEADLINE_MS)

@@ -1,0 +1,89 @@
+"""What the stored directives order at one moment. Pure.
+
+| Order       | Command                    | Ends                                                                    |
+|-------------|----------------------------|-------------------------------------------------------------------------|
+| maintenance | `maintenance on`           | with `maintenance off`, or at its deadline                              |
+| drain       | `node drain NODE`          | with `node resume`                                                      |
+| standby     | `node drain`               | with `node resume`, or when that node's hactld restarts                 |
+| fence       | `fence`, also with power   | with `unfence`                                                          |
+| power on    | `unfence --power-on`       | when it is done, or at its deadline                                     |
+| off         | `node confirm-off`         | when the node returns, or may have returned (`node_fencing.py`)         |
+| start, stop | `volume start` and `stop`  | when it is done; the label then keeps the state for a cold start        |
+| move        | `volume move`, an exercise | when it is done or has failed, or at its deadline                       |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+
+from hactl.config.directives import (
+    MAINTENANCE,
+    NO_DIRECTIVE,
+    VOLUME_SUBJECT,
+    Directive,
+    drain_of,
+    fence_of,
+    placement_of,
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Orders:
+    """Build it with `orders_in_force`."""
+
+    directives: Mapping[str, Directive] = field(default_factory=dict)
+    numbers: Mapping[str, int] = field(default_factory=dict)
+    """The number of each node, by its name."""
+    now_unix_ms: int = 0
+    maintenance: bool = False
+    drained: frozenset[str] = frozenset()
+    fenced: frozenset[str] = frozenset()
+
+    def __getitem__(self, subject: str) -> Directive:
+        return self.directives.get(subject, NO_DIRECTIVE)
+
+    def about(self, subject_of: Callable[[int], str], name: str) -> Directive:
+        return self[subject_of(self.numbers[name])] if name in self.numbers else NO_DIRECTIVE
+
+    def to_switch_on(self, name: str) -> bool:
+        fence = self.about(fence_of, name)
+        return fence.power and not (fence.on or fence.done or fence.expired(self.now_unix_ms))
+
+    def pending(self, uuid: str) -> Directive | None:
+        """Returns the start, stop or move of this volume that has not been carried out yet."""
+        order = self[placement_of(uuid)]
+        return order if order.wanted and order.in_force(self.now_unix_ms) and not order.done else None
+
+    def wanted(self, uuid: str, label_seq: int) -> str | None:
+        """Returns the state that the last order gave the volume, or None if the label decides. A label that is not
+        newer than the finished order never does, because a node may have read it before the order."""
+        order = self[placement_of(uuid)]
+        outdated = label_seq > order.label_seq and self.pending(uuid) is None
+        return order.wanted if order.on and order.wanted and not outdated else None
+
+
+def orders_in_force(directives: Mapping[str, Directive], numbers: Mapping[str, int], now_unix_ms: int) -> Orders:
+    def nodes(subject_of: Callable[[int], str]) -> frozenset[str]:
+        known = numbers.items() if directives else ()
+        return frozenset(name for name, number in known if directives.get(subject_of(number), NO_DIRECTIVE).on)
+
+    return Orders(
+        directives=directives,
+        numbers=numbers,
+        now_unix_ms=now_unix_ms,
+        maintenance=directives.get(MAINTENANCE, NO_DIRECTIVE).in_force(now_unix_ms),
+        drained=nodes(drain_of),
+        fenced=nodes(fence_of),
+    )
+
+
+def from_older_leader(orders: Orders, kept_out: Collection[str]) -> Iterator[tuple[str, Directive]]:
+    """Yields the directives that make the store agree with a leader of release 0.2.0 or earlier.
+
+    Such a leader keeps fences, starts and stops in its memory, so the stored ones become outdated while it leads."""
+    for name in (orders.fenced ^ set(kept_out)) & orders.numbers.keys():
+        yield fence_of(orders.numbers[name]), Directive(on=name in kept_out)
+    for subject, directive in orders.directives.items():
+        if directive.on and subject.startswith(VOLUME_SUBJECT):
+            yield subject, replace(directive, on=False)
