@@ -95,7 +95,8 @@ def node_confirm_off(name: str, yes: bool) -> None:
     """Confirm that a node was switched off by hand.
 
     A volume on storage that cannot fence waits for proof that a lost node has stopped. Your word replaces that of the
-    node's fence agent. It counts until the node returns or the leader changes.
+    node's fence agent. It counts until the node returns. A new leader that cannot prove that the node stayed away
+    needs it again.
 
     Example: hactl node confirm-off n2
     """

@@ -38,7 +38,8 @@ class Plan:
             moved = self.volume if callable(self.stall) else None  # Only a move looks its pause up.
             if moved and moved.server and (warning := move_warning(moved.name, moved.server)):
                 click.echo(f"  {warning}", err=True)
-        if self.backups is not None and not self.backups and self.volume and self.volume.ready and not force:
+        had_backup = self.volume is not None and self.volume.server is not None and bool(self.volume.ready)
+        if self.volume and had_backup and self.backups is not None and not self.backups and not force:
             what = f"no other node could take volume {self.volume.name} over afterwards"
             fail(f"{what}; --force overrides this check. Nothing was changed", Exit.REFUSED)
         if planning:
@@ -70,10 +71,9 @@ def backups(
 
 def planned_move(volume: VolumeStatus, target: str) -> tuple[str, str]:
     """The steps of one."""
-    return (
-        f"{volume.server} stops the services that follow the volume, completes pending requests, and releases it",
-        f"{target} fences the disk, mounts it and brings up the floating IP",
-    )
+    leave = f"{volume.server} stops the services that follow the volume, completes pending requests, and releases it"
+    take = f"{target} fences the disk, mounts it and brings up the floating IP"
+    return leave if volume.server else "no node serves the volume, so none has to release it", take
 
 
 def stall_of_move(volume: str) -> str:

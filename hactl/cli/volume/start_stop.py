@@ -77,7 +77,7 @@ def _order_stop(name: str, term: int, *, force: bool, written_at: int | None, ti
         nonlocal term, volume
         state = call(GetStatus())
         volume = next((each for each in state.volumes if each.name == name), None)
-        if state.term != term:  # The new leader does not know the order.
+        if state.term != term:  # A leader of 0.2.0 does not know the orders of its predecessor.
             with suppress(HaError):
                 call(StopVolume(volume=name))
                 term = state.term
@@ -114,7 +114,7 @@ def _record_stop(name: str, stop: StopState, force: bool) -> None:
     else:
         if stop.recorded and not stop.holders:
             return
-        what = f"volume {name} is stopped only until the leader changes, because no node could write its label"
+        what = f"volume {name} is stopped, but its label does not say so, because no node could write it"
         fail(f"{what} ({'; '.join(failures)}). Repeat this command when its disks are back", Exit.UNKNOWN)
     call(RescanDisks())
     wait_until(  # A new leader goes by the labels as the nodes last read them.

@@ -57,6 +57,12 @@ def test_a_refusal_is_one_line_and_exit_code_1(daemon: dict[str, Any]) -> None:
     assert (result.exit_code, result.output.strip()) == (1, "hactl: n2 is not ready to take v1")
 
 
+def test_a_volume_without_a_primary_may_move_to_the_last_node(daemon):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "down", "server": None, "ready": ["n2"]}]})
+    result = run("volume", "move", "v1", "n2", "--plan")
+    assert (result.exit_code, "None" in result.output) == (0, False), result.output
+
+
 def test_a_move_after_which_the_old_primary_serves_says_where_to_look(daemon):
     daemon["status"] = {"ok": True, "result": {**STATE, "volumes": [{**VOLUME, "problems": []}]}}
     daemon["move"] = {"ok": True, "result": {"target": "n2"}}
@@ -104,7 +110,7 @@ def test_a_stop_that_no_node_can_record_is_not_reported_as_permanent(daemon: dic
     daemon["stop-state"] = {"ok": True, "result": {"nodes": ["n1", "n2"]}}
     daemon["record-stop"] = {"ok": False, "error": "no path", "kind": "RequestRefused"}
     result = run("volume", "stop", "v1")
-    assert result.exit_code == 3 and "only until the leader changes" in result.output
+    assert result.exit_code == 3 and "its label does not say so" in result.output
     assert "n1: no path; n2: no path" in result.output
 
 
