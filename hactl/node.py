@@ -84,7 +84,6 @@ class Node:
     _resumed: tuple[int, int] = (0, 0)
     """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
     _lease: bool = False
-    _gates: dict[str, str] = field(default_factory=dict)
 
     @property
     def view(self) -> View:
@@ -111,16 +110,9 @@ class Node:
 
     def on_view(self, view: View) -> None:
         self.freshness.note(view, self.clock.now_ms())
-        self.gate.note()
+        self.volumes.follow_gates(view)
         if view.restore_token in (None, f"{self.boot}.{self._restores}"):
             self._restoring = frozenset()
-        # Node watch opened a gate again by itself, after the lease lapsed for a moment: neighbours and clients must be
-        # notified.
-        opened = [name for name, state in view.gates.items() if state == "open" and self._gates.get(name) == "closed"]
-        self._gates = dict(view.gates)
-        for runtime in self.volumes.running():
-            if runtime.name in opened and runtime.machine.takes_requests:
-                runtime.wake()
         # The lease decides, not how many nodes are reachable: with the witness's vote that need not be a majority.
         lease = view.lease_left_ms > 0 and not view.revoked
         if lease != self._lease:
