@@ -27,7 +27,7 @@ IN_TRANSIT_MS = 5000
 """Node watch repeats a message for so long, even if the hactld that sent it has died."""
 SWITCH_ON_AFTER_MS = 3000
 TIMINGS = (
-    {"heartbeat_ms": 200, "overdue_ms": 800, "lease_ms": 1700},
+    {"heartbeat_ms": 200, "overdue_ms": 900, "lease_ms": 1800},
     {"heartbeat_ms": 200, "overdue_ms": 1200, "lease_ms": 2100},
     {"heartbeat_ms": 150, "overdue_ms": 600, "lease_ms": 2000},
     {"daemon_hang_ms": 1500},

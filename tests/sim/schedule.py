@@ -143,7 +143,7 @@ class Draw:
             kind = dice.choices(list(self._weights), list(self._weights.values()))[0]
             roles, waits_for = (MOVERS, moment) if moment and dice.random() < 0.7 else (ROLES, "")
             self.add(begin + dice.uniform(0, 2000), kind, roles, waits_for)
-        if self._administrator and dice.random() < 0.3:
+        if self._administrator and dice.random() < 0.5:
             at = begin + dice.uniform(-1000, 3000)
             self.add(at, dice.choices(list(ORDERS), list(ORDERS.values()))[0])
             if dice.random() < 0.7:
@@ -153,13 +153,14 @@ class Draw:
     def opening(self, volumes: int) -> int:
         """Draws what only a calm cluster can show, and returns the number of storms that it replaces."""
         dice, at = self.dice, CALM_MS + self.dice.uniform(1000, 1500)
-        plot = dice.choices(("", "maintenance", "outage", "one volume"), (6, 1, 1.5, 3 if volumes > 1 else 0))[0]
+        plot = dice.choices(("", "maintenance", "outage", "one volume"), (5, 1.5, 1.5, 3 if volumes > 1 else 0))[0]
         maintenance = plot == "maintenance" or (plot != "" and dice.random() < 0.6)
         if maintenance:
-            self.add(CALM_MS, "maintenance", lasts=math.inf)
+            self.add(CALM_MS - 1000, "maintenance", lasts=math.inf)
         if plot == "maintenance":
             self.add(at, dice.choice(("isolate", "crash", "freeze")), ("any",), lasts=dice.uniform(3000, 6000))
-            self.add(at + dice.uniform(0, 1500), dice.choice(("pause-hactld", "crash", "isolate")), ("server",))
+            kind = dice.choice(("pause-hactld", "pause-hactld", "crash", "isolate"))
+            self.add(at + dice.uniform(0, 1500), kind, ("server",), lasts=dice.uniform(2500, 5000))
             return 1
         if plot == "outage":
             kind = dice.choice(LONG_OUTAGES if maintenance else COMMON_OUTAGES)
