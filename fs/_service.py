@@ -274,6 +274,10 @@ class VolumeService:
         if self._server.threads():
             self._nfs3.resume()
 
+    def note_admitting(self) -> None:
+        """Must be called twice a second while clients are known to get through. It does not block. Any thread."""
+        self._tracker.note_admitting()
+
     def check(self, served: bool) -> ServiceCheck:
         """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread.
 

@@ -44,7 +44,7 @@ def main() -> None:
     _hold(record)
     run = os.path.dirname(pipefs)
     nfsd = KernelNfsd(run, export)
-    keeper = Keeper(Registry(record, _warn), nfsd, _warn)
+    keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)
     folder = Folder(run, f"{pipefs}/nfsd")
     while True:
         try:

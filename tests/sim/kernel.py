@@ -301,6 +301,9 @@ class SimVolumeService:
         busy = mount is not None and mount.overloaded and not self._path.cuts
         return self._path.answered + (int(self._host.world.now) if busy else 0)
 
+    def note_admitting(self) -> None:
+        pass
+
     def restart_tracking(self) -> None:
         self.start_tracking()
 

@@ -12,6 +12,9 @@ from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_in
 
 ALLOWED, IDLE_CLIENTS = "dormancy-allowed", "idle-clients"
 """Files in the volume's run directory. hactld creates the first, and the recorder writes the second."""
+ADMITTING = "admitting"
+"""The modification time of this file is when hactld last saw the floating IP open, on CLOCK_BOOTTIME."""
+_ADMITTING_S = 1.0
 PATHS, NEXT_PATHS = "export-paths", "export-paths.next"
 """Lines of `TYPE FSID PATH` for the cache `nfsd.fh`. hactld writes the second file, and the recorder renames it to the
 first. Without any line, there is one export with fsid=0."""
@@ -55,6 +58,14 @@ class KernelNfsd:
 
     def dormancy_allowed(self) -> bool:
         return bool(self.channels) and os.access(f"{self._run}/{ALLOWED}", os.F_OK)
+
+    def reachable(self) -> bool:
+        """Without barriers, nothing would show that clients are back, so they always count as getting through."""
+        with suppress(OSError):
+            noted_s = os.stat(f"{self._run}/{ADMITTING}").st_mtime
+            if 0 <= time.clock_gettime(time.CLOCK_BOOTTIME) - noted_s < _ADMITTING_S:
+                return True
+        return not self.channels
 
     def clients(self) -> Collection[ClientInfo]:
         found = (self._known.get(entry) or self.info(entry) for entry in os.listdir(f"{self._run}/nfsd/clients"))

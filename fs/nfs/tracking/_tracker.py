@@ -28,7 +28,7 @@ from fs.mount.record import COPIES, Room
 from fs.nfs import _recorder
 from fs.nfs.exports.channel import quote
 from fs.nfs.tracking import recorded as clients
-from fs.nfs.tracking._kernel import ALLOWED, IDLE_CLIENTS
+from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
 
@@ -140,6 +140,12 @@ class Tracker:
             (self._run / ALLOWED).touch()
         else:
             (self._run / ALLOWED).unlink(missing_ok=True)
+
+    def note_admitting(self) -> None:
+        """Tells the process that clients get through (`keeper.py`). May be called by any thread."""
+        now_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+        with contextlib.suppress(OSError), FileIO(self._run / ADMITTING, "a") as file:
+            os.utime(file.fileno(), ns=(now_ns, now_ns))
 
     def idle_clients(self) -> IdleClients:
         try:

@@ -121,6 +121,13 @@ class Dormancy:
             if barrier.open and address_of(domain) in addresses and self._nfsd.close_barrier(domain):
                 barrier.open, barrier.since_s = False, self._nfsd.now_s()
 
+    def close_all(self) -> bool:
+        """Makes the next request of every client wait for the recorder. Returns whether that has succeeded."""
+        for domain, barrier in self._barriers.items():
+            if barrier.open and self._nfsd.close_barrier(domain):
+                barrier.open, barrier.since_s = False, self._nfsd.now_s()
+        return not any(barrier.open for barrier in self._barriers.values())
+
     def forget_clients(self) -> None:
         """Must be called when nfsd starts, because it reuses the numbers of its clients."""
         self._readings.clear()

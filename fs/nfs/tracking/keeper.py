@@ -1,4 +1,10 @@
-"""One round of the recorder: it answers nfsd's questions, opens barriers and lets clients become dormant (pure)."""
+"""One round of the recorder: it answers nfsd's questions, opens barriers and lets clients become dormant (pure).
+
+nfsd's timers also run while the floating IP is blocked, so it expires clients and ends its grace period although no
+client is at fault. Those clients are *spared*: they stay on the disk, and may reclaim from the next nfsd. That is safe
+only as long as this nfsd gives their locks to nobody else. So all barriers are closed, and the spared clients are
+dropped as soon as a request arrives at one, or clients are known to get through.
+"""
 
 from __future__ import annotations
 
@@ -56,10 +62,18 @@ class IdleClients(NamedTuple):
 
 
 class Keeper:
-    def __init__(self, registry: Registry, nfsd: RecorderPort, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        nfsd: RecorderPort,
+        warn: Callable[[str], None],
+        reachable: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """`reachable` returns whether clients are known to get through to nfsd."""
         self._registry = registry
         self._nfsd = nfsd
         self._warn = warn
+        self._reachable = reachable
         nfsd.close_all_barriers()
         self._dormancy = Dormancy(nfsd)
         self._finishers = Finishers()
@@ -86,7 +100,7 @@ class Keeper:
     def wait_s(self) -> float:
         """The time until the next round is due, even without requests."""
         now_s = self._nfsd.now_s()
-        retry_s = RETRY_S if self._held else None
+        retry_s = RETRY_S if self._held or self._registry.spared else None
         times = (self._registry.wait_s(now_s), self._finishers.wait_s(now_s), retry_s, max(self._look_s - now_s, 0))
         return min(each for each in times if each is not None)
 
@@ -104,11 +118,14 @@ class Keeper:
         if any(map(clients.ends_grace, questions)):
             self._may_return = {name: hashed for name, hashed in (old.before or {}).items() if name not in old.done}
             returned = self._returned()
-        replies = self._registry.answer(questions, now_s, returned)
+        replies = self._registry.answer(questions, now_s, returned, self._may_spare)
         replies, together = self._finishers.pass_on(replies, old, self._registry.recorded, now_s)
         if together:  # The grace period ends only after one more write. Their next requests wait for that here.
             self._dormancy.close_for(together)
         return replies
+
+    def _may_spare(self) -> bool:
+        return not (self._reachable() or self._held) and self._dormancy.close_all()
 
     def _returned(self) -> Mapping[bytes, bytes]:
         back = self._sessionless.confirmed() if self._may_return else ()
@@ -116,6 +133,8 @@ class Keeper:
 
     def tend(self, requests: list[bytes]) -> None:
         """Takes new requests of the cache `nfsd.fh`, and does what is due. May raise RecordUnwritable."""
+        if self._registry.spared and (requests or self._reachable()):
+            self._registry.drop_spared()
         if requests or self._held:
             self._open(requests)
         if (allowed := self._nfsd.dormancy_allowed()) != self._allowed:

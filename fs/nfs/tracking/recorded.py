@@ -97,6 +97,11 @@ def with_dormant(recorded: Recorded, names: Collection[bytes]) -> Recorded:
     )
 
 
+def with_spared(recorded: Recorded, spared: Mapping[bytes, bytes]) -> Recorded:
+    """Lets these clients reclaim as well. Clients are spared only outside a grace period, or at its end."""
+    return recorded._replace(done={**spared, **recorded.done}) if spared else recorded
+
+
 def can_wait(old: Recorded, new: Recorded) -> bool:
     """Whether nfsd may go on before this change is written: clients have reclaimed, and grace goes on. A server that
     followed now would not ask who is done."""

@@ -22,13 +22,14 @@ class Server:
     """An nfsd whose clients do only what a test says, and the recorder's disk."""
 
     write_s = 0.0
+    reachable = True
 
     def __init__(self, holdings):
         self.holdings, self.time_s, self.allowed, self.fails = holdings, 100.0, True, False
         self.stamps = dict.fromkeys(holdings, self.time_s)
         self.status = dict.fromkeys(holdings, "confirmed")
         self.disk, self.writes, self.open, self.warnings = Recorded(done=dict.fromkeys(holdings, b"")), 0, set(), []
-        self.keeper = Keeper(Registry(self, self.warnings.append), self, self.warnings.append)
+        self.keeper = Keeper(Registry(self, self.warnings.append), self, self.warnings.append, lambda: self.reachable)
         for name in holdings:
             self.request(name)
 
