@@ -50,7 +50,7 @@ class ConfigFileError(HaError):
 class RequestRefused(HaError):
     """The request cannot be carried out now (wrong state, unknown volume, not permitted). Nothing was changed."""
 
-    def __init__(self, text: str, refusal: RefusalCode | None = None) -> None:
+    def __init__(self, text: str, refusal: RefusalCode = RefusalCode.OTHER) -> None:
         super().__init__(text)
         self.refusal = refusal
 

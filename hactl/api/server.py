@@ -98,7 +98,7 @@ class Api:
                 async for result in self._answers(line, writer.get_extra_info("socket")):
                     await _send(writer, {"ok": True, "result": encode(result)})
             except HaError as error:
-                code = {"code": error.refusal} if isinstance(error, RequestRefused) and error.refusal else {}
+                code = {"code": error.refusal} if isinstance(error, RequestRefused) else {}
                 await _send(writer, {"ok": False, "error": str(error), "kind": type(error).__name__, **code})
             finally:
                 self._busy -= 1

@@ -418,6 +418,8 @@ class NodeReply(FromAnyRelease):
     ident: str
     error: str
     result: dict[str, object]
+    code: str | None = None
+    """The `RefusalCode` of the error. Releases up to 0.2.0 send none."""
 
 
 Message = (
@@ -437,6 +439,7 @@ Message = (
 _ADDED = {
     "asked",
     "cancel",
+    "code",
     "copy_mb_s",
     "deltas",
     "directives",

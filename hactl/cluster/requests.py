@@ -12,8 +12,8 @@ from hactl.background import Background
 from hactl.cluster import fragments, messages
 from hactl.cluster.fragments import Reassembly
 from hactl.cluster.messages import Message, MessageError, NodeReply, NodeRequest
-from hactl.errors import HaError, NoAnswer, RequestRefused
-from hactl.protocol.codec import encode
+from hactl.errors import HaError, NoAnswer, RefusalCode, RequestRefused
+from hactl.protocol.codec import decode_refusal, encode
 from nodewatch.ipc._client import NodeWatchClient
 
 _log = logging.getLogger(__name__)
@@ -90,7 +90,7 @@ class Messenger:
             del self._waiting[request.ident]
         reply = waiting.result()
         if reply.error:
-            raise RequestRefused(reply.error)
+            raise decode_refusal(reply.error, reply.code)
         return reply.result
 
     def _lost(self, node: str) -> bool:
@@ -104,8 +104,9 @@ class Messenger:
             self._replies[request.ident] = None
             try:
                 reply = NodeReply(ident=request.ident, error="", result=encode(await self.carry_out(request)) or {})
-            except (HaError, OSError) as wrong:
-                reply = NodeReply(ident=request.ident, error=str(wrong) or repr(wrong), result={})
+            except (HaError, OSError) as error:
+                code = error.refusal if isinstance(error, RequestRefused) else RefusalCode.OTHER
+                reply = NodeReply(ident=request.ident, error=str(error) or repr(error), result={}, code=code.value)
             self._replies[request.ident] = reply
         known = self._replies[request.ident]
         if known is not None:

@@ -10,7 +10,7 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.plan import PlacementPlan
 from hactl.cluster.placement.ranking import candidates, unfit
 from hactl.config.directives import MAINTENANCE, Directive, drain_of, fence_of, placement_of, power_off_of
-from hactl.errors import RequestRefused
+from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.nodes import DirectiveRequest, SetDrained
 from hactl.protocol.placement import (
     ConfirmOff,
@@ -101,7 +101,7 @@ def _move(request: MoveVolume, start: Directive, plan: PlacementPlan, facts: Clu
         raise RequestRefused(f"volume {volume} is not being served; start it with `hactl volume start {volume}`")
     source = current.node if current is not None else facts.latest(volume).owner
     if request.node and request.node == source:
-        raise RequestRefused(f"volume {volume} is already on {source}")
+        raise RequestRefused(f"volume {volume} is already on {source}", RefusalCode.ALREADY_THERE)
     others = [name for name in candidates(plan, volume, facts) if name != source]
     if not request.node and not others:
         raise RequestRefused(f"no other node is ready to take {volume}; see `hactl explain`")

@@ -13,7 +13,7 @@ from hactl.background import Background
 from hactl.cluster import requests
 from hactl.cluster.messages import LeaderRequest, Message, NodeRequest, Rescan
 from hactl.cluster.requests import Messenger
-from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.errors import HaError, NoAnswer, RefusalCode, RequestRefused
 
 
 class Net:
@@ -45,6 +45,8 @@ class Net:
         self.done.append(request.ident)
         if request.ident == "bad":
             raise HaError("because")
+        if request.ident == "busy":
+            raise RequestRefused("not now", RefusalCode.BUSY)
         return {"target": "n3"}
 
     async def request(self, node: str, ident: str = "i", timeout_s: float = 20) -> dict[str, Any]:
@@ -62,6 +64,9 @@ def test_a_request_is_answered_by_another_node_and_by_this_one(node: str) -> Non
         assert await net.request(node) == {"target": "n3"}
         with pytest.raises(RequestRefused, match="because"):
             await net.request(node, "bad")
+        with pytest.raises(RequestRefused, match="not now") as refused:
+            await net.request(node, "busy")
+        assert refused.value.refusal is RefusalCode.BUSY
 
     play(scene)
 
