@@ -79,7 +79,8 @@ def command_text(request: RootRequest[object]) -> str:
         return ""
     shown = {name: value for name, value in args.items() if name not in ("by", "after", "removed", "cause")}
     if "change" in shown:
-        shown |= {name: str(value) for name, value in json.loads(shown.pop("change")).items() if value}
+        for name, value in json.loads(shown.pop("change")).items():
+            shown[name] = ",".join(map(str, value)) if isinstance(value, list) else str(value or "")
     words = (
         value if name in ("volume", "node", "nodes") else f"{name}={value}" for name, value in shown.items() if value
     )

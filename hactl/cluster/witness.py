@@ -73,6 +73,7 @@ class WitnessLun:
             raise TimeoutError("its last command has not completed yet")
         self.busy = True
         future = asyncio.get_running_loop().run_in_executor(self.thread, self._run, device, work)
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())  # It may fail after the timeout.
         return await asyncio.wait_for(asyncio.shield(future), ANSWER_S)
 
     def _run(self, device: str, work: Callable[[Lun], T]) -> T:

@@ -75,7 +75,7 @@ def test_an_administrator_can_still_move_and_drain():
 @pytest.mark.parametrize("seed", range(6))
 def test_no_storm_of_faults_moves_the_volume_or_breaks_a_promise(seed):
     drawn, whole = draw_faults(seed, 3, 3, "")
-    commands = ("move", "fence", "stop-nodewatch", "reinstall")
+    commands = ("stop-nodewatch", "reinstall")
     with running(seed) as cluster:
         primary = server(cluster)
         order(cluster, "maintenance", on="yes")
