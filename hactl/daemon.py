@@ -44,7 +44,7 @@ from hactl.cluster.messages import REPEAT_S
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.requests import Messenger
 from hactl.cluster.updates import Updates
-from hactl.cluster.witness import Witness
+from hactl.cluster.witness import RECORD, Witness
 from hactl.config.directives import Directives
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths, load
@@ -160,7 +160,7 @@ class Hactld:
             nodewatch=nodewatch,
             background=background,
             records=records,
-            state_check=StateCheck(records, changed),
+            state_check=StateCheck(records, changed, self._record_names),
             expected=ExpectedVolumes(records, self._files),
             gate=gate,
             volumes=Inventory(context, found=lambda name, runtime: self.node.on_volume_found(name, runtime)),
@@ -182,6 +182,9 @@ class Hactld:
             ),
             directives=directives,
         )
+
+    def _record_names(self) -> list[str]:
+        return [*self.node.volumes.seen, *([RECORD] if self._witness.luns else [])]
 
     def _build_router(self, messenger: Messenger) -> Router:
         node, config = self.node, self.node.config

@@ -248,6 +248,7 @@ class Node:
             standby=self.standby or self.config.me in self.orders().drained or self.view.waits_for is not None,
             without_state=self.view.waits_for is not None,
             unfit=self.state_check.trouble,
+            state_full=self.state_check.full,
             volumes=self.volumes.reports(self.state_check.trouble),
             version=__version__,
             label_format=label.FORMAT,

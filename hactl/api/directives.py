@@ -40,7 +40,7 @@ async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> 
         reachable = {name for name, member in nodes.items() if member.alive}
         reports = {name: report for name, report in facts.working() if name in nodes}
         stored = {name for name, report in reports.items() if report and report.directives_stored and knows(report)}
-        unable = {name for name, report in reports.items() if report and report.unfit and knows(report)}
+        unable = {name for name, report in reports.items() if knows(report) and _may_not_store(report)}
         if reports.keys() <= stored | unable and len(stored) >= min((len(nodes) + 1) // 2, len(reachable)):
             return
         await asyncio.sleep(LOOK_S)
@@ -51,6 +51,10 @@ async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> 
 def leader_is_too_old(node: Node) -> bool:
     leader = node.facts().nodes.get(node.view.leader or "")
     return leader is not None and _is_too_old(leader.report)
+
+
+def _may_not_store(report: Report | None) -> bool:
+    return report is not None and (report.state_full or bool(report.unfit))
 
 
 def _is_too_old(report: Report | None) -> bool:

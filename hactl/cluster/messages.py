@@ -173,6 +173,8 @@ class Report(FromAnyRelease):
     standby: bool
     base: int = 0
     unfit: str = ""
+    state_full: bool = False
+    """Its state directory is full. It can still vote and take volumes."""
     volumes: dict[str, VolumeReport] = field(default_factory=dict)
     version: str = ""
     """Of its hactl."""
@@ -459,6 +461,7 @@ _ADDED = {
     "witness",
     "without_state",
     "snapshot_percent",
+    "state_full",
     "stores_orders",
     "threads",
     "unseen",

@@ -2,7 +2,7 @@
 
 - The highest epoch that this node ever began to use, per volume, on stable storage. It is flushed BEFORE the disk gets
   the epoch: so an epoch is never used twice, even if label and reservation were lost together. A corrupt file is an
-  error, not zero.
+  error, not zero. Its space is reserved in advance, so that a node with a full disk can take a volume.
 - The handles of this boot (below /run): the next hactld adopts them; a reboot forgets them.
 - The names of the started volumes (`health/expected.py`). Only the status uses them, so a corrupt file is ignored.
 """
@@ -20,7 +20,10 @@ from fencing.label import Label, from_json, to_json
 from fs._atomic_file import write_atomic
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
 from hactl.errors import HaError
+from nodewatch.consensus import _reserved_file
 from nodewatch.decode import DecodeError, structure
+
+_PROBE = "hactld writes this now and then, to see whether it can\n"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,8 +54,15 @@ class Records:
 
     def try_write(self) -> None:
         """Write a small file as `intend` does. Raises OSError; may wait for ever."""
-        text = "hactld writes this now and then, to see whether it can\n"
-        write_atomic(self.directory / "writable", text, stable=True)
+        _reserved_file.write(self._floors / "writable", _PROBE)
+
+    def try_allocate(self) -> None:
+        """Write a new file, as all other state needs. Raises OSError; may wait for ever."""
+        write_atomic(self.directory / "writable", _PROBE, stable=False)
+
+    def reserve(self, volume: str) -> None:
+        """Allocates the space that `intend` needs, unless it is there. Raises OSError."""
+        _reserved_file.reserve(self._floors / f"{volume}.json", json.dumps({"epoch": 0}))
 
     def free_bytes(self) -> int:
         """What is left for hactld, which runs as root."""
@@ -82,7 +92,7 @@ class Records:
         self._write_floor(volume, epoch)
 
     def _write_floor(self, volume: str, epoch: int) -> None:
-        write_atomic(self._floors / f"{volume}.json", json.dumps({"epoch": epoch}), stable=True)
+        _reserved_file.write(self._floors / f"{volume}.json", json.dumps({"epoch": epoch}))
 
     def inherit(self, volume: str, former: str) -> None:
         """A volume has another name now: what was used under the former one counts."""

@@ -97,7 +97,21 @@ def test_a_backup_whose_disk_fell_silent_with_the_servers_is_not_sent_in() -> No
         assert not seen.ready and "its disk has not answered for" in seen.why
 
 
-@pytest.mark.parametrize("refusal", Refusal)
+def test_nodes_with_full_disks_elect_a_leader_and_take_the_volume() -> None:
+    with cluster_of_three() as cluster:
+        server, others = settled(cluster)
+        cluster.world.run_until(cluster.world.now + 6000)
+        for host in others:
+            host.files.refuse(Refusal.FULL)
+        others[0].watch.kill(restart_ms=300)
+        cluster.world.run_until(cluster.world.now + 15_000)
+        assert all(seen.ready for seen in reports(cluster).values())
+        assert all(host.daemon.node.state_check.full for host in others)
+        server.crash()
+        assert served_by(cluster, 8000)[-1] in [host.name for host in others]
+
+
+@pytest.mark.parametrize("refusal", [Refusal.READ_ONLY, Refusal.HUNG])
 def test_a_node_that_can_write_no_epoch_down_is_not_ready_and_not_sent_in(refusal: Refusal) -> None:
     with cluster_of_three() as cluster:
         server, (full, other) = settled(cluster)

@@ -1,11 +1,12 @@
 """Can this node still record an epoch? A takeover needs that: the epoch must be on stable storage before a disk gets
-it."""
+it. A full disk does not prevent it, as long as the space for each record was reserved while there was room."""
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
@@ -24,8 +25,12 @@ class StateCheck:
 
     records: Records
     changed: Callable[[], None]
+    names: Callable[[], Iterable[str]]
+    """The records that a takeover on this node may have to write."""
     trouble: str = "the state directory has not been checked yet"
     """Why this node can take no volume, "" = it can."""
+    full: bool = False
+    """Only the state with reserved space can be written."""
     low: str = ""
     """A warning while there is little space left."""
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="state"))
@@ -39,11 +44,11 @@ class StateCheck:
     async def _check(self) -> None:
         where = self.records.directory
         try:
-            attempt = asyncio.get_running_loop().run_in_executor(self._thread, self._write)
+            attempt = asyncio.get_running_loop().run_in_executor(self._thread, self._write, tuple(self.names()))
             await asyncio.wait({attempt}, timeout=ANSWER_S)
             if not attempt.done():
                 self._note(f"a write to {where} hangs: check its disk")
-            left = await attempt
+            full, left = await attempt
         except OSError as wrong:
             why = wrong.strerror or wrong
             self._note(f"{where} is not writable ({why}): free up space there, or repair its file system")
@@ -51,15 +56,26 @@ class StateCheck:
             self._note(f"cannot test whether {where} is writable: {wrong!r}")
         else:
             self.low = f"{where} has only {left >> 20} MB left" if left < LOW_BYTES else ""
-            self._note("")
+            if full:
+                self.low = f"{where} is full: votes and epochs are still stored, but no other state"
+            self._note("", full=full)
 
-    def _write(self) -> int:
+    def _write(self, names: Iterable[str]) -> tuple[bool, int]:
+        """Returns whether the directory is full, and its free bytes."""
         self.records.try_write()
-        return self.records.free_bytes()
+        for name in names:
+            self.records.reserve(name)
+        try:
+            self.records.try_allocate()
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            return True, 0
+        return False, self.records.free_bytes()
 
-    def _note(self, trouble: str) -> None:
-        if trouble != self.trouble:
+    def _note(self, trouble: str, *, full: bool = False) -> None:
+        if (trouble, full) != (self.trouble, self.full):
             if trouble:
                 _log.info("this node cannot take a volume: %s", trouble)
-            self.trouble = trouble
+            self.trouble, self.full = trouble, full
             self.changed()
