@@ -297,6 +297,7 @@ class Hactld:
 
     def _optional(self) -> list[Coroutine[Any, Any, None]]:
         node, repeat = self.node, self.node.background.repeat
+        node.background.start(node.directives.reserve())
         paths = PathWatch(node.volumes.seen)
         work = [
             repeat("restoring disk paths", paths.bring_back, REPEAT_S),

@@ -15,11 +15,13 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from fs._atomic_file import write_atomic
+from hactl.errors import HaError
 from hactl.file_thread import FileThread
+from nodewatch.consensus import _reserved_file
 from nodewatch.decode import FromAnyRelease, structure
 
 _log = logging.getLogger(__name__)
@@ -92,6 +94,10 @@ class Directive(FromAnyRelease):
 NO_DIRECTIVE = Directive()
 
 
+def _without_defaults(directive: Directive) -> dict[str, object]:
+    return {name: value for name, value in asdict(directive).items() if value}
+
+
 class Directives:
     """All methods run on the event loop."""
 
@@ -132,6 +138,11 @@ class Directives:
             self._unstored.set()
             self._changed()
 
+    async def reserve(self) -> None:
+        """Allocates room for a few dozen directives, so that they can be stored on a full disk."""
+        with suppress(HaError, OSError):  # The check of the state directory reports it.
+            await self._files.result(lambda: _reserved_file.reserve(self._path, "{}"))
+
     async def store(self) -> None:
         """Waits until there is something to store, and stores it. Raises HaError or OSError. The directives apply even
         if they cannot be stored."""
@@ -139,7 +150,7 @@ class Directives:
             self._unstored.clear()
             await self._unstored.wait()
         known = self.known
-        text = json.dumps({subject: asdict(directive) for subject, directive in known.items()})
-        await self._files.result(lambda: write_atomic(self._path, text, stable=True))
+        text = json.dumps({subject: _without_defaults(directive) for subject, directive in known.items()})
+        await self._files.result(lambda: _reserved_file.write(self._path, text))
         self._stored = known
         self._changed()

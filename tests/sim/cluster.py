@@ -380,7 +380,6 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.record.write_atomic": files.write,
             "nodewatch.consensus._reserved_file.write": files.write_reserved,
             "nodewatch.consensus._reserved_file.reserve": files.reserve,
-            "hactl.config.directives.write_atomic": files.write,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
             "hactl.volume.health.upkeep.retired": list,
