@@ -66,11 +66,34 @@ class ClientCounts(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeReport(FromAnyRelease):
-    """One volume as its reporter sees it. `epoch`, `owner`, `risk`, `uuid` and the times are those of the label."""
+class LabelReport(FromAnyRelease):
+    """What a volume's label said when the reporting node last read it."""
+
+    epoch: int
+    owner: str
+    wanted: str
+    uuid: str = ""
+    seq: int = 0
+    """Of the label: with the epoch it tells which of two is newer."""
+    nodes: tuple[str, ...] = ()
+    weight: int = 1
+    risk: str = ""
+    address: str = ""
+    clients: tuple[str, ...] = ()
+    exports: tuple[str, ...] = ()
+    nfs_versions: tuple[str, ...] = ()
+    mount_options: tuple[str, ...] = ()
+    lease_s: int = 0
+    grace_s: int = 0
+    threads: int = 8
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlacementReport(LabelReport):
+    """Adds the node's own state. The leader decides on these fields alone."""
 
     phase: str
-    """A `state_machine.VolumePhase`."""
+    """A `VolumePhase`, or a phase that only a newer release knows."""
     holding: bool
     """This node may have the file system mounted, the handle or the export, or is about to."""
     ready: bool
@@ -79,30 +102,40 @@ class VolumeReport(FromAnyRelease):
     """Why it is not ready, what is wrong, or why the last attempt failed."""
     order: OrderNumber
     """The newest assignment that it follows."""
-    epoch: int
-    owner: str
-    wanted: str
-    nodes: tuple[str, ...] = ()
-    key: int = 0
-    address: str = ""
-    device: str = ""
     failed: OrderNumber = ORDER_NONE
     """The assignment that it could not carry out."""
-    risk: str = ""
-    uuid: str = ""
-    claims: dict[str, str] = field(default_factory=dict)
-    """Every volume that the node sees under this name, UUID -> its LUNs: more than one is a fault."""
-    lease_s: int = 0
-    grace_s: int = 0
     may_serve: bool = True
     """The address may be open, or opens without a newer order. If not, and `holding`, only the disk is still in use."""
     progress: int = 0
     """Changes as long as the work on the volume makes progress."""
     epoch_meant: int = 0
     """The highest epoch that it began to use."""
-    clients: tuple[str, ...] = ()
-    seq: int = 0
-    """Of the label: with the epoch it tells which of two is newer."""
+    claims: dict[str, str] = field(default_factory=dict)
+    """Every volume that the node sees under this name, UUID -> its LUNs: more than one is a fault."""
+    fault: str = ""
+    """Why clients cannot use the volume that this node holds: a `ServiceFault`, or `DELAYED`. `why` explains it."""
+    hand_over: bool = False
+    """Another node would serve it better."""
+    waiting: bool = False
+    """Its present check of the disks is overdue, so `ready` may rest on an answer from before a pause."""
+    sealed: bool = False
+    """It sealed the file system when it last left the volume."""
+    shut_ms: int = 0
+    """How long this node took, when it last left the volume, from shutting the address to the end: for the history."""
+    left: str = ""
+    """How long each of its steps took then: that is half of a planned move."""
+
+    def lost_the_disk(self, order: OrderNumber) -> bool:
+        """Returns whether it cannot serve under this assignment, because the disk does not answer."""
+        return self.phase in (VolumePhase.SUSPENDED, VolumePhase.ADOPTING) and self.failed == order
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeReport(PlacementReport):
+    """Adds what only the status and the commands use. On the wire, the three parts are one flat object."""
+
+    key: int = 0
+    device: str = ""
     luns: int = 0
     """How many LUNs it took, or would take; 0 for a mirror with a witness, which needs no certain number."""
     luns_next: int = 0
@@ -113,28 +146,13 @@ class VolumeReport(FromAnyRelease):
     """When the newest snapshot was made that is of use; 0 = none, or another node serves the volume."""
     replay_ms: int | None = None
     """How long a failover is expected to spend on replaying the journal; only the owner knows."""
-    shut_ms: int = 0
-    """How long this node took, when it last left the volume, from shutting the address to the end: for the history."""
-    left: str = ""
-    """How long each of its steps took then: that is half of a planned move."""
-    sealed: bool = False
-    """It sealed the file system when it last left the volume."""
     nfs: ClientCounts | None = None
     """None: it does not serve the volume, or has the release before this one."""
     degraded: str = ""
     """Which paths or disks of a mirror are lost; it is served all the same."""
-    weight: int = 1
-    threads: int = 8
-    exports: tuple[str, ...] = ()
-    nfs_versions: tuple[str, ...] = ()
-    mount_options: tuple[str, ...] = ()
     mirror: dict[str, str] = field(default_factory=dict)
     """The state of each LUN of a mirror with a witness; only the owner knows."""
     copy: CopyProgress | None = None
-    fault: str = ""
-    """Why clients cannot use the volume that this node holds: a `ServiceFault`, or `DELAYED`. `why` explains it."""
-    hand_over: bool = False
-    """Another node would serve it better."""
     recurring: str = ""
     """The cause of failures or repairs that keep recurring on this node."""
     unchecked: bool = False
@@ -143,12 +161,6 @@ class VolumeReport(FromAnyRelease):
     """For how long a pause of the storage it would keep its clients connected. None: not known yet."""
     move_due: bool = False
     """Its label has settings that take effect only when a node next takes the volume."""
-    waiting: bool = False
-    """Its present check of the disks is overdue, so `ready` may rest on an answer from before a pause."""
-
-    def lost_the_disk(self, order: OrderNumber) -> bool:
-        """Returns whether it cannot serve under this assignment, because the disk does not answer."""
-        return self.phase in (VolumePhase.SUSPENDED, VolumePhase.ADOPTING) and self.failed == order
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from hactl.cluster.levels import Level
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import HANDED_OVER, Assignment, VolumeReport
+from hactl.cluster.messages import HANDED_OVER, Assignment, PlacementReport
 from hactl.cluster.placement.effects import Cause, Give, Release, SwitchOff, enact, last_primary, permitted
 from hactl.cluster.placement.ordered import begin_order, cause_of_change, ended_orders, new_order, on_standby
 from hactl.cluster.placement.pause import is_cut_off, note_pauses
@@ -222,7 +222,7 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
 
 
 def _unserved_since(
-    before: Assignment | None, released: VolumeReport | None, revoked: MemberFacts | None, facts: ClusterFacts
+    before: Assignment | None, released: PlacementReport | None, revoked: MemberFacts | None, facts: ClusterFacts
 ) -> int:
     """Since when nobody has served the volume that is given away: as far as this is known, and by this node's clock."""
     if revoked is not None and not revoked.alive and revoked.heard_unix_ms:

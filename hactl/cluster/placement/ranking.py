@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hactl.cluster.members import ClusterFacts
-from hactl.cluster.messages import VolumeReport
+from hactl.cluster.messages import PlacementReport
 from hactl.cluster.placement.plan import PlacementPlan
 
 
@@ -13,7 +13,7 @@ def candidates(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> list[st
     return [name for name in ranked(plan, volume, facts) if not unfit(plan, name, reports.get(name), facts)]
 
 
-def unfit(plan: PlacementPlan, name: str, report: VolumeReport | None, facts: ClusterFacts) -> str:
+def unfit(plan: PlacementPlan, name: str, report: PlacementReport | None, facts: ClusterFacts) -> str:
     """Why this node, which reports that of a volume, could not take it now; "" = it could."""
     node = facts.nodes.get(name)
     if node is None or not node.alive:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import Report, VolumeReport
+from hactl.cluster.messages import PlacementReport, Report
 from hactl.cluster.placement.effects import Cause, Revoke, SwitchOff, knows_all_orders
 from hactl.cluster.placement.ordered import cause_of_change
 from hactl.cluster.placement.pause import is_cut_off, is_silent
@@ -78,7 +78,7 @@ def _follows(plan: PlacementPlan, name: str, report: Report) -> bool:
 def nodes_to_restore(plan: PlacementPlan, facts: ClusterFacts) -> tuple[str, ...]:
     """Returns the revoked nodes that are back, and that can neither serve nor write a volume of another node."""
 
-    def harmless(name: str, volume: str, report: VolumeReport) -> bool:
+    def harmless(name: str, volume: str, report: PlacementReport) -> bool:
         if volume in plan.table and plan.table[volume].node == name:
             return facts.reserves(volume) or not is_silent(plan, volume, facts)  # P9 would revoke it again.
         return not report.holding or (not report.may_serve and facts.reserves(volume))
