@@ -11,7 +11,7 @@ from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.cluster import placement
 from hactl.cluster.explain import count_votes
-from hactl.cluster.members import UNREACHABLE, ClusterFacts, MemberFacts, node_reasons
+from hactl.cluster.members import UNREACHABLE, ClusterFacts, node_reasons
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.settings import Config
@@ -65,7 +65,7 @@ def cluster_status(
     elif view.leader is None:
         problems = ["no leader is elected yet: until then no node can take over a volume", *problems]
     if plan is None:
-        plan = placement.begin(view.term, facts, frozenset())
+        plan = placement.begin(view.term, facts)
     if not view_is_current:
         problems = [f"hactl-nodewatch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
     volumes = []
@@ -81,7 +81,7 @@ def cluster_status(
         term=view.term,
         quorum=view.quorum,
         nodes=tuple(
-            _node(name, number, view.nodes[name], facts.nodes.get(name), fenced.get(name), name in votes.cannot_vote)
+            _node(name, number, view.nodes[name], facts, fenced.get(name), name in votes.cannot_vote)
             for name, number in sorted(config.numbers.items(), key=lambda item: item[1])
             if name in view.nodes  # node watch may not have the newest configuration yet
         ),
@@ -118,21 +118,23 @@ def _node(
     name: str,
     number: int,
     view: NodeView,
-    facts: MemberFacts | None,
+    facts: ClusterFacts,
     fenced: Mapping[str, str] | None,
     cannot_vote: bool,
 ) -> MemberStatus:
-    """`facts`: None for a node that only votes. It has no hactld, and is ready when it is reachable."""
-    alive = view.state == "alive"
+    """`facts` omits a node that only votes. It has no hactld, and is ready when it is reachable."""
+    alive, member, excluded = view.state == "alive", facts.nodes.get(name), name in facts.orders.fenced
     reasons, report = [] if alive else [UNREACHABLE], None
-    if facts is not None:
-        reasons, report = node_reasons(facts), facts.report
+    if member is not None:  # The revocation of a fenced node does not end as `node_reasons` would say.
+        reasons, report = node_reasons(replace(member, revoked=False) if excluded else member), member.report
+    if excluded:
+        reasons.append(f"an administrator fenced it, so it serves nothing until `hactl unfence {name}`")
     return MemberStatus(
         name=name,
         number=number,
         state=NodeStanding.REVOKED if view.revoked else NodeStanding.ALIVE if alive else NodeStanding.OVERDUE,
-        daemon="only votes" if facts is None else view.daemon,
-        votes_only=facts is None,
+        daemon="only votes" if member is None else view.daemon,
+        votes_only=member is None,
         unfit=report.unfit if report else "",
         version=report.version if report else "",
         label_format=report.label_format if report else 0,
@@ -144,6 +146,7 @@ def _node(
         fenced=fenced,
         standby=alive and report is not None and report.standby,
         cannot_vote=cannot_vote,
+        excluded=excluded,
     )
 
 
@@ -163,7 +166,7 @@ def _server(volume: str, facts: ClusterFacts) -> tuple[str, VolumeReport | None]
 def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStatus:
     label = facts.latest(volume)
     server, report = _server(volume, facts)
-    wanted = placement.wanted(plan, volume, facts)
+    wanted = facts.wanted(volume)
     if report is not None:
         state = STATES.get(report.phase, VolumeState.STARTING)
         if state is VolumeState.STARTING and report.fault == ServiceFault.NETWORK:

@@ -63,6 +63,8 @@ class MemberStatus(Payload):
     standby: bool = False
     """The node takes no volumes: it is drained, locally or by name, or it has not joined the cluster yet."""
     cannot_vote: bool = False
+    excluded: bool = False
+    """`hactl fence` is in force."""
 
     modernize = staticmethod(older_daemons.node_status)
 

@@ -16,6 +16,7 @@ from hactl.api.recent_log import RecentLog
 from hactl.api.status import cluster_status
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.placement import PlacementPlan
+from hactl.config.orders import Orders
 from hactl.config.settings import Config, Paths
 from hactl.daemon import Hactld
 from hactl.protocol.codec import decode, encode
@@ -91,6 +92,7 @@ def typed_status(
     view_is_current: bool = True,
     leader: str | None = "n2",
     missing: Mapping[str, str] | None = None,
+    orders: Orders | None = None,
     **nodes: MemberFacts,
 ) -> ClusterStatus:
     """Of a cluster of these nodes; n2 leads."""
@@ -105,7 +107,7 @@ def typed_status(
     return cluster_status(
         config,
         replace(VIEW, leader=leader, nodes=seen),
-        replace(facts(**nodes), contested=contested or {}, domains=domains or {}),
+        replace(facts(**nodes), contested=contested or {}, domains=domains or {}, orders=orders or Orders()),
         plan=plan,
         fenced={},
         progress=CONFIG,

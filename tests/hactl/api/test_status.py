@@ -11,6 +11,7 @@ from hactl.cluster import placement
 from hactl.cluster.members import SAME_NAME
 from hactl.cluster.messages import ClientCounts, OrderNumber
 from hactl.cluster.placement import PlacementPlan
+from hactl.config.orders import Orders
 from hactl.protocol.codec import encode
 from hactl.protocol.status import ClusterStatus
 from tests.hactl.api.examples import node_metrics, takeover, typed_status
@@ -162,3 +163,10 @@ def test_a_volume_wanted_stopped_is_stopped_and_no_problem() -> None:
     seen = facts(**{name: node(volume(wanted="stopped")) for name in ("n1", "n2", "n3")})
     state = typed_status(placement.decide(PlacementPlan(), seen), **seen.nodes)
     assert (state.volumes[0].state, state.volumes[0].problems) == ("stopped", ())
+
+
+def test_a_node_that_an_administrator_fenced_is_named_whether_it_is_on_or_off() -> None:
+    fenced = "an administrator fenced it, so it serves nothing until `hactl unfence n3`"
+    for member, reasons in ((node(revoked=True), (fenced,)), (gone(), ("unreachable", fenced))):
+        state = typed_status(orders=Orders(fenced=frozenset({"n3"})), **{**SERVED, "n3": member})
+        assert [(row.excluded, row.reasons) for row in state.nodes] == [(False, ()), (False, ()), (True, reasons)]
