@@ -64,14 +64,14 @@ class Registry:
                 self._due_s = now_s
             elif self._due_s is None:
                 self._due_s = now_s + DEFER_S
-        if self.wait_s(now_s) == 0 and not self._write(after, spared):
+        if self.wait_s(now_s) == 0 and not self._write(clients.with_spared(after, spared)):
             return [clients.reply(request, -errno.EREMOTEIO) for request in requests]
         self.recorded, self.spared = after, spared
         return replies
 
     def drop_spared(self) -> None:
         """Must be called before another client can use their locks. A failed write is repeated at the next call."""
-        if self.spared and self._write(self.recorded, {}):
+        if self.spared and self._write(self.recorded):
             self.spared = {}
 
     def set_dormant(self, names: Collection[bytes]) -> bool:
@@ -82,14 +82,14 @@ class Registry:
         after = clients.with_dormant(before, names)
         if after == before:
             return True
-        written = self._write(after, self.spared)
+        written = self._write(clients.with_spared(after, self.spared))
         self.recorded = after if written else clients.with_dormant(before, {*before.dormant, *names})
         return written
 
-    def _write(self, recorded: Recorded, spared: Mapping[bytes, bytes]) -> bool:
+    def _write(self, recorded: Recorded) -> bool:
         self._due_s, self._unsure = None, False
         try:
-            self._record.write(clients.encode(clients.with_spared(recorded, spared)))
+            self._record.write(clients.encode(recorded))
         except OSError as error:
             self._warn(f"cannot record clients, so new ones will lose their locks in a failover: {error}")
             self._unsure = True
