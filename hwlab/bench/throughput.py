@@ -85,6 +85,12 @@ print(json.dumps({load: rate(load) for load in loads}))
 os.unlink(large)
 """
 
+# The plain server gives delegations. The read-only mount keeps hactld from restoring the setting meanwhile.
+_LEASES = "/proc/sys/fs/leases-enable"
+ALLOW_DELEGATIONS = f"""touch /run/leases && mount --bind {_LEASES} /run/leases &&
+mount --bind -o ro {_LEASES} {_LEASES} && echo 1 > /run/leases"""
+REFUSE_DELEGATIONS = f"echo 0 > /run/leases && umount {_LEASES} /run/leases"
+
 # Arguments: the file system, the device and the client. Like hactl, mkfs leaves no work to the mounted file system.
 # hactld will shorten the interval of XFS's log worker for the whole host. This mount escapes that, because its worker
 # first runs after two hours.
@@ -139,8 +145,11 @@ def compare(measurement: Measurement, name: str, lab: Lab) -> None:
     node.sh('hactl volume move "$1" "$2"', volume.name, node.name)
 
     def run(server: str) -> dict[str, float]:
-        node.sh('sysctl -q fs.leases-enable="$1"', "1" if server == PLAIN else "0")  # hactl gives no delegations.
+        if server == PLAIN:
+            node.sh(ALLOW_DELEGATIONS)
         done = client.command.run(["python3", "-c", CLIENT, mounts[server], *VOLUMES[name].loads], timeout_s=120)
+        if server == PLAIN:
+            node.sh(REFUSE_DELEGATIONS)
         rates: dict[str, float] = json.loads(done.stdout)
         return rates
 
