@@ -77,8 +77,8 @@ def test_a_message_survives_the_wire(message: Message) -> None:
 
 
 NEWER_THAN_SOME = {"deltas", "history", "version", "label_format", "unseen", "directives", "directives_stored"}
-NEWER_THAN_SOME |= {"without_state", "stores_orders", "state_full"}
-"""Members of a report that an older release does not send."""
+NEWER_THAN_SOME |= {"without_state", "stores_orders", "state_full", "code"}
+"""Members that an older release does not send."""
 
 
 @pytest.mark.parametrize("message", EACH[:4], ids=lambda m: type(m).__name__)
