@@ -17,7 +17,7 @@ from hwlab.report.ledger import commit
 
 from . import fast  # noqa: F401
 from .run import Outcome, draw_schedule, draw_setup, run_many, run_seed
-from .schedule import KINDS
+from .schedule import KINDS, PLOTS
 from .shrink import shrink
 
 SHOW_EVERY_S = 20.0
@@ -32,7 +32,8 @@ def main() -> int:
     parser.add_argument("--shrink", action="store_true", help="with --seed: find the faults that break the promise")
     parser.add_argument("--soak", type=float, metavar="HOURS", help="new seeds for so long, whatever fails")
     parser.add_argument("--storms", type=int, help="storms of faults in each seed (default 3, in a soak 8)")
-    parser.add_argument("--often", choices=sorted(KINDS), default="", metavar="KIND", help="every second fault")
+    kinds = sorted([*KINDS, *PLOTS])
+    parser.add_argument("--often", choices=kinds, default="", metavar="KIND", help="every second fault, or an opening")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the summary there, too")
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
     options = parser.parse_args()

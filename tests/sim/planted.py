@@ -11,9 +11,15 @@ from fencing.acquisition import acquire
 from fencing.acquisition.ownership import Preempt
 from fencing.model import Key
 from fs.health.faults import ServiceCheck
+from hactl.cluster.placement import effects, revocation
+from hactl.cluster.placement.effects import Cause, Give, Release, Revoke, SwitchOff
+from hactl.cluster.placement.pause import is_silent
+from hactl.config.directives import Directives
 from hactl.volume.executor import Executor
 from hactl.volume.gate import GateKeeper
+from nodewatch.config.options import POWER, RESERVATION
 from nodewatch.config.timing import Timing
+from nodewatch.lease.closures import Closure
 from tests.nodewatch.broken_cores import QuickLeaseTooLong, VotesBeforeTheDisk
 
 from .schedule import Fault
@@ -110,6 +116,64 @@ def health_check_blind() -> Iterator[dict[str, Any]]:
         yield {"often": "client-switch-down"}
 
 
+@contextlib.contextmanager
+def gate_never_expires() -> Iterator[dict[str, Any]]:
+    """Node watch forgets for how long a gate was closed, so it reopens the gate without a new grace period."""
+    with patch.object(Closure, "closed_ms", lambda self, now_ms: 0):
+        yield {"often": "outage"}
+
+
+@contextlib.contextmanager
+def node_revoked_for_one_lun() -> Iterator[dict[str, Any]]:
+    """The leader revokes a node that has lost the disk of one volume."""
+    shipped = revocation._revocations
+
+    def revocations(plan: Any, facts: Any) -> Iterator[Revoke]:
+        yield from shipped(plan, facts)
+        for volume, assignment in plan.table.items():
+            if is_silent(plan, volume, facts):
+                yield Revoke(Cause.FAULT, assignment.node)
+
+    with patch.object(revocation, "_revocations", revocations):
+        yield {"often": "one-volume", "volumes": 2, "together": True}
+
+
+@contextlib.contextmanager
+def fence_not_loaded() -> Iterator[dict[str, Any]]:
+    """A fence lives only in the memory of the hactld processes."""
+    shipped = Directives._load
+
+    def load(self: Directives) -> dict[str, Any]:
+        return {subject: order for subject, order in shipped(self).items() if not subject.startswith("fence ")}
+
+    with patch.object(Directives, "_load", load):
+        yield {"often": "restart-hactlds", "levels": (RESERVATION,), "distrust": ()}
+
+
+@contextlib.contextmanager
+def power_ignores_maintenance() -> Iterator[dict[str, Any]]:
+    """The leader's filter lets every power action pass."""
+    shipped = effects.permitted
+
+    def permitted(effect: Any, plan: Any, facts: Any) -> bool:
+        return isinstance(effect, SwitchOff) or shipped(effect, plan, facts)
+
+    with patch.object(effects, "permitted", permitted):
+        yield {"often": "two-lost", "levels": (POWER, RESERVATION)}
+
+
+@contextlib.contextmanager
+def failover_ignores_maintenance() -> Iterator[dict[str, Any]]:
+    """The leader's filter lets every effect on a volume pass."""
+    shipped = effects.permitted
+
+    def permitted(effect: Any, plan: Any, facts: Any) -> bool:
+        return isinstance(effect, Give | Release) or shipped(effect, plan, facts)
+
+    with patch.object(effects, "permitted", permitted):
+        yield {"often": "two-lost"}
+
+
 PLANTED: dict[str, Plant] = {
     plant.__name__: plant
     for plant in (
@@ -120,5 +184,10 @@ PLANTED: dict[str, Plant] = {
         gate_left_open,
         name_trusted,
         health_check_blind,
+        gate_never_expires,
+        node_revoked_for_one_lun,
+        fence_not_loaded,
+        power_ignores_maintenance,
+        failover_ignores_maintenance,
     )
 }

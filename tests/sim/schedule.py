@@ -101,6 +101,8 @@ LONG_OUTAGES = ("lose-hactld", "pause-hactld", "freeze", "lose-nodewatch", "isol
 COMMON_OUTAGES = ("lose-hactlds", "cut-heartbeats", "pause-storage", "client-switch-down")
 """These do so in any mode."""
 KINDS = {**FAULTS, **ORDERS, **{kind: 0 for kind in (*LONG_OUTAGES, *COMMON_OUTAGES) if kind not in FAULTS}}
+PLOTS = ("two-lost", "outage", "one-volume")
+"""The openings that a schedule may have before its storms."""
 LASTING = frozenset({"silent-storage", "refuse-state", "foreign-disk", "cut-lun"})
 """Faults that may be without end. An order without end stays until all faults are repaired."""
 
@@ -150,14 +152,14 @@ class Draw:
                 delay_ms = dice.uniform(0, dice.choice((30, 2000, 2000)))
                 self.add(at + delay_ms, dice.choice(RESTARTS), ("leader",))
 
-    def opening(self, volumes: int) -> int:
+    def opening(self, volumes: int, plot: str) -> int:
         """Draws what only a calm cluster can show, and returns the number of storms that it replaces."""
         dice, at = self.dice, CALM_MS + self.dice.uniform(1000, 1500)
-        plot = dice.choices(("", "maintenance", "outage", "one volume"), (5, 1.5, 1.5, 3 if volumes > 1 else 0))[0]
-        maintenance = plot == "maintenance" or (plot != "" and dice.random() < 0.6)
+        plot = plot or dice.choices(("", *PLOTS), (5, 1.5, 1.5, 3 if volumes > 1 else 0))[0]
+        maintenance = plot == "two-lost" or (plot != "" and dice.random() < 0.6)
         if maintenance:
             self.add(CALM_MS - 1000, "maintenance", lasts=math.inf)
-        if plot == "maintenance":
+        if plot == "two-lost":
             self.add(at, dice.choice(("isolate", "crash", "freeze")), ("any",), lasts=dice.uniform(3000, 6000))
             kind = dice.choice(("pause-hactld", "pause-hactld", "crash", "isolate"))
             self.add(at + dice.uniform(0, 1500), kind, ("server",), lasts=dice.uniform(2500, 5000))
@@ -167,7 +169,7 @@ class Draw:
             lasts = dice.uniform(*OUTAGE_MS) / (2 if kind.startswith("client-") else 1)
             self.add(at, kind, ("server",), lasts=lasts)
             return 3
-        if plot == "one volume":
+        if plot == "one-volume":
             kind = dice.choice(("cut-lun", "cut-lun", "cut-lun", "damage", "freeze-file-system", "stop-nfsd"))
             self.add(at, kind, ("server",), lasts=dice.uniform(6000, 9000) / (1 if kind == "cut-lun" else 2))
             return 2
@@ -177,9 +179,11 @@ class Draw:
 def draw_faults(
     seed: int, nodes: int, storms: int, often: str = "", *, volumes: int = 1, administrator: bool = False
 ) -> tuple[list[Fault], float]:
-    """Returns the schedule of a seed, and when it ends. Every second fault of a storm is of the kind `often`."""
-    draw = Draw(seed, nodes, often, administrator)
-    first = draw.opening(volumes) if administrator and not often else 0
+    """Returns the schedule of a seed, and when it ends. Every second fault of a storm is of the kind `often`,
+    which may instead name an opening."""
+    plot, kind = (often, "") if often in PLOTS else ("", often)
+    draw = Draw(seed, nodes, kind, administrator)
+    first = draw.opening(volumes, plot) if administrator and not kind else 0
     for number in range(first, storms):
         draw.storm(CALM_MS + number * STORM_MS)
     return sorted(draw.faults, key=lambda fault: fault.at), CALM_MS + max(first, storms) * STORM_MS + 2000

@@ -15,6 +15,11 @@ CAUGHT_BY = {
     "gate_left_open": ("has the address of",),
     "name_trusted": ("believes to own", "foreign lost its owner"),
     "health_check_blind": ("does not name it",),
+    "gate_never_expires": ("which was only waiting",),
+    "node_revoked_for_one_lun": ("are healthy, but",),
+    "fence_not_loaded": ("an order is forgotten",),
+    "power_ignores_maintenance": ("is switched off unordered",),
+    "failover_ignores_maintenance": ("in maintenance mode, v",),
 }
 SEEDS = 60
 
