@@ -8,7 +8,6 @@ an unmount that hangs, and a repair never waits for a resize.
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -20,13 +19,13 @@ from fencing.label import Label
 from fs._service import VolumeService
 from fs._units import Units
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.model import GraceStatus, Usage
+from fs.model import Usage
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
-from fs.nfs.grace import Reclaiming
 from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
+from hactl.volume.reclaim import ReclaimWatch
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
@@ -44,8 +43,8 @@ CPUs: this node may be the leader, or a virtual machine on the same host as the 
 FLUSH_LOOK_S = 1.0
 GRACE_LOOK_S = 0.5
 """How long WATCH_GRACE waits for the service's thread. Only a silent disk may make that step overdue."""
-AWAITED_NAMED = 5
-"""How many of the clients that are not back are named in reports."""
+RECALL_S = 5.0
+"""How long a planned move waits for clients to return their delegations. Clients are served meanwhile."""
 UNITS_S = 30.0
 """How long the administrator's services may take to stop before a planned move, until they are killed. The address
 serves clients meanwhile."""
@@ -53,17 +52,6 @@ serves clients meanwhile."""
 
 def repair_advice(volume: str) -> str:
     return f"run `hactl volume stop {volume}` and `hactl volume check {volume} --repair`"
-
-
-def _counts_after_grace(status: GraceStatus) -> ClientCounts:
-    return ClientCounts(
-        known=status.connected,
-        back=status.connected,
-        states=status.states,
-        delaying=status.delaying[:AWAITED_NAMED],
-        lock_grace_left_s=status.locks.left_s,
-        unnotified=status.locks.silent[:AWAITED_NAMED],
-    )
 
 
 class NodeExhausted(Exception):
@@ -75,7 +63,7 @@ class FileSystemDamaged(Exception):
 
 
 class Executor:
-    """Runs one step at a time, but for DOUBT and CLOSE."""
+    """Runs one step at a time, and CLOSE beside it."""
 
     def __init__(
         self,
@@ -92,8 +80,6 @@ class Executor:
         label says that the client records are beside it. If not, they are imported at the next mount."""
         self.disk = disk
         self.timeline = timeline
-        self.clients: ClientCounts | None = None
-        """While the volume is served."""
         self._volume = disk.volume
         self._make_service = make_service
         self._settings = settings
@@ -106,19 +92,19 @@ class Executor:
         self._gate_turn = asyncio.Lock()
         """Keeps CLOSE from taking a view that was made before an OPEN for its confirmation."""
         self._now_s = timeline.clock.monotonic_s
-        self._reclaiming: Reclaiming | None = None
+        self._reclaim = ReclaimWatch()
         self._grace_look: asyncio.Future[bool] | None = None
         self._long_calls: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
-        self._in_order = False
-        """The volume is being left without force, and without an error so far."""
-        self._sealed = False
-        self._doubted = False
-        """The disk was away, and the file system has not been checked for failed writes since."""
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
         self._health_thread = ThreadPoolExecutor(1, thread_name_prefix=f"health-{self._volume}")
+
+    @property
+    def clients(self) -> ClientCounts | None:
+        """While the volume is served."""
+        return self._reclaim.clients
 
     async def run(self, run: RunStep) -> StepDone | StepFailed:
         """Every exception becomes a StepFailed."""
@@ -136,52 +122,42 @@ class Executor:
         match run.step:
             case VolumeStep.LISTEN:
                 return await self._listen()
-            case VolumeStep.DOUBT:
-                self._doubted = True
-                self._gate.doubt(self._volume)
             case VolumeStep.CLOSE:
                 async with self._gate_turn:
                     await self._gate.close(self._volume)
             case VolumeStep.ACQUIRE:
-                self._doubted = False
                 self.timeline.add_acquisition(await self.on_disk(self.disk.acquire))
             case VolumeStep.VERIFY | VolumeStep.WATCH_GRACE:
-                return await self._insist(run.step)
+                return await self._insist(run)
             case VolumeStep.MOUNT:
                 await self.on_service(self._mount)
                 if not self._records_apart():
                     await self._import_records()
             case VolumeStep.TRACK:
-                self.clients, self._reclaiming, self._grace_look = None, None, None
+                self._reclaim, self._grace_look = ReclaimWatch(), None
                 await self._timed(run.step, lambda service: service.start_tracking())
             case VolumeStep.EXPORT:
-                await self._timed(run.step, lambda service: service.start_nfsd())
+                await self._timed(run.step, self._start_nfsd)
             case VolumeStep.OPEN:
-                with self.timeline.time("address"):
-                    gate = await self.on_service(lambda service: service.gate())
-                    if self.disk.handle is not None and self.disk.handle.lost:  # see `silence`
-                        raise HandleLost(self.disk.handle.lost.reason)
-                    async with self._gate_turn:
-                        if not self._may_open():
-                            raise HaError("the volume has been assigned to another node")
-                        await self._gate.open(self._volume, gate)
-                await self._timed("wake", lambda service: service.wake_clients())
-                await self._units(lambda service: service.start_units())
+                return await self._open()
+            case VolumeStep.RESTART:
+                await self._gate.shut(self._volume)
+                await self._timed(VolumeStep.UNEXPORT, lambda service: service.stop_nfsd())
             case VolumeStep.RESET:
                 await self._gate.shut(self._volume)
                 return await self.on_service(lambda service: service.reset())
             case VolumeStep.SHUT:
-                self._in_order = not run.forced
                 if not run.forced:
                     await self._finish_long_calls()
                     await self.on_service(lambda service: service.thaw())
                     await self._units(self._stop_units)
-                    await self._flush()
+                    if await self._flush():
+                        await self._recall_delegations()
                     await self._finish_requests()
                 with self.timeline.time(run.step):
                     await self._gate.shut(self._volume)
                     await self.on_service(lambda service: service.remove_address())
-                self.clients = None
+                self._reclaim = ReclaimWatch()
                 if run.forced:
                     await self.on_service(lambda service: service.thaw())
                     await self._units(lambda service: service.stop_units(0))
@@ -193,20 +169,19 @@ class Executor:
                 await self._finish_long_calls()
                 with self.timeline.time(run.step):
                     writes_later = self.disk.assembles or self.disk.notes_draining
-                    self._sealed = not writes_later and await self.on_service(lambda service: service.seal())
-                    return self._sealed
+                    return not writes_later and await self.on_service(lambda service: service.seal())
             case VolumeStep.UNMOUNT:
-                if self._sealed:
-                    self._sealed = False
+                if run.sealed:
                     await asyncio.sleep(SEALED_REST_S)
                 await self._finish_long_calls()
-                await self._timed(run.step, lambda service: self._unmount(service, force=run.forced))
+                with self.timeline.time(run.step):
+                    forced = await self.on_service(lambda service: self._unmount(service, force=run.forced))
                 await self.on_service(lambda _: self.disk.disassemble())
+                return not forced
             case VolumeStep.RELEASE:
                 await self.on_disk(self.disk.release)
             case VolumeStep.FORGET:
-                drained, self._in_order = self._in_order, False
-                await self.on_disk(lambda: self.disk.forget(drained=drained))
+                await self.on_disk(lambda: self.disk.forget(drained=run.drained))
             case _ as unreachable:
                 assert_never(unreachable)
         return True
@@ -321,13 +296,34 @@ class Executor:
         self.timeline.add("listen", start_s, "another host still answers" if answered else "no host answers")
         return not answered
 
-    async def _insist(self, step: VolumeStep) -> bool:
+    def _start_nfsd(self, service: VolumeService) -> None:
+        adopted = service.nfsd_runs()
+        service.start_nfsd()
+        if not adopted:
+            self._gate.nfsd_started(self._volume)
+
+    async def _open(self) -> bool:
+        start_s, gate = self._now_s(), await self.on_service(lambda service: service.gate())
+        if self.disk.handle is not None and self.disk.handle.lost:  # see `silence`
+            raise HandleLost(self.disk.handle.lost.reason)
+        async with self._gate_turn:
+            if not self._may_open():
+                raise HaError("the volume has been assigned to another node")
+            if not await self._gate.open(self._volume, gate):
+                return False
+        self.timeline.add("address", start_s)
+        self._reclaim.reopened()
+        await self._timed("wake", lambda service: service.wake_clients())
+        await self._units(lambda service: service.start_units())
+        return True
+
+    async def _insist(self, run: RunStep) -> bool:
         """A shortage of this node itself shows nothing of the disk, so the check is repeated. If it cannot be made for
         `SHORTAGE_S`, that counts like a disk that is silent for so long: the handle is in doubt."""
         began_s = self._now_s()
         while True:
             try:
-                return await self._check(step)
+                return await self._check(run)
             except Exception as error:
                 if not is_shortage(error):
                     raise
@@ -338,10 +334,10 @@ class Executor:
                     ) from error
             await asyncio.sleep(SHORTAGE_RETRY_S)
 
-    async def _check(self, step: VolumeStep) -> bool:
+    async def _check(self, run: RunStep) -> bool:
         """Is the handle good, and its file system, if one is mounted? While clients reclaim: are they done?"""
-        await self.on_disk(self._verify)
-        if step is VolumeStep.VERIFY:
+        await self.on_disk(lambda: self._verify(check_writes=run.check_writes))
+        if run.step is VolumeStep.VERIFY:
             return True
         look = self._grace_look = self._grace_look or asyncio.ensure_future(self.on_service(self._out_of_grace))
         await asyncio.wait([look], timeout=GRACE_LOOK_S)
@@ -350,51 +346,25 @@ class Executor:
         self._grace_look = None
         return look.result()
 
-    def _verify(self) -> None:
+    def _verify(self, *, check_writes: bool) -> None:
         """The mount is checked on the disk's thread, too. That takes disk I/O only after a doubt, while the service's
         thread may be waiting for a path with a write (the list of peers)."""
         self.disk.verify()
-        if self._doubted:
+        if check_writes:
             self._made().check_writes()
-            self._doubted = False
         if self._made().damaged():
             what = f"volume {self._volume}: its file system shut itself down after an error"
             raise FileSystemDamaged(f"{what}; if this recurs, {repair_advice(self._volume)}")
 
     def _out_of_grace(self, service: VolumeService) -> bool:
-        """Ends the grace when `fs/nfs/grace.py` allows it."""
-        status, now_s = service.grace_status(), self._now_s()
-        if status.active:
-            self._reclaiming = (self._reclaiming or Reclaiming.begin(now_s)).look(status, now_s)
-            left_s = self._reclaiming.left_s(now_s, service.spec.grace_s)
-            self.clients = ClientCounts(
-                known=status.known,
-                back=status.returned,
-                awaited=status.awaited[:AWAITED_NAMED],
-                states=status.states,
-                states_before=status.states_before,
-                grace_left_s=max(math.ceil(left_s), 0),
-                lock_grace_left_s=status.locks.left_s,
-            )
-            if left_s > 0 and not status.all_done:
-                return False
-            service.end_grace()
-            return not service.grace_status().active
-        if self._reclaiming is not None and self.clients is not None and self.clients.grace_left_s:
-            # The kernel ended it, since all are done.
-            known = self.clients.known
-            self.clients = replace(self.clients, back=known, awaited=(), states=status.states, grace_left_s=0)
-        elif self.clients is None:  # before the first look
-            self.clients = _counts_after_grace(status)
-        self._reclaiming = None
-        return True
+        """Clients cannot reclaim behind a closed gate, so no grace period may be ended there."""
+        return self._gate.admits(self._volume) and self._reclaim.out_of_grace(service, self._now_s())
 
     async def tend_clients(self) -> None:
         """Records them for the next server, and counts them."""
         await self.on_service(lambda _: self.disk.tend_labels())
-        status = await self.on_service(lambda service: service.save_peers())
-        if status.active is False and self._reclaiming is None:
-            self.clients = _counts_after_grace(status)
+        if status := await self.on_service(lambda service: self._gate.admits(self._volume) and service.save_peers()):
+            self._reclaim.count(status)
 
     async def inspect(self) -> tuple[str, int, Usage | None]:
         """Of a volume that is served: what is wrong with its services or snapshots, when the newest snapshot was made,
@@ -448,10 +418,10 @@ class Executor:
             service.remove_legacy_records()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)
 
-    def _unmount(self, service: VolumeService, *, force: bool) -> None:
+    def _unmount(self, service: VolumeService, *, force: bool) -> bool:
         force = force or service.damaged()
-        self._in_order &= not force
         service.unmount(force=force)
+        return force
 
     async def _import_records(self) -> None:
         """The records are durable beside the label BEFORE the label says so, and the label says so BEFORE the old
@@ -468,14 +438,28 @@ class Executor:
         await self.on_service(lambda service: service.remove_legacy_records())
         self.timeline.add("records", start_s, note)
 
-    async def _flush(self) -> None:
-        """Waited for as long as the disk makes progress. What fails here fails again in the unmount."""
+    async def _flush(self) -> bool:
+        """Waits while the disk makes progress, and returns whether it ended. An error recurs in the unmount."""
         flushing = asyncio.gather(self._timed("flush", lambda service: service.flush()), return_exceptions=True)
         before = None
         while not flushing.done() and before != (before := self.progress(VolumeStep.UNMOUNT)):
             self._busy_until_s = self._now_s() + FLUSH_LOOK_S
             await asyncio.wait([flushing], timeout=FLUSH_LOOK_S)
         self._end_busy()
+        return flushing.done()
+
+    async def _recall_delegations(self) -> None:
+        """The time is limited here too, because the service's thread may be waiting for the disk."""
+        start_s = self._now_s()
+        try:
+            async with asyncio.timeout(RECALL_S + 1):
+                note = await self.on_service(
+                    lambda service: self._within(RECALL_S, lambda: service.recall_delegations(RECALL_S))
+                )
+        except Exception as error:
+            note = f"NOT CHECKED, so clients with delegations may lose locks: {str(error) or 'it took too long'}"
+        if note:
+            self.timeline.add("delegations", start_s, note)
 
     async def _finish_requests(self) -> None:
         """The address goes next, whatever goes wrong here. The time is limited here too: the thread may hang in a

@@ -1,5 +1,5 @@
 """Opens and shuts the gates of served addresses. Node watch keeps them: it renews an address while this node's lease
-runs."""
+runs, and knows for how long each gate was closed (`nodewatch/lease/closures.py`)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 
 from fs.model import GateMessages
 from hactl.errors import HaError
-from nodewatch._host import clock_ms as clock_ms
+from nodewatch._host import clock_ms
+from nodewatch.config.timing import REGRACE_MS
 from nodewatch.ipc._client import NodeWatchClient
 
 
@@ -22,12 +23,46 @@ class GateKeeper:
     wait_s: float
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
     _connected_s: float | None = None
+    _open: frozenset[str] = frozenset()
+    """The gates that the last view showed as open."""
+    _nfsd_started_ms: dict[str, int] = field(default_factory=dict)
+    """On node watch's clock. An adopted nfsd has no entry."""
+    _given_ms: dict[str, int] = field(default_factory=dict)
+    """When each gate was last registered."""
 
-    def note(self) -> None:
-        """Node watch sent a new view."""
-        if self._connected_s is None:
-            self._connected_s = asyncio.get_running_loop().time()
+    def note(self) -> frozenset[str]:
+        """Must be called for every view. Returns the gates that have opened since the last one."""
         self._changed.set()
+        if (view := self.nodewatch.view) is None:
+            return frozenset()
+        before, self._open = self._open, frozenset(name for name, state in view.gates.items() if state == "open")
+        if self._connected_s is None:
+            self._connected_s, before = asyncio.get_running_loop().time(), frozenset(view.gates)
+        if view.gates_expired is None:
+            # An older node watch cannot say for how long a gate is closed, and would open it again by itself.
+            for volume in before - self._open:
+                if volume in view.gates and view.made_ms - self._given_ms.get(volume, -REGRACE_MS) < REGRACE_MS:
+                    self._open |= {volume}  # It shows an open gate as closed for a moment after a new registration.
+                else:
+                    self._nfsd_started_ms.pop(volume, None)
+                    self.nodewatch.ungate(volume)
+        return self._open - before
+
+    def nfsd_started(self, volume: str) -> None:
+        self._nfsd_started_ms[volume] = clock_ms()
+
+    def expired(self, volume: str) -> bool:
+        """Returns whether the running nfsd must not get requests again, because its clients were cut off too long."""
+        view, started_ms = self.nodewatch.view, self._nfsd_started_ms.get(volume)
+        if view is None or (started_ms is not None and view.made_ms - started_ms < REGRACE_MS):
+            return False  # What the view lists concerns an earlier nfsd.
+        return volume not in self._open if view.gates_expired is None else volume in view.gates_expired
+
+    def admits(self, volume: str) -> bool:
+        """Returns whether clients are known to get through. After hactld hung, its view is old. Any thread."""
+        view = self.nodewatch.view
+        fresh = view is not None and clock_ms() - view.made_ms < REGRACE_MS
+        return fresh and self.is_open(volume) and not self.expired(volume)
 
     async def leased(self, clock_ms: Callable[[], int]) -> bool:
         """Does this node's lease run now, by node watch's clock? Waits for one, unless the node is revoked."""
@@ -42,10 +77,15 @@ class GateKeeper:
                     await self._changed.wait()
         return False
 
-    async def open(self, volume: str, gate: GateMessages) -> None:
+    async def open(self, volume: str, gate: GateMessages) -> bool:
+        """Returns False if the gate has expired, and so stays closed until nfsd is restarted."""
+        if self.expired(volume):
+            return False
+        self._given_ms[volume] = clock_ms()
         self.nodewatch.gate(
             volume,
             gate.fd,
+            nfsd_started_ms=self._nfsd_started_ms.get(volume, 0),
             renew=gate.renew,
             close=gate.close,
             refuse=gate.refuse,
@@ -53,7 +93,9 @@ class GateKeeper:
             attach=gate.attach,
             stay=gate.stay,
         )
-        await self._until(volume, "open")
+        # Until a view lists the gate, a CLOSE could not tell whether node watch has taken it back.
+        await self._until(volume, "open", lambda: self._state(volume) == "closed" and self.expired(volume))
+        return self.is_open(volume) and not self.expired(volume)
 
     async def shut(self, volume: str) -> None:
         self.nodewatch.ungate(volume)
@@ -69,10 +111,6 @@ class GateKeeper:
     def is_open(self, volume: str) -> bool:
         return self._state(volume) == "open"
 
-    def doubt(self, volume: str) -> None:
-        """Shut it, without waiting."""
-        self.nodewatch.ungate(volume)
-
     async def shut_orphans(self, open_gates: Iterable[str], held: Container[str]) -> None:
         """Shut the gates that an earlier hactld left for volumes that this one did not adopt. To be done BEFORE the
         first report: what it does not name counts as not held, and another node may then serve at once.
@@ -83,10 +121,10 @@ class GateKeeper:
             if volume not in held:
                 await self.shut(volume)
 
-    async def _until(self, volume: str, wanted: str) -> None:
+    async def _until(self, volume: str, wanted: str, refused: Callable[[], bool] = lambda: False) -> None:
         try:
             async with asyncio.timeout(self.wait_s):
-                while self._state(volume) != wanted:
+                while self._state(volume) != wanted and not refused():
                     self._changed.clear()
                     await self._changed.wait()
         except TimeoutError:

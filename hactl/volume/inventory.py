@@ -22,7 +22,7 @@ from hactl.volume import state_machine
 from hactl.volume.health import upkeep
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import HOLDING, VolumePhase
+from hactl.volume.state_machine import HOLDING, GateExpired, VolumePhase
 from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.disks import Disks
 from hactl.volume.storage.sets import LunSet
@@ -48,7 +48,6 @@ class Inventory:
     unusable: dict[str, str] = field(default_factory=dict)
     """Device (or "volume NAME") -> why it is not used."""
     _disks: Disks = field(init=False)
-    _gates: dict[str, str] = field(default_factory=dict)
     _removed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -74,11 +73,13 @@ class Inventory:
 
     def follow_gates(self, view: View) -> None:
         """Must be called for every view of node watch."""
-        self.node.gate.note()
-        before, self._gates = self._gates, dict(view.gates)
+        opened = self.node.gate.note()
         for runtime in self.running():
-            reopened = (before.get(runtime.name), view.gates.get(runtime.name)) == ("closed", "open")
-            if reopened and runtime.machine.takes_requests:
+            if not runtime.machine.takes_requests:
+                continue
+            if self.node.gate.expired(runtime.name):
+                runtime.feed(GateExpired())
+            elif runtime.name in opened:
                 runtime.wake()
 
     def check_health(self) -> None:

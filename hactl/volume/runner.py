@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from hactl.background import Background
 from hactl.cluster.history.store import Takeover
@@ -31,6 +31,7 @@ from hactl.volume.state_machine import (
     VolumePhase,
     VolumeStep,
 )
+from hactl.volume.state_machine.phases import Leaving
 from nodewatch._host import NOTICE
 
 _log = logging.getLogger(__name__)
@@ -58,8 +59,8 @@ class VolumeRuntime:
     backoff: Backoff = field(default_factory=Backoff)
     handover_cause: str | None = None
     """Set while the service on this node is so faulty that it asks for a handover, which counts as a failure."""
-    _interrupted_ms: int | None = None
-    """Since when clients have been without full service."""
+    _delayed_ms: int | None = None
+    """When the volume left the phase `serving`, here or on its old primary. It is only reported."""
     resumed_ms: int | None = None
     """When the last overdue interruption or long fault ended."""
     _timer: asyncio.TimerHandle | None = None
@@ -78,7 +79,7 @@ class VolumeRuntime:
     @property
     def overdue(self) -> bool:
         """This node is responsible for the volume, and has kept clients waiting for longer than a usual failover."""
-        return self._interrupted_ms is not None and self.now_ms() - self._interrupted_ms >= REPORT_MS
+        return self._delayed_ms is not None and self.now_ms() - self._delayed_ms >= REPORT_MS
 
     @property
     def just_resumed(self) -> bool:
@@ -94,7 +95,7 @@ class VolumeRuntime:
 
     def feed(self, event: VolumeEvent) -> None:
         before = self.machine
-        self.machine, runs = before.step(event)
+        self.machine, runs = replace(before, now_ms=self.now_ms()).step(event)
         for run in runs:
             self.launch(run)
         self._set_timer()
@@ -104,15 +105,15 @@ class VolumeRuntime:
     def _note_failures(self, before: Volume, event: VolumeEvent) -> None:
         after = self.machine
         if after.doubt_ms is not None:  # Clients have been waiting since the disk was asked.
-            self._interrupted_ms = min(self._interrupted_ms or after.doubt_ms, after.doubt_ms)
+            self._delayed_ms = min(self._delayed_ms or after.doubt_ms, after.doubt_ms)
         if after.phase is before.phase:
             return
         if after.phase in (VolumePhase.SERVING, VolumePhase.STANDBY):
             if self.overdue and after.phase is VolumePhase.SERVING:
                 self.resumed_ms = self.now_ms()
-            self._interrupted_ms = None
-        elif self._interrupted_ms is None:
-            self._interrupted_ms = self.now_ms()
+            self._delayed_ms = None
+        elif self._delayed_ms is None:
+            self._delayed_ms = self.now_ms()
         if after.phase is VolumePhase.LEAVING and before.phase is not VolumePhase.STUCK and not after.stop:
             recurs = isinstance(event, StepFailed) and (event.damaged or (event.silent and event.step in VOLUME_STEPS))
             if cause := after.failure if recurs else self.handover_cause:
@@ -127,7 +128,7 @@ class VolumeRuntime:
         now_ms, holding = self.now_ms(), self.machine.holding
         if assignment.order > self.machine.order and mine and not holding:
             self.executor.timeline.begin(assignment)
-            self._interrupted_ms = now_ms - (assignment.outage_ms or 0)
+            self._delayed_ms = now_ms - (assignment.outage_ms or 0)
         if assignment.stop:  # The administrator has the chance to remove the cause, so the next start does not wait.
             self.backoff = Backoff()
         if assignment.order > self.machine.order and not mine and holding:
@@ -190,12 +191,8 @@ class VolumeRuntime:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if machine.running is not None or machine.phase is VolumePhase.STANDBY:
-            return
-        waiting = machine.phase is VolumePhase.WAITING
-        left_s = ((machine.wait_until_ms if waiting else machine.next_check_ms) - self.now_ms()) / 1000
-        if left_s > 0 or not waiting:
-            self._timer = asyncio.get_running_loop().call_later(max(left_s, 0.01), self.tick)
+        if machine.running is None and (due_ms := machine.due_ms) is not None:
+            self._timer = asyncio.get_running_loop().call_later(max((due_ms - self.now_ms()) / 1000, 0.01), self.tick)
 
     def _tell_observers(self, before: Volume, event: VolumeEvent) -> None:
         after = self.machine
@@ -238,9 +235,11 @@ class VolumeRuntime:
         if timeline.assignment is None:
             return
         if after.phase is VolumePhase.SERVING:
-            verdict, cause = "serving", timeline.assignment.cause
-        elif after.failed == timeline.assignment.order or after.phase is VolumePhase.LEAVING:
-            verdict, cause = "failed", after.failure or after.leaving_for
+            verdict, cause = str(VolumePhase.SERVING), timeline.assignment.cause
+        elif isinstance(after.state, Leaving):
+            verdict, cause = "failed", after.failure or str(after.state.reason)
+        elif after.failed == timeline.assignment.order:
+            verdict, cause = "failed", after.failure
         else:
             return
         key, epoch = self.handle()

@@ -117,7 +117,7 @@ class Timeline:
         own_steps = sorted(self.steps, key=lambda step: step.start_unix_ms)
         (begun_ms,) = (step.start_unix_ms for step in own_steps if step.name == "assigned")
         stall_ms = None
-        if verdict == "serving" and assignment.outage_ms is not None:
+        if verdict == VolumePhase.SERVING and assignment.outage_ms is not None:
             # What the leader knows of the time before it decided, and what this node took: each by one clock.
             opened_ms = next(step.end_unix_ms for step in own_steps if step.name == "address")
             stall_ms = assignment.outage_ms + round(opened_ms - begun_ms)

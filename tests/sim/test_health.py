@@ -112,6 +112,22 @@ def test_a_fault_is_repaired_in_place_logged_and_counted(cluster: Cluster, fault
     assert sum(f"fault={fault}:" in line and "repairing it" in line for line in cluster.world.story()) == 1
 
 
+@pytest.mark.parametrize("handover", ["possible", "maintenance", "drained"])
+def test_a_lost_mount_moves_the_volume_or_else_is_repaired_in_place(cluster, handover):
+    primary = server(cluster)
+    if handover == "maintenance":
+        cluster.command("maintenance", on="yes")
+    for host in cluster.hosts.values():
+        if handover == "drained" and host is not primary:
+            cluster.command("set-drained", node=host.name, on="yes")
+    run(cluster, 2500)
+    del primary.kernel.mounts["v1"]
+    run(cluster, 4000)
+    assert clients_are_served(cluster)
+    repairs = primary.daemon.node.volumes.seen["v1"].monitor.repairs
+    assert (server(cluster) is primary, repairs[ServiceFault.MOUNT]) == (handover != "possible",) * 2
+
+
 def test_the_fourth_stop_of_nfsd_within_a_minute_moves_the_volume(cluster: Cluster) -> None:
     primary, stayed = server(cluster), []
     for _ in range(4):

@@ -76,7 +76,7 @@ class HealthMonitor:
         self.health = health = self.health.after(check, runtime.now_ms(), restarting=restarting, paused=paused)
         if paused and health.leases_at_risk:
             _log.warning("volume=%s nfsd has no free thread; clients will reclaim after the pause", runtime.name)
-            runtime.feed(RepairWanted(served_ms=health.renewing_ms))
+            runtime.feed(RepairWanted(served_ms=health.served_ms))
         if outage and health.verdict.fault is None:
             runtime.resumed_ms = health.now_ms
         if served and (not health.faults or health.verdict.fault is not None):
@@ -85,7 +85,7 @@ class HealthMonitor:
             self._log_verdict(before, health.verdict)
         if health.connected != runtime.machine.connected:
             runtime.tick()
-            runtime.feed(NetworkChanged(connected=health.connected, served_ms=health.healthy_ms))
+            runtime.feed(NetworkChanged(connected=health.connected, served_ms=health.served_ms))
         if health.verdict.repair:
             self._repair(health.verdict)
         own_fault = health.verdict.hand_over and health.connected
@@ -103,7 +103,8 @@ class HealthMonitor:
         else:
             self.repairs[verdict.fault] += 1
             self.runtime.tick()
-            self.runtime.feed(RepairWanted(served_ms=self.health.healthy_ms))
+            remount = verdict.fault is ServiceFault.MOUNT
+            self.runtime.feed(RepairWanted(served_ms=self.health.served_ms, remount=remount))
 
     async def _restart_tracking(self) -> None:
         try:

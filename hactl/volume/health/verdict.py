@@ -3,7 +3,8 @@
 Rules
   H1  A fault counts only when consecutive checks have found it for its `confirm_ms`.
   H2  What this node can restore is repaired in place. After `FREE_REPAIRS` within `REPAIR_WINDOW_MS`, further repairs
-      back off, and the node asks for a handover if the fault is likely to be its own.
+      back off, and the node asks for a handover if the fault is likely to be its own. A lost mount is repaired
+      only if no handover comes within the first pause of that back-off.
   H3  A handover is only a request. The leader grants it if another node is ready, so a fault that all nodes share
       moves nothing. A node whose client network was down is not ready until that has been up for a while.
   H4  A frozen file system is an administrator's decision, and it explains a server that does not reply. It is only
@@ -11,7 +12,7 @@ Rules
   H5  A server that does not reply while its disks complete I/O is overloaded. Another node would be no faster, so this
       is only reported. After `STALLED_MS` without a reply and without I/O, the node asks for a handover.
   H6  While the storage pauses, requests that wait are no fault of the service. But if nfsd has no free thread for
-      `REPORT_MS`, NFS leases may expire, so the clients must reclaim their state afterwards.
+      `REGRACE_MS`, NFS leases may expire, so the clients must reclaim their state afterwards.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from fs.health.faults import ServiceCheck, ServiceFault
+from nodewatch.config.timing import REGRACE_MS
 
 CHECK_EVERY_MS = 500
 CONFIRM_MS = 50
@@ -41,6 +43,7 @@ FLAP_WINDOW_MS = 30_000
 class Remedy(Enum):
     REPAIR = "repair"
     REPAIR_OR_HAND_OVER = "repair, or hand over if it recurs"
+    HAND_OVER_OR_REPAIR = "hand over, or repair if no handover comes"
     HAND_OVER = "hand over"
     REPORT = "report"
 
@@ -59,7 +62,7 @@ POLICIES = {
     # Without BPF, a starved node loses these for a moment whenever it renews its lease late. That must not move it.
     ServiceFault.ADDRESS: FaultPolicy(CHECK_EVERY_MS, Remedy.REPAIR),
     ServiceFault.ROUTE: FaultPolicy(CHECK_EVERY_MS, Remedy.REPAIR),
-    ServiceFault.MOUNT: FaultPolicy(CHECK_EVERY_MS, Remedy.HAND_OVER),
+    ServiceFault.MOUNT: FaultPolicy(CHECK_EVERY_MS, Remedy.HAND_OVER_OR_REPAIR),
     ServiceFault.FROZEN: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.NO_REPLY: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.DISK_WAIT: FaultPolicy(REPORT_MS, Remedy.REPORT),
@@ -68,8 +71,10 @@ POLICIES = {
 }
 _WAITING = (ServiceFault.NO_REPLY, ServiceFault.FROZEN, ServiceFault.DISK_WAIT)
 REPAIRABLE = tuple(
-    fault for fault, policy in POLICIES.items() if policy.remedy in (Remedy.REPAIR, Remedy.REPAIR_OR_HAND_OVER)
+    fault for fault, policy in POLICIES.items() if policy.remedy not in (Remedy.HAND_OVER, Remedy.REPORT)
 )
+_CUTTING_OFF = {ServiceFault.NETWORK, ServiceFault.UNCHECKED, *REPAIRABLE} - {ServiceFault.TRACKER, ServiceFault.MOUNT}
+"""With these faults, clients may be unable to renew their NFS leases."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,13 +95,11 @@ class Health:
     verdict: HealthVerdict = field(default_factory=HealthVerdict)
     faults: Mapping[ServiceFault, str] = field(default_factory=dict)
     since_ms: Mapping[ServiceFault, int] = field(default_factory=dict)
-    healthy_ms: int = 0
-    """When a check last found nothing that keeps clients from reaching the server."""
+    served_ms: int = 0
+    """When a check last found that clients can reach a free thread of nfsd, as far as that is not up to the gate."""
     io_done: int = 0
     io_ms: int = 0
     """When `io_done` last changed, or no request was waiting."""
-    renewing_ms: int = 0
-    """When nfsd was last known to have a free thread."""
     repairs: tuple[tuple[int, str], ...] = ()
     """The time and the cause of each repair within `REPAIR_WINDOW_MS`."""
     network_losses: int = 0
@@ -111,15 +114,14 @@ class Health:
         if ServiceFault.UNCHECKED in faults and ServiceFault.NETWORK in self.faults:
             faults = {**self.faults, **faults}  # An unknown outcome does not bring the network back.
         stalled = ServiceFault.NO_REPLY in faults and ServiceFault.FROZEN not in faults
-        reachable = not faults.keys() & {ServiceFault.NETWORK, ServiceFault.UNCHECKED, *REPAIRABLE}
+        cut_off = check.no_free_thread or faults.keys() & _CUTTING_OFF
         health = replace(
             self._with_network(ServiceFault.NETWORK in faults, now_ms),
             now_ms=now_ms,
             faults=faults,
             since_ms={fault: self.since_ms.get(fault, now_ms) for fault in faults},
-            healthy_ms=now_ms if reachable else self.healthy_ms,
+            served_ms=self.served_ms if cut_off else now_ms,
             io_done=check.io_done,
-            renewing_ms=self.renewing_ms if check.no_free_thread or ServiceFault.UNCHECKED in faults else now_ms,
             io_ms=self.io_ms if stalled and check.io_done == self.io_done else now_ms,
             repairs=tuple(repair for repair in self.repairs if now_ms - repair[0] < REPAIR_WINDOW_MS),
         )
@@ -139,7 +141,7 @@ class Health:
 
     @property
     def leases_at_risk(self) -> bool:
-        return self.now_ms - self.renewing_ms >= REPORT_MS
+        return self.now_ms - self.served_ms >= REGRACE_MS
 
     @property
     def long_fault(self) -> bool:
@@ -196,8 +198,11 @@ class Health:
             return replace(verdict, hand_over=self.now_ms - self.io_ms >= STALLED_MS)
         if fault not in REPAIRABLE:
             return replace(verdict, hand_over=remedy is Remedy.HAND_OVER)
-        excess = len(self.repairs) - FREE_REPAIRS
+        hand_over_first = remedy is Remedy.HAND_OVER_OR_REPAIR
+        excess = len(self.repairs) - (0 if hand_over_first else FREE_REPAIRS)
         if excess < 0 or self.now_ms - self.since_ms[fault] >= min(REPAIR_PAUSE_MS << excess, REPAIR_PAUSE_MAX_MS):
             return replace(verdict, repair=True)
+        if hand_over_first:
+            return replace(verdict, hand_over=True)
         text = f"{verdict.text} again after {len(self.repairs)} repairs"
         return replace(verdict, text=text, hand_over=remedy is Remedy.REPAIR_OR_HAND_OVER)

@@ -1,7 +1,9 @@
 """The state machine of one volume on one node. `machine.py` has the rules; ARCHITECTURE.md has a diagram."""
 
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.state_machine.events import (
     Assigned,
+    GateExpired,
     LeaseChanged,
     NetworkChanged,
     NoticeReceived,
@@ -14,22 +16,10 @@ from hactl.volume.state_machine.events import (
     VolumeEvent,
     VolumeStep,
 )
-from hactl.volume.state_machine.machine import (
-    CHECKED_PHASES,
-    DOUBT_MS,
-    GIVE_UP_MS,
-    HOLDING,
-    LISTEN_MS,
-    OPEN_TRIES,
-    SERVED,
-    Volume,
-    VolumePhase,
-    adopting,
-    check,
-)
+from hactl.volume.state_machine.machine import DOUBT_MS, GIVE_UP_MS, LISTEN_MS, OPEN_TRIES, Volume, adopting, check
+from hactl.volume.state_machine.state import HOLDING, SERVED
 
 __all__ = [
-    "CHECKED_PHASES",
     "DOUBT_MS",
     "GIVE_UP_MS",
     "HOLDING",
@@ -37,6 +27,7 @@ __all__ = [
     "OPEN_TRIES",
     "SERVED",
     "Assigned",
+    "GateExpired",
     "LeaseChanged",
     "NetworkChanged",
     "NoticeReceived",

@@ -13,8 +13,6 @@ class VolumeStep(StrEnum):
 
     LISTEN = "listen"
     """Does another node still answer under the address? Settled: no."""
-    DOUBT = "doubt"
-    """Shut the gate, and do not wait for it."""
     CLOSE = "close"
     """Close the gate, and wait until node watch confirms it. It runs beside any other step, and uses no thread."""
     ACQUIRE = "acquire"
@@ -26,7 +24,9 @@ class VolumeStep(StrEnum):
     EXPORT = "export"
     """Like TRACK, without an address."""
     OPEN = "open"
-    """Give the gate to node watch, then wake the clients."""
+    """Give the gate to node watch, then wake the clients. Not settled: the gate has expired, and stays closed."""
+    RESTART = "restart"
+    """Close the gate and stop nfsd. TRACK and EXPORT follow, and begin a new grace period."""
     WATCH_GRACE = "watch-grace"
     RESET = "reset"
     """Close the gate and wait for that, BEFORE anything is repaired. Settled: nfsd still runs."""
@@ -36,6 +36,7 @@ class VolumeStep(StrEnum):
     SEAL = "seal"
     """Leave the file system clean on the disk, and shut it down. Settled: this node can write nothing more."""
     UNMOUNT = "unmount"
+    """Settled: it was not forced."""
     RELEASE = "release"
     """Write `wanted=stopped` into the label."""
     FORGET = "forget"
@@ -104,6 +105,12 @@ class RepairWanted:
     """`served_ms`: when clients were last known to reach the server."""
 
     served_ms: int
+    remount: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GateExpired:
+    """Node watch keeps the gate closed until nfsd has begun a new grace period."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,6 +136,7 @@ VolumeEvent = (
     | TimePassed
     | NoticeReceived
     | RepairWanted
+    | GateExpired
     | NetworkChanged
     | PatienceChanged
 )
@@ -141,3 +149,9 @@ class RunStep:
 
     step: VolumeStep
     forced: bool = False
+    check_writes: bool = False
+    """For VERIFY: the disk was away, so writes may have failed."""
+    sealed: bool = False
+    """For UNMOUNT: the next primary does not wait for it."""
+    drained: bool = False
+    """For FORGET: the volume was left without force and without an error."""

@@ -7,9 +7,10 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      the recorded one after a restart of the daemon).
   2. The address is opened only when this node has its lease, the old primary's lease is over (`wait_until_ms`), and the
      handle was verified *after* both became true.
-  3. A lost lease suspends at once; only a new verification of the handle resumes. If the address was shut for so long
-     that clients' own NFS leases may have run out, the export is restarted: in a new grace they reclaim what they held,
-     where otherwise another client could take their locks.
+  3. A lost lease suspends at once; only a new verification of the handle resumes. If clients were cut off for so long
+     that their NFS leases may have run out, nfsd is restarted: in a new grace period they reclaim what they held, where
+     otherwise another client could take their locks. Node watch measures that time and keeps such a gate closed
+     (`GateExpired`, or an OPEN that is not settled). The machine adds only what node watch cannot see (rule 10).
   4. After a lost handle, or when the volume is assigned to another node, this one leaves it: address first, then
      export, tracking, file system. Nothing is taken again before all of that is done. A node that may still serve first
      answers the requests that it has, and takes no more (`fs/nfs/load/requests.py`). The next node need not wait for
@@ -20,7 +21,7 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      the disk is never fenced earlier than `fence_early_ms` before that lease ends, when a primary that runs has shut
      its address by itself (R9 of nodewatch/lease/own.py). This is for the clients' sake only; safety does not rest on
      it.
-  6. While a disk does not answer, the handle is in doubt: the address is shut (`DOUBT`) until it is verified again. A
+  6. While a disk does not answer, the handle is in doubt: the address is shut (`CLOSE`) until it is verified again. A
      doubt that lasts is reported as a failure, so that another node takes the volume. This also holds after a restart
      of the daemon, whose first check may be the one that is not answered.
   7. A file system that shut itself down after an error is left, and reported as a failure: its next mount replays the
@@ -33,7 +34,8 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      was withdrawn is closed beside the running step (`CLOSE`): at once, or, if clients are still being answered, after
      `STALL_MS` without progress.
  10. A broken service (`health/verdict.py`) is repaired behind a closed gate, and opened again under rules 2 and 3. It
-     stays closed while the client network is down: clients cannot renew their NFS leases then, so rule 3 must apply.
+     stays closed while the client network is down: clients cannot renew their NFS leases then, so rule 3 must apply,
+     counted from `Tenure.cut_off_ms`. To repair a lost mount, the node leaves the volume and takes it again.
  11. Rule 6 blocks the address only to spare clients I/O errors. As long as the kernel lets I/O wait for the disk, there
      are none, so the volume is only `paused`: its clients stay connected, renew their NFS leases and keep their state.
      The doubt is reported all the same. Another node can take over only after this node's lease has ended.
@@ -45,9 +47,11 @@ from dataclasses import dataclass, replace
 from typing import assert_never
 
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
-from hactl.protocol.phases import VolumePhase as VolumePhase
+from hactl.protocol.phases import VolumePhase
+from hactl.volume.state_machine import leaving
 from hactl.volume.state_machine.events import (
     Assigned,
+    GateExpired,
     LeaseChanged,
     NetworkChanged,
     NoticeReceived,
@@ -60,178 +64,114 @@ from hactl.volume.state_machine.events import (
     VolumeEvent,
     VolumeStep,
 )
+from hactl.volume.state_machine.phases import (
+    Acquiring,
+    Adopting,
+    Checked,
+    Exporting,
+    LeaveReason,
+    Leaving,
+    Listening,
+    Mounting,
+    Opening,
+    Phase,
+    Reclaiming,
+    Repairing,
+    Serving,
+    Standby,
+    Stuck,
+    Suspended,
+    SuspendReason,
+    Verifying,
+    Waiting,
+)
+from hactl.volume.state_machine.state import OPEN_PHASES, SERVED, Gate, Repair, Runs, Task, Tenure, VolumeState
+from nodewatch.config.timing import REGRACE_MS
 
-STUCK_RETRY_MS = 2000
 VERIFY_EVERY_MS = 1000
 GRACE_POLL_MS = 200
 OPEN_TRIES = 3
 LISTEN_EVERY_MS = 50
 LISTEN_MS = 80
 """How long one round of listening takes when nobody answers (fs/address/_served.py)."""
-REGRACE_MS = 2500
-"""If the address was shut for so long, clients must reclaim: a quarter of the shortest NFS lease (`fs/nfs/grace.py`),
-for they renew theirs after two thirds."""
 DOUBT_MS = 3000
 GIVE_UP_MS = 4000
 STALL_MS = 2500
 """Longer than the wait for running requests, and short enough to report the closed gate within the leader's
 `PROGRESS_MS`."""
 
-_LEAVE = (VolumeStep.SHUT, VolumeStep.UNEXPORT, VolumeStep.UNTRACK, VolumeStep.UNMOUNT)
-_TAKE = {
-    VolumeStep.ACQUIRE: (VolumePhase.MOUNTING, VolumeStep.MOUNT),
-    VolumeStep.MOUNT: (VolumePhase.EXPORTING, VolumeStep.TRACK),
-    VolumeStep.UNEXPORT: (VolumePhase.EXPORTING, VolumeStep.TRACK),
-    VolumeStep.TRACK: (VolumePhase.EXPORTING, VolumeStep.EXPORT),
-}
-"""What follows each of the first steps of a take."""
-HOLDING = frozenset(VolumePhase) - {VolumePhase.STANDBY, VolumePhase.LISTENING}
-CHECKED_PHASES = frozenset({VolumePhase.RECLAIMING, VolumePhase.SERVING, VolumePhase.SUSPENDED})
-DOUBTED_PHASES = CHECKED_PHASES | {VolumePhase.ADOPTING}
-SERVED = frozenset({VolumePhase.RECLAIMING, VolumePhase.SERVING})
-OPEN_PHASES = SERVED | {VolumePhase.OPENING}
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Volume:
-    """What the machine knows of one volume. Start with `Volume(name=...)` or `adopting`."""
+class Volume(VolumeState):
+    """Start with `Volume(name=...)` or `adopting`."""
 
-    name: str
-    phase: VolumePhase = VolumePhase.STANDBY
-    order: OrderNumber = ORDER_NONE
-    mine: bool = False
-    stop: bool = False
-    began: OrderNumber = ORDER_NONE
-    """The assignment with which this take began: only that one knows its `wait_until_ms`."""
-    wait_until_ms: int = 0
-    epoch_above: int = 0
-    lease: bool = False
-    connected: bool = True
-    """The client network is up."""
-    broken_ms: int | None = None
-    """A repair is due, and clients may have been cut off since then."""
-    running: VolumeStep | None = None
-    asked_ms: int = 0
-    """When the running step began."""
-    stale: bool = False
-    """The lease was lost since then, so a verification may have looked too early."""
-    lost: bool = False
-    """The handle was lost, or was given up by sealing the file system."""
-    exposed: bool = False
-    """The address may be open: OPEN was begun, and no SHUT was done after it."""
-    closing: bool = False
-    """CLOSE is running."""
-    close_by_ms: int | None = None
-    """When the gate of a withdrawn volume is closed, unless there is progress."""
-    work: int = 0
-    stuck: bool = False
-    leaving_for: str = ""
-    progress: int = 0
-    """Changes with each step that is done for the first time, and while an old lease is waited for."""
-    open_failures: int = 0
-    fence_early_ms: int = 0
-    """So long before the end of the old lease a primary that runs has shut its address (`Timing.fence_early_ms`)."""
-    shuts_early: bool = True
-    """That holds for the old primary of the newest assignment."""
-    suspended_ms: int = 0
-    doubt_ms: int | None = None
-    """Since when the disk was asked about the handle and has not confirmed it."""
-    patience_ms: int = 0
-    paused: bool = False
-    """The volume is suspended with its address open (rule 11)."""
-    failed: OrderNumber = ORDER_NONE
-    failure: str = ""
-    now_ms: int = 0
-    next_check_ms: int = 0
-    noticed: bool = False
-    """A notice came since the last check began."""
-    prompted: bool = False
-    """The check that runs began after a notice."""
-
-    @property
-    def holding(self) -> bool:
-        """This node may write or serve, so a planned move waits for it.
-
-        A node whose handle is lost and whose address is shut holds nothing, even when its dead file system cannot be
-        unmounted yet: it must not keep the volume from the next taker.
-        """
-        return self.phase in HOLDING and (self.exposed or not self.lost)
-
-    @property
-    def may_serve(self) -> bool:
-        """The address may be open, or opens without a newer order."""
-        return self.exposed or (self.mine and self.phase is not VolumePhase.STANDBY)
-
-    @property
-    def may_open(self) -> bool:
-        """False once CLOSE has overtaken an OPEN that hung."""
-        return self.exposed and not self.closing
-
-    @property
-    def takes_requests(self) -> bool:
-        return self.phase in SERVED or self.paused
-
-    def step(self, event: VolumeEvent) -> tuple[Volume, tuple[RunStep, ...]]:
+    def step(self, event: VolumeEvent) -> tuple[Volume, Runs]:
         """The new state, and what to run. An event that comes too late changes nothing."""
+        if isinstance(event, StepDone | StepFailed) and event.step is VolumeStep.CLOSE:
+            gate = Gate.CLOSED if isinstance(event, StepDone) else Gate.EXPOSED  # The next event tries again.
+            return (self.with_tenure(gate=gate) if self.tenure.gate is Gate.CLOSING else self), ()
         after, runs = self._take(event)
-        if after.paused and not (after.phase is VolumePhase.SUSPENDED and after._may_pause()):
-            after, runs = replace(after, paused=False), (RunStep(step=VolumeStep.DOUBT), *runs)
-        if after.mine or not after.exposed:
-            return replace(after, close_by_ms=None), runs
-        if after.closing or self.closing:  # After a failure, the next event tries again.
-            return after, runs
-        if after.close_by_ms is None or (after.progress, after.work) != (self.progress, self.work):
-            after = replace(after, close_by_ms=after.now_ms + STALL_MS)
-        orderly = after.phase in OPEN_PHASES or (after.running is VolumeStep.SHUT and not any(r.forced for r in runs))
-        if orderly and after.now_ms < (after.close_by_ms or 0):
-            return after, runs
-        if after.phase in SERVED:
-            after = after._suspended(after.now_ms)
-        return replace(after, closing=True, stale=True), (*runs, RunStep(step=VolumeStep.CLOSE))
+        if after.paused and not after._may_pause(after.doubt_ms):
+            after = after._without_pause()
+        if after.tenure.gate is Gate.EXPOSED and after._must_close():
+            return after._closing(), (*runs, RunStep(step=VolumeStep.CLOSE))
+        return after, runs
 
-    def _take(self, event: VolumeEvent) -> tuple[Volume, tuple[RunStep, ...]]:
+    def _take(self, event: VolumeEvent) -> tuple[Volume, Runs]:
         match event:
             case PatienceChanged():
                 return replace(self, patience_ms=event.patience_ms), ()
             case TimePassed():
-                return replace(self, now_ms=event.now_ms, work=event.work)._waited()._watch_the_disk()
+                return self._at(event)._watch_the_disk()
+            case LeaseChanged(held=True):
+                leased = replace(self, lease=True)
+                return (leased._check_now() if isinstance(self.state, Suspended) else leased)._proceed()
             case LeaseChanged():
-                changed = replace(self, lease=event.held, stale=self.stale or not event.held)
-                if self.phase in (VolumePhase.RECLAIMING, VolumePhase.SERVING) and not event.held:
-                    return changed._suspended(self.now_ms), ()  # also while a check runs, which may take long
+                changed = replace(self, lease=False).with_task(stale=True).with_tenure(open_failures=0)
+                if self.phase in SERVED:  # A check may be running, and may take long.
+                    return changed._suspended(SuspendReason.LEASE_LOST), ()
                 return changed._proceed()
+            case GateExpired() if self.phase in SERVED:
+                return self._suspended(SuspendReason.GATE_CLOSED)._proceed()
+            case GateExpired():  # In the other phases, the next OPEN finds it.
+                return (self._without_pause() if self.paused else self), ()
             case Assigned():
                 return self._assigned(event)._proceed()
             case NoticeReceived():
-                now = replace(self, now_ms=event.now_ms)
-                return (replace(now._again(0), noticed=True) if now.phase in CHECKED_PHASES else now)._proceed()
+                return replace(self, now_ms=event.now_ms)._check_now(noticed=True)._proceed()
             case RepairWanted():
-                return self._broken(event.served_ms)._proceed()
+                return self._broken(Repair.REMOUNT if event.remount else Repair.RESET, event.served_ms)._proceed()
             case NetworkChanged():
                 changed = replace(self, connected=event.connected)
-                return (changed if event.connected else changed._broken(event.served_ms))._proceed()
-            case StepDone() | StepFailed() if event.step is VolumeStep.CLOSE:
-                closed = self.closing and isinstance(event, StepDone)
-                return replace(self, closing=False, exposed=self.exposed and not closed), ()
-            case StepDone() | StepFailed() if event.step is not self.running:
-                return self, ()  # it was asked for by an earlier life
-            case StepDone():
-                return replace(self, running=None)._done(event)
-            case StepFailed():
-                return replace(self, running=None)._failed(event)
+                return (changed if event.connected else changed._broken(Repair.RESET, event.served_ms))._proceed()
+            case StepDone() | StepFailed():
+                if self.task is None or event.step is not self.running:
+                    return self, ()  # It was asked for by an earlier life.
+                idle = replace(self, task=None)
+                return idle._done(self.task, event) if isinstance(event, StepDone) else idle._failed(self.task, event)
             case _ as unreachable:
                 assert_never(unreachable)
+
+    # -- facts -----------------------------------------------------------------------------------------------------
+
+    def _at(self, event: TimePassed) -> Volume:
+        """Waiting for the end of the old lease counts as progress."""
+        now = replace(self, now_ms=event.now_ms)
+        if self.task is not None:
+            return now.with_task(work=event.work, active_ms=event.now_ms) if event.work != self.task.work else now
+        waits = isinstance(self.state, Listening | Waiting) and event.now_ms < self.wait_until_ms
+        return replace(now, progress=self.progress + 1) if waits else now
 
     def _assigned(self, event: Assigned) -> Volume:
         if event.order < self.order:
             return self  # of an older leader
         wait = event.wait_until_ms
-        if event.mine and self.mine and self.phase is not VolumePhase.STANDBY:
+        if event.mine and self.mine and not isinstance(self.state, Standby):
             # Repeated: each time is safe, so the earliest counts. Another assignment ("you have it already") does not
             # know what this take waits for.
-            wait = min(wait, self.wait_until_ms) if event.order == self.began else self.wait_until_ms
+            wait = min(wait, self.wait_until_ms) if event.order == self.tenure.began else self.wait_until_ms
         return replace(
-            self,
+            self.with_task(active_ms=self.now_ms) if self.mine and not event.mine else self,
             order=event.order,
             mine=event.mine,
             stop=event.stop and not event.mine,
@@ -240,235 +180,240 @@ class Volume:
             epoch_above=max(event.epoch_above, self.epoch_above),
         )
 
-    def _broken(self, served_ms: int) -> Volume:
-        opened = self.exposed or self.phase is VolumePhase.SUSPENDED
-        return replace(self, broken_ms=served_ms) if opened and self.broken_ms is None else self
+    def _broken(self, repair: Repair, served_ms: int) -> Volume:
+        if not (self.exposed or isinstance(self.state, Suspended)):
+            return self
+        earlier_ms = self.tenure.cut_off_ms
+        cut_off_ms = served_ms if earlier_ms is None else min(served_ms, earlier_ms)
+        return self.with_tenure(repair=max(repair, self.tenure.repair), cut_off_ms=cut_off_ms)
 
-    def _repair(self) -> tuple[Volume, tuple[RunStep, ...]]:
-        assert self.broken_ms is not None
-        since_ms = self.broken_ms if self.phase in SERVED else min(self.broken_ms, self.suspended_ms)
-        return replace(self, broken_ms=None, suspended_ms=since_ms)._run(VolumePhase.REPAIRING, VolumeStep.RESET)
+    def _check_now(self, *, noticed: bool = False) -> Volume:
+        if not isinstance(state := self.state, Checked):
+            return self
+        return self.enter(replace(state, check_ms=self.now_ms, noticed=noticed or state.noticed))
 
-    def _run(self, phase: VolumePhase, step: VolumeStep, *, forced: bool = False) -> tuple[Volume, tuple[RunStep, ...]]:
-        exposed = self.exposed or step is VolumeStep.OPEN
-        asked = replace(self, phase=phase, running=step, stale=False, asked_ms=self.now_ms, exposed=exposed)
-        closing = self.closing and step is not VolumeStep.OPEN
-        asked = replace(asked, noticed=False, prompted=self.noticed, closing=closing)
-        return asked, (RunStep(step=step, forced=forced),)
+    def _suspended(self, reason: SuspendReason, *, check_in_ms: int = 0) -> Volume:
+        return self.enter(Suspended(reason=reason, check_ms=self.now_ms + check_in_ms))
 
-    def _waited(self) -> Volume:
-        """Until the old lease has ended there is nothing to do: that counts as progress."""
-        paused = self.running is None and self.phase in (VolumePhase.LISTENING, VolumePhase.WAITING)
-        return replace(self, progress=self.progress + 1) if paused and self.now_ms < self.wait_until_ms else self
+    # -- the gate and the silent disk (rules 6, 9 and 11) ----------------------------------------------------------
 
-    def _watch_the_disk(self) -> tuple[Volume, tuple[RunStep, ...]]:
+    def _must_close(self) -> bool:
+        if self.doubt_ms is not None and not self.paused:
+            return True
+        if self.mine:
+            return False
+        if self.task is None:
+            return True
+        answers_clients = self.phase in OPEN_PHASES or self.task.run == RunStep(step=VolumeStep.SHUT)
+        return not answers_clients or self.now_ms - self.task.active_ms >= STALL_MS
+
+    def _closing(self) -> Volume:
+        closing = self.with_tenure(gate=Gate.CLOSING)
+        if self.phase in SERVED:
+            return closing._suspended(SuspendReason.GATE_CLOSED)
+        return closing.with_task(stale=True) if isinstance(self.state, Opening) else closing
+
+    def _watch_the_disk(self) -> tuple[Volume, Runs]:
         """Has a check of the handle gone unanswered for too long?"""
-        if self.phase not in DOUBTED_PHASES or self.running is None:
+        if self.task is None or not isinstance(self.state, Checked | Adopting):
             return self._proceed()
-        if self.doubt_ms is None and self.now_ms - self.asked_ms >= DOUBT_MS:
-            return self._doubt("the disk does not answer", unreachable=True)
+        if self.doubt_ms is None and self.now_ms - self.task.asked_ms >= DOUBT_MS:
+            return replace(self, failure="the disk does not answer")._doubt(self.task, unreachable=True), ()
         return self._give_up_late(), ()
 
-    def _may_pause(self) -> bool:
-        in_time = self.doubt_ms is not None and self.now_ms - self.doubt_ms < self.patience_ms
-        return in_time and self.lease and self.mine and self.broken_ms is None
+    def _may_pause(self, doubt_ms: int | None) -> bool:
+        in_time = doubt_ms is not None and self.now_ms - doubt_ms < self.patience_ms
+        return in_time and self.lease and self.mine and not self.tenure.repair
 
-    def _doubt(self, why: str, *, unreachable: bool) -> tuple[Volume, tuple[RunStep, ...]]:
-        since = self.asked_ms if self.doubt_ms is None else self.doubt_ms
-        doubting = replace(self, doubt_ms=since, failure=why)
-        if self.phase is VolumePhase.ADOPTING:
-            doubting = replace(doubting, suspended_ms=self.now_ms)
-        elif self.phase is not VolumePhase.SUSPENDED:
-            doubting = doubting._suspended(self.now_ms + VERIFY_EVERY_MS)
-        paused = unreachable and (self.paused or self.phase is VolumePhase.SERVING) and doubting._may_pause()
-        return replace(doubting, paused=paused)._give_up_late(), () if paused else (RunStep(step=VolumeStep.DOUBT),)
+    def _doubt(self, task: Task, *, unreachable: bool) -> Volume:
+        since_ms = task.asked_ms if self.doubt_ms is None else self.doubt_ms
+        paused = unreachable and (self.paused or isinstance(self.state, Serving)) and self._may_pause(since_ms)
+        reason = SuspendReason.PAUSED if paused else SuspendReason.DISK_SILENT
+        state: Phase
+        match self.state:
+            case Adopting():
+                state = Adopting(doubt_ms=since_ms)
+            case Suspended():
+                state = replace(self.state, reason=reason, doubt_ms=since_ms)
+            case _:
+                state = Suspended(reason=reason, doubt_ms=since_ms, check_ms=self.now_ms + VERIFY_EVERY_MS)
+        return self.enter(state).with_tenure(writes_unchecked=not paused)._give_up_late()
+
+    def _without_pause(self) -> Volume:
+        assert isinstance(self.state, Suspended)
+        return self.enter(replace(self.state, reason=SuspendReason.DISK_SILENT)).with_tenure(writes_unchecked=True)
 
     def _give_up_late(self) -> Volume:
         """After a doubt that lasts: let the leader know that this node cannot serve."""
         late = self.doubt_ms is not None and self.now_ms - self.doubt_ms >= GIVE_UP_MS
         return replace(self, failed=self.order) if late else self
 
-    def _proceed(self) -> tuple[Volume, tuple[RunStep, ...]]:
+    def _without_doubt(self) -> Volume:
+        """The disk has confirmed the handle."""
+        if self.doubt_ms is None:
+            return self
+        state: Phase = Adopting()
+        if isinstance(self.state, Suspended):
+            check_ms = self.state.check_ms
+            closed = Suspended(reason=SuspendReason.GATE_CLOSED, check_ms=check_ms)
+            state = Serving(check_ms=check_ms) if self.paused else closed
+        return replace(self, state=state, failure="", failed=ORDER_NONE)
+
+    # -- starting steps --------------------------------------------------------------------------------------------
+
+    def _proceed(self) -> tuple[Volume, Runs]:
         """What can start now, with no step running."""
-        if self.running is not None:
+        if self.task is not None:
             return self, ()
-        match self.phase:
-            case VolumePhase.STANDBY:
-                if self.mine and self.failed != self.order:
-                    return replace(self, failure="", lost=False, began=self.order)._begin()
+        match state := self.state:
+            case Standby() if self.mine and self.failed != self.order:
+                return replace(self, failure="", tenure=Tenure(began=self.order))._begin()
+            case Standby() | Leaving():
                 return self, ()
-            case VolumePhase.LISTENING if not self.mine:
-                return replace(self, phase=VolumePhase.STANDBY), ()
-            case VolumePhase.LISTENING:
-                return self._begin() if self.now_ms >= min(self.next_check_ms, self.wait_until_ms) else (self, ())
-            case VolumePhase.STUCK:
-                return self._leave("trying again") if self.now_ms >= self.next_check_ms else (self, ())
-            case VolumePhase.LEAVING:
-                return self, ()
+            case Listening() if not self.mine:
+                return self.enter(Standby()), ()
+            case Listening():
+                return self._begin() if self.now_ms >= min(state.again_ms, self.wait_until_ms) else (self, ())
+            case Stuck():
+                due = self.now_ms >= state.retry_ms
+                return leaving.begin(self, state.reason, lost=state.lost) if due else (self, ())
             case _ if not self.mine:
-                return self._leave("assigned to another node" if not self.stop else "stopped")
-            case VolumePhase.WAITING | VolumePhase.RECLAIMING | VolumePhase.SERVING if self.broken_ms is not None:
+                return leaving.begin(self, LeaveReason.STOPPED if self.stop else LeaveReason.WITHDRAWN)
+            case Waiting() | Reclaiming() | Serving() if self.tenure.repair:
                 return self._repair()
-            case VolumePhase.WAITING:
-                if not (self.lease and self.connected) or self.now_ms < self.wait_until_ms:
-                    return self, ()
-                if self._shut_too_long():
-                    return self._run(VolumePhase.EXPORTING, VolumeStep.UNEXPORT)
-                return self._run(VolumePhase.VERIFYING, VolumeStep.VERIFY)
-            case VolumePhase.RECLAIMING | VolumePhase.SERVING if not self.lease:
-                return self._suspended(self.now_ms), ()
-            case VolumePhase.RECLAIMING if self.now_ms >= self.next_check_ms:
-                return self._again(GRACE_POLL_MS)._run(VolumePhase.RECLAIMING, VolumeStep.WATCH_GRACE)
-            case VolumePhase.SERVING | VolumePhase.SUSPENDED if self.now_ms >= self.next_check_ms:
-                return self._again(VERIFY_EVERY_MS)._run(self.phase, VolumeStep.VERIFY)
+            case Waiting() if self.lease and self.connected and self.now_ms >= self.wait_until_ms:
+                return self._verify(Verifying())
+            case Reclaiming() | Serving() if not self.lease:
+                return self._suspended(SuspendReason.LEASE_LOST), ()
+            case Reclaiming() if self.now_ms >= state.check_ms:
+                return self.start(Reclaiming(check_ms=self.now_ms + GRACE_POLL_MS), VolumeStep.WATCH_GRACE)
+            case Serving() | Suspended() if self.now_ms >= state.check_ms:
+                return self._verify(replace(state, check_ms=self.now_ms + VERIFY_EVERY_MS, noticed=False))
             case _:
                 return self, ()
 
-    def _begin(self) -> tuple[Volume, tuple[RunStep, ...]]:
+    def _begin(self) -> tuple[Volume, Runs]:
         if self.now_ms < self.wait_until_ms:
-            return self._run(VolumePhase.LISTENING, VolumeStep.LISTEN)
-        return self._run(VolumePhase.ACQUIRING, VolumeStep.ACQUIRE)
+            return self.start(Listening(), VolumeStep.LISTEN)
+        return self.start(Acquiring(), VolumeStep.ACQUIRE)
 
-    def _suspended(self, check_ms: int) -> Volume:
-        """The address is shut (node watch did it, or never opened it); check the disk at `check_ms`."""
-        since = self.suspended_ms if self.open_failures else self.now_ms
-        return replace(self, phase=VolumePhase.SUSPENDED, suspended_ms=since, next_check_ms=check_ms)
+    def _verify(self, state: Phase) -> tuple[Volume, Runs]:
+        unchecked = self.tenure.writes_unchecked
+        return self.with_tenure(writes_unchecked=False).start(state, VolumeStep.VERIFY, check_writes=unchecked)
 
-    def _shut_too_long(self) -> bool:
-        """Since grace began, or clients were last served: their leases or the grace may be over."""
-        return self.now_ms - self.suspended_ms >= REGRACE_MS
+    def _repair(self) -> tuple[Volume, Runs]:
+        if self.tenure.repair is Repair.REMOUNT:  # The assignment stays, so the volume is taken again afterwards.
+            return leaving.begin(self, LeaveReason.REMOUNT)
+        return self.with_tenure(repair=Repair.NONE).start(Repairing(), VolumeStep.RESET)
 
-    def _fence_from_ms(self) -> int:
-        """Rule 5."""
-        return self.wait_until_ms - (self.fence_early_ms if self.shuts_early else 0)
+    def _open(self) -> tuple[Volume, Runs]:
+        cut_off_ms = self.tenure.cut_off_ms
+        if cut_off_ms is not None and self.now_ms - cut_off_ms >= REGRACE_MS:
+            return self.start(Exporting(), VolumeStep.RESTART)
+        return self.with_tenure(gate=Gate.EXPOSED).start(Opening(), VolumeStep.OPEN)
 
-    def _again(self, after_ms: int) -> Volume:
-        return replace(self, next_check_ms=self.now_ms + after_ms)
+    # -- finished steps --------------------------------------------------------------------------------------------
 
-    def _leave(self, why: str, *, lost: bool = False, failed: bool = False) -> tuple[Volume, tuple[RunStep, ...]]:
-        leaving = replace(self, leaving_for=self.leaving_for or why, lost=self.lost or lost)
-        orderly = not failed and self.phase in OPEN_PHASES and self.exposed and not self.closing
-        return leaving._run(VolumePhase.LEAVING, _LEAVE[0], forced=not orderly)
+    def _done(self, task: Task, event: StepDone) -> tuple[Volume, Runs]:
+        routine = self.stuck or (self.mine and isinstance(self.state, Checked))
+        after = self if routine else replace(self, progress=self.progress + 1)
+        if isinstance(self.state, Leaving):
+            after, runs = leaving.after_step(after, self.state, event)
+            return (after, runs) if runs else after._proceed()
+        after = after._without_doubt()
+        return after._next_step(task, event) if self.mine else after._proceed()
 
-    def _done(self, event: StepDone) -> tuple[Volume, tuple[RunStep, ...]]:
-        if (self.phase not in CHECKED_PHASES or not self.mine) and not self.stuck:
-            return replace(self, progress=self.progress + 1)._go_on(event)
-        return self._go_on(event)
-
-    def _go_on(self, event: StepDone) -> tuple[Volume, tuple[RunStep, ...]]:
-        if self.phase is VolumePhase.LEAVING:
-            return self._left(event)
-        if self.phase in DOUBTED_PHASES and self.doubt_ms is not None:
-            return replace(self, doubt_ms=None, failure="", failed=ORDER_NONE)._go_on(event)  # the handle is good
-        if self.paused:
-            return replace(self, phase=VolumePhase.SERVING, paused=False)._proceed()
-        if not self.mine:
-            return self._proceed()
-        match self.phase, event.step:
-            case (VolumePhase.LISTENING, _) if event.settled and self.now_ms >= self._fence_from_ms():
-                return self._run(VolumePhase.ACQUIRING, VolumeStep.ACQUIRE)
-            case (VolumePhase.LISTENING, _) if event.settled:
-                again_ms = self._fence_from_ms() - LISTEN_MS
-                return replace(self, next_check_ms=max(self.now_ms, again_ms)), ()
-            case (VolumePhase.LISTENING, _):
-                return self._again(LISTEN_EVERY_MS), ()
-            case (VolumePhase.ADOPTING, VolumeStep.VERIFY) if self.suspended_ms and self._shut_too_long():
-                return self._run(VolumePhase.ADOPTING, VolumeStep.UNEXPORT)
-            case (VolumePhase.ADOPTING, _):
-                return self._run(VolumePhase.MOUNTING, VolumeStep.MOUNT)
-            case (_, step) if step in _TAKE:
-                return self._run(*_TAKE[step])
-            case (VolumePhase.EXPORTING, _):
-                return replace(self, phase=VolumePhase.WAITING, suspended_ms=self.now_ms)._proceed()
-            case (VolumePhase.REPAIRING, _) if event.settled:
-                return replace(self, phase=VolumePhase.WAITING)._proceed()
-            case (VolumePhase.REPAIRING, _):
-                return self._run(VolumePhase.EXPORTING, VolumeStep.TRACK)
-            case (VolumePhase.VERIFYING, _):
-                if not (self.lease and self.connected) or self.stale:
-                    return replace(self, phase=VolumePhase.WAITING)._proceed()
-                return self._run(VolumePhase.OPENING, VolumeStep.OPEN)
-            case (VolumePhase.OPENING, _) if self.stale:
-                return self._suspended(0)._proceed()
-            case (VolumePhase.OPENING, _):
-                # No client is back yet, and to count them would delay those that are on their way.
-                return replace(self._again(GRACE_POLL_MS), phase=VolumePhase.RECLAIMING, open_failures=0)._proceed()
-            case (VolumePhase.RECLAIMING, VolumeStep.WATCH_GRACE) if event.settled:
-                return replace(self, phase=VolumePhase.SERVING)._proceed()
-            case (VolumePhase.SUSPENDED, _) if self.broken_ms is not None:
+    def _next_step(self, task: Task, event: StepDone) -> tuple[Volume, Runs]:
+        verified = self.lease and self.connected and not task.stale
+        match state := self.state:
+            case Listening():
+                return self._listened(silent=event.settled)
+            case Adopting() | Acquiring():
+                return self.start(Mounting(), VolumeStep.MOUNT)
+            case Exporting() if event.step is VolumeStep.TRACK:
+                return self.start(state, VolumeStep.EXPORT)
+            case Exporting() | Repairing() if event.step is VolumeStep.RESTART or not event.settled:
+                return self.with_tenure(cut_off_ms=None).start(Exporting(), VolumeStep.TRACK)  # nfsd is stopped.
+            case Mounting():
+                return self.start(Exporting(), VolumeStep.TRACK)
+            case Verifying() if verified:
+                return self._open()
+            case Exporting() | Repairing() | Verifying():
+                return self.enter(Waiting())._proceed()
+            case Opening():
+                return self._opened(task, expired=not event.settled)
+            case Reclaiming() if event.settled:
+                return self.enter(Serving(check_ms=state.check_ms, noticed=state.noticed))._proceed()
+            case Suspended() if self.tenure.writes_unchecked:
+                return self._check_now()._proceed()
+            case Suspended() if self.tenure.repair:
                 return self._repair()
-            case (VolumePhase.SUSPENDED, _) if self.lease and not self.stale:
-                if self._shut_too_long():
-                    return self._run(VolumePhase.EXPORTING, VolumeStep.UNEXPORT)
-                return self._run(VolumePhase.OPENING, VolumeStep.OPEN)
+            case Suspended() if verified:
+                return self._open()
             case _:
                 return self._proceed()
 
-    def _left(self, event: StepDone) -> tuple[Volume, tuple[RunStep, ...]]:
-        step = event.step
-        if step is VolumeStep.UNTRACK and not (self.mine or self.stop or self.lost):
-            return self._run(VolumePhase.LEAVING, VolumeStep.SEAL)
-        if step is VolumeStep.SEAL:
-            return replace(self, lost=event.settled)._run(VolumePhase.LEAVING, VolumeStep.UNMOUNT, forced=event.settled)
-        if step in _LEAVE[:-1]:
-            following = _LEAVE[_LEAVE.index(step) + 1]
-            shut = replace(self, exposed=False)
-            return shut._run(VolumePhase.LEAVING, following, forced=self.lost and following is VolumeStep.UNMOUNT)
-        if step is VolumeStep.UNMOUNT and self.stop and not self.lost:
-            return self._run(VolumePhase.LEAVING, VolumeStep.RELEASE)
-        if step is not VolumeStep.FORGET:
-            return self._run(VolumePhase.LEAVING, VolumeStep.FORGET)
-        left = replace(self, phase=VolumePhase.STANDBY, stop=False, lost=False, stuck=False, leaving_for="")
-        return replace(left, doubt_ms=None, broken_ms=None, open_failures=0)._proceed()
+    def _listened(self, *, silent: bool) -> tuple[Volume, Runs]:
+        """Rule 5."""
+        fence_from_ms = self.wait_until_ms - (self.fence_early_ms if self.shuts_early else 0)
+        if silent and self.now_ms >= fence_from_ms:
+            return self.start(Acquiring(), VolumeStep.ACQUIRE)
+        again_ms = max(self.now_ms, fence_from_ms - LISTEN_MS) if silent else self.now_ms + LISTEN_EVERY_MS
+        return self.enter(Listening(again_ms=again_ms)), ()
 
-    def _try_opening_again(self) -> bool:
-        """An address that stayed shut because the lease was short comes up later; one that never does is a fault."""
-        return self.stale or not self.lease or self.open_failures + 1 < OPEN_TRIES
+    def _opened(self, task: Task, *, expired: bool) -> tuple[Volume, Runs]:
+        if task.stale:
+            return self._suspended(SuspendReason.GATE_CLOSED)._proceed()
+        failures = self.tenure.open_failures + 1
+        if expired and failures < OPEN_TRIES:
+            return self.with_tenure(open_failures=failures).start(Exporting(), VolumeStep.RESTART)
+        if expired:
+            text = f"the gate did not open within {REGRACE_MS} ms after nfsd had started"
+            return self._failed(task, StepFailed(step=VolumeStep.OPEN, text=text))
+        opened = self.with_tenure(open_failures=0, cut_off_ms=self.tenure.cut_off_ms if self.tenure.repair else None)
+        # No client is back yet, and to count them would delay those that are on their way.
+        return opened.enter(Reclaiming(check_ms=self.now_ms + GRACE_POLL_MS))._proceed()
 
-    def _failed(self, event: StepFailed) -> tuple[Volume, tuple[RunStep, ...]]:
-        why = "after a notice: " if self.prompted else ""
-        failed = replace(self, failure=f"{event.step}: {why}{event.text}")
-        match self.phase:
-            case VolumePhase.LEAVING if event.step is VolumeStep.RELEASE:
-                # Nothing is mounted, and the disk may be gone permanently. `hactl volume stop` records the stop.
-                return failed._run(VolumePhase.LEAVING, VolumeStep.FORGET)
-            case VolumePhase.LEAVING:
-                again_ms = self.now_ms + STUCK_RETRY_MS
-                return replace(failed, phase=VolumePhase.STUCK, stuck=True, next_check_ms=again_ms), ()
-            case VolumePhase.ACQUIRING:
+    def _failed(self, task: Task, event: StepFailed) -> tuple[Volume, Runs]:
+        cause = "after a notice: " if task.prompted else ""
+        failed = replace(self, failure=f"{event.step}: {cause}{event.text}")
+        match state := self.state:
+            case Leaving():
+                return leaving.after_failure(failed, state, event.step)
+            case Listening():
+                return failed.enter(Listening(again_ms=self.now_ms + LISTEN_EVERY_MS)), ()
+            case Acquiring():
                 # Nothing is mounted, and the acquisition cleaned up: no handle is held.
-                return replace(failed, phase=VolumePhase.STANDBY, failed=self.order), ()
-            case VolumePhase.OPENING if self._try_opening_again():
-                again = replace(failed, open_failures=self.open_failures + 1)
-                return again._suspended(self.now_ms + VERIFY_EVERY_MS), ()
-            case VolumePhase.RECLAIMING | VolumePhase.SERVING | VolumePhase.SUSPENDED if event.silent:
-                return failed._doubt(failed.failure, unreachable=event.unreachable)
-            case VolumePhase.LISTENING:
-                return failed._again(LISTEN_EVERY_MS), ()
+                return replace(failed, state=Standby(), failed=self.order), ()
+            case Opening() if task.stale or self.tenure.open_failures + 1 < OPEN_TRIES:
+                # A gate that stayed closed because the lease was short opens later; one that never does is a fault.
+                again = failed.with_tenure(open_failures=self.tenure.open_failures + (not task.stale))
+                return again._suspended(SuspendReason.GATE_CLOSED, check_in_ms=VERIFY_EVERY_MS), ()
+            case Checked() if event.silent:
+                return failed._doubt(task, unreachable=event.unreachable), ()
             case _:
-                return replace(failed, failed=self.order)._leave(failed.failure, lost=event.lost, failed=True)
+                return leaving.begin(replace(failed, failed=self.order), LeaveReason.FAILED, lost=event.lost)
 
 
 def adopting(
     fresh: Volume, order: OrderNumber, *, wait_until_ms: int, now_ms: int, mine: bool = True
-) -> tuple[Volume, tuple[RunStep, ...]]:
+) -> tuple[Volume, Runs]:
     """After a restart of the daemon, with a handle recorded in this boot: verify it first. If the volume is not `mine`
     any more, leave it. The last daemon may have been killed during a takeover: what it waited for still counts."""
-    held = replace(fresh, order=order, mine=mine, wait_until_ms=wait_until_ms, now_ms=now_ms, exposed=True)
-    return held._run(VolumePhase.ADOPTING, VolumeStep.VERIFY) if mine else held._leave("assigned to another node")
+    held = replace(fresh, order=order, mine=mine, wait_until_ms=wait_until_ms, now_ms=now_ms)
+    held = held.with_tenure(gate=Gate.EXPOSED)
+    return held.start(Adopting(), VolumeStep.VERIFY) if mine else leaving.begin(held, LeaveReason.WITHDRAWN)
 
 
 def check(volume: Volume) -> list[str]:
     """The invariants that are broken, each as a sentence."""
     broken = []
-    if volume.phase in OPEN_PHASES and volume.lost:
-        broken.append("the floating IP is open although the reservation is lost")
-    if volume.phase in SERVED and not volume.exposed:
+    if volume.takes_requests and volume.tenure.gate is not Gate.EXPOSED:
         broken.append("the floating IP is open but reported as closed")
     if volume.phase is VolumePhase.STANDBY and volume.running is not None:
         broken.append(f"the phase is standby, but {volume.running} is running")
     if volume.phase is VolumePhase.LEAVING and volume.running is None:
         broken.append("the phase is leaving, but no step is running")
-    if volume.paused and not (volume.phase is VolumePhase.SUSPENDED and volume.lease):
-        broken.append("the volume is paused without being suspended, or without a node lease")
+    if volume.paused and not volume.lease:
+        broken.append("the volume is paused without a node lease")
     return broken

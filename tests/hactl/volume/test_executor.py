@@ -49,7 +49,7 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
     assert (made, closed) == (["old", "new"], ["old"])
 
 
-def test_failed_writes_are_looked_for_once_after_each_doubt_when_the_disk_answers():
+def test_failed_writes_are_looked_for_on_request_when_the_disk_answers():
     disk, service = Mock(volume="v1"), Mock()
     disk.verify.side_effect = [None, OSError("away"), None, None, None]
     service.damaged = lambda: service.check_writes.call_count == 2
@@ -61,9 +61,8 @@ def test_failed_writes_are_looked_for_once_after_each_doubt_when_the_disk_answer
         gate=Mock(),
         timeline=Timeline(node="n1", clock=CLOCK),
     )
-    doubt, verify = VolumeStep.DOUBT, VolumeStep.VERIFY
-    for step, checks in [(verify, 0), (doubt, 0), (verify, 0), (verify, 1), (verify, 1), (doubt, 1), (verify, 2)]:
-        result = asyncio.run(executor.run(RunStep(step=step)))
+    for wanted, checks in [(False, 0), (True, 0), (True, 1), (False, 1), (True, 2)]:
+        result = asyncio.run(executor.run(RunStep(step=VolumeStep.VERIFY, check_writes=wanted)))
         assert service.check_writes.call_count == checks
     assert result.damaged
 

@@ -58,7 +58,7 @@ def test_every_lasting_fault_is_named_within_three_seconds(fault):
     assert fault in {each.fault for each in verdicts}
 
 
-@pytest.mark.parametrize("fault", verdict.REPAIRABLE)
+@pytest.mark.parametrize("fault", sorted(set(verdict.REPAIRABLE) - {ServiceFault.MOUNT}))
 def test_repairs_back_off_and_only_faults_of_the_node_lead_to_a_handover(fault):
     health = healthy()
     for _ in range(verdict.FREE_REPAIRS):
@@ -71,6 +71,17 @@ def test_repairs_back_off_and_only_faults_of_the_node_lead_to_a_handover(fault):
     assert sum(each.repair for each in later) == 1  # No other node took the volume.
     assert f"{fault} failed" in health.recurring
     assert checked(health, for_ms=verdict.REPAIR_WINDOW_MS)[0].recurring is None
+
+
+def test_a_lost_mount_asks_for_a_handover_first_and_is_then_repaired_with_a_back_off():
+    health, waits_ms = healthy(), []
+    for _ in range(4):
+        health, verdicts = checked(health, ServiceFault.MOUNT, for_ms=1000)
+        assert verdicts[-1].hand_over
+        while not health.verdict.repair:
+            found_ms, health = health.since_ms[ServiceFault.MOUNT], checked(health, ServiceFault.MOUNT)[0]
+        waits_ms.append(health.now_ms - found_ms)
+    assert waits_ms == [2000, 4000, 8000, 16_000]
 
 
 def test_a_lost_network_is_not_mistaken_for_a_broken_link():
@@ -124,7 +135,7 @@ def test_a_frozen_file_system_explains_a_silent_server_even_just_after_the_thaw(
 def test_the_time_of_the_last_healthy_check_survives_repairs_that_fail():
     """It decides whether clients need a new grace period."""
     start = healthy()
-    assert checked(start, ServiceFault.ADDRESS, for_ms=10_000)[0].healthy_ms == start.now_ms
+    assert checked(start, ServiceFault.ADDRESS, for_ms=10_000)[0].served_ms == start.now_ms
 
 
 def test_repeated_failures_wait_longer_each_time_and_keep_their_cause_visible():

@@ -37,6 +37,7 @@ class Ports:
         self.raises: dict[str, Exception] = {}
         self.reclaimed = 0
         self.ruined = False
+        self.admitting = True
         self.assembles = False
         self.records_apart = True
         self.legacy_records = self.inherited_nfsd = False
@@ -125,6 +126,10 @@ class Ports:
     def flush(self) -> None:
         self._call("flush")
 
+    def recall_delegations(self, within_s: float) -> str:
+        self._call("recall")
+        return ""
+
     def reset(self) -> bool:
         self._call("reset")
         return True
@@ -176,16 +181,20 @@ class GateOf:
     def __init__(self, ports: Ports) -> None:
         self._ports = ports
 
-    async def open(self, volume: str, gate: object) -> None:
+    async def open(self, volume: str, gate: object) -> bool:
         self._ports._call("gate-open")
+        return True
+
+    def nfsd_started(self, volume: str) -> None:
+        pass
+
+    def admits(self, volume: str) -> bool:
+        return self._ports.admitting
 
     async def shut(self, volume: str) -> None:
         self._ports._call("gate-shut")
 
     close = shut
-
-    def doubt(self, volume: str) -> None:
-        self._ports._call("gate-doubt")
 
 
 class Rig:
@@ -387,10 +396,11 @@ def test_a_planned_move_answers_running_requests_before_the_address_goes() -> No
         rig.assign(2, mine=False)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
         calls = [call for call in rig.ports.calls if call != "verify"]
-        assert calls[:7] == [
+        assert calls[:8] == [
             "withdraw",
             "stop-units",
             "flush",
+            "recall",
             "finish-requests",
             "gate-shut",
             "remove-address",
@@ -582,7 +592,7 @@ def test_a_shortage_of_this_node_is_no_fault_of_the_disk() -> None:
         rig.ports.calls.clear()
         await rig.until(lambda: rig.runtime.machine.running is None)
         assert rig.runtime.machine.phase is VolumePhase.SERVING and rig.runtime.machine.failure == ""
-        assert "gate-doubt" not in rig.ports.calls
+        assert "gate-shut" not in rig.ports.calls
 
     asyncio.run(go())
 
@@ -611,5 +621,16 @@ def test_the_history_of_the_taker_itself_accepts_its_takeover(tmp_path: Path) ->
         await rig.until(lambda: bool(rig.takeovers))
         history.add(history.make("takeover", rig.takeovers[0].as_json(), 0))
         assert [entry.verdict for entry in await history.read()] == ["serving"]
+
+    asyncio.run(go())
+
+
+def test_no_grace_period_is_ended_behind_a_closed_gate():
+    async def go():
+        rig, look = Rig(), RunStep(step=VolumeStep.WATCH_GRACE)
+        rig.ports.admitting, rig.ports.reclaimed = False, 5
+        assert not (await rig.runtime.executor.run(look)).settled and "grace" not in rig.ports.calls
+        rig.ports.admitting = True
+        assert (await rig.runtime.executor.run(look)).settled
 
     asyncio.run(go())

@@ -9,6 +9,7 @@ import os
 import re
 from collections import deque
 from collections.abc import Iterator
+from functools import cache
 from itertools import product
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from hactl.cluster.messages import OrderNumber
 from hactl.volume.state_machine import (
     GIVE_UP_MS,
     Assigned,
+    GateExpired,
     LeaseChanged,
     NetworkChanged,
     NoticeReceived,
@@ -31,7 +33,8 @@ from hactl.volume.state_machine import (
     VolumePhase,
     adopting,
 )
-from hactl.volume.state_machine.machine import REGRACE_MS, VERIFY_EVERY_MS
+from hactl.volume.state_machine.machine import VERIFY_EVERY_MS
+from nodewatch.config.timing import REGRACE_MS
 
 PAGE = Path(__file__).parents[3] / "ARCHITECTURE.md"
 DIAGRAM = re.compile(r"```mermaid\nstateDiagram-v2\n.*?```", re.DOTALL)
@@ -50,6 +53,7 @@ def possible_events(volume: Volume) -> Iterator[VolumeEvent]:
     yield LeaseChanged(held=not volume.lease)
     yield NetworkChanged(connected=not volume.connected, served_ms=now_ms)
     yield RepairWanted(served_ms=now_ms)
+    yield GateExpired()
     yield NoticeReceived(now_ms=now_ms)
     if volume.phase is VolumePhase.SERVING:
         yield PatienceChanged(patience_ms=3 * GIVE_UP_MS)
@@ -68,10 +72,12 @@ def situation(volume: Volume) -> tuple[object, ...]:
     basic = (volume.phase, volume.running, volume.mine, volume.failed == volume.order, must_wait)
     if not volume.mine or volume.phase in (LEAVING, VolumePhase.STUCK):
         return basic
-    recently_served = volume.now_ms - volume.suspended_ms < REGRACE_MS
+    tenure = volume.tenure
+    long_cut_off = tenure.cut_off_ms is not None and volume.now_ms - tenure.cut_off_ms >= REGRACE_MS
+    stale = volume.task is not None and volume.task.stale
     if volume.phase in (VolumePhase.SERVING, VolumePhase.SUSPENDED):
-        basic = (*basic, volume.patience_ms, volume.paused)
-    return (*basic, volume.lease, volume.connected, volume.stale, volume.broken_ms is None, recently_served)
+        basic = (*basic, volume.patience_ms, volume.paused, tenure.writes_unchecked)
+    return (*basic, volume.lease, volume.connected, stale, tenure.repair, long_cut_off)
 
 
 def initial_volumes() -> list[Volume]:
@@ -80,21 +86,25 @@ def initial_volumes() -> list[Volume]:
     return [fresh, adopting(fresh, OrderNumber(term=1, number=1), wait_until_ms=0, now_ms=0)[0]]
 
 
-@pytest.fixture(scope="module")
-def transitions() -> Transitions:
-    found: Transitions = set()
+@cache
+def reachable() -> list[Volume]:
+    """One volume for each situation."""
     pending = deque(initial_volumes())
-    seen = {situation(volume) for volume in pending}
+    seen = {situation(volume): volume for volume in pending}
     while pending:
         before = pending.popleft()
         for event in possible_events(before):
             after, _ = before.step(event)
-            if after.phase is not before.phase:
-                found.add((before.phase, after.phase))
             if (key := situation(after)) not in seen:
-                seen.add(key)
+                seen[key] = after
                 pending.append(after)
-    return found
+    return list(seen.values())
+
+
+@pytest.fixture(scope="module")
+def transitions() -> Transitions:
+    found = {(volume.phase, volume.step(event)[0].phase) for volume in reachable() for event in possible_events(volume)}
+    return {(source, target) for source, target in found if source is not target}
 
 
 def draw(transitions: Transitions) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import random
 from dataclasses import replace
 
@@ -12,6 +11,7 @@ from hactl.cluster.messages import OrderNumber
 from hactl.volume import state_machine
 from hactl.volume.state_machine import (
     Assigned,
+    GateExpired,
     LeaseChanged,
     NetworkChanged,
     NoticeReceived,
@@ -27,6 +27,8 @@ from hactl.volume.state_machine import (
 )
 from hactl.volume.state_machine import VolumePhase as Phase
 from hactl.volume.state_machine import VolumeStep as Step
+from hactl.volume.state_machine.phases import Checked, Reclaiming
+from tests.hactl.volume.test_state_diagram import reachable
 
 
 def order(number: int, term: int = 1) -> OrderNumber:
@@ -59,7 +61,7 @@ def run_all(volume: Volume, *, fail: dict[Step, StepFailed] | None = None) -> tu
     asked = []
     for _ in range(100):
         if volume.running is None and asked[-1:] == [Step.OPEN] and volume.phase is Phase.RECLAIMING:
-            volume, _ = volume.step(TimePassed(now_ms=volume.next_check_ms))
+            volume, _ = volume.step(TimePassed(now_ms=volume.due_ms))
         if volume.running is None:
             return volume, asked
         step = volume.running
@@ -94,7 +96,19 @@ def test_clients_get_a_new_grace_period_after_the_client_network_was_down_for_lo
     volume, runs = feed(volume, TimePassed(now_ms=60_000))
     assert (asked, runs, volume.phase) == ([Step.RESET], [], Phase.WAITING)
     volume, _ = feed(volume, NetworkChanged(connected=True, served_ms=60_000))
-    assert run_all(volume)[1][:5] == [Step.UNEXPORT, Step.TRACK, Step.EXPORT, Step.VERIFY, Step.OPEN]
+    assert run_all(volume)[1][:5] == [Step.VERIFY, Step.RESTART, Step.TRACK, Step.EXPORT, Step.VERIFY]
+
+
+def test_the_time_before_a_fault_was_found_counts_towards_a_new_grace_period():
+    for served_ms, restarts in ((6600, False), (6500, True)):
+        volume, _ = feed(checked_at(9000), RepairWanted(served_ms=served_ms))
+        assert (Step.RESTART in run_all(volume)[1]) is restarts
+
+
+def test_a_lost_mount_is_repaired_by_leaving_the_volume_and_taking_it_again():
+    volume, asked = run_all(feed(serving(), RepairWanted(served_ms=1000, remount=True))[0])
+    assert asked[:7] == [Step.SHUT, Step.UNEXPORT, Step.UNTRACK, Step.UNMOUNT, Step.FORGET, Step.ACQUIRE, Step.MOUNT]
+    assert volume.phase is Phase.SERVING and volume.failed != volume.order
 
 
 def test_a_repair_does_not_shorten_the_wait_for_the_old_lease() -> None:
@@ -159,15 +173,15 @@ def test_a_new_leader_that_finds_a_take_under_way_does_not_shorten_its_wait() ->
     assert (volume.phase, asked[-1]) == (Phase.WAITING, Step.EXPORT)
     volume, runs = feed(volume, kept, TimePassed(now_ms=4999), replace(kept, wait_until_ms=4999))
     assert (volume.phase, runs) == (Phase.WAITING, [])
-    volume, runs = feed(replace(volume, suspended_ms=4000), TimePassed(now_ms=5000))
+    volume, runs = feed(volume, TimePassed(now_ms=5000))
     assert runs == [RunStep(step=Step.VERIFY)]
 
 
 def test_a_lease_that_was_lost_and_held_again_during_one_check_is_not_forgotten() -> None:
     """Found by the simulation: the node was revoked and let in meanwhile, so its gate stayed shut until it was handed
     over again, and the volume was reported as served for ever."""
-    for phase, step in ((Phase.SERVING, Step.VERIFY), (Phase.RECLAIMING, Step.WATCH_GRACE)):
-        volume, runs = feed(replace(serving(), phase=phase), TimePassed(now_ms=5000))
+    for state, step in ((serving(), Step.VERIFY), (serving().enter(Reclaiming()), Step.WATCH_GRACE)):
+        volume, runs = feed(state, TimePassed(now_ms=5000))
         assert runs == [RunStep(step=step)]
         volume, _ = feed(volume, LeaseChanged(held=False), LeaseChanged(held=True))
         assert volume.phase is Phase.SUSPENDED
@@ -177,34 +191,56 @@ def test_a_lease_that_was_lost_and_held_again_during_one_check_is_not_forgotten(
         assert volume.phase is Phase.SERVING
 
 
-@pytest.mark.parametrize(("shut_ms", "first"), [(1000, Step.OPEN), (3000, Step.UNEXPORT)])
-def test_an_address_that_was_shut_for_long_comes_back_with_a_new_grace(shut_ms: int, first: Step) -> None:
-    volume, _ = feed(serving(), LeaseChanged(held=False))
-    volume, _ = run_all(volume)
-    assert volume.phase is Phase.SUSPENDED
-    volume, _ = feed(volume, LeaseChanged(held=True), TimePassed(now_ms=volume.suspended_ms + shut_ms))
-    assert volume.running is Step.VERIFY
-    volume, asked = run_all(volume)
-    assert asked[1] is first
-    assert volume.phase is Phase.SERVING
-    if first is Step.UNEXPORT:
-        assert asked[1:6] == [
-            Step.UNEXPORT,
-            Step.TRACK,
-            Step.EXPORT,
-            Step.VERIFY,
-            Step.OPEN,
-        ]
+EXPIRED = StepDone(step=Step.OPEN, settled=False)
+NEW_GRACE = [Step.RESTART, Step.TRACK, Step.EXPORT, Step.VERIFY, Step.OPEN]
 
 
-def test_a_taker_that_waited_for_long_begins_a_new_grace_before_it_opens() -> None:
-    volume, _ = feed(Volume(name="v1"), mine(), TimePassed(now_ms=1000))
-    volume, _ = run_all(volume)
-    assert volume.phase is Phase.WAITING
-    volume, runs = feed(volume, TimePassed(now_ms=20_000), LeaseChanged(held=True))
-    assert runs == [RunStep(step=Step.UNEXPORT)]
-    volume, asked = run_all(volume)
-    assert asked[:5] == [Step.UNEXPORT, Step.TRACK, Step.EXPORT, Step.VERIFY, Step.OPEN]
+def until(volume, step):
+    while volume.running is not step:
+        volume, _ = feed(volume, StepDone(step=volume.running))
+    return volume
+
+
+def test_only_node_watch_decides_whether_a_closed_gate_needs_a_new_grace_period():
+    volume, _ = feed(serving(), LeaseChanged(held=False), TimePassed(now_ms=60_000), StepDone(step=Step.VERIFY))
+    volume, _ = feed(volume, LeaseChanged(held=True))
+    assert Step.RESTART not in run_all(volume)[1]
+    volume, asked = run_all(feed(until(volume, Step.OPEN), EXPIRED)[0])
+    assert asked[:5] == NEW_GRACE and volume.phase is Phase.SERVING
+
+
+@pytest.mark.parametrize("start", ["serving", "reclaiming", "paused", "adopting"])
+def test_an_expired_gate_restarts_nfsd(start):
+    volume = {
+        "serving": serving(),
+        "reclaiming": serving().enter(Reclaiming()),
+        "paused": feed(paused(), TimePassed(now_ms=10_000))[0],
+        "adopting": state_machine.adopting(Volume(name="v1", lease=True), order(1), wait_until_ms=0, now_ms=0)[0],
+    }[start]
+    volume, _ = feed(volume, GateExpired())
+    assert not volume.takes_requests
+    volume, asked = run_all(feed(until(volume, Step.OPEN), EXPIRED)[0])
+    assert asked[:5] == NEW_GRACE and volume.phase is Phase.SERVING
+
+
+def test_a_node_whose_gate_expires_after_every_restart_gives_the_volume_up():
+    volume, _ = feed(Volume(name="v1"), LeaseChanged(held=True), mine())
+    volume, asked = run_all(volume, fail={Step.OPEN: EXPIRED})
+    assert (volume.phase, volume.failed, asked.count(Step.OPEN)) == (Phase.STANDBY, order(1), state_machine.OPEN_TRIES)
+
+
+def test_failed_writes_are_looked_for_once_after_a_doubt_and_before_the_gate_opens():
+    volume, _ = feed(serving(), TimePassed(now_ms=9000), TimePassed(now_ms=12_000))
+    volume, runs = feed(volume, StepDone(step=Step.VERIFY), StepDone(step=Step.VERIFY))
+    assert runs == [RunStep(step=Step.VERIFY, check_writes=True), RunStep(step=Step.OPEN)]
+    assert feed(run_all(volume)[0], TimePassed(now_ms=20_000))[1] == [RunStep(step=Step.VERIFY)]
+
+
+@pytest.mark.parametrize("unforced", [True, False])
+def test_a_volume_counts_as_drained_only_if_no_step_was_forced(unforced):
+    volume = until(feed(serving(), others())[0], Step.SEAL)
+    _, runs = feed(volume, StepDone(step=Step.SEAL, settled=False), StepDone(step=Step.UNMOUNT, settled=unforced))
+    assert runs[-1] == RunStep(step=Step.FORGET, drained=unforced)
 
 
 def test_a_lost_handle_takes_everything_down_address_first() -> None:
@@ -237,11 +273,12 @@ def test_a_notice_verifies_the_handle_at_once_but_only_where_there_is_one() -> N
     assert runs == [], "one check at a time; the next follows this one at once"
     again, runs = feed(again, StepDone(step=Step.VERIFY), TimePassed(now_ms=9001))
     assert runs == [RunStep(step=Step.VERIFY)]
-    for phase in set(Phase) - state_machine.CHECKED_PHASES:
-        elsewhere = replace(volume, phase=phase, running=Step.LISTEN)
-        assert elsewhere.step(NoticeReceived(now_ms=9001)) == (elsewhere, ())
+    for elsewhere in reachable():
+        if not isinstance(elsewhere.state, Checked) and elsewhere.running is not None:
+            assert elsewhere.step(NoticeReceived(now_ms=elsewhere.now_ms))[0].task == elsewhere.task
     due, runs = feed(checked_at(9001), NoticeReceived(now_ms=30_000))
-    assert runs == [RunStep(step=Step.VERIFY)] and due.prompted and due.asked_ms == 30_000, "also where a check was due"
+    assert runs == [RunStep(step=Step.VERIFY)]
+    assert due.task.prompted and due.task.asked_ms == 30_000, "also where a check was due"
 
 
 def test_a_loss_says_whether_a_notice_led_to_it_or_the_clock() -> None:
@@ -274,7 +311,7 @@ def test_a_primary_that_still_answers_is_not_fenced_before_its_lease_is_over() -
     for _ in range(5):
         volume, runs = feed(volume, StepDone(step=Step.LISTEN, settled=False))
         assert (volume.phase, runs, volume.holding) == (Phase.LISTENING, [], False)
-        volume, runs = feed(volume, TimePassed(now_ms=volume.next_check_ms))
+        volume, runs = feed(volume, TimePassed(now_ms=volume.due_ms))
         assert runs == [RunStep(step=Step.LISTEN)]
     volume, _ = feed(volume, StepFailed(step=Step.LISTEN, text="no link"))
     volume, runs = feed(volume, TimePassed(now_ms=2000))
@@ -297,8 +334,8 @@ def test_silence_alone_does_not_fence_a_primary_whose_address_may_still_be_there
     volume, _ = feed(waiting, LeaseChanged(held=True), TimePassed(now_ms=1000), mine(wait_until_ms=5000))
     volume, runs = feed(volume, StepDone(step=Step.LISTEN))
     assert (volume.phase, runs, volume.holding) == (Phase.LISTENING, [], False)
-    assert volume.next_check_ms == early_ms - state_machine.LISTEN_MS
-    volume, runs = feed(volume, TimePassed(now_ms=volume.next_check_ms))
+    assert volume.due_ms == early_ms - state_machine.LISTEN_MS
+    volume, runs = feed(volume, TimePassed(now_ms=volume.due_ms))
     assert runs == [RunStep(step=Step.LISTEN)]
     volume, runs = feed(volume, TimePassed(now_ms=early_ms), StepDone(step=Step.LISTEN))
     assert runs == [RunStep(step=Step.ACQUIRE)]
@@ -320,11 +357,11 @@ def test_a_disk_that_does_not_answer_shuts_the_address_until_it_does(silent: boo
     else:
         volume, runs = feed(volume, StepFailed(step=Step.VERIFY, text="timeout"))
         assert "timeout" in volume.failure
-    assert (volume.phase, runs) == (Phase.SUSPENDED, [RunStep(step=Step.DOUBT)])
+    assert (volume.phase, runs) == (Phase.SUSPENDED, [CLOSE])
     if silent:
         volume, _ = feed(volume, StepDone(step=Step.VERIFY))
     else:
-        volume, _ = feed(volume, TimePassed(now_ms=volume.next_check_ms), StepDone(step=Step.VERIFY))
+        volume, _ = feed(volume, TimePassed(now_ms=volume.due_ms), StepDone(step=Step.VERIFY))
     assert (volume.doubt_ms, volume.failure) == (None, "")
     volume, asked = run_all(volume)
     assert Step.OPEN in asked
@@ -334,7 +371,7 @@ def test_a_disk_that_does_not_answer_shuts_the_address_until_it_does(silent: boo
 def test_a_doubt_that_lasts_is_reported_as_a_failure() -> None:
     volume, _ = feed(serving(), TimePassed(now_ms=9000), StepFailed(step=Step.VERIFY, text="timeout"))
     assert volume.failed != volume.order
-    volume, _ = feed(volume, TimePassed(now_ms=volume.next_check_ms))
+    volume, _ = feed(volume, TimePassed(now_ms=volume.due_ms))
     volume, _ = feed(volume, TimePassed(now_ms=9000 + state_machine.GIVE_UP_MS))
     assert (volume.phase, volume.failed) == (Phase.SUSPENDED, volume.order)
 
@@ -351,7 +388,7 @@ def test_a_volume_that_was_left_in_doubt_and_is_taken_again_can_be_doubted_again
     volume, runs = feed(volume, TimePassed(now_ms=61_000))
     assert runs == [RunStep(step=Step.WATCH_GRACE)]
     volume, runs = feed(volume, TimePassed(now_ms=61_000 + state_machine.DOUBT_MS))
-    assert runs == [RunStep(step=Step.DOUBT)] and volume.failed != volume.order
+    assert runs == [CLOSE] and volume.failed != volume.order
 
 
 def test_a_planned_move_away_releases_nothing_and_forgets_the_handle() -> None:
@@ -370,7 +407,7 @@ def test_a_planned_move_waits_for_the_unmount_only_if_the_file_system_was_not_se
         volume, _ = feed(volume, StepDone(step=volume.running))
     assert volume.holding
     volume, runs = feed(volume, StepDone(step=Step.SEAL, settled=sealed))
-    assert runs == [RunStep(step=Step.UNMOUNT, forced=sealed)]
+    assert runs == [RunStep(step=Step.UNMOUNT, forced=sealed, sealed=sealed)]
     assert volume.holding is not sealed
 
 
@@ -428,7 +465,7 @@ def test_an_address_that_will_not_open_is_tried_again_and_then_given_up() -> Non
     for _ in range(state_machine.OPEN_TRIES - 1):
         volume = open_fails(volume)
         assert volume.phase is Phase.SUSPENDED
-        volume, runs = feed(volume, TimePassed(now_ms=volume.next_check_ms))
+        volume, runs = feed(volume, TimePassed(now_ms=volume.due_ms))
         assert runs == [RunStep(step=Step.VERIFY)]
     volume = open_fails(volume)
     assert (volume.phase, volume.failed) == (Phase.STANDBY, order(1))
@@ -444,7 +481,7 @@ def test_an_address_that_stays_shut_without_a_lease_is_never_given_up() -> None:
             volume, _ = feed(volume, StepDone(step=volume.running))
         volume, _ = feed(volume, LeaseChanged(held=False), StepFailed(step=Step.OPEN, text="gate closed"))
         assert volume.phase is Phase.SUSPENDED
-        volume, _ = feed(volume, LeaseChanged(held=True), TimePassed(now_ms=volume.next_check_ms))
+        volume, _ = feed(volume, LeaseChanged(held=True), TimePassed(now_ms=volume.due_ms))
 
 
 @pytest.mark.parametrize(
@@ -475,7 +512,7 @@ def test_what_is_waited_for_or_done_is_progress_and_what_is_tried_again_is_not()
     leaving, _ = feed(serving(), others())
     stuck, asked = run_all(leaving, fail=BUSY)
     assert stuck.progress == leaving.progress + len(asked) - 1
-    again, _ = feed(stuck, TimePassed(now_ms=stuck.next_check_ms))
+    again, _ = feed(stuck, TimePassed(now_ms=stuck.due_ms))
     again, asked = run_all(again, fail=BUSY)
     assert len(asked) > 1 and again.progress == stuck.progress
 
@@ -485,7 +522,7 @@ def test_what_cannot_be_taken_down_is_tried_again_and_holds_the_volume() -> None
     volume, _ = run_all(volume, fail=BUSY)
     assert volume.phase is Phase.STUCK
     assert volume.holding
-    volume, runs = feed(volume, TimePassed(now_ms=volume.next_check_ms))
+    volume, runs = feed(volume, TimePassed(now_ms=volume.due_ms))
     assert runs == [RunStep(step=Step.SHUT, forced=True)]
 
 
@@ -499,7 +536,7 @@ def test_only_a_node_that_may_still_serve_answers_its_clients_before_it_leaves()
         _, runs = feed(serving(), TimePassed(now_ms=9000), failed)
         assert runs[-1] == RunStep(step=Step.SHUT, forced=True)
     suspended, _ = feed(serving(), LeaseChanged(held=False))
-    _, runs = feed(replace(suspended, running=None), others())
+    _, runs = feed(suspended, others())
     assert runs == [RunStep(step=Step.SHUT, forced=True), CLOSE]
 
 
@@ -544,18 +581,17 @@ def test_a_daemon_killed_in_the_midst_of_a_takeover_goes_on_waiting_for_the_old_
     assert runs == [RunStep(step=Step.VERIFY)]
 
 
-@pytest.mark.parametrize(("shut_ms", "following"), [(0, Step.MOUNT), (2500, Step.UNEXPORT)])
-def test_a_restarted_daemon_whose_disk_is_silent_shuts_the_address_and_says_so(shut_ms: int, following: Step) -> None:
+def test_a_restarted_daemon_whose_disk_is_silent_shuts_the_address_and_says_so() -> None:
     """The old one's address is still open, and nothing would ever end the wait for the first check."""
     volume, _ = state_machine.adopting(Volume(name="v1"), order(3), wait_until_ms=0, now_ms=9000)
     volume, runs = feed(volume, LeaseChanged(held=True), TimePassed(now_ms=9000 + state_machine.DOUBT_MS - 1))
     assert runs == []
     volume, runs = feed(volume, TimePassed(now_ms=9000 + state_machine.DOUBT_MS))
-    assert (volume.phase, volume.holding, runs) == (Phase.ADOPTING, True, [RunStep(step=Step.DOUBT)])
+    assert (volume.phase, volume.holding, runs) == (Phase.ADOPTING, True, [CLOSE])
     given_up, _ = feed(volume, TimePassed(now_ms=9000 + state_machine.GIVE_UP_MS))
     assert given_up.failed == volume.order != volume.failed
-    volume, runs = feed(volume, TimePassed(now_ms=volume.now_ms + shut_ms), StepDone(step=Step.VERIFY))
-    assert runs == [RunStep(step=following)], "clients whose leases may be over reclaim in a new grace"
+    volume, runs = feed(volume, StepDone(step=Step.VERIFY))
+    assert runs == [RunStep(step=Step.MOUNT)]
     volume, _ = run_all(volume)
     assert (volume.phase, volume.failed < volume.order) == (Phase.SERVING, True)
 
@@ -575,6 +611,7 @@ EVENTS: list[VolumeEvent] = [
     others(7, stop=True),
     LeaseChanged(held=True),
     LeaseChanged(held=False),
+    GateExpired(),
     TimePassed(now_ms=100),
     TimePassed(now_ms=50_000),
     *[StepDone(step=step) for step in Step],
@@ -586,13 +623,12 @@ EVENTS: list[VolumeEvent] = [
 
 @pytest.mark.parametrize("phase", list(Phase))
 def test_every_phase_takes_every_event_without_an_error(phase: Phase) -> None:
-    for event, running, is_mine, lease in itertools.product(EVENTS, [None, *Step], [True, False], [True, False]):
-        volume = replace(Volume(name="v1"), phase=phase, running=running, mine=is_mine, lease=lease, order=order(2))
-        after, runs = volume.step(event)
-        runs = [run for run in runs if run != CLOSE]
-        assert len(runs) <= 1
-        asked = [run for run in runs if run.step is not Step.DOUBT]
-        assert (after.running is not None) == bool(asked) or after.running == running
+    for volume in (volume for volume in reachable() if volume.phase is phase):
+        for event in EVENTS:
+            after, runs = volume.step(event)
+            asked = [run.step for run in runs if run != CLOSE]
+            assert asked == [after.running] or (not asked and after.running in (None, volume.running))
+            assert check(after) == []
 
 
 def test_an_answer_to_a_step_nobody_asked_for_changes_nothing() -> None:
@@ -617,7 +653,7 @@ class World:
             assert self.handle, "opened without a handle"
             assert self.mounted, "opened without the file system"
             self.open = True
-        elif step in (Step.SHUT, Step.RESET):
+        elif step in (Step.SHUT, Step.RESET, Step.RESTART):
             self.open = False
         elif step is Step.UNMOUNT:
             assert not self.open, "unmounted under an open address"
@@ -635,10 +671,15 @@ class World:
 @pytest.mark.parametrize("seed", range(300))
 def test_random_histories_keep_the_order_of_handle_mount_and_address(seed: int) -> None:
     rng = random.Random(seed)
-    volume, world, number, now = Volume(name="v1"), World(), 0, 0
+    volume, world, number, now, closing = Volume(name="v1"), World(), 0, 0, False
     for _ in range(200):
         event: VolumeEvent
-        if volume.running is not None and rng.random() < 0.6:
+        if closing and rng.random() < 0.3:
+            closing, world.open = False, world.open and volume.may_open
+            event = StepDone(step=Step.CLOSE)
+        elif volume.running is Step.OPEN and not volume.may_open:
+            event = StepFailed(step=Step.OPEN, text="overtaken")
+        elif volume.running is not None and rng.random() < 0.6:
             step = volume.running
             if rng.random() < 0.85:
                 world.ran(step)
@@ -647,7 +688,7 @@ def test_random_histories_keep_the_order_of_handle_mount_and_address(seed: int) 
                 event = StepFailed(step=step, text="x", lost=step is Step.VERIFY and rng.random() < 0.5)
         elif rng.random() < 0.15:
             network = NetworkChanged(connected=rng.random() < 0.7, served_ms=now)
-            event = rng.choice([RepairWanted(served_ms=now), network])
+            event = rng.choice([RepairWanted(served_ms=now, remount=rng.random() < 0.2), network, GateExpired()])
         elif rng.random() < 0.4:
             number += rng.choice([0, 1])
             event = Assigned(
@@ -663,7 +704,8 @@ def test_random_histories_keep_the_order_of_handle_mount_and_address(seed: int) 
             now += rng.randrange(1000)
             event = TimePassed(now_ms=now)
         volume, runs = volume.step(event)
-        if runs and runs[0].step is not Step.DOUBT:
+        closing = closing or CLOSE in runs
+        if runs and runs[0] != CLOSE:
             world.looking = runs[0].step is Step.VERIFY
             if runs[0].step is Step.OPEN:
                 assert volume.connected, "opening while the client network is down"
@@ -695,6 +737,7 @@ def test_a_paused_volume_reports_its_disk_and_resumes_without_touching_the_servi
         TimePassed(now_ms=69_000),
         LeaseChanged(held=False),
         others(),
+        GateExpired(),
         StepFailed(step=Step.VERIFY, text="another node may write"),
         StepFailed(step=Step.VERIFY, text="preempted", lost=True),
     ],
@@ -702,7 +745,7 @@ def test_a_paused_volume_reports_its_disk_and_resumes_without_touching_the_servi
 def test_anything_but_a_silent_disk_ends_a_pause_and_closes_the_address(event) -> None:
     volume, _ = feed(paused(), TimePassed(now_ms=20_000))
     volume, runs = volume.step(event)
-    assert not volume.paused and runs[0].step is Step.DOUBT
+    assert not volume.paused and runs[0] in (CLOSE, RunStep(step=Step.SHUT, forced=True))
     assert not volume.step(UNREACHABLE)[0].paused
 
 

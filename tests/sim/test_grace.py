@@ -1,0 +1,93 @@
+"""After its clients were cut off for long, an nfsd never gets requests again: a new one begins a grace period."""
+
+from dataclasses import replace
+
+import pytest
+
+from nodewatch.core.watch import NodeWatch
+
+from .test_hangs import server
+from .test_storage import run, running
+
+pytestmark = pytest.mark.sim
+
+AWAY_MS = 25_000
+
+
+def hactld_stopped(cluster, primary):
+    primary.daemon.kill(restart=True, restart_ms=AWAY_MS)
+
+
+def all_hactlds_stopped(cluster, primary):
+    for host in cluster.hosts.values():
+        host.daemon.kill(restart=True, restart_ms=AWAY_MS - (200 if host is primary else 0))
+
+
+def node_watch_killed(cluster, primary):
+    primary.watch.kill(restart_ms=AWAY_MS)
+
+
+def hactld_hangs(cluster, primary):
+    primary.daemon.pause()
+    cluster.world.after(AWAY_MS, primary.daemon.resume)
+
+
+def host_freezes(cluster, primary):
+    primary.freeze()
+    cluster.world.after(AWAY_MS, primary.thaw)
+
+
+def heartbeats_lost(cluster, primary):
+    for way in [(source, target) for source in cluster.hosts for target in cluster.hosts if source != target]:
+        cluster.network.cut(way)
+        cluster.world.after(AWAY_MS, lambda way=way: cluster.network.heal(way))
+
+
+@pytest.fixture(params=["present", "older"])
+def node_watch(request, monkeypatch):
+    """An older node watch reports no closures, and opens every gate that is registered."""
+    if request.param == "older":
+        view = NodeWatch.view
+        monkeypatch.setattr(NodeWatch, "view", lambda watch, now_ms: replace(view(watch, now_ms), gates_expired=None))
+        monkeypatch.setattr("nodewatch.lease.closures.Closure.expired", lambda closure, now_ms: False)
+    return request.param
+
+
+def outage(cluster, fault):
+    """Returns for how many milliseconds the old nfsd admitted requests after the outage."""
+    primary = server(cluster)
+    old_grace, exposed_ms = primary.kernel.grace_since["v1"], 0
+    fault(cluster, primary)
+    run(cluster, AWAY_MS - 1000)
+    for _ in range(2000):
+        run(cluster, 5)
+        exposed_ms += 5 * (primary.kernel.admits("v1") and primary.kernel.grace_since.get("v1") == old_grace)
+    serving = server(cluster)
+    assert serving.kernel.admits("v1") and serving.kernel.grace_since["v1"] > old_grace + AWAY_MS - 1000
+    cluster.checker.nothing_unhandled()
+    return exposed_ms
+
+
+@pytest.mark.parametrize("fault", [hactld_stopped, node_watch_killed, hactld_hangs, host_freezes, heartbeats_lost])
+def test_a_long_outage_in_maintenance_mode_ends_with_a_new_grace_period(fault):
+    with running() as cluster:
+        primary = server(cluster)
+        cluster.command("maintenance", on="yes")
+        run(cluster, 2500)
+        assert outage(cluster, fault) == 0 and server(cluster) is primary
+
+
+@pytest.mark.parametrize("fault", [all_hactlds_stopped, heartbeats_lost])
+def test_a_long_outage_of_all_nodes_ends_with_a_new_grace_period(fault, node_watch):
+    with running() as cluster:
+        assert outage(cluster, fault) == 0
+
+
+def test_a_quick_restart_of_hactld_restarts_nothing(node_watch):
+    with running() as cluster:
+        primary = server(cluster)
+        grace = dict(primary.kernel.grace_since)
+        primary.daemon.kill(restart=True)
+        for _ in range(100):
+            run(cluster, 50)
+            assert primary.kernel.admits("v1") and primary.kernel.grace_since == grace
