@@ -241,6 +241,11 @@ class Executor:
         blocked = "hactl-nodewatch blocks the floating IP; see `journalctl -u hactl-nodewatch`"
         return replace(check, faults={**faults, ServiceFault.GATE: blocked})
 
+    def note_admitting(self) -> None:
+        """Without this call, the recorder keeps clients that nfsd drops. No thread is used, which might be late."""
+        if self._service is not None and self._gate.admits(self._volume):
+            self._service.note_admitting()
+
     async def nfs_load(self) -> NfsLoad | None:
         """Does not queue behind the volume's threads, which may be waiting for the disk."""
         return await asyncio.to_thread(self._service.nfs_load) if self._service else None

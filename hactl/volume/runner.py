@@ -120,6 +120,9 @@ class VolumeRuntime:
                 self.backoff = self.backoff.failed(cause, self.now_ms())
 
     def tick(self) -> None:
+        """Must be called at least twice a second."""
+        if self.machine.takes_requests:
+            self._observe(self.executor.note_admitting)
         leaving = self.machine.running is VolumeStep.SHUT
         self.feed(TimePassed(now_ms=self.now_ms(), work=self.executor.progress(VolumeStep.SHUT) if leaving else 0))
 

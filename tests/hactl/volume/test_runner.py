@@ -35,7 +35,7 @@ class Ports:
     def __init__(self) -> None:
         self.calls: list[str] = []
         self.raises: dict[str, Exception] = {}
-        self.reclaimed = 0
+        self.reclaimed = self.stamps = 0
         self.ruined = False
         self.admitting = True
         self.assembles = False
@@ -129,6 +129,9 @@ class Ports:
     def recall_delegations(self, within_s: float) -> str:
         self._call("recall")
         return ""
+
+    def note_admitting(self) -> None:
+        self.stamps += 1
 
     def reset(self) -> bool:
         self._call("reset")
@@ -632,5 +635,19 @@ def test_no_grace_period_is_ended_behind_a_closed_gate():
         assert not (await rig.runtime.executor.run(look)).settled and "grace" not in rig.ports.calls
         rig.ports.admitting = True
         assert (await rig.runtime.executor.run(look)).settled
+
+    asyncio.run(go())
+
+
+@pytest.mark.parametrize("admitting", [True, False])
+def test_the_recorder_learns_whether_clients_get_through(admitting):
+    async def go():
+        rig = Rig()
+        rig.runtime.feed(LeaseChanged(held=True))
+        rig.assign(1)
+        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
+        rig.ports.admitting, rig.ports.stamps = admitting, 0
+        rig.runtime.tick()
+        assert rig.ports.stamps == admitting
 
     asyncio.run(go())
