@@ -94,8 +94,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, node: n2}
             exp_annotations:
-              summary: "Node n2 cannot take a volume: its state directory is not writable"
-              action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl node list` shows the error."
+              summary: "Node n2 cannot write to its state directory"
+              action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl status` shows the error."
 
   - name: a node that cannot vote, in clusters of two, three and five nodes
     interval: 5s

@@ -95,8 +95,8 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} cannot take a volume: its state directory is not writable"
-          action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl node list` shows the error."
+          summary: "Node {{ $labels.node }} cannot write to its state directory"
+          action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl status` shows the error."
       - alert: HactlNodeCannotVote
         # The value is the number of votes beyond a majority.
         expr: >

@@ -94,7 +94,15 @@ def cluster_status(
         config=progress,
         watchdog=view.watchdog,
     )
-    return replace(state, problems=(*problems, problem)) if (problem := votes_problem(state)) else state
+    return replace(state, problems=(*problems, *_state_directory_problems(state)))
+
+
+def _state_directory_problems(state: ClusterStatus) -> Iterator[str]:
+    """The state check of this node reports its own full directory."""
+    if problem := votes_problem(state):
+        yield problem
+    if full := [node.name for node in state.nodes if node.state_full and node.name != state.me]:
+        yield f"/var/lib/hactl is full on {', '.join(full)}: votes and epochs are still stored, but no other state"
 
 
 def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up: Collection[str]) -> Iterator[str]:
@@ -146,6 +154,7 @@ def _node(
         fenced=fenced,
         standby=alive and report is not None and report.standby,
         cannot_vote=cannot_vote,
+        state_full=alive and report is not None and report.state_full,
         excluded=excluded,
     )
 

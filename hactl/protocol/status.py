@@ -63,6 +63,7 @@ class MemberStatus(Payload):
     standby: bool = False
     """The node takes no volumes: it is drained, locally or by name, or it has not joined the cluster yet."""
     cannot_vote: bool = False
+    state_full: bool = False
     excluded: bool = False
     """`hactl fence` is in force."""
 

@@ -12,7 +12,7 @@ from hactl.cluster import placement
 from hactl.cluster.explain import explain
 from hactl.protocol.codec import encode
 from hactl.protocol.placement import Explain
-from tests.hactl.api.examples import CONFIG, ME, VIEW
+from tests.hactl.api.examples import CONFIG, ME, VIEW, typed_status
 from tests.hactl.api.test_metrics import text
 from tests.hactl.cli.examples import run
 from tests.hactl.cluster.examples import SERVED, facts, gone, node
@@ -98,3 +98,10 @@ def test_the_metrics_have_the_node_and_the_spare_votes():
 def test_only_the_node_that_cannot_vote_may_be_upgraded():
     state = Cluster(3, "n3").status
     assert (obstacle(state, "n2"), obstacle(state, "n3")) == ("n3 cannot vote; see `hactl status`", "")
+
+
+def test_a_full_state_directory_is_a_problem_although_the_node_is_ready():
+    state = typed_status(**{**SERVED, "n3": replace(node(), report=replace(node().report, state_full=True))})
+    [problem] = render.wrong(state)
+    assert problem.startswith("/var/lib/hactl is full on n3") and state.nodes[2].ready
+    assert 'hactl_node_unfit{cluster="demo",node="n3"} 1.0' in text(status=state).splitlines()
