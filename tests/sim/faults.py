@@ -411,6 +411,9 @@ class Faults:
     def _stop_nfsd(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.kernel.exported.discard(self._volume_on(host, dice))
 
+    def _unmount(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.kernel.unmount(self._volume_on(host, dice))
+
     def _delete_link(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.kernel.delete_link(self._volume_on(host, dice))
 

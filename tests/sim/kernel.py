@@ -139,6 +139,12 @@ class Kernel:
     def admits(self, volume: str) -> bool:
         return self.serves(volume) and volume not in self.refusing
 
+    def unmount(self, volume: str) -> None:
+        """Writes that are queued keep the disk in use."""
+        mount = self.mounts.pop(volume, None)
+        if mount is not None and mount.queued:
+            self.dying.append((volume, mount))
+
     def delete_link(self, volume: str) -> None:
         self.without_link.add(volume)
         self.without_address.add(volume)
@@ -247,7 +253,7 @@ class SimVolumeService:
             good = block(self._host.world.current, replay)
         finally:
             if kernel.mounts.get(self._name) is mount and (mount.broken or mount.queued):
-                self._let_go(mount)
+                kernel.unmount(self._name)
         if not good:
             raise NotPossible(self._name, "the journal cannot be replayed", "look at the disk")
         self._work(1, 15)
@@ -425,12 +431,7 @@ class SimVolumeService:
             pause(self._host.world.current, 50)
             waited += 50
         self._work(1, 80 if force else 5)  # After a seal, the next primary may be faster than this.
-        self._let_go(mount)
-
-    def _let_go(self, mount: Mount) -> None:
-        del self._kernel.mounts[self._name]
-        if mount.queued:
-            self._kernel.dying.append((self._name, mount))
+        kernel.unmount(self._name)
 
     def close(self) -> None:
         pass

@@ -115,31 +115,23 @@ class MaintenanceHolds(Observer):
     def __init__(self, cluster: Cluster, orders: Orders) -> None:
         self._cluster = cluster
         self._orders = orders
-        self._kept: dict[str, tuple[float, float]] = {}
-        """For each volume: the `since` of the mode in which it was seen in service, and when that was."""
+        self._kept: dict[str, float] = {}
+        """For each volume: the `since` of the mode in which it was seen in service."""
 
     def look(self) -> None:
         if (order := self._orders.in_force(Kind.MAINTENANCE)) is not None:
             for volume in self._cluster.volumes:
-                if self._kept_since(volume) is None and self._orders.is_settled(volume, order.since - SPREAD_MS / 2):
-                    self._kept[volume] = order.since, self._cluster.world.now
-
-    def _kept_since(self, volume: str) -> float | None:
-        order, (since, seen_at) = self._orders.in_force(Kind.MAINTENANCE), self._kept.get(volume, (None, None))
-        return seen_at if order is not None and order.since == since else None
+                if self._orders.is_settled(volume, order.since - SPREAD_MS / 2):
+                    self._kept[volume] = order.since
 
     def arrived(self, host: Host, volume: str, source: Host) -> None:
-        if self._kept_since(volume) is not None and not self._orders.may_move(volume):
+        order = self._orders.in_force(Kind.MAINTENANCE)
+        if order is not None and self._kept.get(volume) == order.since and not self._orders.may_move(volume):
             self._cluster.world.fail(f"in maintenance mode, {volume} moves from {source.name} to {host.name} unordered")
 
     def switching_off(self, host: Host, decided_at: float) -> None:
-        """A move that was ordered may need a lost node to be switched off."""
-        orders = self._orders
-        for volume in self._cluster.volumes:
-            kept_since = self._kept_since(volume)
-            if kept_since is None or decided_at < kept_since or orders.may_move(volume):
-                return
-        if not orders.may_switch_off(host, decided_at):
+        order = self._orders.in_force(Kind.MAINTENANCE)
+        if order is not None and decided_at > order.since and not self._orders.may_switch_off(host, decided_at):
             self._cluster.world.fail(f"in maintenance mode, {host.name} is switched off unordered")
 
 

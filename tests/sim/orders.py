@@ -104,8 +104,8 @@ class Orders(Observer):
         return bool(self.placements[volume])
 
     def may_switch_off(self, host: Host, decided_at: float) -> bool:
-        """Returns whether a fence of the host may have been in force when its agent was started."""
-        return self.possible(Kind.FENCE, host.name) or self._fenced_at.get(host.name, -math.inf) >= decided_at - LOOK_MS
+        """Returns whether a power fence of the host may have been in force when its agent was started."""
+        return self.possible(Kind.POWER, host.name) or self._fenced_at.get(host.name, -math.inf) >= decided_at - LOOK_MS
 
     def unrestricted_hosts(self) -> list[Host]:
         return [host for host in self._cluster.hosts.values() if not self._restricted(host)]
@@ -138,7 +138,7 @@ class Orders(Observer):
                 if self.possible(Kind.STOP, volume) or (each.target and self._restricted(each.target)):
                     each.target = None
         for name in self._cluster.numbers:
-            if self.possible(Kind.FENCE, name):
+            if self.possible(Kind.POWER, name):
                 self._fenced_at[name] = now
 
     def is_settled(self, volume: str, since: float = 0.0) -> bool:

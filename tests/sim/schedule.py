@@ -79,6 +79,7 @@ FAULTS = {
     "freeze-file-system": 2,
     "overload": 2,
     "damage": 2,
+    "unmount": 1,
     "cut-lun": 4,
     "restart-hactlds": 1,
     "failing-agents": 1,
