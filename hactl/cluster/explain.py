@@ -68,7 +68,7 @@ def successors(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[S
     """Every node that does not have the volume, the next one first."""
     reports, ranks = facts.reports_of(volume), placement.ranked(plan, volume, facts)
     others = [name for name in ranks if name != facts.holder(volume)]
-    cannot = {name: placement.unfit(plan, name, reports.get(name), facts) for name in others}
+    cannot = {name: placement.unfit(name, reports.get(name), facts) for name in others}
     fit = [name for name in others if not cannot[name]]
     before = {}
     for name, after in pairwise(fit):

@@ -217,7 +217,7 @@ def made_up(nodes: int, volumes: int, *, dead: int = 0) -> ClusterFacts:
 
 def placement_cost(nodes: int, volumes: int) -> PlacementCost:
     seen, after = made_up(nodes, volumes), made_up(nodes, volumes, dead=1)
-    plan = placement.decide(placement.begin(3, seen, frozenset()), seen)
+    plan = placement.decide(placement.begin(3, seen), seen)
     steady_ms, _ = timed(lambda: placement.decide(plan, seen))
     failover_ms, decision = timed(lambda: placement.decide(plan, after))
     told = decision.message({})

@@ -34,7 +34,7 @@ Rules
 """
 
 from hactl.cluster.placement.decision import begin, decide
-from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign, wanted
+from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign
 from hactl.cluster.placement.progress import PROGRESS_MS, progress_table
 from hactl.cluster.placement.ranking import PREFERRED, candidates, ranked, unfit
 
@@ -50,5 +50,4 @@ __all__ = [
     "progress_table",
     "ranked",
     "unfit",
-    "wanted",
 ]

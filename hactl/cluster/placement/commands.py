@@ -107,7 +107,7 @@ def _move(request: MoveVolume, start: Directive, plan: PlacementPlan, facts: Clu
         raise RequestRefused(f"no other node is ready to take {volume}; see `hactl explain`")
     target = request.node or others[0]
     if target not in others:
-        why = unfit(plan, target, facts.reports_of(volume).get(target), facts)
+        why = unfit(target, facts.reports_of(volume).get(target), facts)
         raise RequestRefused(f"{target} is not ready to take {volume}: {why or 'it is not in its list of nodes'}")
     cause = request.cause + (f" by {request.by}" if request.by else "")
     return replace(start, source=source, target=target, cause=cause, until_unix_ms=facts.now_unix_ms + DEADLINE_MS)

@@ -19,7 +19,7 @@ from hactl.cluster.placement.safety import cleared, fencing_verdicts, longest_wa
 from hactl.protocol.phases import VolumePhase
 
 
-def begin(term: int, facts: ClusterFacts, _: object = None) -> PlacementPlan:
+def begin(term: int, facts: ClusterFacts) -> PlacementPlan:
     """The plan of a new term: a node that holds a volume keeps it. Not if it is revoked: another one may have the
     volume by now, and not have reported yet."""
     plan = _weigh(PlacementPlan(term=term, base=facts.base, count=facts.base, begun_ms=facts.now_ms), facts)

@@ -82,7 +82,3 @@ def assign(plan: PlacementPlan, volume: str, node: str, **details: Any) -> Place
     if volume in plan.table:
         load[plan.table[volume].node] -= weight
     return replace(plan, count=plan.count + 1, table=table, load=load)
-
-
-def wanted(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> str:
-    return facts.wanted(volume)

@@ -10,10 +10,10 @@ from hactl.cluster.placement.plan import PlacementPlan
 def candidates(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> list[str]:
     """Which nodes could take the volume now, the best first."""
     reports = facts.reports_of(volume)
-    return [name for name in ranked(plan, volume, facts) if not unfit(plan, name, reports.get(name), facts)]
+    return [name for name in ranked(plan, volume, facts) if not unfit(name, reports.get(name), facts)]
 
 
-def unfit(plan: PlacementPlan, name: str, report: PlacementReport | None, facts: ClusterFacts) -> str:
+def unfit(name: str, report: PlacementReport | None, facts: ClusterFacts) -> str:
     """Why this node, which reports that of a volume, could not take it now; "" = it could."""
     node = facts.nodes.get(name)
     if node is None or not node.alive:
