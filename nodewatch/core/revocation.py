@@ -95,13 +95,16 @@ def _count(state: State, number: int, by: int, mark: int, end_ms: int, first: in
 def last_life(state: State, number: int) -> int | None:
     """`NodeView.last_life`. The argument of `lease/promises.py` compares majorities of one configuration, so the
     number includes its version. The witness remembers no promise, so the number includes the claim that was used."""
-    table, arbitration = state.revocation.table, state.consensus.arbitration
-    since, claim = table.held_since(number, without=WITNESS), 0
-    if since is None and arbitration.uses:
-        since, claim = table.held_since(number), arbitration.epoch
-    if since is None or not state.leads:
+    table, arbitration, config = state.revocation.table, state.consensus.arbitration, state.membership.config
+    found, claim = table.unbroken(number, without=WITNESS), 0
+    if found is None and arbitration.uses:
+        found, claim = table.unbroken(number), arbitration.epoch
+    if found is None or not state.leads:
         return None
-    return claim << 96 | state.membership.config.version << 64 | since
+    since, promisers = found
+    voters = sorted(node.number for node in config.nodes if node.voter)
+    majority = sum(1 << place for place, voter in enumerate(voters) if voter in promisers)
+    return majority << 128 | claim << 96 | config.version << 64 | since
 
 
 def _inherit(state: State) -> None:

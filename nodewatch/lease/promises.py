@@ -13,14 +13,12 @@ because the old leader may have acted on it: only hactld may end it then. A prom
 a recording of an earlier promise cannot confirm anything.
 
 A later leader can prove that a node has held no lease since an earlier leader saw it revoked. Each promiser reports the
-mark since which it has held its promise without a break. `held_since` is the lowest mark v since which a majority has.
-If it is v on two occasions, no lease began between them. For such a lease, a node of the first majority must have been
-ordered to restore a mark >= v, and a node D of the second must have acknowledged the revoked node after that. D
-acknowledges only once its old promise is gone from its disk, so it promised again later, under a mark <= v. But D
-refuses a mark that it knows to be restored, and the heartbeats of the restored node and of every node that restored it
-say so. With more than three voters, or for a non-voter, D need not belong to the first majority. Two cases are then
-outside the argument: a leader's heartbeat that is delayed in the network while all those nodes restart, and a promise
-that reaches D's disk only after the node was restored and acknowledged, just before D crashes.
+mark since which it has held its promise without a break. `unbroken` names a majority, and a mark v since which all its
+members have. If both are the same on two occasions, no lease began between them. Such a lease needs the acknowledgement
+of a member of that majority, which held a promise under a mark >= v on the first occasion. It acknowledges only after
+a leader has restored that mark and the promise is gone from its disk. Every order that it obeys afterwards has a mark
+> v, so it cannot report v on the second occasion. The mark alone would not suffice, because a member of another
+majority may have obeyed a delayed order.
 """
 
 from __future__ import annotations
@@ -69,7 +67,7 @@ class Promises:
                     return False
                 self.held[node] = replace(held, mark=order.mark)
                 return True
-            case OrderKind.REVOKE if (overdue or order.forced) and order.mark > self.restored.get(node, 0):
+            case OrderKind.REVOKE if overdue or order.forced:
                 self.held[node] = Promise(first=order.mark, mark=order.mark, ref_ms=ref_ms, free=free)
                 return True
             case OrderKind.RESTORE:
@@ -189,13 +187,15 @@ class RevocationTable:
         standing.firsts[by] = first
         return True
 
-    def held_since(self, node: int, *, without: int | None = None) -> int | None:
-        """The lowest mark since which a majority has held its promises. None if no majority has promised."""
+    def unbroken(self, node: int, *, without: int | None = None) -> tuple[int, frozenset[int]] | None:
+        """Returns the majority with the oldest promises, after the mark since which all of them have been held."""
         standing = self.revoked(node)
         if standing is None:
             return None
-        firsts = (standing.firsts.get(by, standing.order.mark) for by in standing.ends if by != without)
-        return kth_smallest(firsts, self.needed)
+        firsts = sorted((standing.firsts.get(by, standing.order.mark), by) for by in standing.ends if by != without)
+        if len(firsts) < self.needed:
+            return None
+        return firsts[self.needed - 1][0], frozenset(by for _, by in firsts[: self.needed])
 
     def forget(self, by: int) -> None:
         """`by` lost its state (J1 of `rejoin.py`): its promises count only where they already confirmed a revocation,

@@ -5,8 +5,6 @@ import os
 import pytest
 
 from nodewatch.core import revocation
-from nodewatch.lease.promises import Promises
-from nodewatch.wire.heartbeat import OrderKind, RevocationOrder
 from tests.nodewatch.cluster_sim import Simulation, run_misfortune
 from tests.nodewatch.consensus.test_storing import quiet_cluster, refuse_writes
 from tests.nodewatch.core.test_core import leader, view
@@ -89,11 +87,13 @@ def test_with_a_quorum_witness_it_lasts_as_long_as_the_claim():
     assert last_life(sim, dead) not in (None, life)
 
 
-def test_a_late_order_does_not_renew_a_revocation_that_was_restored():
-    promises = Promises((), 0)
-    promises.learn_restored(3, 7)
-    assert not promises.obey(RevocationOrder(3, OrderKind.REVOKE, 1, 7), overdue=True, ref_ms=0, free=False)
-    assert promises.obey(RevocationOrder(3, OrderKind.REVOKE, 1, 8), overdue=True, ref_ms=0, free=False)
+def test_it_changes_when_other_voters_make_the_majority():
+    """Their promises prove nothing about the first occasion: one of them may have obeyed a delayed order since."""
+    sim = quiet_cluster(5)
+    life = switch_off(sim, sim.nodes[5])
+    sim.nodes[1].power_off()
+    run(sim)
+    assert last_life(sim, sim.nodes[5]) not in (None, life)
 
 
 class Watched(Simulation):
