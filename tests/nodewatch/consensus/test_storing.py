@@ -66,6 +66,8 @@ def test_the_best_ranked_node_does_not_delay_an_election_if_it_cannot_vote():
     old.power_off()
     sim.run_until(sim.now + 1000)
     assert (view(second).role, view(second).term) == ("leader", term + 1)
+    # A peer of an older release would support it if it asked.
+    assert not [line for line in sim.transcript if f"{first.config.name} term={term} role=follower->pre-cand" in line]
 
 
 def test_a_leader_that_cannot_vote_goes_on_because_a_successor_would_need_its_vote():
