@@ -19,7 +19,7 @@ from fencing.errors import NotDelivered, OutcomeUnknown, PortError
 from fencing.label import FoundLabel, Label
 from fencing.model import Capabilities, PrType, ReservationState
 from fencing.port import Lun
-from fencing.testing.fake import FakeLabels, FakeLogicalUnit, FakePort, WriteState
+from fencing.testing.fake import FakeLabels, FakeLogicalUnit, FakePort, FakeWrite, WriteState
 
 from .loop import block
 
@@ -218,6 +218,8 @@ class Path:
         """The login that has a late command: until it is executed, the path accepts no other change (rule 7 of
         `fencing/devices/multipath.py`)."""
         self.logins = 0
+        self._orphans: list[FakeWrite] = []
+        """The writes that were in flight when the host last crashed."""
         self.nexus = f"{host.name}".encode()
         self.port = FakePort(unit, self.nexus)
 
@@ -227,10 +229,14 @@ class Path:
         if new_nexus:
             self.nexus = f"{self.host.name}.{self.logins}".encode()
         self.port = self.unit.connect(self.nexus)
+        for write in self._orphans:
+            if write.nexus == self.nexus:  # A target ends the tasks of a session before it lets its successor in.
+                write.abort()
 
     def crash(self) -> None:
         self.session += 1
         self.hung.clear()
+        self._orphans = [write for write in self.unit.in_flight if write.nexus == self.nexus]
 
     def delay_ms(self) -> float:
         draw = self.world.random

@@ -117,8 +117,12 @@ class Orders(Observer):
         self._served_since[volume] = self._world.now
         for placement in self.placements[volume]:
             placement.leaves = None
+
+    def opened(self, host: Host, volume: str) -> None:
+        """The target of a move may be the last primary, if the next one had not opened its gate yet."""
+        for placement in self.placements[volume]:
             if placement.target is host:
-                placement.target = None
+                placement.target = placement.leaves = None
 
     def look(self) -> None:
         """A standing order that concerns a volume counts as a placement, because what it began is completed after it
