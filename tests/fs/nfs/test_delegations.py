@@ -1,6 +1,6 @@
 """The recall of delegations. A local lease stands in for one, since the kernel breaks both in the same way.
 
-Real clients, and XFS, are in tests/lab/test_host_settings.py.
+Real clients, and XFS, are in tests/lab/test_lock_owner.py.
 """
 
 from __future__ import annotations
