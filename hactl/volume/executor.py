@@ -25,7 +25,7 @@ from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
-from hactl.volume.reclaim import ReclaimWatch
+from hactl.volume.health.reclaim import ReclaimWatch
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline

@@ -39,7 +39,7 @@ class GateKeeper:
         if self._connected_s is None:
             self._connected_s, before = asyncio.get_running_loop().time(), frozenset(view.gates)
         if view.gates_expired is None:
-            # An older node watch cannot say for how long a gate is closed, and would open it again by itself.
+            # An older node watch cannot say for how long a gate is closed, and would open it again automatically.
             for volume in before - self._open:
                 if volume in view.gates and view.made_ms - self._given_ms.get(volume, -REGRACE_MS) < REGRACE_MS:
                     self._open |= {volume}  # It shows an open gate as closed for a moment after a new registration.

@@ -7,23 +7,25 @@ from typing import TypeVar
 
 from hactl.volume.state_machine.events import StepDone, VolumeStep
 from hactl.volume.state_machine.phases import LeaveReason, Leaving, Standby, Stuck
-from hactl.volume.state_machine.state import OPEN_PHASES, Gate, Runs, Tenure, VolumeState
+from hactl.volume.state_machine.state import OPEN_PHASES, Exposure, MachineState, Runs, Tenure
 
 STUCK_RETRY_MS = 2000
 
-V = TypeVar("V", bound=VolumeState)
+V = TypeVar("V", bound=MachineState)
 
 
-def begin(volume: V, reason: LeaveReason, *, lost: bool = False) -> tuple[V, Runs]:
-    orderly = reason is not LeaveReason.FAILED and volume.phase in OPEN_PHASES and volume.tenure.gate is Gate.EXPOSED
+def leave(volume: V, reason: LeaveReason, *, lost: bool = False) -> tuple[V, Runs]:
+    orderly = (
+        reason is not LeaveReason.FAILED and volume.phase in OPEN_PHASES and volume.tenure.gate is Exposure.EXPOSED
+    )
     state = Leaving(reason=reason, lost=lost, drained=orderly, repeated=volume.stuck)
     return volume.start(state, VolumeStep.SHUT, forced=not orderly)
 
 
-def after_step(volume: V, state: Leaving, event: StepDone) -> tuple[V, Runs]:
+def continue_leaving(volume: V, state: Leaving, event: StepDone) -> tuple[V, Runs]:
     match event.step:
         case VolumeStep.SHUT:
-            return volume.with_tenure(gate=Gate.CLOSED).start(state, VolumeStep.UNEXPORT)
+            return volume.with_tenure(gate=Exposure.CLOSED).start(state, VolumeStep.UNEXPORT)
         case VolumeStep.UNEXPORT:
             return volume.start(state, VolumeStep.UNTRACK)
         case VolumeStep.UNTRACK if not (volume.mine or volume.stop or state.lost):
@@ -44,7 +46,7 @@ def after_step(volume: V, state: Leaving, event: StepDone) -> tuple[V, Runs]:
             return replace(volume, state=Standby(), tenure=Tenure(), stop=False), ()
 
 
-def after_failure(volume: V, state: Leaving, step: VolumeStep) -> tuple[V, Runs]:
+def retry_leaving(volume: V, state: Leaving, step: VolumeStep) -> tuple[V, Runs]:
     if step is VolumeStep.RELEASE:
         # Nothing is mounted, and the disk may be gone permanently. `hactl volume stop` records the stop.
         return _forget(volume, state)

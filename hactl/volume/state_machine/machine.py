@@ -48,7 +48,6 @@ from typing import assert_never
 
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
 from hactl.protocol.phases import VolumePhase
-from hactl.volume.state_machine import leaving
 from hactl.volume.state_machine.events import (
     Assigned,
     GateExpired,
@@ -64,18 +63,19 @@ from hactl.volume.state_machine.events import (
     VolumeEvent,
     VolumeStep,
 )
+from hactl.volume.state_machine.leaving import continue_leaving, leave, retry_leaving
 from hactl.volume.state_machine.phases import (
     Acquiring,
     Adopting,
     Checked,
     Exporting,
+    InGrace,
     LeaveReason,
     Leaving,
     Listening,
     Mounting,
     Opening,
-    Phase,
-    Reclaiming,
+    PhaseState,
     Repairing,
     Serving,
     Standby,
@@ -85,7 +85,7 @@ from hactl.volume.state_machine.phases import (
     Verifying,
     Waiting,
 )
-from hactl.volume.state_machine.state import OPEN_PHASES, SERVED, Gate, Repair, Runs, Task, Tenure, VolumeState
+from hactl.volume.state_machine.state import OPEN_PHASES, SERVED, Exposure, MachineState, Repair, Runs, Task, Tenure
 from nodewatch.config.timing import REGRACE_MS
 
 VERIFY_EVERY_MS = 1000
@@ -102,18 +102,18 @@ STALL_MS = 2500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Volume(VolumeState):
+class Volume(MachineState):
     """Start with `Volume(name=...)` or `adopting`."""
 
     def step(self, event: VolumeEvent) -> tuple[Volume, Runs]:
         """The new state, and what to run. An event that comes too late changes nothing."""
         if isinstance(event, StepDone | StepFailed) and event.step is VolumeStep.CLOSE:
-            gate = Gate.CLOSED if isinstance(event, StepDone) else Gate.EXPOSED  # The next event tries again.
-            return (self.with_tenure(gate=gate) if self.tenure.gate is Gate.CLOSING else self), ()
+            gate = Exposure.CLOSED if isinstance(event, StepDone) else Exposure.EXPOSED  # The next event tries again.
+            return (self.with_tenure(gate=gate) if self.tenure.gate is Exposure.CLOSING else self), ()
         after, runs = self._take(event)
         if after.paused and not after._may_pause(after.doubt_ms):
             after = after._without_pause()
-        if after.tenure.gate is Gate.EXPOSED and after._must_close():
+        if after.tenure.gate is Exposure.EXPOSED and after._must_close():
             return after._closing(), (*runs, RunStep(step=VolumeStep.CLOSE))
         return after, runs
 
@@ -208,7 +208,7 @@ class Volume(VolumeState):
         return not answers_clients or self.now_ms - self.task.active_ms >= STALL_MS
 
     def _closing(self) -> Volume:
-        closing = self.with_tenure(gate=Gate.CLOSING)
+        closing = self.with_tenure(gate=Exposure.CLOSING)
         if self.phase in SERVED:
             return closing._suspended(SuspendReason.GATE_CLOSED)
         return closing.with_task(stale=True) if isinstance(self.state, Opening) else closing
@@ -229,7 +229,7 @@ class Volume(VolumeState):
         since_ms = task.asked_ms if self.doubt_ms is None else self.doubt_ms
         paused = unreachable and (self.paused or isinstance(self.state, Serving)) and self._may_pause(since_ms)
         reason = SuspendReason.PAUSED if paused else SuspendReason.DISK_SILENT
-        state: Phase
+        state: PhaseState
         match self.state:
             case Adopting():
                 state = Adopting(doubt_ms=since_ms)
@@ -240,8 +240,10 @@ class Volume(VolumeState):
         return self.enter(state).with_tenure(writes_unchecked=not paused)._give_up_late()
 
     def _without_pause(self) -> Volume:
-        assert isinstance(self.state, Suspended)
-        return self.enter(replace(self.state, reason=SuspendReason.DISK_SILENT)).with_tenure(writes_unchecked=True)
+        """Requests have been waiting behind the open gate, which node watch cannot see, so the pause counts too."""
+        assert isinstance(self.state, Suspended) and self.state.doubt_ms is not None
+        ended = self.enter(replace(self.state, reason=SuspendReason.DISK_SILENT))
+        return ended.with_tenure(writes_unchecked=True)._broken(Repair.NONE, self.state.doubt_ms)
 
     def _give_up_late(self) -> Volume:
         """After a doubt that lasts: let the leader know that this node cannot serve."""
@@ -252,7 +254,7 @@ class Volume(VolumeState):
         """The disk has confirmed the handle."""
         if self.doubt_ms is None:
             return self
-        state: Phase = Adopting()
+        state: PhaseState = Adopting()
         if isinstance(self.state, Suspended):
             check_ms = self.state.check_ms
             closed = Suspended(reason=SuspendReason.GATE_CLOSED, check_ms=check_ms)
@@ -276,17 +278,17 @@ class Volume(VolumeState):
                 return self._begin() if self.now_ms >= min(state.again_ms, self.wait_until_ms) else (self, ())
             case Stuck():
                 due = self.now_ms >= state.retry_ms
-                return leaving.begin(self, state.reason, lost=state.lost) if due else (self, ())
+                return leave(self, state.reason, lost=state.lost) if due else (self, ())
             case _ if not self.mine:
-                return leaving.begin(self, LeaveReason.STOPPED if self.stop else LeaveReason.WITHDRAWN)
-            case Waiting() | Reclaiming() | Serving() if self.tenure.repair:
+                return leave(self, LeaveReason.STOPPED if self.stop else LeaveReason.WITHDRAWN)
+            case Waiting() | InGrace() | Serving() if self.tenure.repair:
                 return self._repair()
             case Waiting() if self.lease and self.connected and self.now_ms >= self.wait_until_ms:
                 return self._verify(Verifying())
-            case Reclaiming() | Serving() if not self.lease:
+            case InGrace() | Serving() if not self.lease:
                 return self._suspended(SuspendReason.LEASE_LOST), ()
-            case Reclaiming() if self.now_ms >= state.check_ms:
-                return self.start(Reclaiming(check_ms=self.now_ms + GRACE_POLL_MS), VolumeStep.WATCH_GRACE)
+            case InGrace() if self.now_ms >= state.check_ms:
+                return self.start(InGrace(check_ms=self.now_ms + GRACE_POLL_MS), VolumeStep.WATCH_GRACE)
             case Serving() | Suspended() if self.now_ms >= state.check_ms:
                 return self._verify(replace(state, check_ms=self.now_ms + VERIFY_EVERY_MS, noticed=False))
             case _:
@@ -297,20 +299,20 @@ class Volume(VolumeState):
             return self.start(Listening(), VolumeStep.LISTEN)
         return self.start(Acquiring(), VolumeStep.ACQUIRE)
 
-    def _verify(self, state: Phase) -> tuple[Volume, Runs]:
+    def _verify(self, state: PhaseState) -> tuple[Volume, Runs]:
         unchecked = self.tenure.writes_unchecked
         return self.with_tenure(writes_unchecked=False).start(state, VolumeStep.VERIFY, check_writes=unchecked)
 
     def _repair(self) -> tuple[Volume, Runs]:
         if self.tenure.repair is Repair.REMOUNT:  # The assignment stays, so the volume is taken again afterwards.
-            return leaving.begin(self, LeaveReason.REMOUNT)
+            return leave(self, LeaveReason.REMOUNT)
         return self.with_tenure(repair=Repair.NONE).start(Repairing(), VolumeStep.RESET)
 
     def _open(self) -> tuple[Volume, Runs]:
         cut_off_ms = self.tenure.cut_off_ms
         if cut_off_ms is not None and self.now_ms - cut_off_ms >= REGRACE_MS:
             return self.start(Exporting(), VolumeStep.RESTART)
-        return self.with_tenure(gate=Gate.EXPOSED).start(Opening(), VolumeStep.OPEN)
+        return self.with_tenure(gate=Exposure.EXPOSED).start(Opening(), VolumeStep.OPEN)
 
     # -- finished steps --------------------------------------------------------------------------------------------
 
@@ -318,7 +320,7 @@ class Volume(VolumeState):
         routine = self.stuck or (self.mine and isinstance(self.state, Checked))
         after = self if routine else replace(self, progress=self.progress + 1)
         if isinstance(self.state, Leaving):
-            after, runs = leaving.after_step(after, self.state, event)
+            after, runs = continue_leaving(after, self.state, event)
             return (after, runs) if runs else after._proceed()
         after = after._without_doubt()
         return after._next_step(task, event) if self.mine else after._proceed()
@@ -342,7 +344,7 @@ class Volume(VolumeState):
                 return self.enter(Waiting())._proceed()
             case Opening():
                 return self._opened(task, expired=not event.settled)
-            case Reclaiming() if event.settled:
+            case InGrace() if event.settled:
                 return self.enter(Serving(check_ms=state.check_ms, noticed=state.noticed))._proceed()
             case Suspended() if self.tenure.writes_unchecked:
                 return self._check_now()._proceed()
@@ -372,14 +374,14 @@ class Volume(VolumeState):
             return self._failed(task, StepFailed(step=VolumeStep.OPEN, text=text))
         opened = self.with_tenure(open_failures=0, cut_off_ms=self.tenure.cut_off_ms if self.tenure.repair else None)
         # No client is back yet, and to count them would delay those that are on their way.
-        return opened.enter(Reclaiming(check_ms=self.now_ms + GRACE_POLL_MS))._proceed()
+        return opened.enter(InGrace(check_ms=self.now_ms + GRACE_POLL_MS))._proceed()
 
     def _failed(self, task: Task, event: StepFailed) -> tuple[Volume, Runs]:
         cause = "after a notice: " if task.prompted else ""
         failed = replace(self, failure=f"{event.step}: {cause}{event.text}")
         match state := self.state:
             case Leaving():
-                return leaving.after_failure(failed, state, event.step)
+                return retry_leaving(failed, state, event.step)
             case Listening():
                 return failed.enter(Listening(again_ms=self.now_ms + LISTEN_EVERY_MS)), ()
             case Acquiring():
@@ -392,7 +394,7 @@ class Volume(VolumeState):
             case Checked() if event.silent:
                 return failed._doubt(task, unreachable=event.unreachable), ()
             case _:
-                return leaving.begin(replace(failed, failed=self.order), LeaveReason.FAILED, lost=event.lost)
+                return leave(replace(failed, failed=self.order), LeaveReason.FAILED, lost=event.lost)
 
 
 def adopting(
@@ -401,14 +403,14 @@ def adopting(
     """After a restart of the daemon, with a handle recorded in this boot: verify it first. If the volume is not `mine`
     any more, leave it. The last daemon may have been killed during a takeover: what it waited for still counts."""
     held = replace(fresh, order=order, mine=mine, wait_until_ms=wait_until_ms, now_ms=now_ms)
-    held = held.with_tenure(gate=Gate.EXPOSED)
-    return held.start(Adopting(), VolumeStep.VERIFY) if mine else leaving.begin(held, LeaveReason.WITHDRAWN)
+    held = held.with_tenure(gate=Exposure.EXPOSED)
+    return held.start(Adopting(), VolumeStep.VERIFY) if mine else leave(held, LeaveReason.WITHDRAWN)
 
 
 def check(volume: Volume) -> list[str]:
     """The invariants that are broken, each as a sentence."""
     broken = []
-    if volume.takes_requests and volume.tenure.gate is not Gate.EXPOSED:
+    if volume.takes_requests and volume.tenure.gate is not Exposure.EXPOSED:
         broken.append("the floating IP is open but reported as closed")
     if volume.phase is VolumePhase.STANDBY and volume.running is not None:
         broken.append(f"the phase is standby, but {volume.running} is running")

@@ -27,60 +27,60 @@ class LeaveReason(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Phase:
+class PhaseState:
     name: ClassVar[VolumePhase]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standby(Phase):
+class Standby(PhaseState):
     name = VolumePhase.STANDBY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Listening(Phase):
+class Listening(PhaseState):
     name = VolumePhase.LISTENING
     again_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Adopting(Phase):
+class Adopting(PhaseState):
     name = VolumePhase.ADOPTING
     doubt_ms: int | None = None
     """When the disk was asked about the handle, if the answer is overdue."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Acquiring(Phase):
+class Acquiring(PhaseState):
     name = VolumePhase.ACQUIRING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Mounting(Phase):
+class Mounting(PhaseState):
     name = VolumePhase.MOUNTING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Exporting(Phase):
+class Exporting(PhaseState):
     name = VolumePhase.EXPORTING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Waiting(Phase):
+class Waiting(PhaseState):
     name = VolumePhase.WAITING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verifying(Phase):
+class Verifying(PhaseState):
     name = VolumePhase.VERIFYING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Opening(Phase):
+class Opening(PhaseState):
     name = VolumePhase.OPENING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Checked(Phase):
+class Checked(PhaseState):
     """The base of the phases in which the handle is verified periodically."""
 
     check_ms: int = 0
@@ -90,7 +90,7 @@ class Checked(Phase):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reclaiming(Checked):
+class InGrace(Checked):
     name = VolumePhase.RECLAIMING
 
 
@@ -108,12 +108,12 @@ class Suspended(Checked):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Repairing(Phase):
+class Repairing(PhaseState):
     name = VolumePhase.REPAIRING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Leaving(Phase):
+class Leaving(PhaseState):
     name = VolumePhase.LEAVING
     reason: LeaveReason
     lost: bool = False
@@ -125,7 +125,7 @@ class Leaving(Phase):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stuck(Phase):
+class Stuck(PhaseState):
     name = VolumePhase.STUCK
     reason: LeaveReason
     lost: bool = False

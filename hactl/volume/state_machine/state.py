@@ -1,7 +1,7 @@
 """What the state machine knows about a volume, grouped by how long each fact lives. `machine.py` has the rules.
 
-`Task` lives for one step, `Phase` for one phase, `Tenure` from taking a volume until leaving it, and the other fields
-for as long as hactld knows the volume.
+`Task` lives for one step, `PhaseState` for one phase, `Tenure` from taking a volume until leaving it, and the other
+fields for as long as hactld knows the volume.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from hactl.volume.state_machine.phases import (
     Checked,
     Leaving,
     Listening,
-    Phase,
+    PhaseState,
     Standby,
     Stuck,
     Suspended,
@@ -33,7 +33,7 @@ OPEN_PHASES = SERVED | {VolumePhase.OPENING}
 Runs = tuple[RunStep, ...]
 
 
-class Gate(Enum):
+class Exposure(Enum):
     CLOSED = auto()
     """It was never opened, or node watch has confirmed CLOSE or SHUT."""
     EXPOSED = auto()
@@ -69,7 +69,7 @@ class Task:
 class Tenure:
     began: OrderNumber = ORDER_NONE
     """The assignment with which it began. Only that one knows its `wait_until_ms`."""
-    gate: Gate = Gate.CLOSED
+    gate: Exposure = Exposure.CLOSED
     open_failures: int = 0
     """In a row, while the node lease was held."""
     writes_unchecked: bool = False
@@ -80,9 +80,9 @@ class Tenure:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeState:
+class MachineState:
     name: str
-    state: Phase = field(default_factory=Standby)
+    state: PhaseState = field(default_factory=Standby)
     task: Task | None = None
     tenure: Tenure = Tenure()
 
@@ -150,7 +150,7 @@ class VolumeState:
 
     @property
     def exposed(self) -> bool:
-        return self.tenure.gate is not Gate.CLOSED
+        return self.tenure.gate is not Exposure.CLOSED
 
     @property
     def holding(self) -> bool:
@@ -169,13 +169,13 @@ class VolumeState:
     @property
     def may_open(self) -> bool:
         """False once CLOSE has overtaken an OPEN that hung."""
-        return self.tenure.gate is Gate.EXPOSED
+        return self.tenure.gate is Exposure.EXPOSED
 
     @property
     def takes_requests(self) -> bool:
         return self.phase in SERVED or self.paused
 
-    def enter(self, state: Phase) -> Self:
+    def enter(self, state: PhaseState) -> Self:
         return replace(self, state=state)
 
     def with_tenure(self, **changes: Any) -> Self:
@@ -184,7 +184,7 @@ class VolumeState:
     def with_task(self, **changes: Any) -> Self:
         return replace(self, task=replace(self.task, **changes)) if self.task else self
 
-    def start(self, state: Phase, step: VolumeStep, **options: bool) -> tuple[Self, Runs]:
+    def start(self, state: PhaseState, step: VolumeStep, **options: bool) -> tuple[Self, Runs]:
         """Enters the phase and starts the step. `options` are fields of `RunStep`."""
         run, prompted = RunStep(step=step, **options), isinstance(self.state, Checked) and self.state.noticed
         task = Task(run=run, asked_ms=self.now_ms, active_ms=self.now_ms, prompted=prompted)

@@ -27,7 +27,7 @@ from hactl.volume.state_machine import (
 )
 from hactl.volume.state_machine import VolumePhase as Phase
 from hactl.volume.state_machine import VolumeStep as Step
-from hactl.volume.state_machine.phases import Checked, Reclaiming
+from hactl.volume.state_machine.phases import Checked, InGrace
 from tests.hactl.volume.test_state_diagram import reachable
 
 
@@ -180,7 +180,7 @@ def test_a_new_leader_that_finds_a_take_under_way_does_not_shorten_its_wait() ->
 def test_a_lease_that_was_lost_and_held_again_during_one_check_is_not_forgotten() -> None:
     """Found by the simulation: the node was revoked and let in meanwhile, so its gate stayed shut until it was handed
     over again, and the volume was reported as served for ever."""
-    for state, step in ((serving(), Step.VERIFY), (serving().enter(Reclaiming()), Step.WATCH_GRACE)):
+    for state, step in ((serving(), Step.VERIFY), (serving().enter(InGrace()), Step.WATCH_GRACE)):
         volume, runs = feed(state, TimePassed(now_ms=5000))
         assert runs == [RunStep(step=step)]
         volume, _ = feed(volume, LeaseChanged(held=False), LeaseChanged(held=True))
@@ -213,7 +213,7 @@ def test_only_node_watch_decides_whether_a_closed_gate_needs_a_new_grace_period(
 def test_an_expired_gate_restarts_nfsd(start):
     volume = {
         "serving": serving(),
-        "reclaiming": serving().enter(Reclaiming()),
+        "reclaiming": serving().enter(InGrace()),
         "paused": feed(paused(), TimePassed(now_ms=10_000))[0],
         "adopting": state_machine.adopting(Volume(name="v1", lease=True), order(1), wait_until_ms=0, now_ms=0)[0],
     }[start]
