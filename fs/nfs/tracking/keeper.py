@@ -2,7 +2,7 @@
 
 nfsd's timers also run while the floating IP is blocked, so it expires clients and ends its grace period although no
 client is at fault. Those clients are *spared*: they stay on the disk, and may reclaim from the next nfsd. That is safe
-only as long as this nfsd gives their locks to nobody else. So all barriers are closed, and the spared clients are
+only as long as this nfsd gives their locks to no other client. So all barriers are closed, and the spared clients are
 dropped as soon as a request arrives at one, or clients are known to get through.
 """
 
