@@ -66,8 +66,19 @@ def test_the_best_ranked_node_does_not_delay_an_election_if_it_cannot_vote():
     old.power_off()
     sim.run_until(sim.now + 1000)
     assert (view(second).role, view(second).term) == ("leader", term + 1)
-    # A peer of an older release would support it if it asked.
-    assert not [line for line in sim.transcript if f"{first.config.name} term={term} role=follower->pre-cand" in line]
+
+
+def test_a_node_that_cannot_vote_never_asks_to_be_elected():
+    sim = quiet_cluster(3)
+    old = leader(sim)
+    survivors = [node for node in sim.nodes.values() if node is not old]
+    for node in survivors:
+        refuse_writes(node)
+    sim.run_until(sim.now + NOTICED_MS)
+    term = view(old).term
+    old.power_off()
+    sim.run_until(sim.now + 5000)
+    assert [(view(node).role, view(node).term) for node in survivors] == [("follower", term)] * 2
 
 
 def test_a_leader_that_cannot_vote_goes_on_because_a_successor_would_need_its_vote():
