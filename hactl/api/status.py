@@ -59,7 +59,8 @@ def cluster_status(
     """The whole cluster as this node sees it. Only the leader knows `plan`. `missing` has the UUID of each started
     volume that no node reports."""
     missing = missing or {}
-    problems = [*map(_missing, missing), *problems]
+    informed = view_is_current and all(report is not None for _, report in facts.working())
+    problems = [*(_missing(volume, informed=informed) for volume in missing), *problems]
     if not view.quorum:
         problems = ["no quorum: this node cannot reach a majority of the nodes, so it cannot serve volumes", *problems]
     elif view.leader is None:
@@ -115,7 +116,9 @@ def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up
         yield f"its state is unknown, because {view.me} has no current view of the cluster"
 
 
-def _missing(volume: str) -> str:
+def _missing(volume: str, *, informed: bool) -> str:
+    if not informed:
+        return f"volume {volume}: its state is unknown, because not all nodes have reported yet"
     return (
         f"volume {volume}: it was started, but no node reports its disks; check the storage, "
         f"or run `hactl volume remove {volume}` if they are gone permanently"

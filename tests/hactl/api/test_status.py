@@ -96,6 +96,12 @@ def test_a_started_volume_that_no_node_reports_is_down():
     assert samples_of(down) == [({"volume": "v1"}, 0), ({"volume": "v2"}, 1)]
 
 
+def test_removing_a_volume_is_not_advised_while_reports_are_missing():
+    for n3, advised in ((node(), True), (replace(node(), report=None), False)):
+        problem = typed_status(missing={"v2": "uuid-2"}, **{**SERVED, "n3": n3}).problems[0]
+        assert problem.startswith("volume v2: ") and ("volume remove" in problem) is advised
+
+
 def test_the_name_of_an_awaited_client_cannot_control_the_terminal():
     clients = ClientCounts(known=1, awaited=("evil\x1b[2J",), grace_left_s=5)
     text = render.status(typed_status(**SERVED | {"n1": node(volume("reclaiming", nfs=clients))}))
