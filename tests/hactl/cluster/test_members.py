@@ -224,3 +224,11 @@ def test_a_primary_without_hactld_answers_running_requests_before_it_is_revoked(
 
     assert revokes(gave_up=True) == ("n1",)
     assert revokes(gave_up=False) == ()
+
+
+@pytest.mark.parametrize("gave_up", [False, True])
+def test_a_restarted_leader_lets_nfsd_answer_before_it_revokes_a_node_without_hactld(gave_up):
+    members = MemberReports(me="n2", overdue_ms=800)
+    nodes = {"n1": view(daemon="absent", gave_up=gave_up)}
+    first, later = (members.facts(nodes, term=3, seen_ms=at, now_ms=at, now_unix_ms=0) for at in (0, 60_000))
+    assert placement.decide(placement.begin(3, first), later).revokes == ("n1",) * gave_up

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from hactl.cluster import messages
 from hactl.cluster.messages import ORDER_NONE, Message, OrderNumber, Report, VolumeReport
 from hactl.cluster.updates import IN_TURN, Updates, can_wait
+from hactl.config.directives import MAINTENANCE, Directive, placement_of
 
 IDLE = VolumeReport(phase="standby", holding=False, ready=True, why="", order=ORDER_NONE, epoch=1, owner="", wanted="")
 TAKING = replace(IDLE, phase="mounting", holding=True)
@@ -101,3 +102,13 @@ def test_only_the_next_step_can_wait() -> None:
     assert not can_wait(report(v1=TAKING, v2=IDLE), report(v1=IDLE, v2=TAKING))
     assert not can_wait(report(v1=IDLE), replace(report(v1=TAKING), term=2))
     assert not can_wait(report(v1=TAKING), report(v1=replace(TAKING, failed=OrderNumber(term=1, number=1))))
+
+
+def test_the_order_of_a_volume_is_sent_only_when_it_changes():
+    pair, order = Pair(), Directive(term=1, number=1)
+    first = replace(report(), directives={MAINTENANCE: order, placement_of("1"): order})
+    second = replace(first, directives={**first.directives, placement_of("2"): order})
+    for whole in (first, second):
+        pair.ends["a"].publish(whole)
+    assert pair.sent[-1].report.directives.keys() == {MAINTENANCE, placement_of("2")}
+    assert pair.has["b"] == second
