@@ -23,7 +23,7 @@ then nobody is left who could hold requests back before the kernel lets the addr
 (docs/manual/applications.md)."""
 IN_ORDER = ("stop-node", "stop-daemon", "reboot", "hang-controller")
 REGRACE_MS = 2500
-"""Shut for so long, a quarter of the lab's NFS lease, an export is started anew (REGRACE_MS in
+"""nfsd is restarted once its floating IP has been blocked for this long (REGRACE_MS in
 nodewatch/config/timing.py)."""
 DONE_ALREADY = {"EEXIST": ("mkdir", "create", "link", "symlink"), "ENOENT": ("rename", "unlink", "rmdir")}
 """What a server answers to an operation that was carried out before."""

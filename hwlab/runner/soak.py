@@ -1,7 +1,7 @@
 """Random faults for hours: each round is a drill drawn from a seed, played and judged as every other drill.
 
 A round breaks one thing or two, lets that last for a while, and takes it away again: the power is back, the link is
-healed, the process runs. The cluster must then serve, lose nothing and have every node ready again by itself, within
+healed, the process runs. The cluster must then serve, lose nothing and have every node ready again without help, within
 READY_S. In some rounds an administrator's order is in force meanwhile (orders.py). The same seed draws the same rounds,
 and each can be played without those before it.
 """
