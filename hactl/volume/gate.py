@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from fs.model import GateMessages
 from hactl.errors import HaError
 from nodewatch._host import clock_ms
-from nodewatch.config.timing import REGRACE_MS
+from nodewatch.config.timing import FIRST_OPEN_MS, REGRACE_MS
 from nodewatch.ipc._client import NodeWatchClient
 
 
@@ -54,7 +54,7 @@ class GateKeeper:
     def expired(self, volume: str) -> bool:
         """Returns whether the running nfsd must not get requests again, because its clients were cut off too long."""
         view, started_ms = self.nodewatch.view, self._nfsd_started_ms.get(volume)
-        if view is None or (started_ms is not None and view.made_ms - started_ms < REGRACE_MS):
+        if view is None or (started_ms is not None and view.made_ms - started_ms < FIRST_OPEN_MS):
             return False  # What the view lists concerns an earlier nfsd.
         return volume not in self._open if view.gates_expired is None else volume in view.gates_expired
 

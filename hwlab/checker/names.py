@@ -22,7 +22,7 @@ LOST_BY = (
 then nobody is left who could hold requests back before the kernel lets the address expire
 (docs/manual/applications.md)."""
 IN_ORDER = ("stop-node", "stop-daemon", "reboot", "hang-controller")
-REGRACE_MS = 2500
+REGRACE_MS = 1500
 """nfsd is restarted once its floating IP has been blocked for this long (REGRACE_MS in
 nodewatch/config/timing.py)."""
 DONE_ALREADY = {"EEXIST": ("mkdir", "create", "link", "symlink"), "ENOENT": ("rename", "unlink", "rmdir")}

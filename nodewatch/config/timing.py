@@ -16,9 +16,11 @@ POWER_RUNS = 3
 ANSWER_MS = 100
 """A node that loses hactld or its lease takes no more requests for so long before it closes its gates, and answers
 those that run. No value of `Timing` can be wrong for it: nothing is renewed then (R4), and R9 may end it sooner."""
-REGRACE_MS = 2500
-"""Clients that were cut off from nfsd for this long need a new grace period. It is a quarter of the shortest NFS lease
-(`fs/nfs/grace.py`), because clients renew their NFS leases after two thirds."""
+REGRACE_MS = 1500
+"""Clients that were cut off from nfsd for this long need a new grace period. An idle Linux client is silent for up to
+8.3 s of the shortest NFS lease, which is 10 s (`fs/nfs/grace.py`)."""
+FIRST_OPEN_MS = 2500
+"""The same limit for a new nfsd, counted from its start. It is longer, because no client has an NFS lease there yet."""
 STAGGER_MS = 100
 """Between the candidacies of two neighbours in rank: longer than a round of votes with its fsync takes."""
 

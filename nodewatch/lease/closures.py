@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nodewatch.config.timing import REGRACE_MS
+from nodewatch.config.timing import FIRST_OPEN_MS, REGRACE_MS
 
-RECOVERY_MS = REGRACE_MS
+RECOVERY_MS = 2500
 """TCP doubles its retransmission interval, so a client that has waited less than `REGRACE_MS` retries within this."""
 
 
@@ -37,8 +37,9 @@ class Closure:
     def expired(self, now_ms: int) -> bool:
         return self.enforced and self.closed_ms(now_ms) >= REGRACE_MS
 
-    def grace_began(self, at_ms: int) -> None:
-        """Discounts the time before nfsd began its grace period. Repeating the call changes nothing."""
+    def grace_began(self, began_ms: int) -> None:
+        """Lets the gate expire no earlier than `FIRST_OPEN_MS` after this time. Repeating the call changes nothing."""
+        at_ms = began_ms + FIRST_OPEN_MS - REGRACE_MS
         self.earlier_ms = min(self.earlier_ms, max(0, self.opened_ms - at_ms))
         self.opened_ms, self.closes_ms = max(self.opened_ms, at_ms), max(self.closes_ms, at_ms)
 

@@ -91,3 +91,22 @@ def test_a_quick_restart_of_hactld_restarts_nothing(node_watch):
         for _ in range(100):
             run(cluster, 50)
             assert primary.kernel.admits("v1") and primary.kernel.grace_since == grace
+
+
+@pytest.mark.parametrize("cut_ms", [1700, 2300])
+def test_an_idle_owner_keeps_its_lock_through_a_short_outage_just_before_its_renewal(cut_ms):
+    with running(locks=True) as cluster:
+        lock, primary = cluster.locks["v1"], server(cluster)
+        cluster.command("maintenance", on="yes")
+        run(cluster, 500)
+        lock._busy, owner = 0, lock.owner
+        owner.waits = True
+        lock.send_requests()
+        owner.timer_at = cluster.world.now + 8300
+        run(cluster, 7900)
+        for other in cluster.hosts.keys() - {primary.number}:
+            for way in ((primary.number, other), (other, primary.number)):
+                cluster.network.cut(way)
+                cluster.world.after(cut_ms, lambda way=way: cluster.network.heal(way))
+        run(cluster, 6000)
+        assert lock.owner is owner and primary.kernel.admits("v1")

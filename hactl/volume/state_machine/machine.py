@@ -86,7 +86,7 @@ from hactl.volume.state_machine.phases import (
     Waiting,
 )
 from hactl.volume.state_machine.state import OPEN_PHASES, SERVED, Exposure, MachineState, Repair, Runs, Task, Tenure
-from nodewatch.config.timing import REGRACE_MS
+from nodewatch.config.timing import FIRST_OPEN_MS, REGRACE_MS
 
 VERIFY_EVERY_MS = 1000
 GRACE_POLL_MS = 200
@@ -370,7 +370,7 @@ class Volume(MachineState):
         if expired and failures < OPEN_TRIES:
             return self.with_tenure(open_failures=failures).start(Exporting(), VolumeStep.RESTART)
         if expired:
-            text = f"the gate did not open within {REGRACE_MS} ms after nfsd had started"
+            text = f"the gate did not open within {FIRST_OPEN_MS} ms after nfsd had started"
             return self._failed(task, StepFailed(step=VolumeStep.OPEN, text=text))
         opened = self.with_tenure(open_failures=0, cut_off_ms=self.tenure.cut_off_ms if self.tenure.repair else None)
         # No client is back yet, and to count them would delay those that are on their way.

@@ -100,7 +100,7 @@ def test_clients_get_a_new_grace_period_after_the_client_network_was_down_for_lo
 
 
 def test_the_time_before_a_fault_was_found_counts_towards_a_new_grace_period():
-    for served_ms, restarts in ((6600, False), (6500, True)):
+    for served_ms, restarts in ((7600, False), (7500, True)):
         volume, _ = feed(checked_at(9000), RepairWanted(served_ms=served_ms))
         assert (Step.RESTART in run_all(volume)[1]) is restarts
 

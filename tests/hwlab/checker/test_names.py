@@ -155,7 +155,7 @@ def test_a_restarted_server_may_answer_a_client_before_the_next_arp_request(hist
     assert len(list(judge_names(replace(run, names=(*others, early)), Judgement()))) == wrong
 
 
-@pytest.mark.parametrize("changes", [{"shut_ms": 2000}, {"fault": "hang-controller n1"}, {"fault": "stop-node n1"}])
+@pytest.mark.parametrize("changes", [{"shut_ms": 1000}, {"fault": "hang-controller n1"}, {"fault": "stop-node n1"}])
 def test_a_server_that_serves_on_is_forgiven_nothing(history: Histories, changes: dict[str, Any]) -> None:
     found = Judgement()
     assert len(list(judge_names(cut_and_back(history, **changes), found))) == 1

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from nodewatch import events as ev
-from nodewatch.config.timing import REGRACE_MS, Timing
+from nodewatch.config.timing import FIRST_OPEN_MS, REGRACE_MS, Timing
 from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
 from nodewatch.lease.closures import RECOVERY_MS
@@ -77,8 +77,8 @@ def host(request):
 
 def test_a_gate_reopens_after_a_short_closure(host):
     host.serve()
-    host.close_for(2000)
-    assert host.view.gates_closed_ms == {"v1": 2000}, "the time in which it refused requests counts"
+    host.close_for(1200)
+    assert host.view.gates_closed_ms == {"v1": 1200}, "the time in which it refused requests counts"
     host.run(300)
     assert host.gate == OPEN
     host.run(RECOVERY_MS)
@@ -121,10 +121,10 @@ def test_a_freeze_within_a_long_node_lease_expires_the_gate(exact):
 @pytest.mark.parametrize(("open_ms", "outcome"), [(300, EXPIRED), (RECOVERY_MS + 300, OPEN)])
 def test_closures_add_up_until_clients_had_time_to_renew_their_leases(host, open_ms, outcome):
     host.serve()
-    host.close_for(2000)
+    host.close_for(1200)
     host.run(open_ms)
     assert host.gate == OPEN
-    host.close_for(2000)
+    host.close_for(1200)
     host.run(300)
     assert host.gate == outcome
 
@@ -138,7 +138,7 @@ def test_a_gate_that_stays_open_while_hactld_restarts_does_not_expire(host):
     assert (host.gate, host.view.gates_closed_ms) == (OPEN, {"v1": 0})
 
 
-@pytest.mark.parametrize(("age_ms", "outcome"), [(None, EXPIRED), (REGRACE_MS, EXPIRED), (2000, OPEN)])
+@pytest.mark.parametrize(("age_ms", "outcome"), [(None, EXPIRED), (FIRST_OPEN_MS, EXPIRED), (2000, OPEN)])
 def test_a_new_node_watch_counts_from_the_start_of_nfsd(host, age_ms, outcome):
     host.register(0 if age_ms is None else host.now - age_ms)
     assert host.gate == outcome
