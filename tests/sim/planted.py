@@ -13,7 +13,6 @@ from fencing.model import Key
 from fs.health.faults import ServiceCheck
 from hactl.cluster.placement import effects, revocation
 from hactl.cluster.placement.effects import Cause, Give, Release, Revoke, SwitchOff
-from hactl.cluster.placement.pause import is_silent
 from hactl.config.directives import Directives
 from hactl.volume.executor import Executor
 from hactl.volume.gate import GateKeeper
@@ -130,9 +129,9 @@ def node_revoked_for_one_lun() -> Iterator[dict[str, Any]]:
 
     def revocations(plan: Any, facts: Any) -> Iterator[Revoke]:
         yield from shipped(plan, facts)
-        for volume, assignment in plan.table.items():
-            if is_silent(plan, volume, facts):
-                yield Revoke(Cause.FAULT, assignment.node)
+        for assignment in plan.table.values():
+            if assignment.cause.endswith("does not reach its storage"):
+                yield Revoke(Cause.FAULT, assignment.source)
 
     with patch.object(revocation, "_revocations", revocations):
         yield {"often": "one-volume", "volumes": 2, "together": True}
@@ -159,7 +158,7 @@ def power_ignores_maintenance() -> Iterator[dict[str, Any]]:
         return isinstance(effect, SwitchOff) or shipped(effect, plan, facts)
 
     with patch.object(effects, "permitted", permitted):
-        yield {"often": "two-lost", "levels": (POWER, RESERVATION)}
+        yield {"often": "two-lost", "levels": (POWER, RESERVATION), "distrust": ("v1",)}
 
 
 @contextlib.contextmanager
