@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 from unittest.mock import patch
@@ -11,7 +12,7 @@ from fencing.acquisition import acquire
 from fencing.acquisition.ownership import Preempt
 from fencing.model import Key
 from fs.health.faults import ServiceCheck
-from hactl.cluster.placement import effects, revocation
+from hactl.cluster.placement import decision, effects, revocation, safety
 from hactl.cluster.placement.effects import Cause, Give, Release, Revoke, SwitchOff
 from hactl.config.directives import Directives
 from hactl.volume.executor import Executor
@@ -33,6 +34,17 @@ COLD_START_WITH_A_NAMESAKE = {
     ],
 }
 """Only a node that has forgotten which volume it knew can choose the wrong one. Random schedules rarely do that."""
+
+PRIMARY_RETURNS_BEFORE_A_BACKUP = {
+    "nodes": 5,
+    "volumes": 1,
+    "schedule": [
+        Fault(2500, "maintenance", "n1", 14_000, 1),
+        Fault(5000, "isolate", "n3", 8000, 1),
+        Fault(5500, "crash", "server", 2000, 1),
+    ],
+}
+"""In maintenance mode, the leader wants a node off only when it gives a volume back to its primary."""
 
 Plant = Callable[[], contextlib.AbstractContextManager[dict[str, Any]]]
 """The defect exists in the context, which gives arguments for `run_seed`."""
@@ -146,7 +158,7 @@ def fence_not_loaded() -> Iterator[dict[str, Any]]:
         return {subject: order for subject, order in shipped(self).items() if not subject.startswith("fence ")}
 
     with patch.object(Directives, "_load", load):
-        yield {"often": "restart-hactlds", "levels": (RESERVATION,), "distrust": ()}
+        yield {"schedule": [Fault(4000, "fence", "n2", math.inf, 1), Fault(8000, "restart-hactlds", "n1", 500, 1)]}
 
 
 @contextlib.contextmanager
@@ -157,8 +169,8 @@ def power_ignores_maintenance() -> Iterator[dict[str, Any]]:
     def permitted(effect: Any, plan: Any, facts: Any) -> bool:
         return isinstance(effect, SwitchOff) or shipped(effect, plan, facts)
 
-    with patch.object(effects, "permitted", permitted):
-        yield {"often": "two-lost", "levels": (POWER, RESERVATION), "distrust": ("v1",)}
+    with patch.object(effects, "permitted", permitted), patch.object(safety, "permitted", permitted):
+        yield {**PRIMARY_RETURNS_BEFORE_A_BACKUP, "levels": (POWER, RESERVATION)}
 
 
 @contextlib.contextmanager
@@ -169,7 +181,7 @@ def failover_ignores_maintenance() -> Iterator[dict[str, Any]]:
     def permitted(effect: Any, plan: Any, facts: Any) -> bool:
         return isinstance(effect, Give | Release) or shipped(effect, plan, facts)
 
-    with patch.object(effects, "permitted", permitted):
+    with patch.object(effects, "permitted", permitted), patch.object(decision, "permitted", permitted):
         yield {"often": "two-lost"}
 
 
