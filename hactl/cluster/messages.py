@@ -237,7 +237,7 @@ class Assignment(FromAnyRelease):
     left: str = ""
     """What `source` reports of its leaving."""
     sealed: bool = False
-    """`source` sealed the file system, so the taker can expect a clean journal."""
+    """`source` sealed the file system, so the next node can expect a clean journal."""
     outage_ms: int | None = None
     """For how long nobody had served the volume when this was decided, as far as the leader knows: for the history."""
     ordered: bool = False

@@ -12,7 +12,7 @@ from hactl.protocol.phases import VolumePhase
 
 
 def cause_of_change(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> Cause:
-    """An order covers all that is done with a volume until it is served again, also the replacement of a taker."""
+    """An order covers all that is done with a volume until it is served again, even if its target fails."""
     current = plan.table.get(volume)
     under_way = current is not None and current.ordered and (not current.node or volume in plan.outages)
     ordered = under_way or facts.pending(volume) is not None or _relieved(last_primary(plan, volume, facts), facts)
