@@ -16,7 +16,7 @@ from nodewatch.config.cluster import VOTERS
 from nodewatch.config.parser import NODES_MAX
 from nodewatch.config.timing import Timing
 
-from .run import draw_setup, run_many, run_seed
+from .run import draw_schedule, draw_setup, run_many, run_seed
 from .scale import watch_cost
 from .schedule import KINDS, draw_faults
 from .shrink import shrink
@@ -35,7 +35,9 @@ def test_no_promise_is_broken_and_every_client_is_served_again(seed: int) -> Non
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
 def test_no_promise_is_broken_when_one_kind_of_fault_strikes_often(kind: str) -> None:
-    outcome = run_seed(1, often=kind)
+    schedules = ((seed, draw_schedule(seed, draw_setup(seed), 3, kind)[0]) for seed in itertools.count(1))
+    seed = next(seed for seed, schedule in schedules if any(fault.kind == kind for fault in schedule))
+    outcome = run_seed(seed, often=kind)
     assert outcome.faults[kind] > 0
     assert not outcome.violation, "\n".join([outcome.violation, *outcome.story[-60:]])
 

@@ -120,9 +120,9 @@ class IgnoresThatItIsUsed(RacesThoughRevoked):
 _count = revocation._count
 
 
-def _count_witness_as_quick(state: State, number: int, by: int, mark: int, end_ms: int) -> None:
+def _count_witness_as_quick(state: State, number: int, by: int, mark: int, end_ms: int, first: int) -> None:
     saved_ms = state.timing.quick_saves_ms if by == WITNESS and state.peers[number].quick else 0
-    _count(state, number, by, mark, end_ms - saved_ms)
+    _count(state, number, by, mark, end_ms - saved_ms, first)
 
 
 class ShortensTheWaitOfTheWitness(Altered):
