@@ -120,10 +120,15 @@ def cause_of(history: RunHistory, server: str, since_ms: float, until_ms: float)
         )
     ]
     last = max(done, key=lambda mark: mark.at_ms, default=None)
-    if last is not None and last.what.partition(" ")[0] in LOST_BY:
+    if last is not None and (last.what.partition(" ")[0] in LOST_BY or _fences(last, server)):
         return last
     kills = (mark for mark in done if mark.what == f"kill {server}")
     return next((kill for kill in kills if not served_again(history, kill, until_ms)), None)
+
+
+def _fences(mark: Mark, server: str) -> bool:
+    """Unlike the other commands, `hactl fence` blocks the floating IP at once, as a cut does."""
+    return mark.kind == "command" and mark.what.split()[:3] == ["hactl", "fence", server]
 
 
 def served_again(history: RunHistory, kill: Mark, until_ms: float) -> bool:

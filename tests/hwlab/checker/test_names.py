@@ -119,6 +119,12 @@ def test_a_server_that_gives_its_volume_away_in_order_is_forgiven_nothing(histor
     assert judgement.name_errors == 1
 
 
+@pytest.mark.parametrize(("node", "wrong"), [("n1", 0), ("n3", 1)])
+def test_only_a_fence_of_the_server_itself_counts_as_its_loss(history, node, wrong):
+    fence = Mark(at_ms=FAULT_MS, what=f"hactl fence {node} --yes", kind="command", node="n2")
+    assert judge(replace(after_kill(history), marks=(fence,))).name_errors == wrong
+
+
 def test_an_nfsd_that_was_stopped_has_forgotten_only_what_was_under_way(history: Histories) -> None:
     stopped = Mark(at_ms=FAULT_MS, until_ms=FAULT_MS + 100, what="stop-nfsd n1", kind="fault", node="n1")
     assert judge(replace(after_kill(history), marks=(stopped,))).name_errors == 0
