@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
-from hactl.cluster.levels import Level
+from hactl.cluster.levels import FencingVerdict, Level
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import HANDED_OVER, Assignment, PlacementReport
 from hactl.cluster.placement.effects import Cause, Give, Release, SwitchOff, enact, last_primary, permitted
@@ -188,6 +188,8 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
     for name in [name for name, verdict in verdicts.items() if verdict.power]:
         plan = enact(SwitchOff(Cause.FAULT, name), plan, facts) or plan
     unproved = [f"{name}: {verdict.why}" for name, verdict in verdicts.items() if verdict.level is None]
+    if choice and (before is None or before.node) and any(_can_only_release(*item, facts) for item in verdicts.items()):
+        plan = enact(Release(cause, volume, source, {"cause": f"{source} is revoked"}), plan, facts) or plan
     if unproved:
         return plan, f"it may still be written by {'; by '.join(unproved)}"
     if not choice:
@@ -219,6 +221,13 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
     }
     timed = replace(plan, outages={**plan.outages, volume: since_ms})
     return enact(Give(cause, volume, source, choice, details), timed, facts) or plan, ""
+
+
+def _can_only_release(name: str, verdict: FencingVerdict, facts: ClusterFacts) -> bool:
+    """Returns whether no level of fencing will ever clear this node, which could still unmount the volume itself."""
+    node = facts.nodes[name]
+    hopeless = verdict.level is None and not verdict.power and node.proof.reset_in_ms is None
+    return hopeless and node.alive and node.daemon == "ok"
 
 
 def _unserved_since(

@@ -121,6 +121,18 @@ def test_in_maintenance_mode_only_an_order_switches_a_node_off():
     assert leader.command("fence", node="n1", level="power").power == {"n1"}
 
 
+def test_a_fenced_primary_that_nothing_may_switch_off_is_told_to_release_its_volume():
+    def seen(report):
+        nodes = {**IDLE, "n1": node(report, revoked=True, confirmed=True)}
+        return replace(facts(**nodes), levels=(Level.POWER,), distrust=frozenset({"v1"}))
+
+    leader = in_maintenance()
+    leader.command("fence", node="n1")
+    assert [leader.decide(seen(volume("suspended"))).table["v1"].node for _ in range(2)] == ["", ""]
+    plan = leader.decide(seen(volume()))
+    assert (plan.table["v1"].node, plan.power) == ("n2", frozenset())
+
+
 @pytest.mark.parametrize("new_leader", [False, True])
 @pytest.mark.parametrize(
     ("verb", "args"),
