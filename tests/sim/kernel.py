@@ -204,6 +204,13 @@ class NoSnapshots:
         return 0, ""
 
 
+class NoClients:
+    """No simulated client has a fence agent, so none can be found dead."""
+
+    def rows(self):
+        return []
+
+
 class SimVolumeService:
     """Stands in for `fs._service.VolumeService`."""
 
@@ -215,6 +222,7 @@ class SimVolumeService:
         self._lock = host.cluster.locks.get(self._name)
         self.spec = spec
         self.snapshots = NoSnapshots()
+        self.clients = NoClients()
 
     def _work(self, low_ms: float, high_ms: float) -> None:
         draw = self._host.world.random
