@@ -11,7 +11,7 @@ from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.cluster import placement
 from hactl.cluster.explain import count_votes
-from hactl.cluster.members import UNREACHABLE, ClusterFacts, node_reasons
+from hactl.cluster.members import UNREACHABLE, ClusterFacts, hears_nothing, node_reasons
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.settings import Config
@@ -112,6 +112,8 @@ def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up
         yield "it cannot fail over until a leader is elected"
     if volume.server and (volume.server in catching_up or view.nodes[volume.server].messages_delayed):
         yield f"its state may be outdated, because reports of {volume.server} were missed"
+    if volume.server and hears_nothing(view.nodes[volume.server]):
+        yield f"its state may be outdated, because {volume.server} receives no heartbeats from {view.me}"
     if not view_is_current:
         yield f"its state is unknown, because {view.me} has no current view of the cluster"
 

@@ -304,7 +304,7 @@ class MemberReports:
     def _deaf(self, name: str, node: NodeView, now_ms: int) -> bool:
         """Has it reported for `overdue_ms` that it hears us on no link? One heartbeat is not enough: just after a cut
         is healed a node still reports it once."""
-        if node.state != "alive" or not node.links or any(link.hears_us is not False for link in node.links):
+        if not hears_nothing(node):
             self._deaf_since_ms.pop(name, None)
             return False
         return now_ms - self._deaf_since_ms.setdefault(name, now_ms) >= self.overdue_ms
@@ -323,6 +323,11 @@ class MemberReports:
         elif name not in self._overdue_ms:
             self._heard_ms[name] = heard_ms
             self._overdue_ms[name] = min(heard_ms + self.overdue_ms, seen_ms)
+
+
+def hears_nothing(node: NodeView) -> bool:
+    """Returns whether the node is reachable, but reports that no link brings it this node's heartbeats."""
+    return node.state == "alive" and bool(node.links) and all(link.hears_us is False for link in node.links)
 
 
 def node_reasons(node: MemberFacts) -> list[str]:

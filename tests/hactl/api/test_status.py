@@ -14,8 +14,9 @@ from hactl.cluster.placement import PlacementPlan
 from hactl.config.orders import Orders
 from hactl.protocol.codec import encode
 from hactl.protocol.status import ClusterStatus
+from tests.hactl.api import examples
 from tests.hactl.api.examples import node_metrics, takeover, typed_status
-from tests.hactl.cluster.examples import SERVED, facts, gone, node, volume
+from tests.hactl.cluster.examples import SERVED, facts, gone, node, view, volume
 
 FIRST_ORDER = OrderNumber(term=3, number=1)
 
@@ -78,6 +79,11 @@ def test_a_volume_that_no_node_serves_is_a_problem_even_if_all_nodes_are_ready()
 
 def test_a_node_whose_node_watch_is_silent_does_not_call_a_volume_healthy() -> None:
     assert "volume v1: its state is unknown" in render.wrong(typed_status(view_is_current=False, **SERVED))[-1]
+
+
+def test_a_primary_that_receives_no_heartbeats_is_not_called_healthy(monkeypatch):
+    monkeypatch.setattr(examples, "ME", replace(examples.ME, links=view(False).links))
+    assert "volume v1: its state may be outdated" in render.wrong(typed_status(**SERVED))[-1]
 
 
 def test_without_a_leader_each_started_volume_is_named():
