@@ -346,7 +346,9 @@ def node_reasons(node: MemberFacts) -> list[str]:
     if node.report.unfit:
         reasons.append(node.report.unfit)
     for volume, report in sorted(node.report.volumes.items()):
-        unready = not report.ready and not report.holding and report.wanted == "started"
+        # A node cannot take a volume back while it hangs with it, although it is not revoked for that (P5).
+        hangs = not report.may_serve and report.phase != VolumePhase.LEAVING
+        unready = (hangs if report.holding else not report.ready) and report.wanted == "started"
         if unready and (report.why or not node.report.unfit):
             reasons.append(f"{volume}: {report.why or 'not ready'}")
     return reasons

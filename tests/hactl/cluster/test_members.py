@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from hactl.cluster import placement
-from hactl.cluster.members import ClusterFacts, MemberFacts, MemberReports
+from hactl.cluster.members import ClusterFacts, MemberFacts, MemberReports, node_reasons
 from hactl.cluster.messages import Report
 from hactl.cluster.placement import PlacementPlan
 from nodewatch.ipc.view import NodeView
-from tests.hactl.cluster.examples import view, volume
+from tests.hactl.cluster.examples import node, view, volume
 
 
 def deaf(members: MemberReports, seen: NodeView, now_ms: int) -> bool:
@@ -232,3 +232,8 @@ def test_a_restarted_leader_lets_nfsd_answer_before_it_revokes_a_node_without_ha
     nodes = {"n1": view(daemon="absent", gave_up=gave_up)}
     first, later = (members.facts(nodes, term=3, seen_ms=at, now_ms=at, now_unix_ms=0) for at in (0, 60_000))
     assert placement.decide(placement.begin(3, first), later).revokes == ("n1",) * gave_up
+
+
+def test_a_node_that_hangs_with_a_withdrawn_volume_is_not_ready():
+    assert node_reasons(node(volume("suspended", may_serve=False, why="no disk"))) == ["v1: no disk"]
+    assert node_reasons(node(volume("leaving", may_serve=False))) == node_reasons(node(volume("serving"))) == []
