@@ -9,7 +9,7 @@ from hactl.cluster.members import ClusterFacts, MemberFacts, MemberReports, node
 from hactl.cluster.messages import Report
 from hactl.cluster.placement import PlacementPlan
 from nodewatch.ipc.view import NodeView
-from tests.hactl.cluster.examples import node as member
+from tests.hactl.cluster.examples import node as reporting_node
 from tests.hactl.cluster.examples import view, volume
 
 
@@ -236,5 +236,6 @@ def test_a_restarted_leader_lets_nfsd_answer_before_it_revokes_a_node_without_ha
 
 
 def test_a_node_that_hangs_with_a_withdrawn_volume_is_not_ready():
-    assert node_reasons(member(volume("suspended", may_serve=False, why="no disk"))) == ["v1: no disk"]
-    assert node_reasons(member(volume("leaving", may_serve=False))) == node_reasons(member(volume("serving"))) == []
+    assert node_reasons(reporting_node(volume("suspended", may_serve=False, why="no disk"))) == ["v1: no disk"]
+    for working in (volume("leaving", may_serve=False), volume("serving")):
+        assert node_reasons(reporting_node(working)) == []
