@@ -115,8 +115,18 @@ class Orders(Observer):
 
     def arrived(self, host: Host, volume: str, source: Host) -> None:
         self._served_since[volume] = self._world.now
+        self._note_standing_order(volume, source)  # A failover can be over before the next look.
         for placement in self.placements[volume]:
             placement.leaves = None
+
+    def _note_standing_order(self, volume: str, primary: Host | None) -> bool:
+        """Returns whether a standing order may take the volume from its primary. That counts as a placement, because
+        what the order began is completed after it was withdrawn."""
+        if not (self.possible(Kind.STOP, volume) or (primary is not None and self._restricted(primary))):
+            return False
+        now = self._served_since[volume] = self._world.now
+        self.placements[volume][:] = self.placements[volume] or [Placement(now, answered_at=now)]
+        return True
 
     def opened(self, host: Host, volume: str) -> None:
         """The target of a move may be the last primary, if the next one had not opened its gate yet."""
@@ -125,18 +135,13 @@ class Orders(Observer):
                 placement.target = placement.leaves = None
 
     def look(self) -> None:
-        """A standing order that concerns a volume counts as a placement, because what it began is completed after it
-        was withdrawn. Placements are complete when the leader has had time to see the volume in service."""
+        """Placements are complete when the leader has had time to see the volume in service."""
         now = self._world.now
         for volume, placements in self.placements.items():
             primary = self._cluster.observers.primaries.get(volume)
             if primary is None or not self._in_service(primary, volume):
                 self._served_since[volume] = now
-            relieved = primary is not None and self._restricted(primary)
-            if relieved or self.possible(Kind.STOP, volume):
-                self._served_since[volume] = now
-                placements[:] = placements or [Placement(now, answered_at=now)]
-            elif placements and self.is_settled(volume):
+            if not self._note_standing_order(volume, primary) and placements and self.is_settled(volume):
                 placements[:] = [each for each in placements if each.leaves or now - each.answered_at < SPREAD_MS]
             for each in placements:
                 if self.possible(Kind.STOP, volume) or (each.target and self._restricted(each.target)):
