@@ -23,6 +23,7 @@ import struct
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum
+from functools import lru_cache
 from ipaddress import ip_interface
 from typing import Any, NoReturn
 
@@ -242,14 +243,18 @@ _RULE_OF_7 = re.compile(
 """An address or a network, with the options that format 7 has."""
 
 
+@lru_cache
+def _count_networks(address: str) -> int:
+    return len({ip_interface(each).network for each in address.split(",") if each})
+
+
 def format_of(address: str, clients: Sequence[str]) -> int:
     """The lowest version whose readers know what these mean."""
     if not all(map(_RULE_OF_7.fullmatch, clients)):
         return 8
     if any({"async_holes", "no_dormancy"} & set(each.split(",")) for each in clients):
         return 7
-    networks = {ip_interface(each).network for each in address.split(",") if each}
-    if len(networks) > 1 or any("xprtsec=" in each for each in clients):
+    if _count_networks(address) > 1 or any("xprtsec=" in each for each in clients):
         return 5
     return 3 if not clients or any("," in each for each in (address, *clients)) else 1
 

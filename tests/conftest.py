@@ -1,17 +1,36 @@
-"""For all tests: golden files; and signs of life while tests run in several processes (`pytest -n N`)."""
+"""For all tests: golden files, interpreter settings for speed, and signs of life during `pytest -n N`."""
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
+import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from pathlib import Path
 
 import pytest
 
 SILENCE_S = 20.0
+
+# Container images often turn the bytecode cache off. Every worker, and every program that a test starts, would then
+# compile all of its modules again.
+sys.dont_write_bytecode = False
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and collected tests live until the end, so the garbage collector need not search them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
 
 
 @pytest.fixture

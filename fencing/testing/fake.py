@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import lru_cache
 
 from fencing.errors import CONFLICT, PortError, Refused
 from fencing.label import COPIES, FoundLabel, Label, encode, newest
@@ -237,6 +238,10 @@ class FakePort:
         return Refused(sense, device=self.device, operation=operation, own_key=key, sense=sense)
 
 
+_newest = lru_cache(maxsize=1024)(newest)
+"""Tests that try every order or every interruption read the same few labels many thousand times."""
+
+
 class FakeLabels:
     """The label blocks of a FakeLogicalUnit, written by one nexus under the unit's reservation."""
 
@@ -247,8 +252,8 @@ class FakeLabels:
         self._nexus = nexus
 
     def read(self) -> FoundLabel | None:
-        blocks = [self._unit.blocks.get(self.FIRST_BLOCK + slot, b"\0") for slot in range(COPIES)]
-        return newest(blocks, device=self._unit.name)
+        blocks = tuple(self._unit.blocks.get(self.FIRST_BLOCK + slot, b"\0") for slot in range(COPIES))
+        return _newest(blocks, device=self._unit.name)
 
     def write(self, label: Label, slot: int) -> None:
         write = self._unit.write(self._nexus, self.FIRST_BLOCK + slot, encode(label))

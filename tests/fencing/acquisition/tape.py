@@ -5,9 +5,12 @@ An acquisition depends only on the answers that it gets, so a contender is the l
 and units can be copied, so a walk over all orders visits each state once.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TypeVar
+
+from greenlet import getcurrent, greenlet
 
 from fencing.acquisition.acquire import acquire
 from fencing.acquisition.handle import Good, Handle, verify
@@ -15,11 +18,12 @@ from fencing.errors import FencingError, PortError
 from fencing.model import ReservationState
 from fencing.port import READS, Lun, ReservationPort
 from fencing.testing.fake import FakeLogicalUnit, fake_lun
-from fencing.testing.faulty import Crash, Fault, FaultyLabels, FaultyPort, run_with
+from fencing.testing.faulty import Crash, Fault, FaultyLabels, FaultyPort, faulty_lun, run_with
 from tests.fencing.conftest import at_once
 
 T = TypeVar("T")
 Units = Sequence[FakeLogicalUnit]
+Contenders = tuple["Contender", ...]
 
 
 class Stop(BaseException):
@@ -90,33 +94,66 @@ class Contender:
 
     def step(self, units: Units, fault: Fault = Fault.NONE) -> "Contender":
         tape = Tape(self.answers, fault)
-        after = Contender(self.node)
-        luns = [taped(fake_lun(unit, f"n{self.node.number}".encode()), tape) for unit in units]
-        try:
-            after.handle = acquire(
-                luns,
-                self.node.identity,
-                floor=self.node.floor,
-                intent=lambda epoch: setattr(after, "epoch", epoch),
-                clock=lambda: 0.0,
-                settle=at_once,
-            )
-        except Stop:
-            pass
-        except Crash:
-            after.crashed = True
-        except FencingError as error:
-            after.error = error
+        after = type(self)(self.node)
+        with suppress(Stop):
+            after.run([taped(lun, tape) for lun in self.luns(units)])
         after.answers = tuple(tape.answers)
         after.knows = (*self.knows, *map(known, tape.answers[len(self.answers) :]))
         return after
+
+    def start(self, units: Units) -> Callable[[Fault], None]:
+        """Returns a function that lets one command through. It changes this contender and replays nothing, which is
+        faster than `step` if only one order is tried."""
+        caller = getcurrent()
+        running = greenlet(self.run)
+        running.switch([faulty_lun(lun, lambda operation, changes: caller.switch()) for lun in self.luns(units)])
+        return running.switch
+
+    def luns(self, units: Units) -> tuple[Lun, ...]:
+        return tuple(fake_lun(unit, f"n{self.node.number}".encode()) for unit in units)
+
+    def run(self, luns: list[Lun]) -> None:
+        try:
+            self.contend(luns)
+        except Crash:
+            self.crashed = True
+        except FencingError as error:
+            self.error = error
+
+    def contend(self, luns: list[Lun]) -> None:
+        self.handle = acquire(
+            luns,
+            self.node.identity,
+            floor=self.node.floor,
+            intent=lambda epoch: setattr(self, "epoch", epoch),
+            clock=lambda: 0.0,
+            settle=at_once,
+        )
 
     def good(self, units: Units) -> bool:
         """Does its handle say so, asked through ports of its own?"""
         if self.handle is None:
             return False
-        luns = tuple(fake_lun(unit, f"n{self.node.number}".encode()) for unit in units)
-        return isinstance(verify(Handle(key=self.handle.key, luns=luns, label=None)), Good)
+        return isinstance(verify(Handle(key=self.handle.key, luns=self.luns(units), label=None)), Good)
+
+
+class Moves:
+    """The steps of contenders on one unit. A step depends only on the unit and on what its contender knows, so it is
+    computed once, however far the other contenders are. The units that it yields are shared and must not be changed."""
+
+    def __init__(self) -> None:
+        self._made: dict[object, tuple[FakeLogicalUnit, Contender]] = {}
+
+    def following(self, unit: FakeLogicalUnit, contenders: Contenders) -> Iterator[tuple[FakeLogicalUnit, Contenders]]:
+        """Yields each state that one more command leads to."""
+        for index, contender in enumerate(contenders):
+            if not contender.ended:
+                key = index, contender.knows, visible(unit)
+                if key not in self._made:
+                    then = copied(unit)
+                    self._made[key] = then, contender.step([then])
+                then, moved = self._made[key]
+                yield then, (*contenders[:index], moved, *contenders[index + 1 :])
 
 
 def taped(lun: Lun, tape: Tape) -> Lun:

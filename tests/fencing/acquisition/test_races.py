@@ -10,7 +10,7 @@ from fencing.errors import LostRace, PortError
 from fencing.model import Key
 from fencing.testing.fake import FakeLogicalUnit, own
 from fencing.testing.faulty import Fault
-from tests.fencing.acquisition.tape import Contender, Units, copied, visible
+from tests.fencing.acquisition.tape import Contender, Moves, Units, visible
 
 
 class Watch:
@@ -43,10 +43,10 @@ Schedule = Callable[[list[int], Sequence[Contender]], tuple[int, Fault]]
 
 def race(units: Units, contenders: list[Contender], schedule: Schedule) -> list[Contender]:
     """Let contenders go on, one command at a time, until all have ended."""
-    watch = Watch(units)
+    watch, steps = Watch(units), [contender.start(units) for contender in contenders]
     while running := [index for index, contender in enumerate(contenders) if not contender.ended]:
         chosen, fault = schedule(running, contenders)
-        contenders[chosen] = contenders[chosen].step(units, fault)
+        steps[chosen](fault)
         watch.look(units, contenders)
     return contenders
 
@@ -63,7 +63,7 @@ def assert_one_owns_all(units: Units, contenders: Sequence[Contender]) -> None:
 def walk(unit: FakeLogicalUnit, nodes: Sequence[object]) -> tuple[int, int]:
     """Visit every state that two contenders can reach; returns how many there are, and how many ends."""
     seen: set[object] = set()
-    ends = 0
+    ends, moves = 0, Moves()
     todo = [(unit, tuple(Contender(node) for node in nodes), Watch([unit]))]
     while todo:
         unit, contenders, watch = todo.pop()
@@ -75,11 +75,7 @@ def walk(unit: FakeLogicalUnit, nodes: Sequence[object]) -> tuple[int, int]:
         if all(contender.ended for contender in contenders):
             ends += 1
             assert_one_owns_all([unit], contenders)
-        for index, contender in enumerate(contenders):
-            if not contender.ended:
-                then = copied(unit)
-                moved = contender.step([then])
-                todo.append((then, (*contenders[:index], moved, *contenders[index + 1 :]), watch.copy()))
+        todo += [(then, moved, watch.copy()) for then, moved in moves.following(unit, contenders)]
     return len(seen), ends
 
 

@@ -2,7 +2,7 @@
 
 import hashlib
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count, product
@@ -20,6 +20,7 @@ from fencing.errors import LabelError, LostRace
 from fencing.label import PAYLOAD_OFFSET, Label, age, encode, from_json
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_label
 from fencing.testing.faulty import Crash
+from tests.fencing.acquisition.tape import Units, copied
 from tests.fencing.conftest import Cluster, Node, label_for
 
 
@@ -86,16 +87,27 @@ def test_all_luns_restored_from_one_instant_are_accepted(trio: Cluster) -> None:
     assert trio.nodes[2].acquire().epoch == 3
 
 
+def after_interrupted_acquisitions(number: int, states: Iterable[Units]) -> list[Units]:
+    """Returns each distinct state that this node can leave when it crashes before one of its label writes."""
+    left = {}
+    for units, writes in product(states, range(7)):
+        then = tuple(map(copied, units))
+        crash_after(writes, Node(number, then).acquire)
+        left[tuple(unit.fingerprint() for unit in then)] = then
+    return list(left.values())
+
+
 def test_interrupted_rounds_changes_and_acquisitions_are_accepted(new_cluster: Callable[..., Cluster]) -> None:
-    for in_round, in_change, first, second in product(range(3), range(3), range(7), range(7)):
-        nodes = new_cluster(units=3).nodes
-        handle = nodes[0].acquire()
+    states = []
+    for in_round, in_change in product(range(3), range(3)):
+        cluster = new_cluster(units=3)
+        handle = cluster.nodes[0].acquire()
         for _ in range(3):
             crash_after(in_round, lambda handle=handle: rounds(handle, 1))
             crash_after(in_change, lambda handle=handle: update_label(handle, lambda label: label))
-        crash_after(first, nodes[1].acquire)
-        crash_after(second, nodes[2].acquire)
-        assert nodes[0].acquire().epoch == 4
+        states.append(cluster.units)
+    for units in after_interrupted_acquisitions(3, after_interrupted_acquisitions(2, states)):
+        assert Node(1, units, floor=1).acquire().epoch == 4
 
 
 def test_the_owner_loses_a_volume_whose_lun_is_restored_under_it(trio: Cluster) -> None:

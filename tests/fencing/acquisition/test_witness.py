@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
 from dataclasses import replace
 
 import pytest
 
 from fencing.acquisition.witness import NOBODY, WITNESS_FS, Standing, holds, may_take, survey, take, tally
-from fencing.errors import FencingError, ForeignOwner, LabelError, LostRace, PortError
+from fencing.errors import ForeignOwner, LabelError, LostRace, PortError
 from fencing.model import OUR_TYPE, Key
-from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
+from fencing.port import Lun
+from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Crash, Fault
-from tests.fencing.acquisition.tape import Contender, Stop, Tape, copied, known, taped, visible
+from tests.fencing.acquisition.tape import Contender, Moves, visible
 
 NUMBERS = {"n1": 1, "n2": 2, "n3": 3}
 MADE = 1
@@ -144,28 +144,15 @@ class Claimant(Contender):
 
     limit = True
 
-    def step(self, units: Sequence[FakeLogicalUnit], fault: Fault = Fault.NONE) -> Claimant:
-        tape = Tape(self.answers, fault)
-        after = type(self)(self.node)
-        lun = taped(fake_lun(units[0], f"n{self.node.number}".encode()), tape)
-        try:
-            standing = survey(lun, self.node.identity, NUMBERS)
-            if may_take(standing, MADE, self.node.number, forced=not self.limit):
-                epoch = max(standing.highest, self.node.floor) + 1
-                take(lun, standing, self.node.identity, epoch, lambda: 0.0)
-                after.epoch = epoch
-                after.handle = self.node.identity.key(epoch)  # type: ignore[assignment]
-            else:
-                after.error = LostRace("beyond", device=lun.wwid)
-        except Stop:
-            pass
-        except Crash:
-            after.crashed = True
-        except FencingError as error:
-            after.error = error
-        after.answers = tuple(tape.answers)
-        after.knows = (*self.knows, *map(known, tape.answers[len(self.answers) :]))
-        return after
+    def contend(self, luns: list[Lun]) -> None:
+        (lun,) = luns
+        standing = survey(lun, self.node.identity, NUMBERS)
+        if not may_take(standing, MADE, self.node.number, forced=not self.limit):
+            raise LostRace("beyond", device=lun.wwid)
+        epoch = max(standing.highest, self.node.floor) + 1
+        take(lun, standing, self.node.identity, epoch, lambda: 0.0)
+        self.epoch = epoch
+        self.handle = self.node.identity.key(epoch)  # type: ignore[assignment]
 
     @property
     def won(self) -> bool:
@@ -182,7 +169,7 @@ def winners_of(unit: FakeLogicalUnit, claimants: tuple[Claimant, ...]) -> set[in
     """How many claimants won, over every order of their commands; the walk visits each state once."""
     seen: set[object] = set()
     counts: set[int] = set()
-    todo = [(unit, claimants)]
+    todo, moves = [(unit, claimants)], Moves()
     while todo:
         unit, present = todo.pop()
         state = (visible(unit), *(claimant.knows for claimant in present))
@@ -196,10 +183,7 @@ def winners_of(unit: FakeLogicalUnit, claimants: tuple[Claimant, ...]) -> set[in
                     assert holds(unit.state(), claimant.node.identity.key(claimant.epoch)), "won, and gone"
                 else:
                     assert isinstance(claimant.error, LostRace), claimant.error
-        for index, claimant in enumerate(present):
-            if not claimant.ended:
-                then = copied(unit)
-                todo.append((then, (*present[:index], claimant.step([then]), *present[index + 1 :])))
+        todo += moves.following(unit, present)
     assert len(seen) > 100
     return counts
 
@@ -236,11 +220,12 @@ def test_whatever_goes_wrong_no_two_claims_from_one_epoch_stand(witness, seed: i
     unit = witness.units[0]
     faults = [Fault.LOST, Fault.UNANSWERED, Fault.TWICE, Fault.CRASH_BEFORE, Fault.CRASH_AFTER]
     claimants = [Claimant(node) for node in witness.nodes]
+    steps = [claimant.start([unit]) for claimant in claimants]
     ever: set[int] = set()
     while running := [index for index, claimant in enumerate(claimants) if not claimant.ended]:
         chosen = dice.choice(running)
         fault = dice.choice(faults) if dice.random() < 0.08 else Fault.NONE
-        claimants[chosen] = claimants[chosen].step([unit], fault)
+        steps[chosen](fault)
         ever |= {Key.parse(key).node for key in unit.state().holders if Key.parse(key).epoch > MADE}
     assert len(ever) <= 1, "two claims held it, one after the other"
     won = [claimant for claimant in claimants if claimant.won]
