@@ -120,18 +120,18 @@ def samples(answer):
 
 def scenario(socket):
     cluster = socket.cluster
-    socket.run(8000)
+    socket.run(4000)
     backup = next(host for host in cluster.hosts.values() if host not in (cluster.leader(), cluster.server("v1")))
     socket.node = backup.name
     yield from socket.everything()
     yield from socket.request("move volume=v1 node=NODE")
-    socket.run(4000)
+    socket.run(2000)
     backup.crash()
-    socket.run(8000)
+    socket.run(5000)
     yield from socket.everything()
     yield from metric_facts(socket.ask("metrics"))
     yield from socket.request("stop volume=v1")
-    socket.run(4000)
+    socket.run(2000)
     yield from socket.everything()
     for line in ("start volume=v1", "rescan", "drain", "resume"):
         yield from socket.request(line)

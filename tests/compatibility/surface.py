@@ -4,12 +4,15 @@
 """
 
 import dataclasses
+import inspect
 import re
 import tomllib
 from pathlib import Path
 
 import click
 
+import fencing
+import nodewatch
 from fencing import label
 from hactl.clerk.main import main as clerk
 from hactl.cli.client import Exit
@@ -84,8 +87,21 @@ def hwlab_facts():
     yield from (f"drill-report runs[].{field.name}" for field in dataclasses.fields(Judgement))
 
 
+def python_facts(package):
+    """Yields each exported name, the parameters of a function, and the public attributes of a class."""
+    for name in package.__all__:
+        value, path = getattr(package, name), f"python {package.__name__}.{name}"
+        yield path
+        if inspect.isfunction(value):
+            yield from (f"{path}({parameter})" for parameter in inspect.signature(value).parameters)
+        elif inspect.isclass(value):
+            yield from (f"{path}.{member}" for member in {*dir(value)} - {*dir(Exception)} if member[0] != "_")
+
+
 def surface():
     facts = {*setting_facts(), *packaging_facts(), *hwlab_facts(), *answer_facts()}
+    for package in (fencing, nodewatch):
+        facts.update(python_facts(package))
     for name, command in (("hactl", hactl), ("hactl-clerk", clerk), ("hwlab", hwlab)):
         facts.update(command_facts(command, name))
     facts.update(f"exit hactl {code.value} {code.name}" for code in Exit)

@@ -54,15 +54,11 @@ def facts_in(path):
     return {line for line in path.read_text().splitlines() if not line.startswith("#")}
 
 
-@pytest.fixture(scope="module")
-def today():
-    return surface()
-
-
-@pytest.mark.parametrize("release", RELEASES)
-def test_every_fact_of_a_release_still_holds(release, today):
-    excused = facts_in(HERE / "conflicts.txt") if release == "e040837" else set()
-    assert sorted(facts_in(HERE / f"released/{release}.txt") - today) == sorted(excused)
+def test_every_fact_of_every_release_still_holds():
+    """One test covers all releases, so that only one worker simulates the cluster."""
+    today = surface()
+    lost = {release: sorted(facts_in(HERE / f"released/{release}.txt") - today) for release in RELEASES}
+    assert lost == {release: [] for release in RELEASES} | {"e040837": sorted(facts_in(HERE / "conflicts.txt"))}
 
 
 @pytest.mark.parametrize("line", FIRST_MANUAL.splitlines())
