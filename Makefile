@@ -11,6 +11,7 @@ TOPOLOGY ?=
 # Labs at a time in lab-tests. Two take two cores whole: hosts that wait for a turn are taken for dead, and drills fail.
 LABS ?= 1
 LAB_TESTS ?= lab and not long
+LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 
 .PHONY: help drill test test-more test-all check reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak bench bench-fence setup setup-dev image down clean
 
@@ -73,7 +74,7 @@ soak: setup-dev
 	$(PY) -m tests.sim --soak $(HOURS)
 
 lab-tests: setup
-	$(PY) -m pytest -m "$(LAB_TESTS)" -vv --durations=30 -n $(LABS) --dist loadfile
+	$(PY) -m pytest $(LAB_FOLDERS) -m "$(LAB_TESTS)" -vv --durations=30 -n $(LABS) --dist loadfile
 
 lab-tests-long: setup
 	$(PY) -m pytest -m "lab and long" -vv --durations=0 -n 1

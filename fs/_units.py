@@ -11,8 +11,8 @@ import os
 import signal
 from pathlib import Path
 
-from fs import _tools
 from fs.errors import FsError, NotConfirmed
+from fs.kernel import _tools
 
 LINKS = Path("/etc/systemd/system")
 PROC = Path("/proc")

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import ipaddress
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from enum import Enum
+from pathlib import Path
+from typing import Protocol
 
-from fs.mount.record import NO_ROOM, Room
-from fs.nfs.exports.access import Access
-from fs.nfs.exports.syntax import rules_of
+from fs.kernel.record import NO_ROOM, Room
+from fs.rules.access import Access
+from fs.rules.syntax import rules_of
 from fs.stack import Stack
 
 Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
@@ -27,7 +30,7 @@ class VolumeSpec:
 
     `device` is the data partition (`/dev/sda2`), `address_cidr` the served address with its prefix length. While
     clients change from one address to another there are both, of one family, with a comma between them.
-    `clients` and `exports`: see `nfs/exports/syntax.py`. `lease_s` and `grace_s` are NFSv4's,
+    `clients` and `exports`: see `rules/syntax.py`. `lease_s` and `grace_s` are NFSv4's,
     `threads` is the minimum for nfsd.
     The kernel removes the address `gate_lifetime_s` after its last renewal.
     `stack` joins several LUNs to `device`; None where that is a partition.
@@ -53,7 +56,7 @@ class VolumeSpec:
     versions: tuple[str, ...] = DEFAULT_VERSIONS
     """The NFS versions that are served."""
     mount_options: tuple[str, ...] = ()
-    """The administrator's options (`durability/mount_options.py`)."""
+    """The administrator's options (`mount/durability/mount_options.py`)."""
     adopted: bool = False
     """Another server made the file system, so hactl changes nothing in it."""
     scope: str = ""
@@ -96,6 +99,19 @@ class Mounted(Enum):
     FOREIGN = "foreign"
 
 
+class Exportable(Protocol):
+    """What the NFS server needs of the volume's file system. `export` is the directory that clients see."""
+
+    spec: VolumeSpec
+    path: Path
+    export: Path
+
+    def mounted(self) -> Mounted: ...
+    def open_root(self) -> AbstractContextManager[int]: ...
+    def uuid(self) -> bytes: ...
+    def io_done(self) -> int: ...
+
+
 class Tracking(Enum):
     """The process that records which clients may reclaim (`fs/nfs/tracking/_tracker.py`)."""
 
@@ -126,7 +142,7 @@ class GateMessages:
     """Netlink messages with which another process opens and closes the served address. Of two addresses `renew` and
     `close` have both: so one lease, renewed or closed by one call, holds for both.
 
-    `fd` is a netlink socket in the volume's namespace. It does not block, and VolumeService closes it: pass it on by
+    `fd` is a netlink socket in the volume's namespace. It does not block, and FloatingAddress closes it: pass it on by
     SCM_RIGHTS. The kernel answers each message by one NLMSG_ERROR, whose errno is 0 on success.
     `renew` adds the address for `gate_lifetime_s`, also if it had expired: only the holder of the lease may send it.
     `close` removes it at once; EADDRNOTAVAIL means that it was gone.

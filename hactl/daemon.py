@@ -25,8 +25,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from fencing.devices._disk import RawDisk
-from fs.health._link_events import watch_links
-from fs.mount._io_stats import own_io
+from fs.address._floating_ip import watch_links
+from fs.mount._file_system import own_io
 from hactl.api.errands import Errands
 from hactl.api.handlers import Handlers
 from hactl.api.metrics import TakeoverCounts

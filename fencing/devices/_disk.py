@@ -40,7 +40,7 @@ from fencing.port import LabelStore, Lun, ReservationPort
 MIB = 1 << 20
 LABEL_OFFSETS = (MIB, MIB + (64 << 10))
 RECORDS_OFFSET, RECORDS_END = MIB + (128 << 10), 3 * MIB
-"""For what else hactl keeps of a volume: `fs/mount/record.py`."""
+"""For what else hactl keeps of a volume: `fs/kernel/record.py`."""
 LABEL_AREA_END = 4 * MIB
 QUIET_S = 0.5
 """udev is done with a disk in some 50 ms."""

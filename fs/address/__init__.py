@@ -1,1 +1,1 @@
-"""The served address: given, taken, defended, and announced to clients."""
+"""The floating IP: its namespace, links, routes, announcements and packet filters."""

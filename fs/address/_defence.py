@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable, Collection
 from ipaddress import IPv4Address
 
-from fs._background import BackgroundThread
 from fs.address import frames
+from fs.kernel._background import BackgroundThread
 
 _log = logging.getLogger(__name__)
 

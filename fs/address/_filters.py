@@ -8,12 +8,12 @@ deadline.
 from __future__ import annotations
 
 import contextlib
+import struct
 
 from pyroute2.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, nla, nlmsg, rtnl
 from pyroute2.netlink.rtnl.tcmsg import tcmsg
 
-from fs.address._netlink import NetlinkSocket, encode
-from fs.nfs.load import requests
+from fs.kernel._netlink import NetlinkSocket, encode
 
 _CLSACT_HANDLE = 0xFFFF0000
 INGRESS, EGRESS = 0xFFFFFFF2, 0xFFFFFFF3
@@ -22,6 +22,43 @@ REQUESTS, DEADLINE = 1 << 16, 2 << 16
 _HANDLE = 1
 """Named, so that the kernel replaces the deadline's filter by a new one without a gap."""
 _DIRECT_ACTION = 1
+
+_INSTRUCTION = struct.Struct("=HBBI")
+_NETWORK = 0xFFF00000  # SKF_NET_OFF: offsets from the beginning of the IP header
+_PROTOCOL = 0xFFFFF000  # SKF_AD_OFF + SKF_AD_PROTOCOL: the packet's EtherType
+_LD_B, _LD_H, _LDX_IHL, _LD_B_X = 0x30, 0x28, 0xB1, 0x50
+_AND, _SHIFT, _ADD_X, _TO_X, _GOTO, _IF_EQUAL, _IF_ABOVE_X, _RETURN = 0x54, 0x74, 0x0C, 0x07, 0x05, 0x15, 0x2D, 0x06
+_PASS, _DROP = 0xFFFFFFFF, 2  # TC_ACT_UNSPEC, TC_ACT_SHOT
+
+_PROGRAM = (
+    (_LD_H, 0, 0, _PROTOCOL),
+    (_IF_EQUAL, 0, 10, 0x0800),
+    # IPv4: X = length of both headers, A = length of the packet
+    (_LD_B, 0, 0, _NETWORK + 9),
+    (_IF_EQUAL, 0, 17, 6),
+    (_LDX_IHL, 0, 0, _NETWORK),
+    (_LD_B_X, 0, 0, _NETWORK + 12),
+    (_AND, 0, 0, 0xF0),
+    (_SHIFT, 0, 0, 2),
+    (_ADD_X, 0, 0, 0),
+    (_TO_X, 0, 0, 0),
+    (_LD_H, 0, 0, _NETWORK + 2),
+    (_GOTO, 0, 0, 8),
+    # IPv6: X = length of the TCP header, A = length of the payload
+    (_IF_EQUAL, 0, 8, 0x86DD),
+    (_LD_B, 0, 0, _NETWORK + 6),
+    (_IF_EQUAL, 0, 6, 6),
+    (_LD_B, 0, 0, _NETWORK + 40 + 12),
+    (_AND, 0, 0, 0xF0),
+    (_SHIFT, 0, 0, 2),
+    (_TO_X, 0, 0, 0),
+    (_LD_H, 0, 0, _NETWORK + 4),
+    (_IF_ABOVE_X, 1, 0, 0),
+    (_RETURN, 0, 0, _PASS),
+    (_RETURN, 0, 0, _DROP),
+)
+PROGRAM = b"".join(_INSTRUCTION.pack(*instruction) for instruction in _PROGRAM)
+"""Drops TCP segments with data. It is classic BPF, which needs neither a compiler nor bpf(2)."""
 
 
 class _Filter(nlmsg):  # type: ignore[misc]
@@ -60,8 +97,8 @@ def refusal(link: int | None) -> nlmsg:
     message["index"] = link
     message["parent"], message["info"] = INGRESS, REQUESTS | _ALL_PROTOCOLS
     options = [
-        ("TCA_BPF_OPS_LEN", requests.PROGRAM_LENGTH),
-        ("TCA_BPF_OPS", requests.PROGRAM),
+        ("TCA_BPF_OPS_LEN", len(_PROGRAM)),
+        ("TCA_BPF_OPS", PROGRAM),
         ("TCA_BPF_NAME", "no-requests"),
         ("TCA_BPF_FLAGS", _DIRECT_ACTION),
     ]

@@ -21,11 +21,11 @@ from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from fs import _libc
-from fs.address._netlink import NetlinkSocket
 from fs.address.links import _kinds
 from fs.address.links._kinds import LINK
 from fs.errors import NotPossible
+from fs.kernel import _libc
+from fs.kernel._netlink import NetlinkSocket
 from fs.model import Interface
 
 _RUN_NETNS = Path("/run/netns")

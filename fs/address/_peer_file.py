@@ -5,16 +5,17 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection
 
-from fs import _libc
-from fs.address import peers
-from fs.address.peers import Seen, TcpPeer
-from fs.mount._record import Record
+from fs import peers
+from fs.kernel import _libc
+from fs.kernel._record import Record
+from fs.kernel.record import Room, split_room
+from fs.peers import Seen, TcpPeer
 
 
 class PeerFile:
-    def __init__(self, record: Record, reserved_bytes: int = 0) -> None:
-        self._record = record
-        self._reserved_bytes = reserved_bytes
+    def __init__(self, room: Room, *, nfs3: bool = False) -> None:
+        self._room = split_room(room, nfs3=nfs3).peers
+        self._record = Record(self._room)
         self._last: Seen | None = None
 
     def load(self) -> Seen:
@@ -27,7 +28,7 @@ class PeerFile:
     def save(self, now: Seen) -> None:
         """Durable before it returns. Writes only changes."""
         if not now.like(self.load() if self._last is None else self._last):
-            self._record.write(peers.encode(now, self._reserved_bytes))
+            self._record.write(peers.encode(now, self._room.reserved))
             self._last = now
 
 

@@ -16,7 +16,7 @@ from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 
 from fs.address import duplicates, frames
-from fs.address._netlink import NetlinkSocket
+from fs.kernel._netlink import NetlinkSocket
 from fs.model import Interface
 
 PROBES = 3

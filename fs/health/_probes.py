@@ -10,8 +10,8 @@ import time
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
-from fs.address.peers import NFS_PORT
 from fs.nfs.load.requests import NULL_REPLY_BYTES, null_call
+from fs.peers import NFS_PORT
 
 _WAIT_S = 0.05
 """A reply that takes longer is collected by the next call."""

@@ -7,18 +7,21 @@ import tempfile
 import time
 from pathlib import Path
 
-from fs import lvm_metadata
 from fs import stack as stacks
-from fs._tools import installed, load_modules, run
 from fs.errors import Busy, FsError, NotConfirmed, NotPossible
-from fs.mount import snapshots
-from fs.mount._device import busy, device_number, ensure_partition, io_done, is_free, mapped, mirror
+from fs.kernel._device import busy, device_number, ensure_partition, io_done, is_free, mapped, mirror
+from fs.kernel._tools import installed, load_modules, run
+from fs.mount import lvm_metadata, snapshots
 from fs.mount.snapshots import Group
 from fs.stack import KINDS, Stack
 
 _MDADM_CONF = ("/etc/mdadm.conf", "/etc/mdadm/mdadm.conf", "/etc/mdadm.conf.d/*.conf", "/etc/mdadm/mdadm.conf.d/*.conf")
 _BUSY_WITHIN_S = 1.0
 _POLL_S = 0.05
+
+
+def md_superblock(volume: str, member: str) -> str:
+    return run(volume, "mdadm", "--examine", member)
 
 
 class Assembly:
@@ -73,7 +76,7 @@ class Assembly:
         try:
             self._assemble()
         except FsError:
-            if not self.stack.lvm or not self._rename_group():
+            if not self.stack.lvm or not self.rename_group():
                 raise
             self._assemble()
         if not self.assembled():
@@ -96,13 +99,20 @@ class Assembly:
         for command in self.stack.assemble():
             run(volume, *command, next_action=next_action, progress=lambda: io_done(self.stack.members))
 
-    def _rename_group(self) -> bool:
+    def rename_group(self) -> bool:
         """False if the volume group has the volume's name already."""
         former = run(self.stack.volume, *self.stack.find_group()).strip()
         if former in ("", self.stack.name):
             return False
         run(self.stack.volume, *self.stack.rename_group(former))
         return True
+
+    def inactive_snapshots(self) -> list[snapshots.Snapshot]:
+        """The volume must be stopped."""
+        return snapshots.inactive(run(self.stack.volume, *self.stack.list_volumes()))
+
+    def remove_snapshot(self, name: str) -> None:
+        run(self.stack.volume, *self.stack.remove_snapshots([name]))
 
     def grow(self, kept_percent: int | None = None) -> None:
         """What joins the members takes all of them, while it is used, but for the space that is kept for snapshots: so
@@ -226,7 +236,7 @@ class Assembly:
         self.prepare()
         try:
             if stack.lvm:
-                self._rename_group()
+                self.rename_group()
                 self._undo_move()
                 run(volume, *stack.drop_absent())
             else:

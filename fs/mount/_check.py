@@ -6,7 +6,6 @@ journal is replayed first, as the next mount would have done.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import fcntl
 import os
@@ -15,13 +14,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from fs.errors import FsError
+from fs.kernel import _libc
 from fs.mount import superblock
 from fs.mount.superblock import CheckOutcome
 
 _BLKFLSBUF = 0x1261
-_FSOPEN, _FSCONFIG = 430, 431
-_FSOPEN_CLOEXEC = 1
-_SET_FLAG, _SET_STRING, _CMD_CREATE = 0, 1, 6
 _DAMAGE = (errno.EUCLEAN, errno.EBADMSG, errno.EINVAL, errno.EIO)
 """The errors with which a mount reports a damaged file system or log. Any other one is a fault of this node."""
 
@@ -114,7 +111,7 @@ class Checker:
         if self._tools.replay:
             return self._run(self._tools.replay) in self._tools.repaired
         try:
-            _mount_detached(self.fstype, self.device, self._tools.options.split(","))
+            _libc.mount_briefly(self.device, self.fstype, self._tools.options.split(","))
         except OSError as error:
             what = f"the mount that replays the log failed: {error.strerror}"
             if error.errno not in _DAMAGE:
@@ -142,23 +139,3 @@ def _xfs_log_is_clean(device: str) -> bool:
         state = next((line for line in process.stdout if b"state: <" in line), b"")
         process.kill()
     return b"<CLEAN>" in state
-
-
-def _mount_detached(fstype: str, device: str, flags: Sequence[str]) -> None:
-    """Mounts and unmounts without a mount point (fsopen(2)), so nothing stays mounted if the process is killed."""
-    context = _system_call(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)
-    try:
-        _system_call(_FSCONFIG, context, _SET_STRING, b"source", device.encode(), 0)
-        for flag in flags:
-            _system_call(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
-        _system_call(_FSCONFIG, context, _CMD_CREATE, None, None, 0)
-    finally:
-        os.close(context)
-
-
-def _system_call(*arguments: int | bytes | None) -> int:
-    words = [ctypes.c_long(each) if isinstance(each, int) else each for each in arguments]
-    result = int(ctypes.CDLL(None, use_errno=True).syscall(*words))
-    if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return result

@@ -32,9 +32,11 @@ from functools import partial
 from io import FileIO
 from pathlib import Path
 
+from fs.kernel._device import device_number, mapped, retry_busy
+from fs.kernel._tools import load_modules
 from fs.mount import _dm
-from fs.mount._device import device_number, mapped, retry_busy
 from fs.mount.mirror import BITMAP_BYTES, Bitmap, CopyProgress, LegCondition, progress, ranges
+from fs.stack import KINDS
 
 _BITMAP_AT = 4096
 _DATA_AT = _BITMAP_AT + BITMAP_BYTES
@@ -63,6 +65,10 @@ class MirrorDevice:
         self._changing = threading.Lock()
         self._synced: set[str] = set()
         self._copy_began: tuple[float, int] | None = None
+
+    @staticmethod
+    def prepare(volume: str) -> None:
+        load_modules(volume, KINDS["mirror"].modules)
 
     def assembled(self) -> bool:
         return os.path.exists(self.data)

@@ -15,18 +15,18 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from fs import _libc
-from fs.durability import _flusher, journal, mount_options, policy
-from fs.durability._journal import journal_of
 from fs.errors import FsError, NotConfirmed, NotPossible
-from fs.health._ext4_errors import CONTINUE, Ext4Errors
+from fs.kernel import _device, _libc, mountinfo
 from fs.model import Mounted, Usage, VolumeSpec
-from fs.mount import _device, mountinfo, superblock
-from fs.nfs.exports.access import new_owner
+from fs.mount import superblock
+from fs.mount._ext4_errors import CONTINUE, Ext4Errors
+from fs.mount.durability import _flusher, journal, mount_options, policy
+from fs.mount.durability._journal import journal_of
+from fs.rules.access import new_owner
 
 SRV = Path("/srv")
 
-_BLKFLSBUF = 0x1261
+_BLKFLSBUF, _FITHAW = 0x1261, 0xC0045878
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
 _GOINGDOWN = 0x8004587D
 _GOINGFLAGS_NOLOGFLUSH = 2
@@ -66,6 +66,12 @@ class MountPoint:
         """Of the mounted file system."""
         found = os.statvfs(self.path)
         return found.f_blocks * found.f_frsize
+
+    def uuid(self) -> bytes:
+        if (found := read_superblock(self.spec.device)) is None:
+            name = self.spec.name
+            raise NotPossible(name, "its superblock cannot be read", f"run `hactl volume check {name}`")
+        return found.uuid
 
     def usage(self) -> Usage | None:
         """None if it is not mounted. No disk I/O."""
@@ -122,11 +128,11 @@ class MountPoint:
         """Ends all I/O at once, without writing the log. It does nothing if that was done already."""
         _device.try_ioctl(self.path, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
 
+    def thaw(self) -> None:
+        _device.try_ioctl(self.path, _FITHAW, bytes(4))
+
     def _find(self) -> mountinfo.Mount | None:
         return mountinfo.at(_device.mounts(), str(self.path))
-
-    def stand_by(self) -> None:
-        self._journal.stand_by()
 
     def mount(self, *, expect_clean: bool = False) -> str:
         """Replays the journal; returns a note. The caller has fenced everybody else."""
@@ -175,7 +181,7 @@ class MountPoint:
     def allow_options(self, wanted: tuple[str, ...]) -> None:
         """Raises NotPossible if the next mount would fail with these options, or would not enforce their quotas."""
         if needed := mount_options.features(self.spec.fstype, wanted):
-            found = _device.read_superblock(self.spec.device)
+            found = read_superblock(self.spec.device)
             if found is None or needed - found.quotas:
                 stop = f"run `hactl volume stop {self.spec.name}`, repeat this command, and start the volume again"
                 raise NotPossible(self.spec.name, "ext4 can get quotas only while it is not mounted", stop)
@@ -377,6 +383,12 @@ def detach_copies(mount_point: Path) -> None:
     for entry in old.iterdir():
         entry.rename(mount_point / entry.name)
     old.rmdir()
+
+
+def read_superblock(device: str) -> superblock.SuperBlock | None:
+    """Reads through the cache, so no other node may have written the device since this one last opened it."""
+    with open(device, "rb", buffering=0) as disk:
+        return superblock.parse(disk.read(superblock.BYTES_NEEDED))
 
 
 def _read_head(device: str) -> bytes:

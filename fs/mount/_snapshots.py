@@ -7,14 +7,13 @@ import os
 import signal
 import time
 
-from fs import _libc
-from fs._tools import run
-from fs.durability import mount_options
 from fs.errors import FsError, NotConfirmed, NotPossible
+from fs.kernel import _device, _libc, mountinfo
+from fs.kernel._tools import run
 from fs.model import VolumeSpec
-from fs.mount import _device, mountinfo, snapshots, superblock
-from fs.mount._device import read_superblock
-from fs.mount._mount import SRV
+from fs.mount import snapshots, superblock
+from fs.mount._mount import SRV, read_superblock
+from fs.mount.durability import mount_options
 from fs.mount.snapshots import Group
 from fs.stack import Stack, is_lower
 

@@ -5,15 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping
 
-from fs.address._namespace import Namespace
-from fs.address.peers import NfsClient
-from fs.health._host_settings import HOST
+from fs.kernel._host_settings import HOST
 from fs.model import GraceStatus
 from fs.nfs import clients
-from fs.nfs._nfsd import Server
+from fs.nfs._nfsd import Nfsd
 from fs.nfs.clients import Client, ClientRow
 from fs.nfs.grace import QUIET_S
 from fs.nfs.tracking._tracker import Tracker
+from fs.peers import NfsClient
 
 _REST_FACTOR = 20
 """A count is reused for this multiple of the time that it took."""
@@ -22,8 +21,7 @@ _REST_FACTOR = 20
 class ClientRoster:
     """The clients that nfsd has or awaits. Only the volume's worker thread may use it."""
 
-    def __init__(self, namespace: Namespace, server: Server, tracker: Tracker, grace_s: int) -> None:
-        self._namespace = namespace
+    def __init__(self, server: Nfsd, tracker: Tracker, grace_s: int) -> None:
         self._server = server
         self._tracker = tracker
         self._grace_s = grace_s
@@ -63,7 +61,6 @@ class ClientRoster:
 
     def rows(self) -> list[ClientRow]:
         """Lists the clients that nfsd has now, and those that it awaits after a failover."""
-        self._namespace.enter()
         in_grace = bool(self._server.in_grace())
         recorded = self._tracker.read() if in_grace else None
         dormant = self._tracker.idle_clients().dormant
@@ -78,7 +75,6 @@ class ClientRoster:
 
         Does nothing and returns False if the client may have sent something in the last `silent_s` seconds. With 0,
         the client is evicted in any case."""
-        self._namespace.enter()
         present = [client for client in self._server.clients() if client.name == name]
         # The kernel counts whole seconds, so a reported 2 only means more than 1.
         if silent_s and any((client.silent_s or 0) - 1 < silent_s for client in present):

@@ -20,8 +20,7 @@ import stat
 import time
 from collections.abc import Callable, Collection
 
-from fs.model import Mounted
-from fs.mount._mount import MountPoint
+from fs.model import Exportable, Mounted
 from fs.nfs._inodes import open_inode
 from fs.nfs.clients import Client, short_name
 
@@ -35,7 +34,7 @@ _log = logging.getLogger(__name__)
 class Delegations:
     """Only the volume's worker thread may recall. Any thread may read `risk`."""
 
-    def __init__(self, mount: MountPoint) -> None:
+    def __init__(self, mount: Exportable) -> None:
         self._mount = mount
         self.risk = ""
         """Describes the delegations that remained at the last recall."""

@@ -7,7 +7,7 @@ import fcntl
 import os
 import struct
 
-from fs import _libc
+from fs.kernel import _libc
 
 _FILEID_INO32_GEN, _XFS_FILEID_INO64_GEN = 0x01, 0x81
 _XFS_BULKSTAT = 0x8040587F  # XFS_IOC_BULKSTAT, since Linux 5.3

@@ -11,9 +11,9 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 
-from fs import _tools
 from fs.errors import NotPossible
-from fs.nfs.exports.access import Access
+from fs.kernel import _tools
+from fs.rules.access import Access
 
 KEYTAB = Path("/etc/krb5.keytab")
 """What Debian's gssproxy reads: /etc/gssproxy/24-nfs-server.conf."""

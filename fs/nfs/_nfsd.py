@@ -14,16 +14,15 @@ import struct
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fs import _libc
-from fs._tools import load_modules
-from fs.address.peers import NFS_PORT
-from fs.health._host_settings import HOST
-from fs.health.host_settings import LEASES
+from fs.kernel import _libc, mountinfo
+from fs.kernel._device import mounts
+from fs.kernel._host_settings import HOST
+from fs.kernel._tools import load_modules
+from fs.kernel.host_settings import LEASES
 from fs.model import NFS_VERSIONS, VolumeSpec
-from fs.mount import mountinfo
-from fs.mount._device import mounts
 from fs.nfs import clients, grace
 from fs.nfs.clients import Client
+from fs.peers import NFS_PORT
 
 RUN = Path("/run/hactl/nfs")
 CONNECTIONS_MAX = 8192
@@ -38,7 +37,7 @@ _DISCARD_AT_CLOSE = struct.pack("ii", 1, 0)
 otherwise deliver even after a restart of nfsd."""
 
 
-class Server:
+class Nfsd:
     """The NFS server in the volume's namespace. Only the worker thread may change it."""
 
     def __init__(self, spec: VolumeSpec) -> None:
@@ -46,6 +45,7 @@ class Server:
         self.run = RUN / spec.name
         self.control = self.run / "nfsd"
         self.pipefs = self.run / "pipefs"
+        self.family = socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6
         self._listener: socket.socket | None = None
         self._orphans_limited = False
 
@@ -81,12 +81,15 @@ class Server:
     def listening(self) -> bool:
         return "tcp" in self._read("portlist")
 
+    def serving(self) -> bool:
+        return bool(self.threads()) and self.listening()
+
     def in_grace(self) -> bool | None:
         """None: nfsd is down."""
         return self._read("v4_end_grace") == "N" if self.threads() else None
 
     def lease_s(self) -> int:
-        """0: nfsd is down."""
+        """Returns the NFS lease of the present clients, or 0 if nfsd is down. The label may have another one."""
         return int(self._read(_LEASE)) if self.threads() else 0
 
     def clients(self) -> tuple[Client, ...]:
@@ -158,8 +161,7 @@ class Server:
             file.write(f"{listener.fileno()}\n".encode())
 
     def _new_listener(self) -> socket.socket:
-        family = socket.AF_INET if self.spec.interface.version == 4 else socket.AF_INET6
-        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as sock:
+        with socket.socket(self.family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _DISCARD_AT_CLOSE)

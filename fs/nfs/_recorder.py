@@ -16,8 +16,8 @@ import sys
 import time
 from contextlib import suppress
 
-from fs.mount._record import Record
-from fs.mount.record import Room
+from fs.kernel._record import Record
+from fs.kernel.record import Room
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking._kernel import KernelNfsd
 from fs.nfs.tracking.keeper import Keeper, RecordUnwritable

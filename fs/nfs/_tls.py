@@ -13,10 +13,10 @@ from pathlib import Path
 
 from pyroute2.netlink import CTRL_CMD_GETFAMILY, GENL_ID_CTRL, NETLINK_GENERIC, ctrlmsg
 
-from fs import _tools
-from fs.address._netlink import NetlinkSocket
 from fs.errors import NotPossible
-from fs.nfs.exports.access import Access
+from fs.kernel import _tools
+from fs.kernel._netlink import NetlinkSocket
+from fs.rules.access import Access
 
 CONFIG = Path("/etc/tlshd.conf")
 NEWER_CONFIG = Path("/etc/tlshd/config")

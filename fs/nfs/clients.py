@@ -11,11 +11,11 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from fs.address.peers import NfsClient
 from fs.model import GraceStatus
 from fs.nfs.tracking.entries import parse_info
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
+from fs.peers import NfsClient
 
 IDLE_S = 2
 """A client that sent nothing for longer counts as idle. One that only renews its lease does so every 2/3 of that."""

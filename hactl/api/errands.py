@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from fs.address._probe import host_addresses, who_has
+from fs.address._floating_ip import host_addresses, who_has
 from hactl.errors import HaError
 from hactl.protocol.volumes import RECORD_STOP_S, NodeNetworks
 

@@ -1,6 +1,6 @@
 """Follows a mounted volume through the phases of a takeover.
 
-The clerk keeps an idle connection to the volume's address (`fs/address/_notices.py`). The server sends a line there
+The clerk keeps an idle connection to the volume's address (`fs/nfs/_notices.py`). The server sends a line there
 when its phase changes; a server that fails stops answering keep-alives, and the next one resets the connection.
 
 None of that is believed. It only makes the clerk ask through the mount, and that answer is the phase. So a phase is

@@ -18,7 +18,7 @@ import tomlkit
 from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import AoT, Table
 
-from fs._atomic_file import write_atomic
+from fs.kernel._atomic_file import write_atomic
 from hactl.config.settings import Config, read_text
 from hactl.errors import ConfigFileError
 from nodewatch.config import keyring

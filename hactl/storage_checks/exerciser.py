@@ -11,7 +11,7 @@ from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
-from fs._atomic_file import write_atomic
+from fs.kernel._atomic_file import write_atomic
 from hactl.background import Background
 from hactl.cluster.history.store import History
 from hactl.cluster.members import ClusterFacts

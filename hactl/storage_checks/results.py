@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from fencing.preflight.promises import StoragePromise, Verdict
-from fs._atomic_file import write_atomic
+from fs.kernel._atomic_file import write_atomic
 from hactl.errors import HaError, RequestRefused
 from nodewatch.decode import DecodeError, structure
 

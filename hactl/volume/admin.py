@@ -16,8 +16,8 @@ from fencing.label import ADOPTED, MIRROR, SINCE, Label
 from fs.errors import FsError
 from fs.model import interfaces
 from fs.mount import snapshots
-from fs.mount._snapshots import Snapshots
-from fs.nfs.exports.syntax import rules_of, table_of
+from fs.mount._file_system import Snapshots
+from fs.rules.syntax import rules_of, table_of
 from hactl.cluster import messages
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
@@ -79,7 +79,7 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings)
     executor = volume.runtime.executor
     with_settings(volume.label, request)  # A refusal must not happen while the label is written.
     if request.mount_options:
-        await executor.on_service(lambda service: service.allow_mount_options(request.mount_options or ()))
+        await executor.on_service(lambda service: service.file_system.allow_options(request.mount_options or ()))
     await _refuse_cut_off(volume, request)
     await _refuse_short_grace(volume, request)
     addresses = interfaces(request.address) if request.address is not None else ()
@@ -99,7 +99,7 @@ async def _change_exports(volume: LocalVolume, request: changes.ChangeSettings) 
     executor, disk = volume.runtime.executor, volume.storage.disk
     new = with_settings(volume.label, request)
     await executor.on_service(lambda service: service.allow(rules_of(new.clients, new.exports), ()))
-    await executor.on_service(lambda service: service.exports.check(table_of(new.clients, new.exports)))
+    await executor.on_service(lambda service: service.nfs.exports.check(table_of(new.clients, new.exports)))
     volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: with_settings(label, request))))
     try:
         await executor.change_exports(lambda: volume.label)
@@ -116,7 +116,7 @@ async def _refuse_cut_off(volume: LocalVolume, request: changes.ChangeSettings) 
     dropped = set(interfaces(volume.label.address)) - set(interfaces(request.address))
     if dropped and volume.runtime.machine.phase is VolumePhase.RECLAIMING:
         raise RequestRefused(STILL_RECLAIMING)
-    if clients := await volume.runtime.executor.on_service(lambda service: service.clients_of(dropped)):
+    if clients := await volume.runtime.executor.on_service(lambda service: service.address.clients_of(dropped)):
         raise RequestRefused(
             f"{some(clients)} still use the old address: remount the volume there from the other address, or use "
             "--force. Nothing was changed"
@@ -131,7 +131,7 @@ async def _refuse_short_grace(volume: LocalVolume, request: changes.ChangeSettin
     grace_s = volume.label.grace_s if request.grace_s is None else request.grace_s
     if grace_s < volume.label.grace_s and volume.runtime.machine.phase is VolumePhase.RECLAIMING:
         raise RequestRefused(STILL_RECLAIMING)
-    lease_s = await volume.runtime.executor.on_service(lambda service: service.lease_s())
+    lease_s = await volume.runtime.executor.on_service(lambda service: service.nfs.nfsd.lease_s())
     if grace_s < lease_s:
         raise RequestRefused(
             f"clients keep an NFS lease of {lease_s} s until the volume moves, and the grace period must cover it: "
@@ -149,13 +149,13 @@ async def _grow(volume: LocalVolume, request: changes.Grow) -> changes.Grown:
     for device in storage.luns.devices.values():
         await asyncio.to_thread(grow_data, device)  # may wait for a path, which the disk's own thread must not
     volume.relabel(await executor.on_disk(storage.disk.record_sizes))
-    before, after = await executor.on_long(lambda service: service.grow(request.snapshot_percent))
+    before, after = await executor.on_long(lambda service: service.file_system.grow(request.snapshot_percent))
     return changes.Grown(bytes_before=before, bytes_after=after)
 
 
 async def _refuse_growth_with_errors(volume: LocalVolume) -> None:
     """The kernel would answer only "Permission denied", and only after the partitions and labels have changed."""
-    usage = await volume.runtime.executor.on_service(lambda service: service.usage())
+    usage = await volume.runtime.executor.on_service(lambda service: service.file_system.usage())
     if usage is not None and usage.errors:
         name = volume.label.volume
         raise RequestRefused(
@@ -192,7 +192,7 @@ async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> me
     with _as_ha_error(request.volume, (FencingError, HandleLost)):
         if request.verb == "create":
             await _note_snapshots(volume, True)
-            own = await executor.on_service(lambda service: service.snapshots)
+            own = await executor.on_service(lambda service: service.file_system.snapshots)
             await asyncio.to_thread(own.flush)
             if not volume.served or volume.label.volume != request.volume:
                 raise volume.node.not_served(request.volume)

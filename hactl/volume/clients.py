@@ -58,11 +58,11 @@ class Clients:
         return ClientList(clients=await self._list(volume))
 
     async def _list(self, volume: LocalVolume) -> list[ClientRow]:
-        return await volume.runtime.executor.on_service(lambda service: service.clients.rows())
+        return await volume.runtime.executor.on_service(lambda service: service.nfs.clients.rows())
 
     async def _evict(self, volume: LocalVolume, client: str, silent_s: float, why: str) -> bool:
         name = client.encode("latin-1")
-        done = await volume.runtime.executor.on_service(lambda service: service.clients.evict(name, silent_s))
+        done = await volume.runtime.executor.on_service(lambda service: service.nfs.clients.evict(name, silent_s))
         if done:
             _log.info("volume=%s client %r is dead, %s: its locks were released", volume.label.volume, client, why)
         return done

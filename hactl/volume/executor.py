@@ -20,7 +20,7 @@ from fs._service import VolumeService
 from fs._units import Units
 from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import Usage
-from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
+from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
 from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
@@ -135,14 +135,14 @@ class Executor:
                     await self._import_records()
             case VolumeStep.TRACK:
                 self._reclaim, self._grace_look = ReclaimWatch(), None
-                await self._timed(run.step, lambda service: service.start_tracking())
+                await self._timed(run.step, lambda service: service.nfs.start_tracking())
             case VolumeStep.EXPORT:
                 await self._timed(run.step, self._start_nfsd)
             case VolumeStep.OPEN:
                 return await self._open()
             case VolumeStep.RESTART:
                 await self._gate.shut(self._volume)
-                await self._timed(VolumeStep.UNEXPORT, lambda service: service.stop_nfsd())
+                await self._timed(VolumeStep.UNEXPORT, lambda service: service.nfs.stop_nfsd())
             case VolumeStep.RESET:
                 await self._gate.shut(self._volume)
                 return await self.on_service(lambda service: service.reset())
@@ -162,14 +162,14 @@ class Executor:
                     await self.on_service(lambda service: service.thaw())
                     await self._units(lambda service: service.stop_units(0))
             case VolumeStep.UNEXPORT:
-                await self._timed(run.step, lambda service: service.stop_nfsd())
+                await self._timed(run.step, lambda service: service.nfs.stop_nfsd())
             case VolumeStep.UNTRACK:
-                await self._timed(run.step, lambda service: service.stop_tracking())
+                await self._timed(run.step, lambda service: service.nfs.stop_tracking())
             case VolumeStep.SEAL:
                 await self._finish_long_calls()
                 with self.timeline.time(run.step):
                     writes_later = self.disk.assembles or self.disk.notes_draining
-                    return not writes_later and await self.on_service(lambda service: service.seal())
+                    return not writes_later and await self.on_service(lambda service: service.file_system.seal())
             case VolumeStep.UNMOUNT:
                 if run.sealed:
                     await asyncio.sleep(SEALED_REST_S)
@@ -192,9 +192,9 @@ class Executor:
         if running is VolumeStep.ACQUIRE:
             return self.disk.answers
         if running in (VolumeStep.MOUNT, VolumeStep.SEAL, VolumeStep.UNMOUNT) and self._service is not None:
-            return self._service.io_done()
+            return self._service.file_system.io_done()
         if running is VolumeStep.SHUT:
-            waited_for = self._service.io_done() if self._long_calls and self._service is not None else 0
+            waited_for = self._service.file_system.io_done() if self._long_calls and self._service is not None else 0
             return waited_for + round(min(self._now_s(), self._busy_until_s))
         return 0
 
@@ -204,7 +204,14 @@ class Executor:
         return await asyncio.get_running_loop().run_in_executor(self._disk_thread, call)
 
     async def on_service(self, call: Callable[[VolumeService], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._service_thread, lambda: call(self._made()))
+        """Runs the call on the volume's worker thread, in the volume's namespace."""
+
+        def in_namespace() -> T:
+            service = self._made()
+            service.namespace.enter()
+            return call(service)
+
+        return await asyncio.get_running_loop().run_in_executor(self._service_thread, in_namespace)
 
     async def on_long(self, call: Callable[[VolumeService], T]) -> T:
         """For a call that may take minutes. A planned move waits for it while clients are still served."""
@@ -244,11 +251,11 @@ class Executor:
     def note_admitting(self) -> None:
         """Without this call, the recorder keeps clients that nfsd drops. No thread is used, which might be late."""
         if self._service is not None and self._gate.admits(self._volume):
-            self._service.note_admitting()
+            self._service.nfs.tracker.note_admitting()
 
     async def nfs_load(self) -> NfsLoad | None:
         """Does not queue behind the volume's threads, which may be waiting for the disk."""
-        return await asyncio.to_thread(self._service.nfs_load) if self._service else None
+        return await asyncio.to_thread(self._service.nfs.governor.load) if self._service else None
 
     async def _timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
         with self.timeline.time(name):
@@ -302,9 +309,7 @@ class Executor:
         return not answered
 
     def _start_nfsd(self, service: VolumeService) -> None:
-        adopted = service.nfsd_runs()
-        service.start_nfsd()
-        if not adopted:
+        if service.start_nfsd():
             self._gate.nfsd_started(self._volume)
 
     async def _open(self) -> bool:
@@ -319,7 +324,7 @@ class Executor:
         self.timeline.add("address", start_s)
         self._reclaim.reopened()
         await self._timed("wake", lambda service: service.wake_clients())
-        await self._units(lambda service: service.start_units())
+        await self._units(lambda service: service.units.start())
         return True
 
     async def _insist(self, run: RunStep) -> bool:
@@ -356,8 +361,8 @@ class Executor:
         thread may be waiting for a path with a write (the list of peers)."""
         self.disk.verify()
         if check_writes:
-            self._made().check_writes()
-        if self._made().damaged():
+            self._made().file_system.check_writes()
+        if self._made().file_system.damaged():
             what = f"volume {self._volume}: its file system shut itself down after an error"
             raise FileSystemDamaged(f"{what}; if this recurs, {repair_advice(self._volume)}")
 
@@ -376,9 +381,9 @@ class Executor:
         and how full it is."""
 
         def look(service: VolumeService) -> tuple[str, int, Usage | None]:
-            failed = service.failed_units()
-            snapshot_unix_s, full = self._within(MAKE_WITHIN_S, service.snapshots.watch)
-            return failed or full, snapshot_unix_s, service.usage()
+            failed = service.trouble()
+            snapshot_unix_s, full = self._within(MAKE_WITHIN_S, service.file_system.snapshots.watch)
+            return failed or full, snapshot_unix_s, service.file_system.usage()
 
         return await self.on_long(look)
 
@@ -397,7 +402,9 @@ class Executor:
 
     async def on_snapshots(self, call: Callable[[Snapshots], T]) -> T:
         """A planned move waits for it: that is progress, too."""
-        return await self.on_long(lambda service: self._within(MAKE_WITHIN_S, lambda: call(service.snapshots)))
+        return await self.on_long(
+            lambda service: self._within(MAKE_WITHIN_S, lambda: call(service.file_system.snapshots))
+        )
 
     def _within(self, limit_s: float, call: Callable[[], T]) -> T:
         self._busy_until_s = self._now_s() + limit_s
@@ -420,32 +427,33 @@ class Executor:
         order = self.timeline.assignment
         note = service.mount(expect_clean=order is not None and not order.fenced and order.sealed)
         if self._records_apart():  # A crash may have interrupted the import after the label was written.
-            service.remove_legacy_records()
+            service.legacy_records.remove_source()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)
 
     def _unmount(self, service: VolumeService, *, force: bool) -> bool:
-        force = force or service.damaged()
-        service.unmount(force=force)
+        force = force or service.file_system.damaged()
+        service.file_system.deactivate(force=force)
         return force
 
     async def _import_records(self) -> None:
         """The records are durable beside the label BEFORE the label says so, and the label says so BEFORE the old
         records are removed or nfsd starts. After a crash, the next owner therefore finds them where the label says."""
         start_s = self._now_s()
-        if await self.on_service(lambda service: service.nfsd_runs()):
+        if await self.on_service(lambda service: service.nfs.nfsd_runs()):
             # An earlier release left nfsd running with nfsdcld. It is restarted, and clients reclaim as after a move.
             await self._finish_requests()
             await self._gate.shut(self._volume)
             await self.on_service(lambda service: service.remove_address())
-            await self.on_service(lambda service: service.stop_nfsd())
+            await self.on_service(lambda service: service.nfs.stop_nfsd())
         note = await self.on_service(lambda service: service.import_legacy_records())
         await self.on_disk(lambda: self.disk.note(lambda label: replace(label, records_apart=True)))
-        await self.on_service(lambda service: service.remove_legacy_records())
+        await self.on_service(lambda service: service.legacy_records.remove_source())
         self.timeline.add("records", start_s, note)
 
     async def _flush(self) -> bool:
         """Waits while the disk makes progress, and returns whether it ended. An error recurs in the unmount."""
-        flushing = asyncio.gather(self._timed("flush", lambda service: service.flush()), return_exceptions=True)
+        flush = self._timed("flush", lambda service: service.file_system.flush())
+        flushing = asyncio.gather(flush, return_exceptions=True)
         before = None
         while not flushing.done() and before != (before := self.progress(VolumeStep.UNMOUNT)):
             self._busy_until_s = self._now_s() + FLUSH_LOOK_S
@@ -459,7 +467,7 @@ class Executor:
         try:
             async with asyncio.timeout(RECALL_S + 1):
                 note = await self.on_service(
-                    lambda service: self._within(RECALL_S, lambda: service.recall_delegations(RECALL_S))
+                    lambda service: self._within(RECALL_S, lambda: service.nfs.recall_delegations(RECALL_S))
                 )
         except Exception as error:
             note = f"NOT CHECKED, so clients with delegations may lose locks: {str(error) or 'it took too long'}"

@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from fencing.label import Label, from_json, to_json
-from fs._atomic_file import write_atomic
+from fs.kernel._atomic_file import write_atomic
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
 from hactl.errors import HaError
 from nodewatch.consensus import _reserved_file

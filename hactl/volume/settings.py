@@ -10,12 +10,12 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from fencing.label import FORMAT, PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
-from fs.durability import mount_options
 from fs.model import DEFAULT_VERSIONS, NFS_VERSIONS, Interface, interfaces
+from fs.mount.durability import mount_options
 from fs.nfs import grace
-from fs.nfs.exports.access import chosen
-from fs.nfs.exports.syntax import table_of
-from fs.nfs.exports.table import ExportTable
+from fs.rules.access import chosen
+from fs.rules.syntax import table_of
+from fs.rules.table import ExportTable
 from hactl.errors import HaError, RefusalCode, RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.status import VolumeStatus

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from fencing import label
-from fs.address import peers
-from fs.mount import record
-from fs.mount.adoption.layout import DataLayout
-from fs.nfs.exports.syntax import table_of
+from fs import peers
+from fs.adoption.layout import DataLayout
+from fs.kernel import record
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
+from fs.rules.syntax import table_of
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
 from hactl.config.directives import MAINTENANCE, Directives, drain_of

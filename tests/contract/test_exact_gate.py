@@ -11,11 +11,11 @@ from typing import Any, cast
 import pytest
 from pyroute2.netlink import rtnl
 
-from fs import _libc
 from fs.address import _filters
+from fs.address._floating_ip import FloatingAddress
 from fs.address._namespace import Link, Namespace
-from fs.address._netlink import NetlinkSocket
-from fs.address._served import ServedAddress
+from fs.kernel import _libc
+from fs.kernel._netlink import NetlinkSocket
 from fs.model import VolumeSpec
 from fs.nfs.load._requests import Requests
 from nodewatch._host import clock_ms
@@ -49,7 +49,7 @@ class Guarded:
         self.own.netlink = NetlinkSocket()
         self.own.set_up("lo")
         Requests(SPEC, self.own, cast(Any, None)).prepare(idle=False)
-        self.served = ServedAddress(SPEC, self.own, cast(Any, None))
+        self.served = FloatingAddress(SPEC, self.own, cast(Any, None))
         self.held = HeldGates(exact=True)
 
     def register(self) -> bool:

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from fs.health import host_settings
-from fs.health._host_settings import HOST, HostSettings
+from fs.kernel import host_settings
+from fs.kernel._host_settings import HOST, HostSettings
 from fs.model import VolumeSpec
 
 

@@ -1,7 +1,5 @@
 """What a volume's service remembers. Its steps on a real kernel are in tests/lab/test_fs_volume.py."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -9,47 +7,66 @@ import pytest
 
 from fs import _service
 from fs._service import VolumeService
-from fs.address.peers import TcpPeer
+from fs.address import _floating_ip
+from fs.kernel.record import Room
 from fs.model import Mounted, VolumeSpec
+from fs.nfs.clients import Client
+from fs.peers import NfsClient, Seen, TcpPeer
+
+BEFORE, LAST = TcpPeer("10.77.1.21", 936), TcpPeer("10.77.1.21", 894)
 
 
-def test_after_a_lapse_of_the_address_the_present_clients_are_woken(
-    spec: VolumeSpec, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Each reconnection has a new port: those of the takeover are no longer in use."""
-    woken: list[frozenset[TcpPeer]] = []
-    service = VolumeService(spec)
-    parts = {
-        "_namespace": SimpleNamespace(enter=lambda: None),
-        "_address": SimpleNamespace(left_s=lambda: 1, announce=lambda: None, tickle=woken.append),
-        "_network": Mock(),
-        "_background": SimpleNamespace(later=lambda delay_ms, act: act()),
-        "_mount": SimpleNamespace(mounted=lambda: Mounted.OURS),
-        "_server": SimpleNamespace(in_grace=lambda: False),
-        "_peer_file": SimpleNamespace(save=lambda peers: None),
-    }
-    for name, part in parts.items():
-        monkeypatch.setattr(service, name, part)
-    before, last = TcpPeer("10.77.1.21", 936), TcpPeer("10.77.1.21", 894)
-    for seen in ({before}, {last}, set()):  # nfsd has closed it at the last look
-        monkeypatch.setattr(_service, "connected", lambda seen=seen: frozenset(seen))
-        service.save_peers()
-    service.wake_clients()
-    assert set(woken) == {frozenset({last})}
+@pytest.fixture
+def served(tmp_path, monkeypatch):
+    """A service with real records, whose kernel has the floating IP and the mount."""
+    (tmp_path / "sda1").write_bytes(bytes(1920 << 10))
+    room = Room((str(tmp_path / "sda1"),), 0, 1920 << 10)
+    service = VolumeService(
+        VolumeSpec(name="v0", device="/dev/null", fstype="ext4", address_cidr="10.77.1.50/24", clients=(), room=room)
+    )
+    monkeypatch.setattr(service.file_system, "mounted", lambda: Mounted.OURS)
+    monkeypatch.setattr(service.address, "left_s", lambda: 1)
+    monkeypatch.setattr(service.address, "network", Mock())
+    return service
+
+
+def test_after_a_lapse_of_the_address_the_present_clients_are_woken(served, monkeypatch):
+    """Each reconnection has a new port, so those of the failover are no longer in use."""
+    woken = []
+    monkeypatch.setattr(served.address, "_background", SimpleNamespace(later=lambda delay_ms, act: act()))
+    monkeypatch.setattr(served.address, "tickle", woken.append)
+    for seen in ({BEFORE}, {LAST}, set()):  # nfsd has closed the connection at the last look.
+        monkeypatch.setattr(_floating_ip, "connected", lambda seen=seen: frozenset(seen))
+        served.save_peers()
+    served.wake_clients()
+    assert set(woken) == {frozenset({LAST})}
+
+
+@pytest.mark.parametrize("in_grace", [True, False])
+def test_the_clients_of_the_previous_server_stay_on_record_until_the_grace_period_ends(served, monkeypatch, in_grace):
+    earlier = {b"awaited": NfsClient("10.77.1.22", 1, 1)}
+    served.address.peer_file.save(Seen(frozenset({BEFORE}), earlier))
+    present = Mock(Client, address="10.77.1.21", opens=2, locks=0, confirmed=True, delegated=frozenset())
+    present.name = b"present"
+    monkeypatch.setattr(served.nfs, "count_clients", lambda: (in_grace, (present,)))
+    monkeypatch.setattr(served.nfs, "status", lambda *_: served.nfs.clients.status(False, ()))
+    monkeypatch.setattr(_floating_ip, "connected", lambda: frozenset({LAST}))
+    served.save_peers()
+    saved = served.address.peer_file.load()
+    assert saved.peers == ({BEFORE, LAST} if in_grace else {LAST})
+    assert saved.clients == {b"present": NfsClient("10.77.1.21", 2, 0), **(earlier if in_grace else {})}
+    assert served.nfs.clients.previous == (earlier if in_grace else {})
 
 
 @pytest.mark.parametrize(("after_s", "closed", "again"), [(2, False, False), (3, False, True), (0, True, True)])
-def test_a_takeover_trusts_only_a_recent_preparation_that_nothing_undid(
-    spec: VolumeSpec, monkeypatch: pytest.MonkeyPatch, after_s: int, closed: bool, again: bool
-) -> None:
-    service, parts = VolumeService(spec), Mock()
-    for name in ("_namespace", "_assembly", "_address", "_network", "_requests", "_server", "_tracker"):
-        monkeypatch.setattr(service, name, parts)
-    monkeypatch.setattr(_service, "time", parts)
-    parts.left_s.return_value, parts.monotonic.return_value = None, 100
+def test_a_failover_trusts_only_a_recent_preparation_that_nothing_undid(spec, monkeypatch, after_s, closed, again):
+    service, clock = VolumeService(spec), Mock(**{"monotonic.return_value": 100})
+    for name in ("namespace", "file_system", "address", "nfs"):
+        monkeypatch.setattr(service, name, Mock())
+    monkeypatch.setattr(_service, "time", clock)
     service.prepare()
     if closed:
         service.remove_address()
-    parts.monotonic.return_value += after_s
+    clock.monotonic.return_value += after_s
     service.ensure_prepared()
-    assert parts.make_links.call_count == 1 + again
+    assert service.address.prepare.call_count == 1 + again

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from fs import _tools, _units
+from fs import _units
 from fs._units import Units
 from fs.errors import FsError, NotConfirmed
+from fs.kernel import _tools
 
 TARGET, UNIT = "hactl-volume@db.target", "postgresql@15-main.service"
 

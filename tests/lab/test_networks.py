@@ -125,7 +125,7 @@ def test_a_backup_hears_that_the_floating_ip_is_in_use(lab, name):
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from fs.address._namespace import Namespace
-from fs.address._served import ServedAddress
+from fs.address._floating_ip import FloatingAddress
 from fs.model import VolumeSpec
 
 def listen(address):
@@ -133,7 +133,7 @@ def listen(address):
     namespace = Namespace("v1", kind=sys.argv[1])
     namespace.enter()
     namespace.make_links(spec.interfaces)
-    return any(ServedAddress(spec, namespace, None).answered_elsewhere() for _ in range(10))
+    return any(FloatingAddress(spec, namespace, None).answered_elsewhere() for _ in range(10))
 
 print(*ThreadPoolExecutor(1).map(listen, ("10.77.1.50/24", "10.77.1.51/24")))
 """

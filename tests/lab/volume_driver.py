@@ -21,9 +21,9 @@ from changing_client import runs
 
 from fs._service import VolumeService
 from fs.errors import FsError
+from fs.kernel._device import is_free, whole_disk
+from fs.kernel.record import Room
 from fs.model import VolumeSpec
-from fs.mount._device import is_free, whole_disk
-from fs.mount.record import Room
 
 RENEWER = """
 import os, struct, sys, time
@@ -42,16 +42,21 @@ while True:
 
 def observe(service: VolumeService) -> dict[str, object]:
     """What is there now, whoever made it. On the volume's worker thread."""
-    service._namespace.enter()
     return {
-        "mounted": service._mount.mounted().value,
-        "damaged": service.damaged(),
+        "mounted": service.file_system.mounted().value,
+        "damaged": service.file_system.damaged(),
         "device_free": is_free(service.spec.device),
-        "tracking": service._tracker.state().value,
-        "nfsd_threads": service._server.threads(),
-        "responder": bool(service.exports._channels),
-        "address_left_s": service._address.left_s(),
+        "tracking": service.nfs.tracker.state().value,
+        "nfsd_threads": service.nfs.nfsd.threads(),
+        "responder": bool(service.nfs.exports._channels),
+        "address_left_s": service.address.left_s(),
     }
+
+
+def step_of(service, name):
+    """Finds a step in the service, or in the part that it belongs to."""
+    name = "deactivate" if name == "unmount" else name
+    return next(getattr(part, name) for part in (service, service.nfs, service.file_system) if hasattr(part, name))
 
 
 def unwritten_pages(path: str) -> int:
@@ -64,12 +69,12 @@ def unwritten_pages(path: str) -> int:
 
 def crash(service: VolumeService, path: str) -> str:
     """Drops all that is not on the disk, as a power loss does, and returns what the file contains after the replay."""
-    top = os.open(service._mount.path, os.O_RDONLY)
+    top = os.open(service.file_system.path, os.O_RDONLY)
     fcntl.ioctl(top, 0x8004587D, struct.pack("=I", 2))  # shuts the file system down without writing its log
     os.close(top)
-    for step in (service.remove_address, service.stop_nfsd, service.stop_tracking):
+    for step in (service.remove_address, service.nfs.stop_nfsd, service.nfs.stop_tracking):
         step()
-    service.unmount(force=True)
+    service.file_system.deactivate(force=True)
     service.prepare()
     service.mount()
     return runs(Path(path).read_bytes())
@@ -110,6 +115,7 @@ def main() -> None:
     # whenever sg_persist has closed the disk.
     fcntl.flock(os.open(whole_disk(spec.device), os.O_RDONLY), fcntl.LOCK_SH)
     service, worker = VolumeService(spec), ThreadPoolExecutor(max_workers=1)
+    worker.submit(service.namespace.enter).result()
     renewer = Renewer(service, worker, Path(f"/run/renew-{spec.name}"))
     for line in sys.stdin:
         order = json.loads(line)
@@ -128,7 +134,7 @@ def main() -> None:
                 case "crash":
                     result = worker.submit(crash, service, order["path"]).result()
                 case method:
-                    result = worker.submit(getattr(service, method), **order.get("with", {})).result()
+                    result = worker.submit(step_of(service, method), **order.get("with", {})).result()
             if order["do"] == "prepare":
                 renewer.start()
             answer = {"ok": True, "result": dataclasses.asdict(result) if dataclasses.is_dataclass(result) else result}

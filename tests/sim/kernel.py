@@ -15,6 +15,7 @@ from fencing.testing.fake import FakeLabels
 from fs.errors import Busy, NotPossible
 from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import GateMessages, GraceStatus, VolumeSpec
+from tests.hactl.volume.fake_service import FakeService
 
 from .disk import SUPERBLOCK, Path, Write, pack, unpack
 from .loop import block, pause
@@ -211,7 +212,7 @@ class NoClients:
         return []
 
 
-class SimVolumeService:
+class SimVolumeService(FakeService):
     """Stands in for `fs._service.VolumeService`."""
 
     def __init__(self, host: Host, spec: VolumeSpec) -> None:
@@ -267,7 +268,7 @@ class SimVolumeService:
         self._work(1, 15)
         return "replay"
 
-    def remove_legacy_records(self) -> None:
+    def remove_source(self) -> None:
         pass
 
     def check_writes(self) -> None:
@@ -326,7 +327,8 @@ class SimVolumeService:
         self._work(1, 10)
         self._kernel.tracked.add(self._name)
 
-    def start_nfsd(self) -> None:
+    def start_nfsd(self) -> bool:
+        adopted = self.nfsd_runs()
         self._must_be_mounted()
         if self._name not in self._kernel.tracked | self._kernel.exported:
             raise NotPossible(self._name, "nobody tracks the clients", "start the tracking")
@@ -337,6 +339,7 @@ class SimVolumeService:
             if self._lock is not None:
                 self._lock.nfsd_started(self._host)
             self._kernel.host.cluster.checker.exported(self._host, self._name)
+        return not adopted
 
     def nfsd_runs(self) -> bool:
         return self._name in self._kernel.exported
@@ -364,7 +367,7 @@ class SimVolumeService:
         self.prepare()
         return GateMessages(fd=0, renew=b"", close=b"", refuse=b"", admit=b"", attach=b"", stay=b"")
 
-    def start_units(self) -> str:
+    def start(self) -> str:
         return ""
 
     def stop_units(self, within_s: float) -> str:
@@ -373,10 +376,10 @@ class SimVolumeService:
     def flush(self) -> None:
         pass
 
-    def failed_units(self) -> str:
+    def trouble(self) -> str:
         return ""
 
-    def nfs_load(self) -> None:
+    def load(self) -> None:
         return None
 
     def usage(self) -> None:
@@ -425,7 +428,7 @@ class SimVolumeService:
         mount.broken = True
         return True
 
-    def unmount(self, force: bool = False) -> None:
+    def deactivate(self, force: bool = False) -> None:
         kernel = self._kernel
         mount = kernel.mounts.get(self._name)
         if mount is None:

@@ -13,8 +13,8 @@ from pyroute2.netlink.rtnl.fibmsg import FR_ACT_TO_TBL, fibmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from fs.address._namespace import Link, Namespace
-from fs.address._netlink import NetlinkSocket
 from fs.address.links.routes import MAIN_TABLE, IpRoute, Network, NextHop, for_link
+from fs.kernel._netlink import NetlinkSocket
 
 STATIC = 4
 _SECOND_TABLE, _LOCAL_TABLE = 100, 255

@@ -21,13 +21,13 @@ from io import FileIO
 from posixpath import normpath
 from typing import NamedTuple
 
-from fs._background import BackgroundThread
+from fs.kernel._background import BackgroundThread
 from fs.nfs.exports import channel
 from fs.nfs.exports._lookups import NameLookups
 from fs.nfs.exports._tree import ExportTree
-from fs.nfs.exports.access import Access
 from fs.nfs.exports.channel import CacheReply, ServedExports
-from fs.nfs.exports.table import ExportTable, Facts, moved
+from fs.rules.access import Access
+from fs.rules.table import ExportTable, Facts, moved
 
 _log = logging.getLogger(__name__)
 

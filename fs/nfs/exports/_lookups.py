@@ -1,4 +1,4 @@
-"""Finds the facts for rules with host names, wildcards and netgroups (`table.py`).
+"""Finds the facts for rules with host names, wildcards and netgroups (`fs/rules/table.py`).
 
 A name server may never answer, so each lookup has a thread of its own. A lookup that fails leaves the last fact in
 force, and the facts move with the volume in its record of peers.
@@ -16,8 +16,8 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 
-from fs import _libc
-from fs.nfs.exports.table import ExportTable, client_address
+from fs.kernel import _libc
+from fs.rules.table import ExportTable, client_address
 
 WAIT_S, WAIT_IF_FAILING_S = 2.0, 0.3
 """How long after its start a lookup may keep a request waiting. Such a request occupies a thread of nfsd."""

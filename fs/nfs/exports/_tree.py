@@ -20,14 +20,14 @@ from dataclasses import replace
 from pathlib import Path
 from posixpath import basename, dirname
 
-from fs import _libc
 from fs.errors import NotConfirmed, NotPossible
-from fs.mount._device import read_superblock
-from fs.mount._mount import MountPoint
-from fs.nfs.exports.access import new_owner
-from fs.nfs.exports.channel import ServedExports, handle_key, quote, split
-from fs.nfs.exports.table import ExportTable, ancestry, moved
+from fs.kernel import _libc
+from fs.kernel.words import quote, split
+from fs.model import Exportable
+from fs.nfs.exports.channel import ServedExports, handle_key
 from fs.nfs.tracking._kernel import NEXT_PATHS, PATHS
+from fs.rules.access import new_owner
+from fs.rules.table import ExportTable, ancestry, moved
 
 _FLAGS = _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -39,7 +39,7 @@ _TAKEN_WITHIN_S, _POLL_S = 10.0, 0.005
 class ExportTree:
     """Worker thread only."""
 
-    def __init__(self, volume: str, mount: MountPoint, run: Path) -> None:
+    def __init__(self, volume: str, mount: Exportable, run: Path) -> None:
         self.missing: dict[str, str] = {}
         """Why nodes are not in the tree."""
         self._volume = volume
@@ -74,7 +74,7 @@ class ExportTree:
         if table.plain:
             self._paths = {} if self._exists else None
             return ServedExports(table=table, nodes={str(self._mount.export): "/"})
-        served = ServedExports(table=table, nodes={}, uuid=self._uuid())
+        served = ServedExports(table=table, nodes={}, uuid=self._mount.uuid())
         layout = [(node, table.directory_of(node), table.is_mount(node), served.identity(node)) for node in table.nodes]
         digest = hashlib.sha256(repr(layout).encode()).hexdigest()[:12]
         self._exists = True
@@ -107,12 +107,6 @@ class ExportTree:
         top = os.stat(self._mount.path)
         whole = found.st_dev != top.st_dev or found.st_ino == top.st_ino
         return handle_key(served.identity(node), None if whole else found.st_ino)
-
-    def _uuid(self) -> bytes:
-        found = read_superblock(self._mount.spec.device)
-        if found is None:
-            raise NotPossible(self._volume, "its superblock cannot be read", f"run `hactl volume check {self._volume}`")
-        return found.uuid
 
     def _published(self) -> dict[str, str]:
         for name in (NEXT_PATHS, PATHS):

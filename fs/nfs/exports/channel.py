@@ -16,14 +16,14 @@ net/sunrpc/svcauth_unix.c, fs/nfsd/export.c and fs/nfsd/nfsfh.h of 6.1.
 from __future__ import annotations
 
 import hashlib
-import re
 import struct
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from fs.nfs.exports.access import FLAVORS, INSECURE, READ_ONLY, ROOT_SQUASH, Access
-from fs.nfs.exports.table import ExportTable, Facts, client_address, fsid_number
+from fs.kernel.words import quote, split
+from fs.rules.access import FLAVORS, INSECURE, READ_ONLY, ROOT_SQUASH, Access
+from fs.rules.table import ExportTable, Facts, client_address, fsid_number
 
 # When entries expire, in seconds since 1970. A change of the exports flushes the caches, and a request while hactld is
 # restarted would make a client wait.
@@ -150,21 +150,3 @@ def _export_words(rule: Access, identity: int | bytes, more_flags: int = 0) -> t
     encrypted = ["xprtsec", len(rule.transports), *rule.transports] if rule.transports else []
     signed = struct.unpack("=3i", struct.pack("=3I", *numbers))
     return flags, *signed, *uuid, *security, *encrypted  # Linux 6.1 ignores `xprtsec` and all that follows it.
-
-
-def quote(word: str) -> str:
-    """One word as the kernel reads it. Words that start with `\\x` are hexadecimal and stay as they are."""
-    if word.startswith("\\x"):
-        return word
-    raw = word.encode("utf-8", "surrogateescape")
-    return "".join(chr(byte) if 0x20 < byte < 0x7F and byte != 0x5C else f"\\{byte:03o}" for byte in raw)
-
-
-def split(line: bytes) -> list[str]:
-    """The unquoted words of a line."""
-    return [unquote(word).decode("utf-8", "surrogateescape") for word in line.rstrip(b"\n").split(b" ") if word]
-
-
-def unquote(word: bytes) -> bytes:
-    """Replaces the kernel's `\\ooo` escapes."""
-    return re.sub(rb"\\([0-3][0-7]{2})", lambda found: bytes([int(found[1], 8)]), word)

@@ -11,9 +11,9 @@ import threading
 import time
 from collections.abc import Callable
 
-from fs import _libc
-from fs.mount._device import io_times
-from fs.nfs._nfsd import Server
+from fs.kernel import _libc
+from fs.kernel._device import io_times
+from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import pool
 from fs.nfs.load._limit import HOST_LIMIT
 from fs.nfs.load._threads import PROC, NfsdThreads
@@ -30,7 +30,7 @@ _RETRY_S = 2.0
 class Governor:
     """`start_threads`, `start` and `stop` belong to the volume's worker thread. Any thread may call the others."""
 
-    def __init__(self, server: Server, io_done: Callable[[], int]) -> None:
+    def __init__(self, server: Nfsd, io_done: Callable[[], int]) -> None:
         self._server = server
         self._spec = server.spec
         self._io_done = io_done

@@ -9,18 +9,15 @@ import threading
 import time
 from collections.abc import Callable
 
-from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, rtnl
 from pyroute2.netlink.diag import SOCK_DIAG_BY_FAMILY, SS_CLOSE_WAIT, SS_ESTABLISHED, inet_diag_req
 
-from fs.address._filters import admission, hook, refusal
-from fs.address._namespace import Namespace
-from fs.address._netlink import NetlinkSocket
-from fs.address.peers import NFS_PORT
 from fs.errors import FsError
+from fs.kernel._netlink import NetlinkSocket
 from fs.model import VolumeSpec
-from fs.nfs._nfsd import Server
+from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import requests
 from fs.nfs.load.requests import Queues
+from fs.peers import NFS_PORT
 
 _log = logging.getLogger(__name__)
 
@@ -31,53 +28,36 @@ _POLL_S = 0.002
 
 
 class Requests:
-    """Requests that come in over the volume's links. Worker thread only, in the namespace."""
+    """Only the worker thread may use it. `refuse` makes the volume's links drop new requests, or raises OSError."""
 
-    def __init__(self, spec: VolumeSpec, namespace: Namespace, server: Server) -> None:
+    def __init__(self, spec: VolumeSpec, server: Nfsd) -> None:
         self.spec = spec
-        self._namespace = namespace
         self._server = server
-        self._tried = False
+        self._rehearsed = False
 
-    def prepare(self, *, idle: bool) -> None:
-        """Undoes `finish`, even that of an earlier hactld. When there is no address yet (`idle`), tries everything
-        once: the kernel then loads its modules now, and not while clients wait."""
-        self._admit()
-        if idle and not self._tried:
-            self._tried = True
-            try:
-                self._refuse()
-                with contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
-                    self._queues(diag)
-            except OSError as error:
-                _log.warning(
-                    "volume=%s clients will get false errors in planned moves: this kernel cannot hold "
-                    "their requests back: %s; it needs %s",
-                    *(self.spec.name, error, ", ".join(_MODULES)),
-                )
-            self._admit()
+    def rehearse(self, refuse: Callable[[], None]) -> bool:
+        """Makes the kernel load its modules while no client waits. Returns False if that was done before."""
+        if self._rehearsed:
+            return False
+        self._rehearsed = True
+        try:
+            refuse()
+            with contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
+                self._queues(diag)
+        except OSError as error:
+            _log.warning(
+                "volume=%s clients will get false errors in planned moves: this kernel cannot hold "
+                "their requests back: %s; it needs %s",
+                *(self.spec.name, error, ", ".join(_MODULES)),
+            )
+        return True
 
-    def _admit(self) -> None:
-        netlink = self._namespace.netlink
-        for index in self._namespace.present().values():
-            try:
-                netlink.change(hook(index), rtnl.RTM_NEWQDISC, NLM_F_CREATE | NLM_F_EXCL)
-            except FileExistsError:
-                with contextlib.suppress(FileNotFoundError):
-                    netlink.change(admission(index), rtnl.RTM_DELTFILTER)
-            except OSError:
-                return  # then `_refuse` fails, too, and is reported
-
-    def _refuse(self) -> None:
-        for index in self._namespace.present().values():
-            self._namespace.netlink.change(refusal(index), rtnl.RTM_NEWTFILTER, NLM_F_CREATE | NLM_F_EXCL)
-
-    def finish(self, within_s: float) -> None:
+    def finish(self, within_s: float, refuse: Callable[[], None]) -> None:
         """Accepts no more requests, and returns when all replies have left. FsError if that fails or takes too long: an
         operation may wait for its disk for ever."""
         deadline = time.monotonic() + within_s
         try:
-            self._refuse()
+            refuse()
             with self._connect(deadline) as last, contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
                 _wait(deadline, "requests are waiting for an nfsd thread", lambda: not self._queues(diag).unread)
                 self._leave_one_thread(deadline)
@@ -113,7 +93,7 @@ class Requests:
 
     def _queues(self, diag: NetlinkSocket) -> Queues:
         message = inet_diag_req()
-        message["sdiag_family"] = socket.AF_INET if self.spec.interface.version == 4 else socket.AF_INET6
+        message["sdiag_family"] = self._server.family
         message["sdiag_protocol"] = socket.IPPROTO_TCP
         message["idiag_ext"] = _WITH_TCP_INFO
         message["idiag_states"] = 1 << SS_ESTABLISHED | 1 << SS_CLOSE_WAIT

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs import _libc
+from fs.kernel import _libc
 
 PROC = Path("/proc")
 _starting = threading.Lock()

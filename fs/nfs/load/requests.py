@@ -4,7 +4,7 @@ A client that got no reply repeats its request, and the next server does not kno
 that the directory exists already, or that the file to remove is not there. (NFSv4.1 has a reply cache for this, but
 only in the memory of the server that ends.) So before a planned move:
 
-1. Incoming TCP segments that carry data are dropped. Bare ACKs pass, without which long replies could not leave.
+1. The links drop TCP segments that carry data (`address/_filters.py`). Bare ACKs pass, so long replies can leave.
 2. nfsd reads what was received before: no connection has unread data.
 3. nfsd is reduced to one thread; the kernel returns from that when the others have replied.
 4. The last thread replies to a NULL call of ours, which it can do only after it has finished everything else.
@@ -20,46 +20,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
-
-# -- 1: the filter, in classic BPF, which needs neither a compiler nor bpf(2) -------------------------------------
-
-_INSTRUCTION = struct.Struct("=HBBI")
-_NETWORK = 0xFFF00000  # SKF_NET_OFF: offsets from the beginning of the IP header
-_PROTOCOL = 0xFFFFF000  # SKF_AD_OFF + SKF_AD_PROTOCOL: the packet's EtherType
-_LD_B, _LD_H, _LDX_IHL, _LD_B_X = 0x30, 0x28, 0xB1, 0x50
-_AND, _SHIFT, _ADD_X, _TO_X, _GOTO, _IF_EQUAL, _IF_ABOVE_X, _RETURN = 0x54, 0x74, 0x0C, 0x07, 0x05, 0x15, 0x2D, 0x06
-_PASS, _DROP = 0xFFFFFFFF, 2  # TC_ACT_UNSPEC, TC_ACT_SHOT
-
-_PROGRAM = (
-    (_LD_H, 0, 0, _PROTOCOL),
-    (_IF_EQUAL, 0, 10, 0x0800),
-    # IPv4: X = length of both headers, A = length of the packet
-    (_LD_B, 0, 0, _NETWORK + 9),
-    (_IF_EQUAL, 0, 17, 6),
-    (_LDX_IHL, 0, 0, _NETWORK),
-    (_LD_B_X, 0, 0, _NETWORK + 12),
-    (_AND, 0, 0, 0xF0),
-    (_SHIFT, 0, 0, 2),
-    (_ADD_X, 0, 0, 0),
-    (_TO_X, 0, 0, 0),
-    (_LD_H, 0, 0, _NETWORK + 2),
-    (_GOTO, 0, 0, 8),
-    # IPv6: X = length of the TCP header, A = length of the payload
-    (_IF_EQUAL, 0, 8, 0x86DD),
-    (_LD_B, 0, 0, _NETWORK + 6),
-    (_IF_EQUAL, 0, 6, 6),
-    (_LD_B, 0, 0, _NETWORK + 40 + 12),
-    (_AND, 0, 0, 0xF0),
-    (_SHIFT, 0, 0, 2),
-    (_TO_X, 0, 0, 0),
-    (_LD_H, 0, 0, _NETWORK + 4),
-    (_IF_ABOVE_X, 1, 0, 0),
-    (_RETURN, 0, 0, _PASS),
-    (_RETURN, 0, 0, _DROP),
-)
-PROGRAM_LENGTH = len(_PROGRAM)
-PROGRAM = b"".join(_INSTRUCTION.pack(*instruction) for instruction in _PROGRAM)
-"""Drops TCP segments with data."""
 
 # -- 4: the call ---------------------------------------------------------------------------------------------------
 

@@ -20,13 +20,13 @@ from collections.abc import Iterator, Mapping
 from io import FileIO
 from pathlib import Path
 
-from fs import _libc
 from fs.errors import FsError, NotConfirmed
+from fs.kernel import _libc
+from fs.kernel._record import Record
+from fs.kernel.record import COPIES, Room
+from fs.kernel.words import quote
 from fs.model import Tracking
-from fs.mount._record import Record
-from fs.mount.record import COPIES, Room
 from fs.nfs import _recorder
-from fs.nfs.exports.channel import quote
 from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients

@@ -5,8 +5,8 @@ from __future__ import annotations
 import errno
 import time
 
-from fs.mount._record import Record
-from fs.mount.record import COPIES, Room, split_room
+from fs.kernel._record import Record
+from fs.kernel.record import COPIES, Room, split_room
 from fs.nfs.v3.monitored import HOSTS_MAX, Monitored
 
 

@@ -14,9 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from fs._background import BackgroundThread
+from fs.kernel._background import BackgroundThread
+from fs.kernel.words import quote
 from fs.nfs.exports._exportd import ExportResponder
-from fs.nfs.exports.channel import quote
 from fs.nfs.v3 import rpc
 from fs.nfs.v3._transport import RpcServer, bind
 from fs.nfs.v3.portmap import MOUNT, MOUNT_PORT

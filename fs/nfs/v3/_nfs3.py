@@ -8,10 +8,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs._background import BackgroundThread
+from fs.kernel._background import BackgroundThread
 from fs.model import LockRecovery, VolumeSpec
 from fs.nfs import grace
-from fs.nfs._nfsd import Server
+from fs.nfs._nfsd import Nfsd
 from fs.nfs.exports._exportd import ExportResponder
 from fs.nfs.v3 import _lockd, _statd
 from fs.nfs.v3._absent import REPORT, NoNfs3
@@ -26,7 +26,7 @@ _COUNT_EVERY_S = 1.0
 
 class Nfs3(NoNfs3):
     def __init__(
-        self, spec: VolumeSpec, server: Server, exports: ExportResponder, background: BackgroundThread, mount: Path
+        self, spec: VolumeSpec, server: Nfsd, exports: ExportResponder, background: BackgroundThread, mount: Path
     ) -> None:
         self._spec = spec
         self._server = server

@@ -11,8 +11,8 @@ import sys
 import time
 from pathlib import Path
 
-from fs import _libc
 from fs.errors import FsError
+from fs.kernel import _libc
 from fs.model import VolumeSpec
 from fs.nfs.tracking._tracker import process_works, terminate
 from fs.nfs.v3 import _statd

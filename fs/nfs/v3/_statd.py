@@ -14,8 +14,8 @@ import sys
 import time
 from pathlib import Path
 
-from fs._atomic_file import write_atomic
-from fs.mount.record import Room
+from fs.kernel._atomic_file import write_atomic
+from fs.kernel.record import Room
 from fs.nfs.v3._monitor import LOOPBACK, StatusMonitor
 from fs.nfs.v3._monitor_record import MonitorRecord
 from fs.nfs.v3._transport import RpcServer, bind, start_task

@@ -11,10 +11,10 @@ import re
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
-from fs.address.peers import NFS_PORT
-from fs.health.host_settings import NLM_PORT as NLM_PORT
+from fs.kernel.host_settings import NLM_PORT as NLM_PORT
 from fs.nfs.v3 import rpc
 from fs.nfs.v3.rpc import MalformedXdr, RpcCall, RpcCaller, RpcProgram, XdrReader
+from fs.peers import NFS_PORT
 
 PORTMAP, NFS, MOUNT, NLM, NSM, NFS_ACL = 100000, 100003, 100005, 100021, 100024, 100227
 PORTMAP_PORT, NSM_PORT, MOUNT_PORT = 111, 662, 20048

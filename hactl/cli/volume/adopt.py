@@ -11,8 +11,8 @@ import click
 
 from fencing.errors import some
 from fencing.label import SINCE, Label, VolumeSettings
-from fs.nfs.exports import syntax
 from fs.nfs.grace import TIME_S_MAX, TIME_S_MIN
+from fs.rules import syntax
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import (

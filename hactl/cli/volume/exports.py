@@ -10,9 +10,9 @@ from typing import TypedDict, TypeVar, Unpack
 import click
 
 from fencing.label import SINCE, format_of
-from fs.nfs.exports import syntax
-from fs.nfs.exports.access import Access, chosen
-from fs.nfs.exports.table import Export, ExportTable
+from fs.rules import syntax
+from fs.rules.access import Access, chosen
+from fs.rules.table import Export, ExportTable
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until

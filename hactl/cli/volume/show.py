@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import timedelta
 
-from fs.nfs.exports.access import as_chosen
+from fs.rules.access import as_chosen
 from hactl.cli import render
 from hactl.cli.client import harmless
 from hactl.protocol.codec import encode

@@ -25,7 +25,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from fs._atomic_file import write_atomic
+from fs.kernel._atomic_file import write_atomic
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import HistoryState
 from hactl.file_thread import FileThread

@@ -108,7 +108,7 @@ class HealthMonitor:
 
     async def _restart_tracking(self) -> None:
         try:
-            await self.runtime.executor.on_service(lambda service: service.restart_tracking())
+            await self.runtime.executor.on_service(lambda service: service.nfs.restart_tracking())
         except Exception as error:
             _log.error("volume=%s client tracking was not restarted: %s", self.runtime.name, error)
         else:

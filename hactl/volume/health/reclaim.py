@@ -30,7 +30,7 @@ class ReclaimWatch:
 
     def out_of_grace(self, service: VolumeService, now_s: float) -> bool:
         """Runs on the service's thread, and only while the gate is open."""
-        status = service.grace_status()
+        status = service.nfs.grace_status()
         if status.active:
             self._reclaiming = (self._reclaiming or Reclaiming.begin(now_s)).look(status, now_s)
             left_s = self._reclaiming.left_s(now_s, service.spec.grace_s)
@@ -45,8 +45,8 @@ class ReclaimWatch:
             )
             if left_s > 0 and not status.all_done:
                 return False
-            service.end_grace()
-            return not service.grace_status().active
+            service.nfs.end_grace()
+            return not service.nfs.grace_status().active
         if self._reclaiming is not None and self.clients is not None and self.clients.grace_left_s:
             # The kernel ended it, since all are done.
             known = self.clients.known

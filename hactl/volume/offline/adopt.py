@@ -21,10 +21,10 @@ from fencing.errors import some
 from fencing.foreign import describe_key
 from fencing.label import ADOPTED, PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
 from fencing.port import Lun
-from fs.durability import mount_options
+from fs.adoption._mapping import deactivate_unused
+from fs.adoption._old_server import OldClients
 from fs.model import interfaces
-from fs.mount.adoption._mapping import deactivate_unused
-from fs.mount.adoption._old_server import OldClients
+from fs.mount.durability import mount_options
 from fs.mount.superblock import SuperBlock
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused

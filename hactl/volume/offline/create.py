@@ -10,9 +10,9 @@ from fencing.devices import _discover
 from fencing.label import Label, VolumeSettings
 from fs._units import Units
 from fs.errors import FsError
-from fs.mount._assemble import Assembly
-from fs.nfs import _kerberos, _tls
-from fs.nfs.exports.syntax import rules_of
+from fs.mount._file_system import Assembly
+from fs.nfs._server import require_security as require_of_node
+from fs.rules.syntax import rules_of
 from fs.stack import KINDS, Stack
 from hactl.cluster.witness import RECORD
 from hactl.config.settings import Config
@@ -36,8 +36,7 @@ def require_stack(new: VolumeSettings, devices: tuple[str, ...]) -> None:
 
 def require_security(new: VolumeSettings) -> None:
     """Raises FsError if the export rules need Kerberos or TLS, and this node cannot provide it."""
-    _kerberos.require(new.volume, rules_of(new.clients, new.exports))
-    _tls.require(new.volume, rules_of(new.clients, new.exports))
+    require_of_node(new.volume, rules_of(new.clients, new.exports))
 
 
 def require_same_services(name: str, new_name: str, *, force: bool) -> None:

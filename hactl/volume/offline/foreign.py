@@ -16,10 +16,10 @@ from fencing.devices import _device_mapper
 from fencing.devices._disk import RawDisk, size_bytes
 from fencing.devices._partitions import run_tool
 from fencing.label import BLOCK_BYTES
-from fs.durability import xfs_log
+from fs.adoption import lvm_report
+from fs.adoption.layout import SECTOR_BYTES, DataLayout, LunPlace, MapSegment
 from fs.mount import superblock
-from fs.mount.adoption import lvm_report
-from fs.mount.adoption.layout import SECTOR_BYTES, DataLayout, LunPlace, MapSegment
+from fs.mount.durability import xfs_log
 from fs.mount.superblock import SuperBlock
 from hactl.volume.offline.disks import visible_disks
 from hactl.volume.settings import InvalidSetting

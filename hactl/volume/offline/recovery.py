@@ -16,9 +16,8 @@ from fencing.devices import _discover
 from fencing.devices._partitions import partition
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
-from fs._tools import run
 from fs.errors import FsError
-from fs.mount._assemble import Assembly
+from fs.mount._file_system import Assembly, md_superblock
 from fs.stack import Stack, events, ran_without_others
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
@@ -28,7 +27,7 @@ from hactl.volume.storage.sets import LunSet
 
 
 def _md_superblock(name: str, device: str) -> str:
-    return run(name, "mdadm", "--examine", partition(device, 2))
+    return md_superblock(name, partition(device, 2))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

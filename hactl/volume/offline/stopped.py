@@ -18,11 +18,8 @@ from fencing.devices._partitions import extend_data, partition, wipe
 from fencing.errors import some
 from fencing.label import ADOPTED, COPIES, MIRROR, Label
 from fencing.mirror import members
-from fs._tools import run
-from fs.durability import mount_options
-from fs.mount import snapshots
-from fs.mount._assemble import Assembly
-from fs.mount._check import Checker
+from fs.mount._file_system import Assembly, Checker
+from fs.mount.durability import mount_options
 from fs.mount.snapshots import Snapshot
 from fs.mount.superblock import CheckOutcome
 from fs.stack import KINDS, Stack
@@ -194,28 +191,26 @@ class StoppedVolume:
         return wwids
 
     def list_snapshots(self) -> list[Snapshot]:
-        with self._volume_group() as stack:
-            return snapshots.inactive(run(self.name, *stack.list_volumes()))
+        with self._volume_group() as group:
+            return group.inactive_snapshots()
 
     def remove_snapshot(self, name: str) -> None:
-        with self._volume_group() as stack:
-            if name not in [snapshot.name for snapshot in snapshots.inactive(run(self.name, *stack.list_volumes()))]:
+        with self._volume_group() as group:
+            if name not in [snapshot.name for snapshot in group.inactive_snapshots()]:
                 raise RequestRefused(f"there is no snapshot {name}; see `hactl volume snapshot list {self.name}`")
-            run(self.name, *stack.remove_snapshots([name]))
+            group.remove_snapshot(name)
 
     @contextmanager
-    def _volume_group(self) -> Iterator[Stack]:
+    def _volume_group(self) -> Iterator[Assembly]:
         """It is not activated, so this also works with a snapshot that the kernel cannot load."""
         self.require_usable()
         if not self.luns.label.stack.startswith("lvm"):
             raise RequestRefused(f"volume {self.name}: only a volume on LVM can have snapshots")
         with self._owned() as (label, handle):
             _refuse_restored(label, handle)  # LVM would update old metadata.
-            stack = self._stack(label, "")
-            # A volume group keeps its old name until a renamed volume is activated.
-            if (former := run(self.name, *stack.find_group()).strip()) not in ("", stack.name):
-                run(self.name, *stack.rename_group(former))
-            yield stack
+            group = Assembly(self._stack(label, ""))
+            group.rename_group()  # A volume group keeps its old name until a renamed volume is activated.
+            yield group
 
     @contextmanager
     def _owned(

@@ -93,7 +93,7 @@ GRACE_POLL_MS = 200
 OPEN_TRIES = 3
 LISTEN_EVERY_MS = 50
 LISTEN_MS = 80
-"""How long one round of listening takes when nobody answers (fs/address/_served.py)."""
+"""How long one round of listening takes when nobody answers (fs/address/_floating_ip.py)."""
 DOUBT_MS = 3000
 GIVE_UP_MS = 4000
 STALL_MS = 2500

@@ -8,10 +8,10 @@ from typing import NoReturn
 
 from fencing.acquisition.timing import StepTime
 from fencing.label import ADOPTED, Label
+from fs.adoption._mapping import MappedData, deactivate_unused
+from fs.adoption.layout import DataLayout
+from fs.kernel.record import Room
 from fs.model import VolumeSpec
-from fs.mount.adoption._mapping import MappedData, deactivate_unused
-from fs.mount.adoption.layout import DataLayout
-from fs.mount.record import Room
 from fs.stack import Stack
 from hactl.errors import HaError, RequestRefused
 from hactl.volume.storage.fenced_disk import FencedDisk
@@ -79,7 +79,8 @@ class AdoptedStorage(VolumeStorage):
 
     async def _continue(self, label: Label) -> None:
         """After the first grace period, every client that may reclaim has this volume's own NFS lease."""
-        if label.old_lease_s and await self.executor.on_service(lambda service: service.grace_status().active) is False:
+        ask = self.executor.on_service
+        if label.old_lease_s and await ask(lambda service: service.nfs.grace_status().active) is False:
             await self._update(lambda label: replace(label, old_lease_s=0))
 
     def growth_blocker(self, label: Label) -> str:

@@ -29,9 +29,9 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.model import Identity
 from fs.errors import FsError
+from fs.kernel.record import Room
 from fs.model import DEFAULT_VERSIONS, VolumeSpec
 from fs.mount.mirror import CopyProgress
-from fs.mount.record import Room
 from fs.nfs import grace
 from fs.stack import Stack
 from hactl.background import Background

@@ -16,7 +16,7 @@ from fencing.label import Label, MemberState
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, COPYING, STALE
 from fencing.mirror.quorum import MirrorHandle, NoMajority
-from fs.mount._mirror import MirrorDevice
+from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror import CopyProgress, LegCondition
 
 WORKING, SYNCED, FAILED, CUT = LegCondition

@@ -16,8 +16,8 @@ from fencing.devices._partitions import partition, partition_disk
 from fencing.errors import some
 from fencing.label import ADOPTED, MIRROR, SINCE, Label
 from fs._service import VolumeService
-from fs.mount._assemble import Assembly
-from fs.mount.record import Room
+from fs.kernel.record import Room
+from fs.mount._file_system import Assembly
 from fs.stack import KINDS, Stack
 from hactl.errors import RequestRefused
 from hactl.volume.storage.fenced_disk import HandleLost
@@ -138,7 +138,7 @@ class LunSetStorage(VolumeStorage):
         if set_change.is_cancelled(label):  # the service has the stack as it was when the volume was mounted
             self._copied = await self.executor.on_long(lambda service: self._assembly(service, label).settle())
         else:
-            self._copied = await self.executor.on_long(lambda service: service.settle())
+            self._copied = await self.executor.on_long(lambda service: service.file_system.settle())
         if not self._copied:
             await self._update(set_change.settled)
 

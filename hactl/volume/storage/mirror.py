@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from fencing.devices._disk import RECORDS_END, RECORDS_OFFSET
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
+from fs.kernel.record import Room
 from fs.mount.mirror import CopyProgress
-from fs.mount.record import Room
 from fs.stack import Stack
 from hactl.background import Background
 from hactl.volume.storage.interface import VolumeStorage

@@ -18,16 +18,14 @@ from fencing.acquisition.timing import StepTime
 from fencing.devices._disk import LABEL_AREA_END, RECORDS_OFFSET
 from fencing.devices._partitions import partition_disk
 from fencing.errors import LostRace
-from fencing.label import COPIES, MIRROR, Label, MemberState
+from fencing.label import COPIES, Label, MemberState
 from fencing.mirror import members
 from fencing.mirror._lanes import Lanes
 from fencing.mirror.quorum import MirrorHandle, MirrorPorts, ask_majority, read_majority
 from fencing.model import Key
 from fencing.port import Lun
-from fs._tools import load_modules
-from fs.mount._mirror import MirrorDevice
+from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror import CopyProgress
-from fs.stack import KINDS
 from hactl.background import Background
 from hactl.volume.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
@@ -177,7 +175,7 @@ class MirroredDisk(FencedDisk):
     def check(self) -> Label:
         if self._twin is not None:
             raise self._twin
-        load_modules(self.volume, KINDS[MIRROR].modules)
+        self.device.prepare(self.volume)
         label, there = read_majority(self._lanes, self.known(), self.known().wwids)
         ask_majority(self._lanes, label, there, self._probe)
         self._close_departed(label)

@@ -22,5 +22,5 @@ def test_pyroute2_is_loaded_whole_or_not_at_all(module: str, expected: bool) -> 
 
 
 def test_hactld_loads_the_services_of_nfs3_only_for_a_volume_that_has_it() -> None:
-    code = "import sys, hactl.daemon; print('fs.nfs.v3._choice' in sys.modules, 'fs.nfs.v3.rpc' in sys.modules)"
+    code = "import sys, hactl.daemon; print('fs.nfs.v3._absent' in sys.modules, 'fs.nfs.v3.rpc' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout == b"True False\n"

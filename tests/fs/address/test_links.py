@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
-from fs import _libc
 from fs.address import _namespace
 from fs.address._namespace import Namespace
 from fs.address.links import _kinds
 from fs.address.links._follower import HostFollower
 from fs.errors import NotPossible
 from fs.health._network import link_faults
+from fs.kernel import _libc
 from fs.model import VolumeSpec
 
 _CLONE_NEWNS, _PRIVATE = 0x20000, (1 << 18) | (1 << 14)
@@ -70,7 +70,7 @@ class Volume:
 
     def serve(self, *clients: str) -> Volume:
         for link in self.namespace.links:
-            # As in fs.address._served. Otherwise an IPv6 address is tentative until a kernel worker has run.
+            # As in fs.address._floating_ip. Otherwise an IPv6 address is tentative until a kernel worker has run.
             flag = "nodad" if self.spec.interface.version == 6 else ""
             ip(f"address add {link.interfaces[0]} dev {link.name} {flag}")
         self.follower.open(clients)

@@ -12,11 +12,12 @@ import pytest
 from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, rtnl
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from fs._background import BackgroundThread
-from fs.address import _namespace, _netlink
+from fs.address import _namespace
+from fs.address._floating_ip import FloatingAddress
 from fs.address._namespace import Link, Namespace
-from fs.address._served import ServedAddress
 from fs.address.links._kinds import mac_of
+from fs.kernel import _netlink
+from fs.kernel._background import BackgroundThread
 from fs.model import VolumeSpec
 
 
@@ -26,7 +27,7 @@ def gate_messages(spec: VolumeSpec) -> tuple[bytes, bytes]:
     numbered = enumerate(networks.values(), 5)
     links = (Link(name="", index=index, parent=2, mac=b"", interfaces=each) for index, each in numbered)
     namespace.links = tuple(links)
-    served = ServedAddress(spec, namespace, cast(BackgroundThread, None))
+    served = FloatingAddress(spec, namespace, cast(BackgroundThread, None))
     gate = served.gate()
     served.close()
     return gate.renew, gate.close

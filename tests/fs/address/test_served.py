@@ -9,14 +9,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from fs.address._served import ServedAddress
+from fs.address._floating_ip import FloatingAddress
 
 
 def announce(error: OSError) -> Mock:
     """Announces an IPv4 and an IPv6 address through a socket that fails with `error`."""
     addresses = [ipaddress.ip_interface(text) for text in ("192.0.2.50/24", "2001:db8::50/64")]
     link = SimpleNamespace(name="v1", mac=bytes(6), interfaces=addresses)
-    address = object.__new__(ServedAddress)
+    address = object.__new__(FloatingAddress)
     address.namespace = SimpleNamespace(links=[link])
     address._packets = Mock(sendto=Mock(side_effect=error))
     address.announce()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -38,7 +39,7 @@ def test_hanging_threads_are_a_fault_although_a_free_one_answers(spec, tmp_path,
     monkeypatch.setattr(NfsProbe, "wait_s", lambda self: 0.0004)
     waits = []
     governor, tracker = SimpleNamespace(stuck=stuck, probed=waits.append), SimpleNamespace(works=lambda: True)
-    inspector = Inspector(spec, None, tracker, SimpleNamespace(path=tmp_path), list, governor)
+    inspector = Inspector(spec, Mock(path=tmp_path), Mock(tracker=tracker, governor=governor), None)
     assert [fault for fault, _ in inspector._server_faults()] == [ServiceFault.NO_REPLY] * stuck
     assert waits == [0.0004]
 
@@ -46,6 +47,6 @@ def test_hanging_threads_are_a_fault_although_a_free_one_answers(spec, tmp_path,
 def test_a_disk_that_completes_none_of_its_requests_is_a_fault(spec, tmp_path, monkeypatch):
     samples = iter([set(), {("8:2", 5)}, {("8:2", 9)}, {("8:2", 9), ("8:18", 1)}, {("8:2", 9), ("8:18", 2)}, set()])
     monkeypatch.setattr("fs.health._inspector.pending_io", lambda disks: next(samples))
-    inspector = Inspector(spec, None, None, SimpleNamespace(path=tmp_path), list, None)
+    inspector = Inspector(spec, Mock(path=tmp_path), None, None)
     found = [[fault for fault, _ in inspector._disk_faults()] for _ in range(6)]
     assert found == [[], [], [], [ServiceFault.DISK_WAIT], [ServiceFault.DISK_WAIT], []]

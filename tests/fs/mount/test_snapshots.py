@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 from fs.errors import FsError, NotPossible
+from fs.kernel import _device
+from fs.kernel.mountinfo import Mount
 from fs.model import VolumeSpec
-from fs.mount import _device, _snapshots, snapshots
+from fs.mount import _snapshots, snapshots
 from fs.mount._snapshots import Snapshots
-from fs.mount.mountinfo import Mount
 from fs.mount.snapshots import Group
 from fs.stack import Stack
 

@@ -25,7 +25,7 @@ def roster_with_silent_client(silent_s: int, *, in_grace: bool) -> tuple[ClientR
         expire=expired.append,
     )
     tracker = Mock(read=lambda: Recorded(done={b"d": b""}, before={b"c": b"", b"d": b""}))
-    return ClientRoster(Mock(), server, tracker, grace_s=10), expired
+    return ClientRoster(server, tracker, grace_s=10), expired
 
 
 def test_a_client_that_was_heard_since_it_was_called_dead_is_not_evicted() -> None:
@@ -58,7 +58,7 @@ def count_times(monkeypatch: pytest.MonkeyPatch, took_s: float, *, in_grace: boo
         return ()
 
     monkeypatch.setattr(_clients, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
-    roster = ClientRoster(Mock(), Mock(clients=read_clients), Mock(), grace_s=10)
+    roster = ClientRoster(Mock(clients=read_clients), Mock(), grace_s=10)
     roster.begin_grace()
     while now_s[0] < 1030:
         roster.count(in_grace)

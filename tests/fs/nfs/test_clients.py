@@ -2,11 +2,11 @@
 
 import pytest
 
-from fs.address.peers import NfsClient
 from fs.model import GraceStatus
 from fs.nfs import clients
 from fs.nfs.clients import Client
 from fs.nfs.tracking.recorded import Recorded
+from fs.peers import NfsClient
 
 INFO = """clientid: 0x13bf10636b01d2d5
 address: "10.77.1.21:840"

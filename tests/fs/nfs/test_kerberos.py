@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fs import _tools
 from fs.errors import NotPossible
+from fs.kernel import _tools
 from fs.nfs import _kerberos
 from fs.nfs._kerberos import Kerberos, require
 

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from fs.health.host_settings import LEASES
+from fs.kernel.host_settings import LEASES
 from fs.model import VolumeSpec
 from fs.nfs import _nfsd
 
@@ -13,7 +13,7 @@ def test_a_server_gives_no_delegations_from_its_first_thread_on(
 ) -> None:
     leases = host / LEASES.path
     monkeypatch.setattr(_nfsd, "RUN", tmp_path)
-    server = _nfsd.Server(spec)
+    server = _nfsd.Nfsd(spec)
     server.control.mkdir(parents=True)
     for name in ("versions", "nfsv4leasetime", "nfsv4gracetime"):
         (server.control / name).write_text("")
@@ -28,7 +28,7 @@ def test_hundreds_of_clients_may_connect_at_once_where_the_kernel_has_a_limit(
     spec: VolumeSpec, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: str | None, after: str | None
 ) -> None:
     monkeypatch.setattr(_nfsd, "RUN", tmp_path)
-    server = _nfsd.Server(spec)
+    server = _nfsd.Nfsd(spec)
     server.control.mkdir(parents=True)
     limit = server.control / "max_connections"
     for name, text in {"versions": "", "nfsv4leasetime": "90", "nfsv4gracetime": "90", limit.name: before}.items():
@@ -44,13 +44,13 @@ def test_closed_connections_of_a_prepared_server_expire_soon(
 ) -> None:
     monkeypatch.setattr(_nfsd, "_ORPHAN_RETRIES", tmp_path / "tcp_orphan_retries")
     monkeypatch.setattr(_nfsd.mountinfo, "at", lambda present, path: True)
-    _nfsd.Server(spec).prepare()
+    _nfsd.Nfsd(spec).prepare()
     assert (tmp_path / "tcp_orphan_retries").read_text() == "2\n"
 
 
 def test_a_closed_connection_discards_the_replies_that_it_could_not_send(spec, monkeypatch):
     monkeypatch.setattr(_nfsd, "NFS_PORT", 0)
-    listener = _nfsd.Server(spec)._new_listener()
+    listener = _nfsd.Nfsd(spec)._new_listener()
     with listener, socket.create_connection(("127.0.0.1", listener.getsockname()[1])) as client:
         with listener.accept()[0] as connection:
             connection.send(bytes(16 << 20), socket.MSG_DONTWAIT)
@@ -63,7 +63,7 @@ def test_nlm_locks_are_released_only_by_an_address_that_the_kernel_accepts(
     spec: VolumeSpec, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_nfsd, "RUN", tmp_path)
-    server = _nfsd.Server(spec)
+    server = _nfsd.Nfsd(spec)
     server.control.mkdir(parents=True)
     for address in ("192.0.2.50", "2001:db8::50"):
         server.release_nlm_locks(address)

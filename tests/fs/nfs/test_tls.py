@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from fs import _tools
 from fs.errors import NotPossible
+from fs.kernel import _tools
 from fs.nfs import _tls
 from fs.nfs._tls import Tls, require
 

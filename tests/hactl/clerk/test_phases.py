@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from fs._background import BackgroundThread
-from fs.address import _notices
-from fs.address._notices import Notices
+from fs.kernel._background import BackgroundThread
+from fs.nfs import _notices
+from fs.nfs._notices import Notices
 from hactl.clerk import phases
 from hactl.clerk.phases import MountPhase
 

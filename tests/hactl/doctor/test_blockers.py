@@ -2,7 +2,7 @@
 
 import pytest
 
-from fs.mount import mountinfo
+from fs.kernel import mountinfo
 from hactl.cli.hosts import blockers
 from hactl.doctor.rules import Weight, findings
 from hactl.errors import RequestRefused

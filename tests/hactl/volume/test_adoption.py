@@ -27,8 +27,8 @@ from fencing.model import Identity
 from fencing.port import Lun
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, own, seed_label
 from fencing.testing.faulty import Crash, Fault, faulty_lun, run_with
-from fs.mount.adoption._old_server import OldClients
-from fs.mount.adoption.layout import DataLayout, LunPlace, MapSegment
+from fs.adoption._old_server import OldClients
+from fs.adoption.layout import DataLayout, LunPlace, MapSegment
 from fs.mount.superblock import SuperBlock
 from hactl.cli import options
 from hactl.cli.volume import adopt as cli

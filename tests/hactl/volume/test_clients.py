@@ -19,6 +19,7 @@ from hactl.volume.clients import Clients
 from hactl.volume.state_machine import VolumePhase
 from nodewatch.config.options import Agent
 from nodewatch.config.parser import parse_config
+from tests.hactl.volume.fake_service import FakeService
 from tests.nodewatch.examples import GOOD
 
 OFF, ON = "192.0.2.31", "192.0.2.32"
@@ -56,7 +57,7 @@ class Served:
         monkeypatch.setattr(_fence_agent, "is_off", self._is_off)
 
     async def on_service(self, call: Callable[[Any], Any]) -> Any:
-        return call(SimpleNamespace(clients=SimpleNamespace(rows=lambda: list(self.rows), evict=self.evict)))
+        return call(FakeService(clients=SimpleNamespace(rows=lambda: list(self.rows), evict=self.evict)))
 
     def evict(self, name: bytes, silent_s: float) -> bool:
         if silent_s and name.decode().endswith(self._alive or "-"):

@@ -10,6 +10,7 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.volume.executor import Executor
 from hactl.volume.state_machine import RunStep, StepDone, VolumeStep
 from hactl.volume.timeline import HostClock, Timeline
+from tests.hactl.volume.fake_service import FakeService
 
 CLOCK = HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 0.0, pause_s=lambda seconds: None)
 
@@ -21,11 +22,11 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
     def make() -> Any:
         name = settings[0]
         made.append(name)
-        return SimpleNamespace(
+        return FakeService(
             prepare=lambda: None,
             ensure_prepared=lambda: None,
             mount=lambda expect_clean: "clean",
-            remove_legacy_records=lambda: None,
+            remove_source=lambda: None,
             close=lambda: closed.append(name),
         )
 
@@ -52,7 +53,7 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
 def test_failed_writes_are_looked_for_on_request_when_the_disk_answers():
     disk, service = Mock(volume="v1"), Mock()
     disk.verify.side_effect = [None, OSError("away"), None, None, None]
-    service.damaged = lambda: service.check_writes.call_count == 2
+    service.file_system.damaged = lambda: service.file_system.check_writes.call_count == 2
     executor = Executor(
         disk=disk,
         make_service=lambda: service,
@@ -63,14 +64,14 @@ def test_failed_writes_are_looked_for_on_request_when_the_disk_answers():
     )
     for wanted, checks in [(False, 0), (True, 0), (True, 1), (False, 1), (True, 2)]:
         result = asyncio.run(executor.run(RunStep(step=VolumeStep.VERIFY, check_writes=wanted)))
-        assert service.check_writes.call_count == checks
+        assert service.file_system.check_writes.call_count == checks
     assert result.damaged
 
 
 def test_a_check_of_the_handle_does_not_wait_for_a_write_to_the_volume() -> None:
     written = threading.Event()
     disk: Any = SimpleNamespace(volume="v1", verify=lambda: None)
-    service: Any = SimpleNamespace(damaged=lambda: False)
+    service: Any = FakeService(damaged=lambda: False)
     gate: Any = SimpleNamespace()
     executor = Executor(
         disk=disk,

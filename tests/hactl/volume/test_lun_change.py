@@ -32,6 +32,7 @@ from hactl.volume.storage.lun_set import LunSetStorage
 from hactl.volume.storage.sets import LunSet, gather
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import CLUSTER, label_for
+from tests.hactl.volume.fake_service import FakeService
 
 T = TypeVar("T")
 SIZE = 1 << 30
@@ -91,7 +92,7 @@ class ReadBefore(FakeLabels):
 
 
 @dataclass
-class Node:
+class Node(FakeService):
     """A node that takes the volume as it finds it, and what its executor does."""
 
     storage: Storage

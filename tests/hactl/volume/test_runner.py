@@ -27,9 +27,10 @@ from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.timeline import HostClock, Timeline
 from tests.fencing.conftest import label_for
 from tests.hactl.conftest import PromptFiles
+from tests.hactl.volume.fake_service import FakeService
 
 
-class Ports:
+class Ports(FakeService):
     """Disk, service and gate in one: records every call, and raises what `raises` has for it."""
 
     def __init__(self) -> None:
@@ -40,7 +41,7 @@ class Ports:
         self.admitting = True
         self.assembles = False
         self.records_apart = True
-        self.legacy_records = self.inherited_nfsd = False
+        self.has_source = self.inherited_nfsd = False
         self.spec = SimpleNamespace(grace_s=10)
 
     def _call(self, name: str) -> None:
@@ -104,10 +105,10 @@ class Ports:
         self._call("write-label")
         self.records_apart = change(label_for("naa.1")).records_apart
 
-    def remove_legacy_records(self) -> None:
-        if self.legacy_records:
+    def remove_source(self) -> None:
+        if self.has_source:
             self._call("remove-legacy")
-            self.legacy_records = False
+            self.has_source = False
 
     def check_writes(self) -> None:
         pass
@@ -115,7 +116,7 @@ class Ports:
     def damaged(self) -> bool:
         return self.ruined
 
-    def start_units(self) -> str:
+    def start(self) -> str:
         self._call("start-units")
         return ""
 
@@ -140,8 +141,9 @@ class Ports:
     def start_tracking(self) -> None:
         self._call("track")
 
-    def start_nfsd(self) -> None:
+    def start_nfsd(self) -> bool:
         self._call("export")
+        return not self.inherited_nfsd
 
     def answered_elsewhere(self) -> bool:
         self._call("listen")
@@ -176,7 +178,7 @@ class Ports:
         self._call("seal")
         return True
 
-    def unmount(self, force: bool) -> None:
+    def deactivate(self, force: bool) -> None:
         self._call("force-unmount" if force else "unmount")
 
 
@@ -339,7 +341,7 @@ def test_legacy_records_are_imported_once_while_nfsd_is_stopped(
 ) -> None:
     async def go() -> None:
         rig = Rig()
-        rig.ports.records_apart, rig.ports.legacy_records, rig.ports.inherited_nfsd = imported, True, inherited_nfsd
+        rig.ports.records_apart, rig.ports.has_source, rig.ports.inherited_nfsd = imported, True, inherited_nfsd
         rig.runtime.feed(LeaseChanged(held=True))
         rig.assign(1)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
@@ -354,13 +356,13 @@ def test_legacy_records_are_imported_once_while_nfsd_is_stopped(
 def test_a_node_that_cannot_write_the_import_leaves_the_legacy_records_to_the_next_one(failing: str) -> None:
     async def go() -> None:
         rig = Rig()
-        rig.ports.records_apart, rig.ports.legacy_records = False, True
+        rig.ports.records_apart, rig.ports.has_source = False, True
         rig.ports.raises[failing] = OSError("no answer")
         rig.runtime.feed(LeaseChanged(held=True))
         rig.assign(1)
         await rig.until(lambda: "unmount" in rig.ports.calls)
         assert "track" not in rig.ports.calls
-        assert rig.ports.legacy_records and not rig.ports.records_apart
+        assert rig.ports.has_source and not rig.ports.records_apart
 
     asyncio.run(go())
 

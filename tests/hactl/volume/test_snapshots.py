@@ -16,6 +16,7 @@ from hactl.protocol.codec import encode
 from hactl.volume import admin
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import label_for
+from tests.hactl.volume.fake_service import FakeService
 
 NEW, OLD = "20261223T000000Z", "20261222T000000Z"
 
@@ -42,7 +43,7 @@ class Node:
         )
 
         async def on_service(call: Any) -> Any:
-            return call(SimpleNamespace(snapshots=own))
+            return call(FakeService(snapshots=own))
 
         async def on_snapshots(call: Any) -> Any:
             return call(own)

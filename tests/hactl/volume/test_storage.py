@@ -26,6 +26,7 @@ from hactl.volume.storage import interface
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.wiring import make_volume
 from tests.fencing.conftest import CLUSTER, label_for
+from tests.hactl.volume.fake_service import FakeService
 
 SIZE = 1 << 30
 SINGLE = replace(label_for("a"), sizes=(SIZE,))
@@ -139,7 +140,7 @@ def test_a_mirror_is_mounted_through_its_own_device() -> None:
 
 @pytest.mark.parametrize("growth", [changes.Grow(volume="v1"), changes.ChangeLuns(volume="v1", joins=("b",))])
 def test_a_file_system_with_recorded_errors_does_not_begin_to_grow(monkeypatch, growth):
-    service = SimpleNamespace(usage=lambda: SimpleNamespace(errors=1))
+    service = FakeService(usage=lambda: SimpleNamespace(errors=1))
     monkeypatch.setattr("hactl.volume.executor.Executor._made", lambda self: service)
     with pytest.raises(RequestRefused, match=r"recorded errors.*hactl volume check v1 --repair"):
         owned(replace(SINGLE, stack="lvm"), growth)

@@ -3,9 +3,9 @@
 import pytest
 
 from fencing.label import Label, decode, encode
-from fs import _libc
-from fs.durability import mount_options
+from fs.kernel import _libc
 from fs.model import DEFAULT_VERSIONS
+from fs.mount.durability import mount_options
 from fs.nfs._nfsd import versions_line
 from hactl.protocol.changes import ChangeSettings
 from hactl.volume.settings import InvalidSetting, checked_settings, with_settings

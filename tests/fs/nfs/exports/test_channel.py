@@ -4,10 +4,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from fs.kernel.words import quote, split
 from fs.nfs.exports import channel
 from fs.nfs.exports.channel import ServedExports
-from fs.nfs.exports.syntax import table_of
 from fs.nfs.tracking.dormancy import address_of
+from fs.rules.syntax import table_of
 
 
 def plain(*clients: str) -> ServedExports:
@@ -85,9 +86,9 @@ def test_remembered_peer_that_may_not_mount_any_more_is_not_let_in() -> None:
 @settings(deadline=None)
 @given(st.text(st.characters(codec="utf-8", exclude_characters="\0"), min_size=1).map(lambda word: "/" + word))
 def test_quoted_path_is_read_back_as_it_was(path: str) -> None:
-    quoted = channel.quote(path)
+    quoted = quote(path)
     assert not set(quoted) & set(" \n\t")
-    assert channel.split(quoted.encode()) == [path]
+    assert split(quoted.encode()) == [path]
 
 
 MIXED = plain("10.77.0.0/16,root_squash", "10.77.1.0/24,ro,root_squash", "10.77.1.9/32")
@@ -136,7 +137,7 @@ def tree(*entries: str) -> ServedExports:
 
 def words(served: ServedExports, client: str, node: str) -> list[str]:
     """What follows the expiry time."""
-    return channel.split(reply("nfsd.export", f"client@{client} /t{node}\n".encode(), served))[3:]
+    return split(reply("nfsd.export", f"client@{client} /t{node}\n".encode(), served))[3:]
 
 
 SITE = tree(

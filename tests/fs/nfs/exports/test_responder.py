@@ -10,11 +10,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from fs._background import BackgroundThread
-from fs.address import peers
+from fs import peers
+from fs.kernel import words
+from fs.kernel._background import BackgroundThread
 from fs.nfs.exports import _exportd, _lookups, channel
 from fs.nfs.exports._exportd import ExportResponder, Located
-from fs.nfs.exports.syntax import table_of
+from fs.rules.syntax import table_of
 
 WITHIN_S = 60
 DOWN = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
@@ -62,7 +63,7 @@ class Server:
         """The address, whether it is admitted, and for how long."""
         end = self.ends["auth.unix.ip"][0]
         end.settimeout(WITHIN_S)
-        _, address, expiry, *domain = channel.split(end.recv(8192))
+        _, address, expiry, *domain = words.split(end.recv(8192))
         return address, bool(domain), int(expiry) - time.time()
 
 

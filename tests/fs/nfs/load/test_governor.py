@@ -8,10 +8,10 @@ import time
 
 import pytest
 
-from fs.health._host_settings import HOST
-from fs.health.host_settings import CONNECTION_LIMIT
+from fs.kernel._host_settings import HOST
+from fs.kernel.host_settings import CONNECTION_LIMIT
 from fs.model import VolumeSpec
-from fs.nfs._nfsd import Server
+from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import _governor, _threads
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._limit import ConnectionLimit
@@ -33,7 +33,7 @@ class Proc:
         (self.path / "loadavg").write_text(f"0.00 0.00 0.00 1/70 {pid}\n")
 
 
-class BusyServer(Server):
+class BusyServer(Nfsd):
     """Each of its threads is blocked."""
 
     def __init__(self, spec: VolumeSpec, proc: Proc) -> None:

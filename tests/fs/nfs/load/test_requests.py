@@ -12,13 +12,13 @@ from typing import Any, cast
 
 import pytest
 
-from fs import _libc
-from fs.address import _netlink
+from fs.address import _filters
+from fs.address._floating_ip import FloatingAddress
 from fs.address._namespace import Link, Namespace
-from fs.address._netlink import NetlinkSocket
-from fs.address._served import ServedAddress
+from fs.kernel import _libc, _netlink
+from fs.kernel._netlink import NetlinkSocket
 from fs.model import GateMessages, VolumeSpec
-from fs.nfs.load import _requests, requests
+from fs.nfs.load import _requests
 from fs.nfs.load._requests import Requests
 from fs.nfs.load.requests import Queues
 
@@ -69,10 +69,10 @@ def test_segments_with_data_are_dropped_and_nothing_else(family: int) -> None:
         _libc.unshare(_libc.CLONE_NEWNET)  # of this thread: nobody else's frames
         own.netlink = NetlinkSocket()
         own.set_up("lo")
-        program = ctypes.create_string_buffer(requests.PROGRAM, len(requests.PROGRAM))
+        program = ctypes.create_string_buffer(_filters.PROGRAM, len(_filters.PROGRAM))
         with contextlib.ExitStack() as stack:
             whole, filtered = (stack.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW)) for _ in range(2))
-            attached = struct.pack("HP", requests.PROGRAM_LENGTH, ctypes.addressof(program))
+            attached = struct.pack("HP", len(_filters.PROGRAM) // 8, ctypes.addressof(program))
             filtered.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, attached)
             for link in (whole, filtered):
                 link.settimeout(5)
@@ -109,8 +109,8 @@ def test_the_messages_of_a_gate_hold_requests_back_and_let_them_in_again(spec: V
         _libc.unshare(_libc.CLONE_NEWNET)
         own.netlink = NetlinkSocket()
         own.set_up("lo")
-        Requests(spec, own, cast(Any, None)).prepare(idle=False)
-        served = ServedAddress(spec, own, cast(Any, None))
+        served = FloatingAddress(spec, own, cast(Any, None))
+        served.admit_requests()
         gate = served.gate()
         with connection(socket.AF_INET) as (client, server):
             if error := send(gate, gate.refuse):
@@ -134,9 +134,7 @@ def test_the_messages_of_a_gate_hold_requests_back_and_let_them_in_again(spec: V
 def test_queues_tell_what_is_unread_and_what_never_left(family: int, monkeypatch: pytest.MonkeyPatch) -> None:
     with connection(family) as (client, server), contextlib.closing(NetlinkSocket(4)) as diag:
         monkeypatch.setattr(_requests, "NFS_PORT", server.getsockname()[1])
-        version = 4 if family == socket.AF_INET else 6
-        spec = SimpleNamespace(interface=SimpleNamespace(version=version))
-        mine = Requests(cast(Any, spec), cast(Any, None), cast(Any, None))
+        mine = Requests(None, SimpleNamespace(family=family))
         assert mine._queues(diag) == Queues(unread=0, unsent=0)
         client.sendall(b"x" * 100)
         while not mine._queues(diag).unread:

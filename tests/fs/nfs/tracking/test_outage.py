@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from fs.mount.record import NO_ROOM
+from fs.kernel.record import NO_ROOM
 from fs.nfs.tracking._kernel import KernelNfsd
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.tracking.entries import Holding

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from fs.errors import FsError
+from fs.kernel.record import Room
 from fs.model import Tracking
-from fs.mount.record import Room
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.tracking.recorded import NOBODY, Recorded
 

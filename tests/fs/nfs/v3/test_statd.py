@@ -13,10 +13,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from fs.address import peers
+from fs import peers
 from fs.address._peer_file import PeerFile
-from fs.mount._record import Record
-from fs.mount.record import Room, split_room
+from fs.kernel._record import Record
+from fs.kernel.record import Room, split_room
 from fs.nfs.v3 import _lockd, _monitor, _transport, portmap, rpc
 from fs.nfs.v3._monitor import StatusMonitor
 from fs.nfs.v3._monitor_record import MonitorRecord

@@ -1,0 +1,233 @@
+"""Counts the completed I/O of a volume's data devices, which tells a slow operation from a hung one.
+
+The kernel keeps these counters for each partition and each device-mapper device, with two exceptions:
+
+- A queue with `iostats=0` counts nothing. `enable` switches accounting on.
+- With native NVMe multipath the partitions stay at zero (`nvme_ns_head_submit_bio` sends each bio to the whole disk of
+  a path). Only the namespace is counted, since Linux 6.2, and before that only its paths. Their counters include
+  hactl's own labels and client records, so that I/O is noted by `own_io` and subtracted. Reservation commands are
+  passthrough requests, which the kernel does not count unless `iostats_passthrough` is set.
+
+Everything is counted in sectors, because the kernel splits and merges requests.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import struct
+import threading
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from fs.kernel.host_settings import IO_STATS, PASSTHROUGH_STATS
+
+SYS = Path("/sys")
+RECORDER_IO = Path("/run/hactl/recorder-io")
+"""The recorder is a separate process. It publishes its own I/O here, in one file for each namespace."""
+SECTOR_BYTES = 512
+_READS, _SECTORS_READ, _WRITES, _SECTORS_WRITTEN, _BUSY_MS = 0, 2, 4, 6, 9
+_READ_MS, _WRITE_MS, _IN_FLIGHT, _DISCARDS = 3, 7, 8, 11
+_PUBLISHED = struct.Struct("=QQ")
+
+
+@dataclass(slots=True)
+class _OwnSectors:
+    """What this process read and wrote outside the data partition of one namespace."""
+
+    started: int = 0
+    ended: int = 0
+    read: int = 0
+
+
+@dataclass(slots=True)
+class _DataSectors:
+    """`ceiling` is an upper bound of the data I/O at the last sample. Only what exceeds it is added to `done`."""
+
+    ceiling: int
+    done: int = 0
+
+
+_lock = threading.Lock()
+_own: defaultdict[str, _OwnSectors] = defaultdict(_OwnSectors)
+_data: dict[str, _DataSectors] = {}
+
+
+def sectors_done(number: str) -> int:
+    """Grows whenever reads or writes of the device MAJOR:MINOR complete. Never waits for the device."""
+    device = _folder(number)
+    namespace = _namespace(device)
+    if namespace is None:
+        return sum(_sectors(device))
+    with _lock:
+        own = _own[namespace.name]
+        # Own I/O that is in flight may or may not be in the kernel's counters yet. This order gives safe bounds.
+        ended = own.ended + _published(namespace)[1]
+        total = sum(_namespace_sectors(namespace))
+        started = own.started + _published(namespace)[0]
+        at_least, at_most = total - started, total - ended
+        data = _data.setdefault(namespace.name, _DataSectors(ceiling=at_most))
+        if at_least > data.ceiling:
+            data.done += at_least - data.ceiling
+            data.ceiling = at_most
+        data.ceiling = min(data.ceiling, at_most)  # the counters fall when a path or the namespace is replaced
+        return data.done
+
+
+def sectors_read(number: str) -> int:
+    device = _folder(number)
+    namespace = _namespace(device)
+    return _sectors(device)[0] if namespace is None else _namespace_sectors(namespace)[0] - _own[namespace.name].read
+
+
+def request_ms(number: str) -> float | None:
+    """The time that the device was busy, divided by its requests. Unlike their latency, this leaves out the time that
+    they spent in a queue. None if the kernel has counted nothing."""
+    counters = _counters(number)
+    requests = counters[_READS] + counters[_WRITES] if counters else 0
+    return counters[_BUSY_MS] / requests if requests else None
+
+
+def times(number: str) -> dict[str, tuple[int, float]]:
+    """For reads and for writes: how many have completed, and the seconds that they took together."""
+    counters = _counters(number)
+    fields = {"read": (_READS, _READ_MS), "write": (_WRITES, _WRITE_MS)} if counters else {}
+    return {direction: (counters[done], counters[ms] / 1000) for direction, (done, ms) in fields.items()}
+
+
+def pending(number: str) -> Iterator[tuple[str, int]]:
+    """Yields the device and those of its paths that have requests in flight, each with a value that changes whenever a
+    read, a write or a discard completes there. The device's own counters would hide a dead path beside a good one."""
+    if not _is_busy(counters := _counters(number)):
+        return
+    yield number, sectors_done(number) + counters[_DISCARDS]
+    device = _folder(number)
+    for path in _paths(namespace) if (namespace := _namespace(device)) else _mapped_onto(device):
+        if _is_busy(counters := _read_counters(path)):
+            yield path.name, counters[_READS] + counters[_WRITES] + counters[_DISCARDS]
+
+
+def _is_busy(counters: list[int]) -> bool:
+    return len(counters) > _DISCARDS and counters[_IN_FLIGHT] > 0
+
+
+def _mapped_onto(device: Path) -> Iterator[Path]:
+    """Yields all devices below one of device-mapper. md is not followed, because it does not wait for a failed leg."""
+    with contextlib.suppress(OSError):  # The map was removed meanwhile.
+        for lower in (device / "slaves").iterdir() if device.name.startswith("dm-") else ():
+            yield lower
+            yield from _mapped_onto(lower)
+
+
+def _counters(number: str) -> list[int]:
+    device = _folder(number)
+    return _read_counters(_namespace(device) or device)
+
+
+def _read_counters(device: Path) -> list[int]:
+    try:
+        return [int(word) for word in (device / "stat").read_bytes().split()]
+    except OSError:
+        return []
+
+
+@contextlib.contextmanager
+def own_io(descriptor: int, length: int, write: bool, *, recorder: bool = False) -> Iterator[None]:
+    """Surrounds each direct read or write of a label or a client record, so that it does not count as progress."""
+    device = os.fstat(descriptor).st_rdev
+    namespace = _namespace(_folder(f"{os.major(device)}:{os.minor(device)}"))
+    if namespace is None:
+        yield
+        return
+    sectors = length // SECTOR_BYTES
+    with _lock:
+        if recorder and namespace.name not in _own:
+            before = _published(namespace)[0]  # by the previous recorder
+            _own[namespace.name] = _OwnSectors(started=before, ended=before)
+        own = _own[namespace.name]
+        own.started += sectors
+    if recorder:
+        _publish(namespace, own)
+    try:
+        yield
+    finally:
+        with _lock:
+            own.ended += sectors
+            own.read += 0 if write else sectors
+        if recorder:
+            _publish(namespace, own)
+
+
+def enable(number: str) -> list[str]:
+    """Makes the kernel count the I/O of the device. Returns the settings that were changed.
+
+    A change freezes the queue for a moment, so this waits for a disk that hangs.
+    """
+    device = _folder(number)
+    disk = device.parent if (device / "partition").exists() else device
+    wanted = {disk / IO_STATS.path: str(IO_STATS.value)}
+    if _namespace(device) is not None:
+        wanted |= {path / IO_STATS.path: str(IO_STATS.value) for path in _paths(disk)}
+        wanted[disk / PASSTHROUGH_STATS.path] = str(PASSTHROUGH_STATS.value)
+    changed = []
+    for setting, value in wanted.items():
+        with contextlib.suppress(OSError):  # the device is gone, or this kernel lacks the setting
+            if setting.read_text().strip() != value:
+                setting.write_text(value)
+                changed.append(f"{setting.parent.parent.name}/queue/{setting.name}={value}")
+    return changed
+
+
+def _folder(number: str) -> Path:
+    link = SYS / "dev/block" / number
+    try:
+        return Path(os.path.normpath(link.parent / os.readlink(link)))
+    except OSError:
+        return link
+
+
+def _namespace(device: Path) -> Path | None:
+    """The multipath NVMe namespace that the device is, or is a partition of."""
+    return next((disk for disk in (device, device.parent) if disk.parent.name.startswith("nvme-subsys")), None)
+
+
+def _paths(namespace: Path) -> list[Path]:
+    """The paths of nvme0n1 are the hidden disks nvme0c*n1."""
+    return list((SYS / "block").glob(re.sub(r"(n\d+)$", r"c*\1", namespace.name)))
+
+
+def _namespace_sectors(namespace: Path) -> tuple[int, int]:
+    if any(counted := _sectors(namespace)):
+        return counted
+    paths = [_sectors(path) for path in _paths(namespace)]
+    return sum(read for read, _ in paths), sum(written for _, written in paths)
+
+
+def _sectors(device: Path) -> tuple[int, int]:
+    """Sectors read and sectors written."""
+    try:
+        counters = (device / "stat").read_bytes().split()
+    except OSError:
+        return 0, 0
+    return int(counters[_SECTORS_READ]), int(counters[_SECTORS_WRITTEN])
+
+
+def _published(namespace: Path) -> tuple[int, int]:
+    """The recorder's sectors, started and ended."""
+    try:
+        return _PUBLISHED.unpack((RECORDER_IO / namespace.name).read_bytes())
+    except (OSError, struct.error):
+        return 0, 0
+
+
+def _publish(namespace: Path, own: _OwnSectors) -> None:
+    with contextlib.suppress(OSError):  # a full /run must not keep a client from being recorded
+        RECORDER_IO.mkdir(exist_ok=True)
+        descriptor = os.open(RECORDER_IO / namespace.name, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            os.pwrite(descriptor, _PUBLISHED.pack(own.started, own.ended), 0)
+        finally:
+            os.close(descriptor)

@@ -1,0 +1,91 @@
+"""System calls that Python 3.11 lacks, or wraps in many others. Failure raises OSError."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+
+CLONE_FS, CLONE_NEWUTS, CLONE_NEWNET = 0x00000200, 0x04000000, 0x40000000
+MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_SYNCHRONOUS, MS_REMOUNT = 1, 2, 4, 8, 16, 32
+MS_NOSYMFOLLOW, MS_NOATIME, MS_BIND, MS_PRIVATE = 256, 1024, 4096, 1 << 18
+MNT_DETACH, MNT_EXPIRE = 2, 4
+_WAIT_BEFORE_WRITE_WAIT_AFTER = 7
+_FSOPEN, _FSCONFIG = 430, 431  # These system calls have the same numbers on all architectures.
+_FSOPEN_CLOEXEC = 1
+_SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
+_READ_BYTES = 16 << 10
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
+_libc.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
+_libc.setns.argtypes = [ctypes.c_int, ctypes.c_int]
+_libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
+_libc.open_by_handle_at.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_int]
+_libc.unshare.argtypes = [ctypes.c_int]
+
+
+def _check(result: int, path: str | None = None) -> None:
+    if result != 0:
+        errno = ctypes.get_errno()
+        raise OSError(errno, os.strerror(errno), path)
+
+
+def mount(source: str, target: str, fstype: str, flags: int = 0, data: str = "") -> None:
+    _check(_libc.mount(source.encode(), target.encode(), fstype.encode(), flags, data.encode()), target)
+
+
+def umount(target: str, flags: int = 0) -> None:
+    _check(_libc.umount2(target.encode(), flags), target)
+
+
+def setns(fd: int, kind: int) -> None:
+    """Moves the calling *thread* into a namespace."""
+    _check(_libc.setns(fd, kind))
+
+
+def unshare(flags: int) -> None:
+    """Gives the calling *thread* new namespaces."""
+    _check(_libc.unshare(flags))
+
+
+def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:
+    """Mounts and unmounts without a mount point (fsopen(2)), so nothing stays mounted if the process is killed."""
+
+    def call(*arguments: int | bytes | None) -> int:
+        result = int(_libc.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
+        _check(min(result, 0))
+        return result
+
+    context = call(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)
+    try:
+        call(_FSCONFIG, context, _SET_STRING, b"source", os.fsencode(source), 0)
+        for flag in flags:
+            call(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
+        call(_FSCONFIG, context, _CREATE, None, None, 0)
+    finally:
+        os.close(context)
+
+
+def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
+    fd = int(_libc.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
+    _check(min(fd, 0))
+    return fd
+
+
+def syncfs(fd: int) -> None:
+    _check(_libc.syncfs(fd))
+
+
+def write_back(fd: int) -> None:
+    """Writes the dirty pages of a file and waits for them, but does not flush the disk's cache."""
+    _check(_libc.sync_file_range(fd, 0, 0, _WAIT_BEFORE_WRITE_WAIT_AFTER))
+
+
+def read_text(path: str | os.PathLike[str]) -> str:
+    """A takeover reads dozens of the kernel's files: 4 system calls where `Path.read_text` makes 12."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        return os.fsdecode(b"".join(iter(lambda: os.read(fd, _READ_BYTES), b"")))
+    finally:
+        os.close(fd)

@@ -1,0 +1,86 @@
+"""FileSystem, the entrance of this package. The other exported names work on a volume that is not mounted."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from fs.kernel import _device
+from fs.kernel._io_stats import own_io
+from fs.kernel._tools import run
+from fs.model import Mounted, VolumeSpec
+from fs.mount import superblock
+from fs.mount._assemble import Assembly, md_superblock
+from fs.mount._check import Checker
+from fs.mount._mirror import MirrorDevice
+from fs.mount._mount import MountPoint
+from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
+from fs.stack import Stack
+
+__all__ = ["MAKE_WITHIN_S", "Assembly", "Checker", "FileSystem", "MirrorDevice", "Snapshots", "md_superblock", "own_io"]
+
+_GROW_WITHIN_S = 600.0
+
+
+class FileSystem(MountPoint):
+    """A mount point together with the stack of devices below it, and their snapshots."""
+
+    def __init__(self, spec: VolumeSpec, run_directory: Path) -> None:
+        super().__init__(spec, run_directory)
+        self.stack = spec.stack or Stack.of("", spec.name, "", (spec.device,))
+        self.snapshots = Snapshots(spec, self.stack)
+        self._assembly = Assembly(self.stack)
+
+    def prepare(self) -> None:
+        self._assembly.prepare()
+        self._journal.stand_by()
+
+    def count_io(self) -> None:
+        """Switches on the statistics that `io_done` needs. It may wait for a disk that hangs."""
+        _device.enable_io_stats(self.spec.name, self.stack.members)
+
+    def io_done(self) -> int:
+        """Grows while the disks complete I/O, which shows that a long step makes progress. No disk I/O. Any thread."""
+        return _device.io_done(self.stack.members)
+
+    def activate(self, *, expect_clean: bool = False) -> str:
+        """Assembles and mounts the volume, and returns a note. The caller holds the reservation of every disk.
+
+        `expect_clean` skips the preparations for a fast replay of the journal. If it is wrong, that only costs time."""
+        self.count_io()
+        assembled = self._assembly.assemble()
+        _device.enable_io_stats(self.spec.name, [self.spec.device])
+        return "; ".join(filter(None, (assembled, self.mount(expect_clean=expect_clean))))
+
+    def deactivate(self, force: bool = False) -> None:
+        """Afterwards nothing on this node uses the partitions."""
+        self.snapshots.release(0)
+        if self._assembly.assembled() or self.mounted() is not Mounted.NO:
+            self.unmount(force)
+        self._assembly.disassemble()
+
+    def grow(self, kept_percent: int | None = None) -> tuple[int, int]:
+        """Grows the mounted file system to the size of its disks, less the space for snapshots. Returns its bytes
+        before and afterwards. It can be repeated after an interruption. Any thread."""
+        before = self.size_bytes()
+        self._assembly.grow(kept_percent)
+        run(self.spec.name, superblock.FILE_SYSTEMS[self.spec.fstype].grow, self.spec.device, within_s=_GROW_WITHIN_S)
+        return before, self.size_bytes()
+
+    def settle(self) -> str:
+        """Moves some data while LUNs join or leave. Returns the progress, or "" when it is done. A LUN that replaces no
+        other one enlarges the file system. Any thread."""
+        left = self._assembly.settle()
+        if not left and not self.stack.leaving and self.stack.lvm:
+            self.grow()
+        return left
+
+    def flush(self) -> None:
+        """Runs while clients are still served, so that the unmount has little left to write."""
+        if not self.stack.kind:
+            self.drop_names()
+        super().flush()
+
+    def seal(self) -> bool:
+        """Returns whether another node may mount the volume before the unmount here. LVM and md have metadata of
+        their own, which is settled only when they are disassembled."""
+        return not self.stack.kind and super().seal()

@@ -1,0 +1,226 @@
+"""Keeps the journal of a mounted file system short, and reports how much of it a failover would replay."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import logging
+import os
+import struct
+import threading
+import time
+from pathlib import Path
+from typing import Protocol
+
+from fs.kernel import _libc
+from fs.kernel._host_settings import HOST
+from fs.kernel.host_settings import XFS_INTERVAL
+from fs.mount.durability import _xfs_replay, journal
+from fs.mount.durability.journal import Backlog, Commits
+
+JBD2 = Path("/proc/fs/jbd2")
+XFS = Path("/sys/fs/xfs")
+_XFS_WORKER_WITHIN_S, _XFS_POLL_S = 1.5, 0.01
+_XFS_SHORT_BYTES = 128 << 10
+_CATCH_UP_S = 0.05
+"""Writers that a checkpoint has stopped get this long to finish. Otherwise a planned move would add to their pause."""
+_CHECKPOINT = 0x4004662B  # EXT4_IOC_CHECKPOINT, since Linux 5.13
+_XFS_GEOMETRY = 0x8100587E  # XFS_IOC_FSGEOMETRY
+
+_log = logging.getLogger(__name__)
+
+
+class Journal(Protocol):
+    def stand_by(self) -> None:
+        """Is called repeatedly on every node that could mount the volume. No disk I/O."""
+
+    def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
+        """Is called before the mount, with its options. Returns whether it replayed the log, or None if it did not
+        look at it."""
+
+    def start(self) -> None:
+        """Is called after the mount, and when a mount is adopted. It may be repeated."""
+
+    def stop(self) -> None:
+        """Is called before the unmount. Afterwards this object does not keep the mount busy."""
+
+    def empty(self) -> None:
+        """Leaves the unmount as little as possible to write."""
+
+    def probe(self) -> None:
+        """Raises OSError with EIO if the journal was aborted. It waits for the disk."""
+
+    def backlog_bytes(self) -> int | None:
+        """How much a mount would have to replay now, or None if that is unknown. No disk I/O. Any thread."""
+
+
+def journal_of(volume: str, fstype: str, device: str, mount_point: Path) -> Journal:
+    return (XfsLog if fstype == "xfs" else Ext4Journal)(volume, device, mount_point)
+
+
+class XfsLog:
+    """XFS has no call that empties one file system's log, short of freezing it. Its log worker does so periodically,
+    at an interval that applies to the whole host. The worker writes nothing while a file system is idle."""
+
+    def __init__(self, volume: str, device: str, mount_point: Path) -> None:
+        self._volume = volume
+        self._device = device
+        self._mount_point = mount_point
+        self._log_bytes = 0
+        self._stands_by = False
+
+    def stand_by(self) -> None:
+        if not self._stands_by:
+            self._stands_by = True
+            _xfs_replay.prepare(self._volume)
+
+    def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
+        # The mount schedules the worker's first run with the interval that it finds. The module may not be loaded yet.
+        with contextlib.suppress(OSError):  # `start` tries again, and reports a failure.
+            HOST.set(XFS_INTERVAL)
+        if expect_clean:
+            return None
+        try:
+            return _xfs_replay.replay(self._device, options)
+        except (OSError, struct.error, IndexError) as error:  # The latter two mean a damaged superblock.
+            _log.warning("volume=%s the fast replay failed, so the mount replays the log: %s", self._volume, error)
+            return None
+
+    def start(self) -> None:
+        HOST.watch(XFS_INTERVAL, self._volume)
+        with contextlib.suppress(OSError):  # The file system may have shut itself down.
+            self._log_bytes = journal.xfs_log_bytes(_ioctl(self._mount_point, _XFS_GEOMETRY, bytes(256)))
+
+    def stop(self) -> None:
+        HOST.release(XFS_INTERVAL, self._volume)
+        self._log_bytes = 0
+
+    def empty(self) -> None:
+        """Waits, while clients are still served, until the log worker has just run."""
+        deadline_s, largest = time.monotonic() + _XFS_WORKER_WITHIN_S, 0
+        while time.monotonic() < deadline_s and (backlog := self.backlog_bytes()) is not None:
+            largest = max(largest, backlog)
+            if backlog <= max(_XFS_SHORT_BYTES, largest // 2):
+                return
+            time.sleep(_XFS_POLL_S)
+
+    def probe(self) -> None:
+        """XFS shuts down as soon as a write to its log fails."""
+
+    def backlog_bytes(self) -> int | None:
+        log = XFS / _kernel_name(self._device) / "log"
+        try:
+            tail, head = _libc.read_text(log / "log_tail_lsn"), _libc.read_text(log / "log_head_lsn")
+            return journal.xfs_backlog_bytes(head, tail, self._log_bytes) if self._log_bytes else None
+        except (OSError, ValueError):
+            return None
+
+
+_running: dict[str, _Checkpointer] = {}
+"""By volume. A checkpointer lasts as long as the mount, which can outlive the service that made it."""
+
+
+class Ext4Journal:
+    def __init__(self, volume: str, device: str, mount_point: Path) -> None:
+        self._volume = volume
+        self._device = device
+        self._mount_point = mount_point
+
+    def stand_by(self) -> None:
+        pass
+
+    def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
+        return None
+
+    def start(self) -> None:
+        if self._volume not in _running:
+            _running[self._volume] = _Checkpointer(self._volume, self)
+
+    def stop(self) -> None:
+        if checkpointer := _running.pop(self._volume, None):
+            checkpointer.stop()
+
+    def empty(self) -> None:
+        """The unmount would flush the disk's cache twice for each transaction in the journal."""
+        with contextlib.suppress(OSError):
+            self.checkpoint()
+            time.sleep(_CATCH_UP_S)
+
+    def probe(self) -> None:
+        """ext4 notices an aborted journal only at the next change, which it then records as an error of the file
+        system. A checkpoint fails without that record (`jbd2_journal_flush`)."""
+        self.checkpoint()
+
+    def backlog_bytes(self) -> int | None:
+        checkpointer = _running.get(self._volume)
+        return checkpointer.backlog_bytes if checkpointer else None
+
+    def find_statistics(self) -> Path:
+        """jbd2 names a journal after its device and its inode."""
+        for found in JBD2.glob(f"{_kernel_name(self._device)}-*/info"):
+            return found
+        raise FileNotFoundError(errno.ENOENT, f"{JBD2} lists no journal of {self._device}")
+
+    def write_metadata(self) -> None:
+        """Writes the committed blocks to their place while writers continue. ext4 keeps them in the device's cache."""
+        fd = os.open(self._device, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            _libc.write_back(fd)
+        finally:
+            os.close(fd)
+
+    def checkpoint(self) -> None:
+        """Stops all writers until the journal is empty."""
+        _ioctl(self._mount_point, _CHECKPOINT, bytes(4))
+
+
+class _Checkpointer:
+    """A thread of its own, because a checkpoint waits for the disk. Between checkpoints it has nothing open."""
+
+    def __init__(self, volume: str, ext4: Ext4Journal) -> None:
+        self.backlog_bytes: int | None = None
+        self._volume = volume
+        self._ext4 = ext4
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, name=f"journal-{volume}", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Waits for a checkpoint in progress. The unmount would have to wait for the same writes."""
+        self._stopping.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        backlog, statistics, wait_s, failing = Backlog(), None, journal.BUSY_POLL_S, False
+        while not self._stopping.wait(wait_s):
+            try:
+                statistics = statistics or self._ext4.find_statistics()
+                backlog = backlog.observe(Commits.parse(_libc.read_text(statistics)), time.monotonic())
+                self.backlog_bytes = backlog.size_bytes
+                wait_s = journal.IDLE_POLL_S if backlog.since_s is None else journal.BUSY_POLL_S
+                if backlog.is_due(time.monotonic()):
+                    backlog, failing = self._checkpoint(statistics), False
+            except (OSError, ValueError) as error:
+                if not failing and not self._stopping.is_set():
+                    _log.warning("volume=%s cannot limit the replay of its journal: %s", self._volume, error)
+                wait_s, failing = journal.IDLE_POLL_S, True
+
+    def _checkpoint(self, statistics: Path) -> Backlog:
+        self._ext4.write_metadata()
+        # A transaction that is committed after this count may or may not be covered, so it counts as pending.
+        covered = Commits.parse(_libc.read_text(statistics)).count
+        self._ext4.checkpoint()
+        return Backlog(checkpointed=covered)
+
+
+def _kernel_name(device: str) -> str:
+    return os.path.basename(os.path.realpath(device))
+
+
+def _ioctl(directory: Path, request: int, argument: bytes) -> bytes:
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        return fcntl.ioctl(fd, request, argument)
+    finally:
+        os.close(fd)

@@ -1,0 +1,1 @@
+"""The syntax and the meaning of exports and of client rules (pure)."""

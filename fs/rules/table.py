@@ -1,0 +1,148 @@
+"""The exports of a volume, the tree in which clients see them, and the rule that applies to a client (pure).
+
+Rules with names depend on *facts*, which `_lookups.py` finds. The subject of a fact is one of these:
+
+- `NAME`: the addresses of this host.
+- `* ADDRESS`: the names of this address.
+- `@NETGROUP ADDRESS`: the name under which the netgroup lists this address, if it does.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from posixpath import commonpath, dirname, join, normpath, relpath
+
+from fs.rules.access import Access, ClientKind
+
+ClientAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
+Facts = Callable[[str], Collection[str]]
+ROOT_FSID = "0"
+
+
+def client_address(text: str) -> ClientAddress | None:
+    """Mapped IPv4 counts as IPv4."""
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return None
+    return address.ipv4_mapped or address if isinstance(address, ipaddress.IPv6Address) else address
+
+
+def within(path: str, top: str) -> bool:
+    return commonpath((path, top)) == top
+
+
+def moved(path: str, old_top: str, new_top: str) -> str:
+    return normpath(join(new_top, relpath(path, old_top)))
+
+
+def ancestry(path: str) -> list[str]:
+    """The directories from the root down to `path`."""
+    return [path] if path == "/" else [*ancestry(dirname(path)), path]
+
+
+def _matches(rule: Access, address: ClientAddress, facts: Facts) -> bool:
+    if rule.network is not None:
+        return address in rule.network
+    if rule.kind is ClientKind.HOST:
+        return str(address) in facts(rule.client)
+    if rule.kind is ClientKind.WILDCARD:
+        return any(fnmatchcase(name, rule.client) for name in facts(f"* {address}"))
+    return rule.kind is ClientKind.ANYONE or bool(facts(f"{rule.client} {address}"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Export:
+    path: str
+    """What clients mount."""
+    directory: str | None
+    """Where it is on the volume. None for an NFSv4 root that only leads to other exports."""
+    access: tuple[Access, ...]
+    fsid: str = ""
+    """A number or 32 hexadecimal digits. Without one, file handles name the file system's UUID and the directory."""
+    inherit: bool = False
+    """A client of the enclosing export stays in it when it enters this directory, as on a plain kernel server."""
+
+    def rule_for(self, address: ClientAddress, facts: Facts) -> Access | None:
+        """Asks only for the facts that could change the result."""
+        ranked = sorted(self.access, key=lambda rule: rule.kind)
+        return next((rule for rule in ranked if _matches(rule, address, facts)), None)
+
+
+class ExportTable:
+    """Clients see a tree of *nodes*: the exported paths, and the directories that lead to them."""
+
+    def __init__(self, exports: Iterable[Export]) -> None:
+        """Raises ValueError if two exports cannot be told apart."""
+        self.exports = tuple(exports)
+        self._by_path = {export.path: export for export in self.exports}
+        self.nodes = tuple(dict.fromkeys(node for export in self.exports for node in ancestry(export.path)))
+        self.root = next((export.path for export in self.exports if export.fsid == ROOT_FSID), "/")
+        """The node that NFSv4 clients know as `/`."""
+        self.access = tuple(rule for export in self.exports for rule in export.access)
+        named = [rule for rule in self.access if rule.network is None and rule.kind is not ClientKind.ANYONE]
+        self.has_names = bool(named)
+        self.hosts = frozenset(rule.client for rule in named if rule.kind is ClientKind.HOST)
+        self._check()
+
+    def _check(self) -> None:
+        handles: dict[tuple[str, str | None], str] = {}
+        for export in self.exports:
+            if self._by_path[export.path] is not export:
+                raise ValueError(f"{export.path} is exported twice")
+            numbered = fsid_number(export.fsid) is not None
+            other = handles.setdefault((export.fsid, None if numbered else export.directory), export.path)
+            if other != export.path:
+                same = f"fsid={export.fsid}" if numbered else f"the directory {export.directory}"
+                raise ValueError(f"the exports {other} and {export.path} both have {same}; give one another fsid")
+
+    @property
+    def plain(self) -> bool:
+        """Whether the volume's own directory is the NFSv4 root, and there is nothing else."""
+        return all((each.path, each.directory, each.fsid) == ("/", "/", ROOT_FSID) for each in self.exports)
+
+    def at(self, node: str) -> Export | None:
+        return self._by_path.get(node)
+
+    def around(self, path: str) -> Iterator[Export]:
+        """The exported directories that are `path` or contain it, the innermost first."""
+        found = (self.at(node) for node in reversed(ancestry(path)))
+        return (export for export in found if export is not None and export.directory is not None)
+
+    def directory_of(self, path: str) -> str | None:
+        """The directory of the volume that clients see at `path`. None if no export contains it."""
+        export = next(self.around(path), None)
+        return moved(path, export.path, export.directory) if export and export.directory else None
+
+    def is_mount(self, node: str) -> bool:
+        """nfsd looks for another export only at a mount point, or in a directory that the client merely passes."""
+        export = self.at(node)
+        if node == "/" or (above := self.directory_of(dirname(node))) is None:
+            return True
+        if export is None or export.directory is None:
+            return False
+        return not export.inherit or export.directory != moved(node, dirname(node), above)
+
+    def leads_to_export(self, node: str, address: ClientAddress, facts: Facts) -> bool:
+        """Whether an export at or below the node admits the client. Rules without names are tried first."""
+        rules = [rule for export in self.exports if node == "/" or within(export.path, node) for rule in export.access]
+        rules.sort(key=lambda rule: (rule.network is None and rule.kind is not ClientKind.ANYONE, rule.kind))
+        return any(_matches(rule, address, facts) for rule in rules)
+
+    def usual_directory(self, path: str) -> str:
+        """The directory for a new export. It follows the enclosing export, or else the mount point that the other
+        exports had on an earlier server."""
+        if (enclosed := self.directory_of(path)) is not None:
+            return enclosed
+        for export in self.exports:
+            top = export.path.removesuffix(export.directory or "")
+            if top not in ("", export.path) and within(path, top):
+                return moved(path, top, "/")
+        return path
+
+
+def fsid_number(fsid: str) -> int | None:
+    return int(fsid) if 0 < len(fsid) < 32 else None

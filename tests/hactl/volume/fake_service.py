@@ -1,0 +1,12 @@
+"""A stand-in for `VolumeService` that is also each of its parts, so that a test defines only the steps."""
+
+from types import SimpleNamespace
+
+
+class FakeService(SimpleNamespace):
+    namespace = address = file_system = units = legacy_records = property(lambda self: self)
+    nfs = nfsd = tracker = governor = property(lambda self: self)
+    __eq__, __hash__, __repr__ = object.__eq__, object.__hash__, object.__repr__
+
+    def enter(self):
+        pass
