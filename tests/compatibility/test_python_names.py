@@ -1,5 +1,6 @@
 """A program that imports names from the packages, as the tests of release e040837 did, still works."""
 
+import inspect
 import re
 import subprocess
 import sys
@@ -26,6 +27,7 @@ from fencing import (
     update_label,
     verify,
 )
+from fencing._format import relabel_volume
 from fencing.errors import InvalidResponse
 from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Fault
@@ -130,3 +132,8 @@ def test_a_configuration_of_the_first_release_is_parsed():
     assert {type(row) for row in config.timing.table()} == {TimingRow}
     with pytest.raises(ConfigError):
         parse_config("[cluster]")
+
+
+def test_the_documented_way_to_replace_a_lost_label_exists():
+    """No command calls this function. tests/lab/test_fencing.py runs it on a real disk."""
+    assert list(inspect.signature(relabel_volume).parameters) == ["device", "new", "identity", "floor", "intent"]
