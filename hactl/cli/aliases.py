@@ -24,8 +24,8 @@ def with_aliases(command: click.Command) -> click.Command:
     if command.name == "init":
         _init(command)
     elif command.name == "volume" and isinstance(command, click.Group):
-        _volume_add(command.commands["add"])
-        _volume_move(command.commands["move"])
+        _option_for_argument(command.commands["add"], "--device", "devices", type=DISK, multiple=True)
+        _option_for_argument(command.commands["move"], "--to", "node")
     elif command.name == "history" and isinstance(command, click.Group):
         return _History(
             command.name,
@@ -61,16 +61,6 @@ def _init(command: click.Command) -> None:
 
     command.callback = init_with_corosync
     _option_for_argument(command, "--cluster", "cluster")
-
-
-def _volume_add(command: click.Command) -> None:
-    """`volume add NAME --device DISK`"""
-    _option_for_argument(command, "--device", "devices", type=DISK, multiple=True)
-
-
-def _volume_move(command: click.Command) -> None:
-    """`volume move NAME --to NODE`"""
-    _option_for_argument(command, "--to", "node")
 
 
 def _option_for_argument(command: click.Command, flag: str, name: str, **settings: Any) -> None:

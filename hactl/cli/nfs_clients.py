@@ -11,7 +11,7 @@ from fs.nfs.clients import printable
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
-from hactl.cli.options import VOLUME, json_option, timeout_option, yes_option
+from hactl.cli.options import VOLUME, confirm, json_option, timeout_option, yes_option
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
 from hactl.protocol.status import GetStatus
@@ -76,8 +76,8 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
         "If the client is still running, other clients get its locks while its applications still rely on them, and\n"
         "files may be damaged. Make sure that it is powered off or permanently disconnected."
     )
-    if not yes and not click.confirm(f"Is {one.name} powered off?"):
-        fail("nothing was changed", Exit.REFUSED)
+    if not yes:
+        confirm(f"Is {one.name} powered off?")
     silent_s = (one.silent_s or 0) + time.monotonic() - asked_s - ROUNDED_S
     call(EvictClient(volume=volume, client=one.id, name=name, silent_s=round(max(silent_s, 0.0), 1)))
     click.echo(f"{one.name} is evicted from {volume}: its open files and locks are released")

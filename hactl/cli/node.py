@@ -10,9 +10,9 @@ import click
 
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
-from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, progress, wait_until
+from hactl.cli.client import POLL_S, CommandGroup, named, progress, wait_until
 from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
-from hactl.cli.options import NODE, config_option, json_option, timeout_option, yes_option
+from hactl.cli.options import NODE, config_option, confirm, json_option, timeout_option, yes_option
 from hactl.cluster.config_changes import addition
 from hactl.config.files import changed, for_node
 from hactl.config.settings import read_cluster, read_text
@@ -88,8 +88,8 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
         f"If {listed} is still running, two nodes may serve the same volume, and clients may read old data.\n"
         f"Make sure that {listed} is powered off or was never installed."
     )
-    if not yes and not click.confirm(f"Is {listed} powered off?"):
-        fail("nothing was changed", Exit.REFUSED)
+    if not yes:
+        confirm(f"Is {listed} powered off?")
     call(StartWithout(nodes=names))
     click.echo("Done. `hactl status` shows when this node has joined the cluster.")
 

@@ -35,7 +35,6 @@ class LinkMonitor:
 
     def __init__(self, config: ClusterConfig, me: NodeConfig) -> None:
         """Raises OSError: the process cannot be started."""
-        self._links = len(me.addresses)
         others = [node for node in config.nodes if node.number != me.number]
         links = [[address, *(node.addresses[link] for node in others)] for link, address in enumerate(me.addresses)]
         self._process = subprocess.Popen(
