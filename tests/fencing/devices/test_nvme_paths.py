@@ -1,17 +1,21 @@
-"""Reads of a namespace with several paths: the ports are fakes whose answers a test holds back."""
+"""Reads of a namespace with several paths: the ports are fakes whose answers a test holds back.
+
+No real time limit applies. The wait for an answer ends as soon as the latest read has either answered or begun to hang.
+"""
 
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import wait
+from queue import Queue
 
 import pytest
 
-from fencing.devices._nvme_paths import ASKS, WAITING_MAX, NvmePaths
+from fencing.devices import _nvme_paths
+from fencing.devices._nvme_paths import ANSWER_S, ASKS, WAITING_MAX, NvmePaths
 from fencing.errors import NotDelivered
 from fencing.model import OUR_TYPE, ReservationState
 from fencing.testing.fake_nvme import FakeNamespace, FakeNvmePort
 
-SHORT_S = 0.02
 LONG_S = 60.0
 HANGS, FAILS = "hangs", "fails"
 
@@ -19,12 +23,19 @@ HANGS, FAILS = "hangs", "fails"
 class Disk:
     """A namespace; `fates` says what becomes of the next reads, one after the other, whoever sends them."""
 
-    def __init__(self, paths: int, answer_s: float = SHORT_S) -> None:
+    def __init__(self, paths: int) -> None:
         self.unit = FakeNamespace()
         self.fates: list[str] = []
         self.asked = 0
         self.let_go = threading.Event()
-        self.port = NvmePaths("nvme0n1", lambda device: SlowPort(self), lambda device: paths, answer_s)
+        self.port = NvmePaths("nvme0n1", lambda device: SlowPort(self), lambda device: paths)
+        self.begun: Queue[str] = Queue()
+
+    def wait(self, reads, timeout, return_when):
+        """Stands in for `concurrent.futures.wait`, which is called once for each read that was sent."""
+        assert timeout == ANSWER_S
+        hangs = self.begun.get(timeout=LONG_S) == HANGS
+        return wait(reads, 0 if hangs else LONG_S, return_when)
 
 
 class SlowPort(FakeNvmePort):
@@ -35,20 +46,22 @@ class SlowPort(FakeNvmePort):
     def read(self) -> ReservationState:
         self._disk.asked += 1
         fate = self._disk.fates.pop(0) if self._disk.fates else ""
+        state = super().read()
+        self._disk.begun.put(fate)
         if fate == FAILS:
             raise NotDelivered("no path", device=self.device, operation="read")
-        state = super().read()
         if fate == HANGS:
             assert self._disk.let_go.wait(LONG_S)
         return state
 
 
 @pytest.fixture
-def make() -> Iterator[Callable[..., Disk]]:
+def make(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Disk]]:
     made: list[Disk] = []
 
-    def disk(*fates: str, paths: int = 2, answer_s: float = SHORT_S) -> Disk:
-        made.append(Disk(paths, answer_s))
+    def disk(*fates: str, paths: int = 2) -> Disk:
+        made.append(Disk(paths))
+        monkeypatch.setattr(_nvme_paths, "wait", made[-1].wait)
         made[-1].fates[:] = fates
         return made[-1]
 
@@ -66,7 +79,7 @@ def test_a_read_that_a_silent_path_keeps_is_sent_again_and_the_answer_counts(mak
 
 
 def test_a_read_that_is_answered_in_time_is_sent_once(make: Callable[..., Disk]) -> None:
-    disk = make(answer_s=LONG_S)
+    disk = make()
     disk.port.read()
     assert disk.asked == 1
 
