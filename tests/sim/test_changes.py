@@ -1,0 +1,97 @@
+"""Which changes of a served volume its primary refuses, and that a refusal leaves the label as it was."""
+
+from __future__ import annotations
+
+import pytest
+
+from hactl.errors import HaError
+from hactl.protocol.changes import ChangeSettings, to_json
+from hactl.protocol.volumes import ManageSnapshots, SetVolume
+
+from .kernel import NoSnapshots, SimVolumeService
+from .scenario import scenario
+
+OLD, NEW = "10.9.0.1/24", "10.9.0.2/24"
+SNAPSHOT = {"volume": "v1", "verb": "create", "name": "", "keep": 0}
+
+
+def change(cluster, phase, refusal, **settings):
+    """Asks for the change when v1 is in that phase. It must be refused with this text, or else reach the label."""
+    cluster.start()
+    cluster.until(lambda: (report := cluster.reports(cluster.n1).get("v1")) and report.phase == phase)
+    before, request = cluster.label(cluster.unit), ChangeSettings(volume="v1", **settings)
+    if refusal:
+        with pytest.raises(HaError, match=refusal):
+            cluster.call(cluster.n1, SetVolume(node="n1", change=to_json(request)))
+        assert cluster.label(cluster.unit) == before
+    else:
+        cluster.call(cluster.n1, SetVolume(node="n1", change=to_json(request)))
+        assert {name: getattr(cluster.label(cluster.unit), name) for name in request.settings()} == request.settings()
+
+
+@pytest.mark.parametrize(
+    ("phase", "clients", "force", "refusal"),
+    [
+        ("serving", ("10.9.0.21",), False, "10.9.0.21 still use"),
+        ("reclaiming", (), False, "still reclaiming"),
+        ("serving", ("10.9.0.21",), True, None),
+        ("serving", (), False, None),
+    ],
+)
+def test_a_floating_ip_is_given_up_only_when_no_client_uses_it(monkeypatch, phase, clients, force, refusal):
+    def clients_of(self, addresses):
+        return clients if OLD in map(str, addresses) else ("10.9.0.99",)
+
+    monkeypatch.setattr(SimVolumeService, "clients_of", clients_of, raising=False)
+    with scenario(nodes=1) as cluster:
+        cluster.relabel(cluster.unit, address=f"{NEW},{OLD}")
+        change(cluster, phase, refusal, address=NEW, force=force)
+
+
+@pytest.mark.parametrize(
+    ("phase", "times", "refusal"),
+    [
+        ("serving", {"grace_s": 30}, "an NFS lease of 60 s until the volume moves"),
+        ("serving", {"lease_s": 10, "grace_s": 10}, "an NFS lease of 60 s until the volume moves"),
+        ("reclaiming", {"grace_s": 70}, "still reclaiming"),
+        ("serving", {"grace_s": 70}, None),
+        ("serving", {"lease_s": 10}, None),
+    ],
+)
+def test_the_next_grace_period_covers_the_nfs_lease_that_clients_have(monkeypatch, phase, times, refusal):
+    """The running nfsd has a lease of 60 s, because the change to 20 s has not moved the volume yet."""
+    monkeypatch.setattr(SimVolumeService, "lease_s", lambda self: 60, raising=False)
+    with scenario(nodes=1) as cluster:
+        cluster.relabel(cluster.unit, lease_s=20, grace_s=80)
+        change(cluster, phase, refusal, **times)
+
+
+@pytest.mark.parametrize("volume", ["v1", "unknown"])
+def test_a_node_refuses_to_change_a_volume_that_it_does_not_serve(volume):
+    with scenario(nodes=1) as cluster:
+        cluster.stand_by()
+        with pytest.raises(HaError, match=f"n1 does not serve volume {volume}"):
+            cluster.call(cluster.n1, SetVolume(node="n1", change=to_json(ChangeSettings(volume=volume, weight=2))))
+
+
+@pytest.mark.parametrize("obstacle", [None, "a node that has not reported", "an older release"])
+def test_a_volume_gets_snapshots_only_if_every_node_could_release_it(monkeypatch, obstacle):
+    monkeypatch.setattr(NoSnapshots, "flush", lambda self: None, raising=False)
+    monkeypatch.setattr(NoSnapshots, "make", lambda self, name, keep: (), raising=False)
+    if obstacle == "an older release":
+        monkeypatch.setattr("fencing.label.FORMAT", 4)
+    with scenario(nodes=3) as cluster:
+        if obstacle == "a node that has not reported":
+            monkeypatch.setattr(cluster.hosts[3].daemon, "start", lambda: None)
+        cluster.start()
+        primary = cluster.until(lambda: cluster.server("v1"))
+        cluster.run(1500)
+        # hactld records the new label with its epoch, which the checker would take for a second acquisition.
+        monkeypatch.setattr(cluster.checker, "acquired", lambda *args: None)
+        request = ManageSnapshots(node=primary.name, **SNAPSHOT)
+        if obstacle:
+            with pytest.raises(HaError, match="unreachable or runs an older release"):
+                cluster.call(primary, request)
+        else:
+            cluster.call(primary, request)
+        assert cluster.label(cluster.unit).snapshots is (obstacle is None)
