@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 import fencing
+import fs
 import nodewatch
 from fencing import label
 from hactl.clerk.main import main as clerk
@@ -100,7 +101,7 @@ def python_facts(package):
 
 def surface():
     facts = {*setting_facts(), *packaging_facts(), *hwlab_facts(), *answer_facts()}
-    for package in (fencing, nodewatch):
+    for package in (fencing, fs, nodewatch):
         facts.update(python_facts(package))
     for name, command in (("hactl", hactl), ("hactl-clerk", clerk), ("hwlab", hwlab)):
         facts.update(command_facts(command, name))

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import fencing
+import fs
 import nodewatch
 from fencing import (
     Garbled,
@@ -31,11 +32,13 @@ from fencing._format import relabel_volume
 from fencing.errors import InvalidResponse
 from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Fault
+from fs import FsError, OutcomeUnknown, VolumeSpec
+from fs.errors import NotConfirmed
 from nodewatch import ClusterConfig, ConfigError, TimingRow, parse_config
 from tests.fencing.conftest import Node, at_once, counting_clock, label_for
 
 TOP = Path(__file__).parents[2]
-PACKAGES = (fencing, nodewatch)
+PACKAGES = (fencing, fs, nodewatch)
 
 
 @pytest.fixture
@@ -121,8 +124,14 @@ def test_a_device_is_checked(nodes):
     assert {result.ok for result in results} == {True}
 
 
-def test_the_old_name_of_an_error_catches_it():
-    assert Garbled is InvalidResponse
+def test_the_old_names_of_errors_catch_them():
+    assert (Garbled, OutcomeUnknown) == (InvalidResponse, NotConfirmed)
+    assert issubclass(OutcomeUnknown, FsError)
+
+
+def test_a_volume_is_described():
+    spec = VolumeSpec(name="v", device="/dev/sda2", fstype="ext4", address_cidr="10.0.0.5/24", clients=("10.0.0.0/24",))
+    assert (str(spec.interface.ip), spec.lease_s) == ("10.0.0.5", 10)
 
 
 def test_a_configuration_of_the_first_release_is_parsed():
