@@ -10,7 +10,7 @@ from fs.health import _network
 from fs.health._network import Finding
 from fs.health._probes import NfsProbe, WriteProbe
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.kernel._device import pending_io
+from fs.kernel._io_stats import pending_io
 from fs.model import Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem
 from fs.nfs._server import NfsServer

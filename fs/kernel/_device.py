@@ -5,26 +5,23 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
-import logging
 import os
 import re
 import stat
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from io import FileIO
 from pathlib import Path
 from typing import TypeVar
 
 from fs.errors import Busy
-from fs.kernel import _io_stats, _libc, mountinfo
+from fs.kernel import _libc, mountinfo
 
 T = TypeVar("T")
 
 _BUSY_WITHIN_S = 0.6
 _BUSY_POLL_S = 0.02
 _BLKRRPART = 0x125F
-
-_log = logging.getLogger(__name__)
 
 
 def open_exclusive(device: str) -> FileIO:
@@ -84,40 +81,6 @@ def mapped(prefix: str) -> dict[str, bool]:
             if (name := (device / "name").read_text().strip()).startswith(prefix):
                 found[name] = (device / "suspended").read_text().strip() == "1"
     return found
-
-
-def io_done(devices: Iterable[str]) -> int:
-    """Grows whenever reads or writes of these data devices complete. Labels, client records and reservation commands do
-    not count. No disk I/O. Any thread."""
-    return sum(_io_stats.sectors_done(number) for number in map(device_number, devices) if number)
-
-
-def pending_io(devices: Iterable[str]) -> set[tuple[str, int]]:
-    """Returns the devices and paths with requests in flight, each with its progress. No disk I/O. Any thread."""
-    return {busy for number in map(device_number, devices) if number for busy in _io_stats.pending(number)}
-
-
-def io_times(device: str) -> dict[str, tuple[int, float]]:
-    """By direction, the number of completed requests and their total duration. No disk I/O. Any thread."""
-    number = device_number(device)
-    return _io_stats.times(number) if number else {}
-
-
-def bytes_read(device: str) -> int:
-    number = device_number(device)
-    return _io_stats.sectors_read(number) * _io_stats.SECTOR_BYTES if number else 0
-
-
-def request_ms(device: str) -> float | None:
-    number = device_number(device)
-    return _io_stats.request_ms(number) if number else None
-
-
-def enable_io_stats(volume: str, devices: Iterable[str]) -> None:
-    """`io_done` and `bytes_read` need the kernel's I/O accounting. May wait for a disk that hangs."""
-    changed = [setting for number in map(device_number, devices) if number for setting in _io_stats.enable(number)]
-    if changed:
-        _log.warning("volume=%s set %s: hactl needs I/O statistics to see progress", volume, ", ".join(changed))
 
 
 def whole_disk(partition: str) -> str | None:

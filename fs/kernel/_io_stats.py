@@ -2,27 +2,30 @@
 
 The kernel keeps these counters for each partition and each device-mapper device, with two exceptions:
 
-- A queue with `iostats=0` counts nothing. `enable` switches accounting on.
+- A queue with `iostats=0` counts nothing. `enable_io_stats` switches accounting on.
 - With native NVMe multipath the partitions stay at zero (`nvme_ns_head_submit_bio` sends each bio to the whole disk of
   a path). Only the namespace is counted, since Linux 6.2, and before that only its paths. Their counters include
   hactl's own labels and client records, so that I/O is noted by `own_io` and subtracted. Reservation commands are
   passthrough requests, which the kernel does not count unless `iostats_passthrough` is set.
 
-Everything is counted in sectors, because the kernel splits and merges requests.
+Everything is counted in sectors, because the kernel splits and merges requests. Any thread may call these
+functions, and only `enable_io_stats` waits for a disk.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import re
 import struct
 import threading
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from fs.kernel._device import device_number
 from fs.kernel.host_settings import IO_STATS, PASSTHROUGH_STATS
 
 SYS = Path("/sys")
@@ -51,14 +54,18 @@ class _DataSectors:
     done: int = 0
 
 
+_log = logging.getLogger(__name__)
 _lock = threading.Lock()
 _own: defaultdict[str, _OwnSectors] = defaultdict(_OwnSectors)
 _data: dict[str, _DataSectors] = {}
 
 
-def sectors_done(number: str) -> int:
-    """Grows whenever reads or writes of the device MAJOR:MINOR complete. Never waits for the device."""
-    device = _folder(number)
+def io_done(devices: Iterable[str]) -> int:
+    """Grows whenever reads or writes of these data devices complete."""
+    return sum(_sectors_done(_folder_of(device)) for device in devices)
+
+
+def _sectors_done(device: Path) -> int:
     namespace = _namespace(device)
     if namespace is None:
         return sum(_sectors(device))
@@ -77,34 +84,37 @@ def sectors_done(number: str) -> int:
         return data.done
 
 
-def sectors_read(number: str) -> int:
-    device = _folder(number)
-    namespace = _namespace(device)
-    return _sectors(device)[0] if namespace is None else _namespace_sectors(namespace)[0] - _own[namespace.name].read
+def bytes_read(device: str) -> int:
+    namespace = _namespace(folder := _folder_of(device))
+    read = _sectors(folder)[0] if namespace is None else _namespace_sectors(namespace)[0] - _own[namespace.name].read
+    return read * SECTOR_BYTES
 
 
-def request_ms(number: str) -> float | None:
+def request_ms(device: str) -> float | None:
     """The time that the device was busy, divided by its requests. Unlike their latency, this leaves out the time that
     they spent in a queue. None if the kernel has counted nothing."""
-    counters = _counters(number)
+    counters = _counters(_folder_of(device))
     requests = counters[_READS] + counters[_WRITES] if counters else 0
     return counters[_BUSY_MS] / requests if requests else None
 
 
-def times(number: str) -> dict[str, tuple[int, float]]:
+def io_times(device: str) -> dict[str, tuple[int, float]]:
     """For reads and for writes: how many have completed, and the seconds that they took together."""
-    counters = _counters(number)
+    counters = _counters(_folder_of(device))
     fields = {"read": (_READS, _READ_MS), "write": (_WRITES, _WRITE_MS)} if counters else {}
     return {direction: (counters[done], counters[ms] / 1000) for direction, (done, ms) in fields.items()}
 
 
-def pending(number: str) -> Iterator[tuple[str, int]]:
+def pending_io(devices: Iterable[str]) -> set[tuple[str, int]]:
+    return {busy for device in devices for busy in _pending(_folder_of(device))}
+
+
+def _pending(device: Path) -> Iterator[tuple[str, int]]:
     """Yields the device and those of its paths that have requests in flight, each with a value that changes whenever a
     read, a write or a discard completes there. The device's own counters would hide a dead path beside a good one."""
-    if not _is_busy(counters := _counters(number)):
+    if not _is_busy(counters := _counters(device)):
         return
-    yield number, sectors_done(number) + counters[_DISCARDS]
-    device = _folder(number)
+    yield device.name, _sectors_done(device) + counters[_DISCARDS]
     for path in _paths(namespace) if (namespace := _namespace(device)) else _mapped_onto(device):
         if _is_busy(counters := _read_counters(path)):
             yield path.name, counters[_READS] + counters[_WRITES] + counters[_DISCARDS]
@@ -122,8 +132,7 @@ def _mapped_onto(device: Path) -> Iterator[Path]:
             yield from _mapped_onto(lower)
 
 
-def _counters(number: str) -> list[int]:
-    device = _folder(number)
+def _counters(device: Path) -> list[int]:
     return _read_counters(_namespace(device) or device)
 
 
@@ -161,24 +170,28 @@ def own_io(descriptor: int, length: int, write: bool, *, recorder: bool = False)
             _publish(namespace, own)
 
 
-def enable(number: str) -> list[str]:
-    """Makes the kernel count the I/O of the device. Returns the settings that were changed.
+def enable_io_stats(volume: str, devices: Iterable[str]) -> None:
+    """Makes the kernel count their I/O. A change briefly freezes the queue, so this waits for a disk that hangs."""
+    if changed := [setting for device in devices for setting in _enable(_folder_of(device))]:
+        _log.warning("volume=%s set %s: hactl needs I/O statistics to see progress", volume, ", ".join(changed))
 
-    A change freezes the queue for a moment, so this waits for a disk that hangs.
-    """
-    device = _folder(number)
+
+def _enable(device: Path) -> Iterator[str]:
     disk = device.parent if (device / "partition").exists() else device
     wanted = {disk / IO_STATS.path: str(IO_STATS.value)}
     if _namespace(device) is not None:
         wanted |= {path / IO_STATS.path: str(IO_STATS.value) for path in _paths(disk)}
         wanted[disk / PASSTHROUGH_STATS.path] = str(PASSTHROUGH_STATS.value)
-    changed = []
     for setting, value in wanted.items():
         with contextlib.suppress(OSError):  # the device is gone, or this kernel lacks the setting
             if setting.read_text().strip() != value:
                 setting.write_text(value)
-                changed.append(f"{setting.parent.parent.name}/queue/{setting.name}={value}")
-    return changed
+                yield f"{setting.parent.parent.name}/queue/{setting.name}={value}"
+
+
+def _folder_of(device: str) -> Path:
+    """A missing device gets a directory that does not exist, and so has no counters."""
+    return _folder(device_number(device) or "none")
 
 
 def _folder(number: str) -> Path:
@@ -208,11 +221,8 @@ def _namespace_sectors(namespace: Path) -> tuple[int, int]:
 
 def _sectors(device: Path) -> tuple[int, int]:
     """Sectors read and sectors written."""
-    try:
-        counters = (device / "stat").read_bytes().split()
-    except OSError:
-        return 0, 0
-    return int(counters[_SECTORS_READ]), int(counters[_SECTORS_WRITTEN])
+    counters = _read_counters(device)
+    return (counters[_SECTORS_READ], counters[_SECTORS_WRITTEN]) if counters else (0, 0)
 
 
 def _published(namespace: Path) -> tuple[int, int]:

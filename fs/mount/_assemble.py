@@ -9,7 +9,8 @@ from pathlib import Path
 
 from fs import stack as stacks
 from fs.errors import Busy, FsError, NotConfirmed, NotPossible
-from fs.kernel._device import busy, device_number, ensure_partition, io_done, is_free, mapped, mirror
+from fs.kernel._device import busy, device_number, ensure_partition, is_free, mapped, mirror
+from fs.kernel._io_stats import io_done
 from fs.kernel._tools import installed, load_modules, run
 from fs.mount import lvm_metadata, snapshots
 from fs.mount.snapshots import Group

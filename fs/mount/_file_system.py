@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from fs.kernel import _device
-from fs.kernel._io_stats import own_io
+from fs.kernel._io_stats import enable_io_stats, io_done, own_io
 from fs.kernel._tools import run
 from fs.model import Mounted, VolumeSpec
 from fs.mount import superblock
@@ -36,11 +35,11 @@ class FileSystem(MountPoint):
 
     def count_io(self) -> None:
         """Switches on the statistics that `io_done` needs. It may wait for a disk that hangs."""
-        _device.enable_io_stats(self.spec.name, self.stack.members)
+        enable_io_stats(self.spec.name, self.stack.members)
 
     def io_done(self) -> int:
         """Grows while the disks complete I/O, which shows that a long step makes progress. No disk I/O. Any thread."""
-        return _device.io_done(self.stack.members)
+        return io_done(self.stack.members)
 
     def activate(self, *, expect_clean: bool = False) -> str:
         """Assembles and mounts the volume, and returns a note. The caller holds the reservation of every disk.
@@ -48,7 +47,7 @@ class FileSystem(MountPoint):
         `expect_clean` skips the preparations for a fast replay of the journal. If it is wrong, that only costs time."""
         self.count_io()
         assembled = self._assembly.assemble()
-        _device.enable_io_stats(self.spec.name, [self.spec.device])
+        enable_io_stats(self.spec.name, [self.spec.device])
         return "; ".join(filter(None, (assembled, self.mount(expect_clean=expect_clean))))
 
     def deactivate(self, force: bool = False) -> None:

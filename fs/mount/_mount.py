@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, NotPossible
-from fs.kernel import _device, _libc, mountinfo
+from fs.kernel import _device, _io_stats, _libc, mountinfo
 from fs.model import Mounted, Usage, VolumeSpec
 from fs.mount import superblock
 from fs.mount._ext4_errors import CONTINUE, Ext4Errors
@@ -88,7 +88,7 @@ class MountPoint:
         )
 
     def _replay_ms(self) -> float | None:
-        backlog_bytes, request_ms = self._journal.backlog_bytes(), _device.request_ms(self.spec.device)
+        backlog_bytes, request_ms = self._journal.backlog_bytes(), _io_stats.request_ms(self.spec.device)
         if backlog_bytes is None or request_ms is None:
             return None
         return journal.replay_ms(self.spec.fstype, backlog_bytes, request_ms)
@@ -156,7 +156,7 @@ class MountPoint:
         if kind is None:
             what = f"file system {self.spec.fstype!r} is not supported"
             raise NotPossible(self.spec.name, what, f"use {' or '.join(superblock.FILE_SYSTEMS)}")
-        found, before = self._check_device(), _device.bytes_read(self.spec.device)
+        found, before = self._check_device(), _io_stats.bytes_read(self.spec.device)
         self.path.mkdir(parents=True, exist_ok=True)
         if self.spec.adopted:
             self.home.chmod(0o700)
@@ -174,7 +174,7 @@ class MountPoint:
             _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | flags, CONTINUE)
         self._start_flusher()
         self._journal.start()
-        note = found.describe(_device.bytes_read(self.spec.device) - before)
+        note = found.describe(_io_stats.bytes_read(self.spec.device) - before)
         self._make_directories()
         return note
 

@@ -234,4 +234,4 @@ class NfsServer:
         for part in (self.exports, self._groups, self._notices, self.nfs3):
             part.close()
         self.nfsd.close_listener()
-        self.tracker.dismiss_helper()
+        self.tracker.standby.dismiss()

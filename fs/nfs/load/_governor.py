@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 
 from fs.kernel import _libc
-from fs.kernel._device import io_times
+from fs.kernel._io_stats import io_times
 from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import pool
 from fs.nfs.load._limit import HOST_LIMIT

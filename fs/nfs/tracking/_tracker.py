@@ -1,7 +1,6 @@
 """Runs the process that records which clients may reclaim, for a volume's nfsd.
 
-It survives restarts of hactld, which then finds it by its arguments. To save time in a takeover, a backup starts it in
-advance as a helper, which waits on a pipe.
+It survives restarts of hactld, which then finds it by its arguments.
 """
 
 from __future__ import annotations
@@ -11,17 +10,15 @@ import errno
 import itertools
 import logging
 import os
-import select
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Mapping
 from io import FileIO
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed
-from fs.kernel import _libc
+from fs.kernel._processes import Standby, process_works, terminate
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room
 from fs.kernel.words import quote
@@ -34,7 +31,6 @@ from fs.nfs.tracking.recorded import NOBODY, Recorded
 
 _POLL_S = 0.004
 _READY_WITHIN_S = 10.0
-_STOP_WITHIN_S = 5.0
 _NFSDCLD = "nfsdcld"
 """The releases up to 8e4190b may have left it running for a volume whose records were not imported yet."""
 
@@ -51,11 +47,11 @@ class Tracker:
         self.volume = volume
         self.pipefs = pipefs
         self.log = run / f"{self.name}.log"
-        self._room = room
         self._run = run
         self._options = (f"{_recorder.EXPORT_OPTION}{quote(export)}",) if export else ()
         self._record = Record(room)
-        self._helper: subprocess.Popen[bytes] | None = None
+        place = (str(room.offset), str(room.size), *room.partitions)
+        self.standby = Standby(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
         self._child: subprocess.Popen[bytes] | None = None
         self._adopted: int | None = None
         self._nfsdcld: int | None = None
@@ -161,32 +157,15 @@ class Tracker:
             return False
 
     def prepare(self) -> None:
-        """Starts the helper, unless the process runs."""
-        if (self._helper is not None and self._helper.poll() is None) or self.pid() is not None:
-            return
-        self.log.parent.mkdir(parents=True, exist_ok=True)
-        room = (str(self._room.offset), str(self._room.size), *self._room.partitions)
-        with open(self.log, "ab") as log:
-            self._helper = subprocess.Popen(
-                (sys.executable, "-m", _recorder.__name__, str(self.pipefs), *room, *self._options),
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-                cwd="/",
-                start_new_session=True,  # it stays when hactld is restarted
-            )
+        if self.pid() is None:
+            self.standby.load()
 
     def start(self) -> None:
-        """Does not wait until it is ready."""
-        if self.pid() is not None:
-            return
-        self.prepare()
-        self.secure()
-        helper, self._helper = self._helper, None
-        assert helper is not None and helper.stdin is not None
-        with helper.stdin as pipe, contextlib.suppress(BrokenPipeError):
-            pipe.write(b"go\n")
-        self._child = helper
+        """Does not wait until the process is ready."""
+        if self.pid() is None:
+            self.standby.load()
+            self.secure()
+            self._child = self.standby.begin()
 
     def wait_ready(self, wanted: Tracking = Tracking.READY) -> None:
         """Returns when it looks for the kernel's pipe, or has it open. ATTACHED: only then."""
@@ -227,29 +206,6 @@ class Tracker:
         self._nfsdcld = None
         (self._run / IDLE_CLIENTS).unlink(missing_ok=True)
 
-    def dismiss_helper(self) -> None:
-        """End of file on its pipe ends it."""
-        helper, self._helper = self._helper, None
-        if helper is not None and helper.stdin is not None:
-            helper.stdin.close()
-            helper.wait()
-
-
-def process_works(pid: int | None, name: str) -> bool:
-    """Whether the process has this name, and is alive and not stopped."""
-    try:
-        found, _, rest = _libc.read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
-    except OSError:
-        return False
-    return found == name and rest[0] not in "TZX"
-
-
-def terminate(volume: str, name: str, pid: int, first: signal.Signals = signal.SIGTERM) -> None:
-    """Returns when the process has ended."""
-    if not any(_end(pid, number, _STOP_WITHIN_S) for number in (first, signal.SIGKILL)):
-        advice = "if the disk does not return, reboot this node"
-        raise NotConfirmed(volume, f"{name} (pid {pid}) is waiting for the disk", advice)
-
 
 def _running(*names: str) -> list[tuple[str, int]]:
     """Name and pid of each process with one of the names. Unlike `cmdline`, `comm` can be read if a process hangs."""
@@ -268,13 +224,3 @@ def _open_files(pid: int) -> set[str]:
             with contextlib.suppress(OSError):
                 found.add(os.readlink(f"/proc/{pid}/fd/{fd}"))
     return found
-
-
-def _end(pid: int, number: signal.Signals, within_s: float) -> bool:
-    """Sends the signal and waits by pidfd for the end: the process may be the child of an earlier hactld."""
-    with contextlib.suppress(ProcessLookupError), FileIO(os.pidfd_open(pid)) as process:
-        signal.pidfd_send_signal(process.fileno(), number)
-        poll = select.poll()
-        poll.register(process, select.POLLIN)
-        return bool(poll.poll(within_s * 1000))
-    return True

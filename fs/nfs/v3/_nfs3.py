@@ -104,4 +104,4 @@ class Nfs3(NoNfs3):
 
     def close(self) -> None:
         self._close_mountd(wait=False)
-        self._statd.dismiss_standby()
+        self._statd.standby.dismiss()

@@ -7,14 +7,13 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
 from fs.errors import FsError
 from fs.kernel import _libc
+from fs.kernel._processes import Standby, process_works, terminate
 from fs.model import VolumeSpec
-from fs.nfs.tracking._tracker import process_works, terminate
 from fs.nfs.v3 import _statd
 from fs.nfs.v3.monitored import StatdReport
 
@@ -29,7 +28,9 @@ class StatdProcess:
         self._spec = spec
         self._report = report
         self._log = report.with_name(f"{_statd.NAME}.log")
-        self._standby: subprocess.Popen[bytes] | None = None
+        addresses = [str(interface.ip) for interface in spec.interfaces]
+        settings = json.dumps({"room": spec.room, "addresses": addresses, "versions": spec.versions})
+        self.standby = Standby(self._log, _statd.__name__, str(report), settings)
         self._child: subprocess.Popen[bytes] | None = None
         self._pid = self.report().pid
 
@@ -53,28 +54,16 @@ class StatdProcess:
             return False
 
     def prepare(self) -> None:
-        """Starts a process that waits for `start`, because Python takes too long to load during a failover."""
-        if (self._standby is not None and self._standby.poll() is None) or self._exists():
-            return
-        addresses = [str(each.ip) for each in self._spec.interfaces]
-        settings = json.dumps({"room": self._spec.room, "addresses": addresses, "versions": self._spec.versions})
-        argv = (sys.executable, "-m", _statd.__name__, str(self._report), settings)
-        with open(self._log, "ab") as log:
-            self._standby = subprocess.Popen(
-                argv, stdin=subprocess.PIPE, stdout=log, stderr=log, cwd="/", start_new_session=True
-            )
+        if not self._exists():
+            self.standby.load()
 
     def start(self) -> None:
         """Returns when the process answers calls. One that was stopped by a signal is continued."""
         if self._exists():
             self.send(signal.SIGCONT)
             return
-        self.prepare()
-        child, self._standby = self._standby, None
-        assert child is not None and child.stdin is not None
-        self._child, self._pid = child, child.pid
-        with contextlib.suppress(BrokenPipeError), child.stdin as pipe:
-            pipe.write(b"go\n")
+        child = self._child = self.standby.begin()
+        self._pid = child.pid
         deadline_s = time.monotonic() + _READY_WITHIN_S
         while self.report().pid != child.pid:
             if child.poll() is not None or time.monotonic() > deadline_s:
@@ -95,8 +84,3 @@ class StatdProcess:
             self._child.wait()
         self._child, self._pid = None, 0
         self._report.unlink(missing_ok=True)
-
-    def dismiss_standby(self) -> None:
-        standby, self._standby = self._standby, None
-        if standby is not None:
-            standby.communicate()  # The end of its input ends it.

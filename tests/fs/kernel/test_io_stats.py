@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from fencing.devices import _disk
-from fs.kernel import _device, _io_stats
-from fs.kernel._device import bytes_read, enable_io_stats, io_done
-from fs.kernel._io_stats import own_io
+from fs.kernel import _io_stats
+from fs.kernel._io_stats import bytes_read, enable_io_stats, io_done, own_io
 from fs.kernel._record import Record
 from fs.kernel.record import Room
 
@@ -57,7 +56,7 @@ def sysfs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sysfs:
     monkeypatch.setattr(_io_stats, "SYS", tmp_path / "sys")
     monkeypatch.setattr(_io_stats, "RECORDER_IO", tmp_path / "recorder-io")
     monkeypatch.setattr(_io_stats, "_data", {})
-    monkeypatch.setattr(_device, "device_number", lambda device: device)
+    monkeypatch.setattr(_io_stats, "device_number", lambda device: device)
     new_process(monkeypatch)
     return Sysfs(tmp_path / "sys")
 
@@ -168,9 +167,9 @@ def test_labels_and_client_records_are_noted_as_own_io(
 
 def test_the_time_of_a_request_leaves_out_the_queue(sysfs: Sysfs) -> None:
     sysfs.add("block/sda/sda2", "8:2", partition=True)
-    assert _device.request_ms("8:2") is None
+    assert _io_stats.request_ms("8:2") is None
     (sysfs.root / "block/sda/sda2/stat").write_text("100 0 800 900 300 0 2400 50000 0 600 50900\n")
-    assert _device.request_ms("8:2") == 1.5
+    assert _io_stats.request_ms("8:2") == 1.5
 
 
 def test_a_device_with_requests_in_flight_shows_whether_it_completes_any(sysfs):
@@ -178,7 +177,7 @@ def test_a_device_with_requests_in_flight_shows_whether_it_completes_any(sysfs):
 
     def pending(*, in_flight, written=0, discards=0):
         (sysfs.root / "block/sda/stat").write_text(f"0 0 0 0 0 0 {written} 0 {in_flight} 0 0 {discards} 0 0 0 0 0\n")
-        return _device.pending_io([DATA])
+        return _io_stats.pending_io([DATA])
 
     assert not pending(in_flight=0)
     assert pending(in_flight=1) & pending(in_flight=2)
@@ -200,7 +199,7 @@ def test_a_dead_path_is_noticed_while_another_one_completes_requests(sysfs, top,
     def pending(*, written, on_path=0, in_flight=1):
         (sysfs.root / top / "stat").write_text(f"0 0 0 0 0 0 {written} 0 {in_flight} 0 0 0\n")
         (sysfs.root / dead / "stat").write_text(f"0 0 0 0 {on_path} 0 0 0 1 0 0 0\n")
-        return _device.pending_io([DATA])
+        return _io_stats.pending_io([DATA])
 
     assert bool(pending(written=8) & pending(written=16)) is noticed
     assert not pending(written=24) & pending(written=32, on_path=1)

@@ -58,8 +58,8 @@ def test_a_process_that_an_older_release_started_counts_as_outdated(tmp_path: Pa
 def test_a_helper_that_is_not_needed_ends(tmp_path: Path, room: Room) -> None:
     made = tracker(tmp_path, room)
     made.prepare()
-    helper = made._helper
-    made.dismiss_helper()
+    helper = made.standby._waiting
+    made.standby.dismiss()
     assert helper is not None and helper.returncode == 0
 
 
@@ -79,7 +79,7 @@ def test_a_disk_that_does_not_answer_costs_nobody_his_locks(tmp_path: Path, room
     gone = Path(room.partitions[0]).rename(tmp_path / "gone")
     with pytest.raises(FileNotFoundError):
         made.start()
-    made.dismiss_helper()
+    made.standby.dismiss()
     gone.rename(room.partitions[0])
     assert made.read() == SOME
 
