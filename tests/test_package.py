@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from hactl.volume.executor import FINISH_S, UNITS_S
+from hwlab.image.package import ensure_package
 from nodewatch.config.parser import parse_config
 
 TOP = Path(__file__).parent.parent
@@ -20,15 +21,18 @@ PROMETHEUS = TOP / "deploy/prometheus"
 
 @pytest.fixture(scope="module")
 def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The unpacked package, with its maintainer scripts in DEBIAN."""
+    """The unpacked package, with its maintainer scripts in DEBIAN. All workers and the lab share one build."""
     check = ["dpkg-checkbuilddeps", TOP / "deploy/debian/control"]
     if not shutil.which("dpkg-checkbuilddeps") or subprocess.run(check, check=False).returncode:
         pytest.skip("the Build-Depends of deploy/debian/control are not installed")
-    folder = tmp_path_factory.mktemp("package")
-    subprocess.run([TOP / "deploy/scripts/build-deb", folder / "built"], check=True, timeout=600)
-    [built] = folder.glob("built/hactl_*.deb")
-    subprocess.run(["dpkg-deb", "--raw-extract", built, folder / "root"], check=True, timeout=60)
-    return folder / "root"
+    root = tmp_path_factory.mktemp("package") / "root"
+    subprocess.run(["dpkg-deb", "--raw-extract", ensure_package(print).file, root], check=True, timeout=60)
+    return root
+
+
+def test_neither_test_tools_nor_bytecode_are_installed(package: Path) -> None:
+    assert (package / "usr/lib/hactl/fencing/label.py").is_file()
+    assert [*package.rglob("testing"), *package.rglob("__pycache__")] == []
 
 
 def test_the_runbook_of_every_alert_is_where_its_mail_points(package: Path) -> None:
