@@ -5,18 +5,19 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
-import os
 import sys
 import time
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from hwlab.report.ledger import commit
 
-from . import fast  # noqa: F401
-from .run import Outcome, draw_schedule, draw_setup, run_many, run_seed
+from .fast import shortcuts
+from .parallel import CORES, run_each
+from .run import Outcome, draw_schedule, draw_setup, run_seed
 from .schedule import KINDS, PLOTS
 from .shrink import shrink
 
@@ -35,7 +36,7 @@ def main() -> int:
     kinds = sorted([*KINDS, *PLOTS])
     parser.add_argument("--often", choices=kinds, default="", metavar="KIND", help="every second fault, or an opening")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the summary there, too")
-    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--jobs", type=int, default=CORES)
     options = parser.parse_args()
     storms = options.storms or (8 if options.soak else 3)
     if options.seed is not None:
@@ -130,7 +131,7 @@ class Summary:
 def campaign(seeds: Iterable[int], storms: int, often: str, jobs: int, deadline: float | None) -> Summary:
     summary, began = Summary(), time.monotonic()
     shown = began
-    for outcome in run_many(seeds, storms=storms, often=often, processes=jobs):
+    for outcome in run_each(partial(run_seed, storms=storms, often=often), seeds, jobs):
         summary.add(outcome)
         if outcome.violation:
             print(failure_text(outcome, storms, often), flush=True)
@@ -152,4 +153,5 @@ def failure_text(outcome: Outcome, storms: int, often: str) -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with shortcuts():
+        sys.exit(main())

@@ -29,6 +29,7 @@ from nodewatch.config.options import RESERVATION
 from nodewatch.config.timing import Timing
 from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
+from nodewatch.wire.frames import Stamp
 
 from . import files
 from .checker import Checker
@@ -272,6 +273,11 @@ class FastSeal:
         return b"%016x" % zlib.crc32(body, zlib.crc32(header, zlib.crc32(nonce, self._start)))
 
 
+def fast_stamp(stamp: Stamp, frame: bytes) -> bytes:
+    """Stands in for the keyed BLAKE2b."""
+    return b"%08x" % zlib.crc32(frame, zlib.crc32(stamp._key))
+
+
 class SimRecords(Records):
     """Informs the checker."""
 
@@ -364,6 +370,7 @@ def seams(world: World) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for target, stand_in in {
             "nodewatch.wire.frames.ChaCha20Poly1305": FastSeal,
+            "nodewatch.wire.frames.Stamp.of": fast_stamp,
             "hactl.daemon.NodeWatchClient": lambda: SimClient(process()),
             "hactl.node.clock_ms": lambda: process().host.clock_ms(),
             "hactl.volume.gate.clock_ms": lambda: process().host.clock_ms(),

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import random
 import struct
-import sys
 from collections import Counter
 from dataclasses import dataclass, field
 
@@ -18,6 +17,8 @@ from fs.nfs.tracking.entries import ClientInfo, Holding
 from fs.nfs.tracking.keeper import Keeper, RecordUnwritable
 from fs.nfs.tracking.recorded import NOBODY, Question
 from fs.nfs.tracking.registry import Registry
+
+from .parallel import print_counts
 
 ROUNDS = 400
 LEASE_S = 10
@@ -270,5 +271,4 @@ def run_seed(seed: int) -> Counter[str]:
 
 
 if __name__ == "__main__":
-    total = sum(map(run_seed, range(int(sys.argv[1]))), Counter[str]())
-    print(f"dormancy: {sys.argv[1]} seeds, 0 failed;", ", ".join(f"{kind} {n}" for kind, n in total.most_common()))
+    print_counts("dormancy", run_seed)

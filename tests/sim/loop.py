@@ -8,6 +8,8 @@ waits until it continues.
 from __future__ import annotations
 
 import asyncio
+import contextvars
+import inspect
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -22,13 +24,29 @@ TURN_MS = (0.01, 0.08)
 TIMER_LATE_MS = 1.0
 
 
+class Handle:
+    """A callback that waits for its turn. It is a cheaper `asyncio.Handle`."""
+
+    __slots__ = ("args", "callback", "context")
+
+    def __init__(self, callback: Callable[..., Any], args: tuple[Any, ...], context: Any) -> None:
+        self.callback: Callable[..., Any] | None = callback
+        self.args = args
+        self.context = contextvars.copy_context() if context is None else context
+
+    def cancel(self) -> None:
+        self.callback, self.args = None, ()
+
+
 class VirtualLoop(asyncio.AbstractEventLoop):
     """The loop of one process. After `die` it runs nothing."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
         self._world = process.world
-        self._ready: deque[asyncio.Handle] = deque()
+        self._ready: deque[Handle] = deque()
+        self._new_coroutines: list[Any] = []
+        """The coroutines of the tasks that were created since the last turn ended."""
         self._turning = False
         self._turn_due = False
         self._workers: dict[object, Worker] = {}
@@ -37,9 +55,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def die(self) -> None:
         self.dead = True
         self._ready.clear()
+        self._close_unstarted()
         for worker in self._workers.values():
             worker.die()
         self._world.graveyard.append(self)
+
+    def _close_unstarted(self) -> None:
+        """A process may die before a new task takes its first step. Python would warn that it was never awaited."""
+        for coroutine in self._new_coroutines:
+            if inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+                coroutine.close()
 
     def time(self) -> float:
         return self._process.host.clock() / 1000
@@ -53,28 +78,21 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def is_closed(self) -> bool:
         return self.dead
 
-    def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> asyncio.Handle:
-        handle = asyncio.Handle(callback, args, self, context)
+    def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> Handle:
+        handle = Handle(callback, args, context)
         self._put(handle)
         return handle
 
     call_soon_threadsafe = call_soon
 
-    def call_later(
-        self, delay: float, callback: Callable[..., Any], *args: Any, context: Any = None
-    ) -> asyncio.TimerHandle:
+    def call_later(self, delay: float, callback: Callable[..., Any], *args: Any, context: Any = None) -> Handle:
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
-    def call_at(
-        self, when: float, callback: Callable[..., Any], *args: Any, context: Any = None
-    ) -> asyncio.TimerHandle:
-        handle = asyncio.TimerHandle(when, callback, args, self, context)
+    def call_at(self, when: float, callback: Callable[..., Any], *args: Any, context: Any = None) -> Handle:
+        handle = Handle(callback, args, context)
         late_ms = self._world.random.random() * TIMER_LATE_MS
-        self._process.host.at_clock(when * 1000, lambda: handle.cancelled() or self._put(handle), late_ms=late_ms)
+        self._process.host.at_clock(when * 1000, lambda: handle.callback and self._put(handle), late_ms=late_ms)
         return handle
-
-    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        pass
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
@@ -82,6 +100,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def create_task(self, coro: Any, *, name: object = None, context: Any = None) -> asyncio.Task[Any]:
         task = asyncio.Task(coro, loop=self, context=context)
         task._log_destroy_pending = False  # type: ignore[attr-defined]
+        self._new_coroutines.append(coro)
+        if self.dead:
+            self._close_unstarted()
         return task
 
     def add_signal_handler(self, sig: int, callback: Callable[..., Any], *args: Any) -> None:
@@ -100,7 +121,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             worker = self._workers[key] = Worker(self._process, self)
         return worker.submit(lambda: func(*args))
 
-    def _put(self, handle: asyncio.Handle) -> None:
+    def _put(self, handle: Handle) -> None:
         if self.dead:
             return
         self._ready.append(handle)
@@ -115,13 +136,15 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         if self.dead:
             return
         self._turning = True
-        try:
-            while self._ready:
-                handle = self._ready.popleft()
-                if not handle.cancelled():
-                    handle._run()
-        finally:
-            self._turning = False
+        while self._ready:
+            handle = self._ready.popleft()
+            if (callback := handle.callback) is not None:
+                try:
+                    handle.context.run(callback, *handle.args)
+                except (Exception, asyncio.CancelledError) as error:
+                    self.call_exception_handler({"message": f"Exception in callback {callback!r}", "exception": error})
+        self._new_coroutines.clear()
+        self._turning = False
 
 
 class Worker:
@@ -131,24 +154,29 @@ class Worker:
         self._process = process
         self._loop = loop
         self._queue: deque[tuple[Callable[[], Any], asyncio.Future[Any]]] = deque()
+        self._busy = False
         self._thread: greenlet | None = None
 
     def submit(self, call: Callable[[], Any]) -> asyncio.Future[Any]:
         future = self._loop.create_future()
         self._queue.append((call, future))
-        if self._thread is None:
+        if not self._busy:
             self._next()
         return future
 
     def _next(self) -> None:
-        if not self._queue or self._loop.dead:
-            return
-        call, future = self._queue.popleft()
-        self._thread = greenlet(lambda _: self._work(call, future))
-        thread, world = self._thread, self._process.world
-        world.after(0.02 + 0.05 * world.random.random(), lambda: self._process.when_running(lambda: resume(thread)))
+        self._busy = bool(self._queue) and not self._loop.dead
+        if self._busy:
+            world = self._process.world
+            world.after(0.02 + 0.05 * world.random.random(), lambda: self._process.when_running(self._begin))
 
-    def _work(self, call: Callable[[], Any], future: asyncio.Future[Any]) -> None:
+    def _begin(self) -> None:
+        if not self._loop.dead:
+            self._thread = _idle_threads.pop() if _idle_threads else greenlet(_serve)
+            resume(self._thread, self._work)
+
+    def _work(self) -> None:
+        call, future = self._queue.popleft()
         try:
             result = call()
         except Exception as error:
@@ -164,6 +192,18 @@ class Worker:
             self._thread.parent = getcurrent()
             self._thread.throw()
         self._thread = None
+
+
+_idle_threads: list[greenlet] = []
+"""Greenlets are reused, because each new one maps memory for its stack."""
+
+
+def _serve(work: Callable[[], None]) -> None:
+    while True:
+        work()
+        del work  # An idle thread must not keep a world alive.
+        _idle_threads.append(getcurrent())
+        work = getcurrent().parent.switch()
 
 
 def _settle(future: asyncio.Future[Any], result: object, error: Exception | None) -> None:

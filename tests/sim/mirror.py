@@ -8,7 +8,6 @@ and the seed says which one goes on.
 from __future__ import annotations
 
 import copy
-import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -32,6 +31,8 @@ from fencing.testing.faulty import Fault, faulty_lun
 from fs.mount.mirror import LegCondition
 from hactl.volume.storage.keeper import MirrorKeeper
 from tests.fencing.conftest import CLUSTER, label_for
+
+from .parallel import print_counts
 
 CHUNKS = range(12)
 STEP_S, SETTLE_S = 0.005, 1.0
@@ -300,6 +301,8 @@ class World:
         self.acknowledged: dict[int, set[int]] = {chunk: set() for chunk in CHUNKS}
         self.down: dict[tuple[Node | None, str], float] = {}
         self._threads: dict[greenlet, tuple[Node, float]] = {}
+        self._due_s: dict[greenlet, float] = {}
+        """When each thread may go on: after its sleep, and after the freeze of its node."""
         self._main = getcurrent()
         all_of = {"a": MirrorMember(1, COMPLETE), "b": MirrorMember(1, BLANK), "w": MirrorMember(1, WITNESS)}
         self.first = members.with_members(label_for("a"), all_of, data_bytes=1)
@@ -311,27 +314,35 @@ class World:
 
     def start(self, node: Node, group: list[greenlet], run: Callable[[], object]) -> greenlet:
         group.append(thread := greenlet(run, self._main))
-        self._threads[thread] = node, 0.0
+        self._wake(thread, node, 0.0)
         return thread
 
     def kill(self, group: list[greenlet]) -> None:
         while group:
-            self._threads.pop(thread := group.pop(), None)
+            self._forget(thread := group.pop())
             thread.throw()
 
     def sleep(self, seconds: float) -> None:
-        self._threads[getcurrent()] = self._threads[getcurrent()][0], self.now_s + seconds
+        thread = getcurrent()
+        self._wake(thread, self._threads[thread][0], self.now_s + seconds)
         pause()
+
+    def _wake(self, thread: greenlet, node: Node, at_s: float) -> None:
+        self._threads[thread], self._due_s[thread] = (node, at_s), max(node.frozen_s, at_s)
+
+    def _forget(self, thread: greenlet) -> None:
+        self._threads.pop(thread, None)
+        self._due_s.pop(thread, None)
 
     def run(self, seconds: float) -> None:
         end_s = self.now_s + seconds
+        self._due_s = {thread: max(node.frozen_s, at_s) for thread, (node, at_s) in self._threads.items()}
         while self.now_s < end_s:
-            at_s = {thread: max(node.frozen_s, wake_s) for thread, (node, wake_s) in self._threads.items()}
-            self.now_s = max(self.now_s + STEP_S, min([end_s, *at_s.values()]))
-            if ready := [thread for thread, wake_s in at_s.items() if wake_s <= self.now_s]:
+            self.now_s = now_s = max(self.now_s + STEP_S, min([end_s, *self._due_s.values()]))
+            if ready := [thread for thread, due_s in self._due_s.items() if due_s <= now_s]:
                 (thread := self.random.choice(ready)).switch()
                 if thread.dead:
-                    del self._threads[thread]
+                    self._forget(thread)
 
     def check(self) -> None:
         """The promise, for every set of LUNs that a node could find now."""
@@ -439,5 +450,4 @@ def run_seed(seed: int) -> Counter[str]:
 
 
 if __name__ == "__main__":
-    total = sum(map(run_seed, range(int(sys.argv[1]))), Counter[str]())
-    print(f"mirrors: {sys.argv[1]} seeds, 0 failed;", ", ".join(f"{kind} {n}" for kind, n in total.most_common()))
+    print_counts("mirrors", run_seed)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import multiprocessing
 import random
 import time
 from collections import Counter
@@ -175,18 +174,3 @@ def _recover(cluster: Cluster, unsettled: Callable[[float], str | None], excused
         world.run_until(world.now + 100)
         cluster.checker.nothing_unhandled()
     return world.now - begin
-
-
-def run_many(seeds: Iterable[int], *, storms: int = 3, often: str = "", processes: int = 1) -> Iterable[Outcome]:
-    """Outcomes in the order in which the seeds end. `seeds` may be infinite."""
-    work = ((seed, storms, often) for seed in seeds)
-    if processes <= 1:
-        yield from map(_run_one, work)
-        return
-    with multiprocessing.get_context("fork").Pool(processes) as pool:
-        yield from pool.imap_unordered(_run_one, work, chunksize=4)
-
-
-def _run_one(work: tuple[int, int, str]) -> Outcome:
-    seed, storms, often = work
-    return run_seed(seed, storms=storms, often=often)

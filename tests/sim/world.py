@@ -46,7 +46,8 @@ class World:
         heapq.heappush(self._queue, (when, self._count, action))
 
     def after(self, delay_ms: float, action: Action) -> None:
-        self.at(self.now + delay_ms, action)
+        self._count += 1
+        heapq.heappush(self._queue, (self.now + delay_ms, self._count, action))
 
     def run_until(self, when: float) -> None:
         queue = self._queue

@@ -1,0 +1,32 @@
+"""Runs seeds on all cores."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
+from .fast import shortcuts
+
+T = TypeVar("T")
+CORES = len(os.sched_getaffinity(0))
+
+
+def run_each(run_seed: Callable[[int], T], seeds: Iterable[int], processes: int = CORES) -> Iterator[T]:
+    """Yields the results in the order in which the seeds end. `seeds` may be infinite."""
+    if processes <= 1:
+        yield from map(run_seed, seeds)
+        return
+    with multiprocessing.get_context("fork").Pool(processes) as pool:
+        yield from pool.imap_unordered(run_seed, seeds)
+
+
+def print_counts(title: str, run_seed: Callable[[int], Counter[str]]) -> None:
+    """Runs as many seeds as the command line says, and prints what happened in them. A seed that fails raises."""
+    count = int(sys.argv[1])
+    with shortcuts():
+        total = sum(run_each(run_seed, range(count)), Counter[str]())
+    print(f"{title}: {count} seeds, 0 failed;", ", ".join(f"{kind} {n}" for kind, n in total.most_common()))
