@@ -7,6 +7,7 @@ the others wait in the host.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 
 from fencing.errors import CONFLICT
 from fencing.port import ReservationPort
@@ -16,6 +17,12 @@ from fencing.testing.fake import FakeLogicalUnit, FakeWrite, WriteState
 
 FIRST_BLOCK = SCRATCH_OFFSET // BLOCK_BYTES
 ACKNOWLEDGED = 64
+
+
+@lru_cache(maxsize=64)
+def _joined(blocks: tuple[bytes | None, ...]) -> bytes:
+    """Every path reads the whole area after every write, and nearly always finds what was there before."""
+    return b"".join((block or b"").ljust(BLOCK_BYTES, b"\0") for block in blocks)
 
 
 class FakeDisk:
@@ -52,8 +59,7 @@ class FakeDisk:
         return ""
 
     def read_scratch(self, path: str) -> bytes:
-        blocks = (self.unit.blocks.get(FIRST_BLOCK + index, b"") for index in range(BLOCKS))
-        return b"".join(block.ljust(BLOCK_BYTES, b"\0") for block in blocks)
+        return _joined(tuple(map(self.unit.blocks.get, range(FIRST_BLOCK, FIRST_BLOCK + BLOCKS))))
 
     def read_long(self, path: str, mib: int) -> tuple[int, float, str]:
         return mib << 20, 1.0, self.bad_paths.get(path, "")

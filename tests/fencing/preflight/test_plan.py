@@ -6,6 +6,7 @@ import json
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 
 import pytest
 
@@ -25,6 +26,12 @@ WWID = "naa.6001"
 NUMBERS = {"n1": 1, "n2": 2, "n3": 3}
 PATHS = ("sda", "sdb")
 DATA = {block: random.Random(block).randbytes(64) for block in (0, 5, 2048, 9999)}
+COUNT_ONCE = lru_cache(maxsize=64)(count_stamps)
+
+
+@pytest.fixture(autouse=True)
+def count_each_area_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencing.preflight.node_acts.count_stamps", COUNT_ONCE)
 
 
 @dataclass
