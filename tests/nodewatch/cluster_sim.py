@@ -290,13 +290,17 @@ class SimNode:
         away = self.daemon_hung or self.sim.now < self.daemon_away_until
         return self.watch is not None and self.daemon_up and not away and not self.paused
 
+    def is_leader(self) -> bool:
+        return self.watch is not None and self.watch.state.consensus.election.role.name == "LEADER"
+
     def run_daemon(self) -> None:
         """Ten times a second: beat, then do what the view and the disk ask for."""
         if self.watch is None or not self.daemon_runs():
             return
         self.feed(ev.DaemonBeat(now_ms=self.clock()))
-        view = self.watch.view(self.clock())
-        if view.revoked:
+        # A whole view costs as much as several steps of the core, and only the leader needs one.
+        view = self.watch.view(self.clock()) if self.is_leader() else None
+        if self.watch.state.revocation.own_mark:
             if self.gate_given:
                 self.take_gate_back()
         elif self.sim.owner == self.number and not self.gate_given:
@@ -305,7 +309,7 @@ class SimNode:
         elif self.sim.owner != self.number and self.gate_given and self.sim.random.random() < self.sim.daemon_notices:
             # On a real node the disk itself says so, but late: only the lease may protect the readers.
             self.take_gate_back()
-        if view.role == "leader":
+        if view is not None:
             self.lead(view)
 
     def take_gate_back(self) -> None:

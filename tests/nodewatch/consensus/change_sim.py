@@ -18,6 +18,7 @@ from dataclasses import replace
 from nodewatch import events as ev
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.consensus.membership import Accepted, Change, ChangeRefused
+from nodewatch.core.state import State
 from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
 from tests.nodewatch.cluster_sim import EVERYBODY, KEY, SimNode, Simulation, misfortune
@@ -47,9 +48,13 @@ class ChangingNode(SimNode):
 
     def run_daemon(self) -> None:
         super().run_daemon()
-        away = self.daemon_hung or self.sim.now < self.daemon_away_until
-        if self.watch is not None and self.daemon_up and not away and not self.paused:
+        if self.daemon_runs() and self.has_change_to_tend(self.watch.state):
             self.tend_change(self.watch.view(self.clock()))
+
+    def has_change_to_tend(self, state: State) -> bool:
+        """Saves the cost of a view on a follower that sees no other version than its own."""
+        versions = {peer.status.config_version for peer in state.peers.values() if peer.status is not None}
+        return self.is_leader() or bool(versions - {state.membership.config.version})
 
     # --- what hactld does with the configuration ---------------------------------------------------------------------
 
