@@ -38,7 +38,6 @@ __all__ = ["FloatingAddress", "Namespace", "host_addresses", "watch_links", "who
 # A lost frame costs the client seconds of TCP backoff, and a repeated one costs nothing.
 _ANNOUNCE_AGAIN_MS = (100, 400)
 _TICKLE_MS = (0, 150, 500)
-_ETH_P_ARP = 0x0806
 _PROBES = 2
 _PROBE_S = 0.04
 FOREVER = 0xFFFFFFFF
@@ -101,7 +100,7 @@ class FloatingAddress:
             # nothing (a TCP one would get a copy of every segment of the clients).
             self._ip = socket.socket(self.family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_RAW)
             self._packets = _packet_socket()
-            self._arp = _packet_socket(_ETH_P_ARP if self._arp_addresses else 0)
+            self._arp = _packet_socket(frames.ETH_ARP if self._arp_addresses else 0)
             self._arp.setblocking(False)
         if self._arp_addresses:
             self._defence.listen(self._arp, self._macs, self._arp_addresses)

@@ -15,13 +15,12 @@ from contextlib import closing
 from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 
-from fs.address import duplicates, frames
+from fs.address import frames
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import Interface
 
 PROBES = 3
 PROBE_S = 0.2
-_ETH_P_ARP = 0x0806
 _ARPHRD_ETHER = 1
 _PACKET_BYTES = 1500
 
@@ -50,7 +49,7 @@ def who_has(
                 return found
         return None
 
-    protocol = _ETH_P_ARP if address.version == 4 else 0
+    protocol = frames.ETH_ARP if address.version == 4 else 0
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0) as packets:
         packets.bind((link, protocol))
         *_, hardware, mac = packets.getsockname()
@@ -58,12 +57,12 @@ def who_has(
             raise OSError(f"{link} is not an Ethernet interface")
         if isinstance(address, ipaddress.IPv4Address):
             probe = frames.arp_probe(mac, address)
-            return ask(probe, packets, lambda frame: duplicates.arp_sender(frame, address))
+            return ask(probe, packets, lambda frame: frames.arp_sender(frame, address))
         # A packet socket would receive all IPv6 traffic of the interface, and could lose the answer in it.
         with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_ICMPV6) as icmp:
             icmp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.encode())
-            probe = duplicates.neighbour_solicitation(mac, address)
-            return ask(probe, icmp, lambda message: duplicates.advertiser(message, address))
+            probe = frames.neighbour_solicitation(mac, address)
+            return ask(probe, icmp, lambda message: frames.advertiser(message, address))
 
 
 def _listen(answers: socket.socket, sender: Callable[[bytes], str | None], wait_s: float) -> str | None:

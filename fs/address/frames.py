@@ -1,6 +1,6 @@
-"""The frames and segments that announce the served address after a takeover and wake its clients (pure bytes).
+"""The frames and segments that probe for a floating IP, announce it, and wake its clients (pure bytes).
 
-ARP: RFC 826, gratuitous forms as in RFC 5227. Neighbour advertisement: RFC 4861, 4.4. TCP: RFC 9293.
+ARP: RFC 826, gratuitous forms as in RFC 5227. Neighbour discovery: RFC 4861. TCP: RFC 9293.
 """
 
 from __future__ import annotations
@@ -12,14 +12,20 @@ from ipaddress import IPv4Address, IPv6Address
 _BROADCAST = b"\xff" * 6
 _ALL_NODES_MAC = bytes.fromhex("333300000001")
 _ALL_NODES = IPv6Address("ff02::1")
-_ETH_ARP, _ETH_IPV6 = 0x0806, 0x86DD
-_ICMPV6, _TCP = 58, 6
+_SOLICITED_NODES = IPv6Address("ff02::1:ff00:0").packed[:13]
+ETH_IPV4, ETH_ARP, ETH_IPV6 = 0x0800, 0x0806, 0x86DD
+ICMP, ICMPV6, _TCP = 1, 58, 6
+_SOLICITATION, ADVERTISEMENT = 135, 136
+_SOURCE_MAC_OPTION, _TARGET_MAC_OPTION = b"\1\1", b"\2\1"
+_DO_NOT_FRAGMENT = 0x4000
 _REQUEST, _REPLY = 1, 2
 _ACK = 0x10
 
+IpAddress = IPv4Address | IPv6Address
+
 
 def _arp(operation: int, mac: bytes, sender: bytes, target_mac: bytes, target: bytes) -> bytes:
-    head = struct.pack("!6s6sHHHBBH", _BROADCAST, mac, _ETH_ARP, 1, 0x0800, 6, 4, operation)
+    head = struct.pack("!6s6sHHHBBH", _BROADCAST, mac, ETH_ARP, 1, 0x0800, 6, 4, operation)
     return head + mac + sender + target_mac + target
 
 
@@ -37,32 +43,61 @@ def arp_probe(mac: bytes, address: IPv4Address) -> bytes:
 def claimed_by_other(frame: bytes, macs: Collection[bytes], address: IPv4Address) -> bool:
     """Does this Ethernet frame show that another station, none of `macs`, has the address? Any ARP packet that it sends
     does."""
-    if len(frame) < 42 or frame[12:14] != struct.pack("!H", _ETH_ARP) or frame[14:20] != b"\0\1\x08\0\6\4":
+    if len(frame) < 42 or frame[12:14] != struct.pack("!H", ETH_ARP) or frame[14:20] != b"\0\1\x08\0\6\4":
         return False
     return frame[28:32] == address.packed and frame[22:28] not in macs
 
 
+def arp_sender(frame: bytes, address: IPv4Address) -> str | None:
+    """The sender's MAC address if this Ethernet frame is an ARP packet from the address."""
+    return frame[22:28].hex(":") if claimed_by_other(frame, (), address) else None
+
+
+def neighbour_solicitation(mac: bytes, address: IPv6Address, source: IPv6Address | None = None) -> bytes:
+    """Without a `source`, this is duplicate address detection, and a host that has the address answers to all nodes."""
+    group = IPv6Address(_SOLICITED_NODES + address.packed[13:])
+    message = bytes([_SOLICITATION]) + bytes(7) + address.packed + (_SOURCE_MAC_OPTION + mac if source else b"")
+    return b"\x33\x33" + group.packed[12:] + mac + icmp(source or IPv6Address(0), group, message)
+
+
 def neighbour_advertisement(mac: bytes, address: IPv6Address) -> bytes:
     """Unsolicited, with the override flag, to all nodes."""
-    body = struct.pack("!BBHI", 136, 0, 0, 0x20000000) + address.packed + struct.pack("!BB", 2, 1) + mac
-    check = checksum(_pseudo(address, _ALL_NODES, len(body), _ICMPV6) + body)
-    body = body[:2] + struct.pack("!H", check) + body[4:]
-    header = struct.pack("!IHBB", 6 << 28, len(body), _ICMPV6, 255) + address.packed + _ALL_NODES.packed
-    return struct.pack("!6s6sH", _ALL_NODES_MAC, mac, _ETH_IPV6) + header + body
+    message = struct.pack("!BBHI", ADVERTISEMENT, 0, 0, 0x20000000) + address.packed + _TARGET_MAC_OPTION + mac
+    return _ALL_NODES_MAC + mac + icmp(address, _ALL_NODES, message)
 
 
-def tickle(source: tuple[IPv4Address | IPv6Address, int], target: tuple[IPv4Address | IPv6Address, int]) -> bytes:
+def advertiser(message: bytes, address: IPv6Address) -> str | None:
+    """The sender's MAC address if this ICMPv6 message is a neighbour advertisement for the address."""
+    if message[:1] != bytes([ADVERTISEMENT]) or message[8:24] != address.packed:
+        return None
+    return message[26:32].hex(":") if message[24:26] == _TARGET_MAC_OPTION else "unknown"
+
+
+def icmp(source: IpAddress, target: IpAddress, message: bytes) -> bytes:
+    """Returns the EtherType, the IP header and the message with its checksum."""
+    ends = source.packed + target.packed
+    if target.version == 4:
+        header = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(message), 0, _DO_NOT_FRAGMENT, 64, ICMP, 0) + ends
+        return ETH_IPV4.to_bytes(2) + _summed(header, 10) + _summed(message, 2)
+    header = struct.pack("!IHBB", 6 << 28, len(message), ICMPV6, 255) + ends
+    return ETH_IPV6.to_bytes(2) + header + _summed(message, 2, ends + struct.pack("!II", len(message), ICMPV6))
+
+
+def tickle(source: tuple[IpAddress, int], target: tuple[IpAddress, int]) -> bytes:
     """A bare TCP ACK with sequence and acknowledgement 0, as an IP packet. The client answers with the numbers that it
     expects, gets an RST from a kernel that does not know the connection, and connects anew at once."""
     (from_address, from_port), (to_address, to_port) = source, target
     segment = struct.pack("!HHIIBBHHH", from_port, to_port, 0, 0, 5 << 4, _ACK, 0, 0, 0)
-    check = checksum(_pseudo(from_address, to_address, len(segment), _TCP) + segment)
-    segment = segment[:16] + struct.pack("!H", check) + segment[18:]
     ends = from_address.packed + to_address.packed
+    segment = _summed(segment, 16, ends + struct.pack("!II", len(segment), _TCP))  # IPv4's form has the same sum.
     if from_address.version == 6:
         return struct.pack("!IHBB", 6 << 28, len(segment), _TCP, 64) + ends + segment
     # The kernel fills in length, identification and header checksum (raw(7)).
     return struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(segment), 0, 0, 64, _TCP, 0) + ends + segment
+
+
+def _summed(data: bytes, at: int, pseudo_header: bytes = b"") -> bytes:
+    return data[:at] + checksum(pseudo_header + data).to_bytes(2) + data[at + 2 :]
 
 
 def checksum(data: bytes) -> int:
@@ -73,9 +108,3 @@ def checksum(data: bytes) -> int:
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
     return ~total & 0xFFFF
-
-
-def _pseudo(source: IPv4Address | IPv6Address, target: IPv4Address | IPv6Address, length: int, protocol: int) -> bytes:
-    if source.version == 4:
-        return source.packed + target.packed + struct.pack("!BBH", 0, protocol, length)
-    return source.packed + target.packed + struct.pack("!IHBB", length, 0, 0, protocol)

@@ -97,13 +97,17 @@ def ensure_partition(device: str) -> None:
         try_ioctl(whole, _BLKRRPART)  # fails on a busy disk, whose partitions are known
 
 
+def ioctl(path: Path | str, request: int, argument: bytes = b"") -> bytes:
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        return fcntl.ioctl(fd, request, argument)
+    finally:
+        os.close(fd)
+
+
 def try_ioctl(path: Path | str, request: int, argument: bytes = b"") -> None:
     with contextlib.suppress(OSError):
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            fcntl.ioctl(fd, request, argument)
-        finally:
-            os.close(fd)
+        ioctl(path, request, argument)
 
 
 def mounts() -> tuple[mountinfo.Mount, ...]:

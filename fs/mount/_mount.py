@@ -29,7 +29,7 @@ SRV = Path("/srv")
 _BLKFLSBUF, _FITHAW = 0x1261, 0xC0045878
 # XFS_IOC_GOINGDOWN, which ext4 understands as EXT4_IOC_SHUTDOWN: _IOR('X', 125, __u32)
 _GOINGDOWN = 0x8004587D
-_GOINGFLAGS_NOLOGFLUSH = 2
+_WITHOUT_LOG_FLUSH = struct.pack("=I", 2)
 _STOPPED = {"ro", "shutdown", "emergency_ro"}
 _SHORTAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 _FULL = (errno.ENOSPC, errno.EDQUOT)
@@ -126,7 +126,7 @@ class MountPoint:
 
     def _shut_down(self) -> None:
         """Ends all I/O at once, without writing the log. It does nothing if that was done already."""
-        _device.try_ioctl(self.path, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
+        _device.try_ioctl(self.path, _GOINGDOWN, _WITHOUT_LOG_FLUSH)
 
     def thaw(self) -> None:
         _device.try_ioctl(self.path, _FITHAW, bytes(4))
@@ -296,8 +296,7 @@ class MountPoint:
             if not self._unused():
                 return False
             self._remount(_libc.MS_RDONLY)
-            with self.open_root() as top:
-                fcntl.ioctl(top, _GOINGDOWN, struct.pack("=I", _GOINGFLAGS_NOLOGFLUSH))
+            _device.ioctl(self.path, _GOINGDOWN, _WITHOUT_LOG_FLUSH)
         except OSError as error:
             _log.info("volume=%s the move waits for the unmount: %s", self.spec.name, error)
             return False

@@ -22,8 +22,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass, replace
 from typing import Any, TypeVar
 
+from fs.address.frames import ETH_IPV4, ETH_IPV6, ICMP, ICMPV6, IpAddress
 from fs.kernel import _libc
-from hactl.doctor.packets import ETH_IPV4, ETH_IPV6, ICMP, ICMPV6, EchoQuery, IpAddress, NeighbourQuery
+from hactl.doctor.packets import EchoQuery, NeighbourQuery
 from hactl.doctor.reach import LINKS_AT_ONCE, LinkFacts, LinkTest, NeighbourFacts
 from nodewatch.decode import structure
 

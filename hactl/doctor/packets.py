@@ -8,21 +8,14 @@ ARP probes: RFC 5227. Neighbour discovery: RFC 4861. Echo: RFC 792 and RFC 4443.
 
 from __future__ import annotations
 
-import struct
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 
-from fs.address.frames import arp_probe, checksum
+from fs.address.frames import ADVERTISEMENT, IpAddress, arp_probe, icmp, neighbour_solicitation
 
-IpAddress = IPv4Address | IPv6Address
-
-ETH_IPV4, ETH_ARP, ETH_IPV6 = 0x0800, 0x0806, 0x86DD
-ICMP, ICMPV6 = 1, 58
-_SOLICITATION, _ADVERTISEMENT = 135, 136
 _ECHO_REQUEST, _ECHO_REPLY = {4: 8, 6: 128}, {4: 0, 6: 129}
 _HEADER_BYTES = {4: 20, 6: 40}
 _ETHERNET_BYTES = 14
-_DO_NOT_FRAGMENT = 0x4000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,16 +29,14 @@ class NeighbourQuery:
         if isinstance(self.target, IPv4Address):
             return arp_probe(self.mac, self.target)
         # The answer to a solicitation from the unspecified address would be multicast, and would prove less.
-        group = IPv6Address(IPv6Address("ff02::1:ff00:0").packed[:13] + self.target.packed[13:])
-        message = bytes([_SOLICITATION]) + bytes(7) + self.target.packed + b"\1\1" + self.mac
-        return b"\x33\x33" + group.packed[12:] + self.mac + _icmp(link_local(self.mac), group, message)
+        return neighbour_solicitation(self.mac, self.target, link_local(self.mac))
 
     def is_answer(self, frame: bytes) -> bool:
         if frame[:6] != self.mac:
             return False
         if isinstance(self.target, IPv4Address):
             return frame[20:22] == b"\0\2" and frame[28:32] == self.target.packed
-        return frame[54:55] == bytes([_ADVERTISEMENT]) and frame[62:78] == self.target.packed
+        return frame[54:55] == bytes([ADVERTISEMENT]) and frame[62:78] == self.target.packed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +54,7 @@ class EchoQuery:
         version = self.target.version
         message = bytes([_ECHO_REQUEST[version], 0, 0, 0]) + self.token
         padded = message.ljust(self.size - _HEADER_BYTES[version], b"\0")
-        return self.target_mac + self.mac + _icmp(self.source, self.target, padded)
+        return self.target_mac + self.mac + icmp(self.source, self.target, padded)
 
     def is_answer(self, frame: bytes) -> bool:
         """A reply in fragments does not count."""
@@ -79,17 +70,3 @@ class EchoQuery:
 def link_local(mac: bytes) -> IPv6Address:
     """The link-local address that belongs to a MAC address (RFC 4291, appendix A)."""
     return IPv6Address(b"\xfe\x80" + bytes(6) + bytes([mac[0] ^ 2]) + mac[1:3] + b"\xff\xfe" + mac[3:])
-
-
-def _icmp(source: IpAddress, target: IpAddress, message: bytes) -> bytes:
-    """The EtherType, the IP header and the message with its checksum."""
-    ends = source.packed + target.packed
-    if target.version == 4:
-        header = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(message), 0, _DO_NOT_FRAGMENT, 64, ICMP, 0) + ends
-        return ETH_IPV4.to_bytes(2) + _summed(header, 10) + _summed(message, 2)
-    header = struct.pack("!IHBB", 6 << 28, len(message), ICMPV6, 255) + ends
-    return ETH_IPV6.to_bytes(2) + header + _summed(message, 2, ends + struct.pack("!II", len(message), ICMPV6))
-
-
-def _summed(data: bytes, at: int, pseudo_header: bytes = b"") -> bytes:
-    return data[:at] + checksum(pseudo_header + data).to_bytes(2) + data[at + 2 :]

@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from fs.kernel import _libc
+from fs.mount.durability import _threads
 from fs.mount.durability.policy import count_nfs3_calls, count_operations
 
 POLL_S = 0.05
@@ -14,51 +16,31 @@ POLL_S = 0.05
 _log = logging.getLogger(__name__)
 
 
-_running: dict[str, _Flusher] = {}
-"""By volume. A flusher lasts as long as the mount, which can outlive the service that made it."""
-
-
 def start(volume: str, operations: Sequence[int], flush: Callable[[], None]) -> None:
-    """Call it on the volume's worker thread, whose network namespace the new thread inherits."""
-    if volume not in _running:
-        _running[volume] = _Flusher(volume, operations, flush)
+    """Must be called by the volume's worker thread, in whose network namespace nfsd counts."""
+    _threads.start(f"flush-{volume}", partial(_run, volume, operations, flush))
 
 
 def stop(volume: str) -> None:
-    """Waits for a flush in progress, which keeps the mount busy."""
-    if flusher := _running.pop(volume, None):
-        flusher.stop()
+    _threads.stop(f"flush-{volume}")
 
 
-class _Flusher:
-    def __init__(self, volume: str, operations: Sequence[int], flush: Callable[[], None]) -> None:
-        self._volume = volume
-        self._operations = operations
-        self._flush = flush
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name=f"flush-{volume}", daemon=True)
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        self._thread.join()
-
-    def _run(self) -> None:
-        flushed, calls_before, failing = 0, 0, False
-        while not self._stopping.wait(POLL_S):
-            try:
-                # nfsd counts an operation after executing it, so the flush covers all that were counted. It counts an
-                # NFSv3 call beforehand, so that is counted again at the next poll.
-                statistics = _statistics()
-                calls = count_nfs3_calls(statistics, self._operations)
-                executed, calls_before = count_operations(statistics, self._operations) + calls + calls_before, calls
-                if executed != flushed:
-                    self._flush()
-                flushed, failing = executed, False
-            except (OSError, ValueError) as error:
-                if not failing:
-                    _log.warning("volume=%s cannot flush punched holes and truncations: %s", self._volume, error)
-                failing = True
+def _run(volume: str, operations: Sequence[int], flush: Callable[[], None], stopping: threading.Event) -> None:
+    flushed, calls_before, failing = 0, 0, False
+    while not stopping.wait(POLL_S):
+        try:
+            # nfsd counts an operation after executing it, so the flush covers all that were counted. It counts an
+            # NFSv3 call beforehand, so that is counted again at the next poll.
+            statistics = _statistics()
+            calls = count_nfs3_calls(statistics, operations)
+            executed, calls_before = count_operations(statistics, operations) + calls + calls_before, calls
+            if executed != flushed:
+                flush()
+            flushed, failing = executed, False
+        except (OSError, ValueError) as error:
+            if not failing:
+                _log.warning("volume=%s cannot flush punched holes and truncations: %s", volume, error)
+            failing = True
 
 
 def _statistics() -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import logging
 import os
 import struct
@@ -14,9 +13,10 @@ from pathlib import Path
 from typing import Protocol
 
 from fs.kernel import _libc
+from fs.kernel._device import ioctl
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
-from fs.mount.durability import _xfs_replay, journal
+from fs.mount.durability import _threads, _xfs_replay, journal
 from fs.mount.durability.journal import Backlog, Commits
 
 JBD2 = Path("/proc/fs/jbd2")
@@ -90,7 +90,7 @@ class XfsLog:
     def start(self) -> None:
         HOST.watch(XFS_INTERVAL, self._volume)
         with contextlib.suppress(OSError):  # The file system may have shut itself down.
-            self._log_bytes = journal.xfs_log_bytes(_ioctl(self._mount_point, _XFS_GEOMETRY, bytes(256)))
+            self._log_bytes = journal.xfs_log_bytes(ioctl(self._mount_point, _XFS_GEOMETRY, bytes(256)))
 
     def stop(self) -> None:
         HOST.release(XFS_INTERVAL, self._volume)
@@ -117,11 +117,13 @@ class XfsLog:
             return None
 
 
-_running: dict[str, _Checkpointer] = {}
-"""By volume. A checkpointer lasts as long as the mount, which can outlive the service that made it."""
+_backlog_bytes: dict[str, int] = {}
+"""The last finding of each volume's thread, which an earlier `Ext4Journal` may have started."""
 
 
 class Ext4Journal:
+    """A thread of its own makes the checkpoints, because they wait for the disk. Between them it has nothing open."""
+
     def __init__(self, volume: str, device: str, mount_point: Path) -> None:
         self._volume = volume
         self._device = device
@@ -134,12 +136,11 @@ class Ext4Journal:
         return None
 
     def start(self) -> None:
-        if self._volume not in _running:
-            _running[self._volume] = _Checkpointer(self._volume, self)
+        _threads.start(f"journal-{self._volume}", self._run)
 
     def stop(self) -> None:
-        if checkpointer := _running.pop(self._volume, None):
-            checkpointer.stop()
+        _threads.stop(f"journal-{self._volume}")
+        _backlog_bytes.pop(self._volume, None)
 
     def empty(self) -> None:
         """The unmount would flush the disk's cache twice for each transaction in the journal."""
@@ -153,8 +154,7 @@ class Ext4Journal:
         self.checkpoint()
 
     def backlog_bytes(self) -> int | None:
-        checkpointer = _running.get(self._volume)
-        return checkpointer.backlog_bytes if checkpointer else None
+        return _backlog_bytes.get(self._volume)
 
     def find_statistics(self) -> Path:
         """jbd2 names a journal after its device and its inode."""
@@ -172,55 +172,30 @@ class Ext4Journal:
 
     def checkpoint(self) -> None:
         """Stops all writers until the journal is empty."""
-        _ioctl(self._mount_point, _CHECKPOINT, bytes(4))
+        ioctl(self._mount_point, _CHECKPOINT, bytes(4))
 
-
-class _Checkpointer:
-    """A thread of its own, because a checkpoint waits for the disk. Between checkpoints it has nothing open."""
-
-    def __init__(self, volume: str, ext4: Ext4Journal) -> None:
-        self.backlog_bytes: int | None = None
-        self._volume = volume
-        self._ext4 = ext4
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name=f"journal-{volume}", daemon=True)
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Waits for a checkpoint in progress. The unmount would have to wait for the same writes."""
-        self._stopping.set()
-        self._thread.join()
-
-    def _run(self) -> None:
+    def _run(self, stopping: threading.Event) -> None:
         backlog, statistics, wait_s, failing = Backlog(), None, journal.BUSY_POLL_S, False
-        while not self._stopping.wait(wait_s):
+        while not stopping.wait(wait_s):
             try:
-                statistics = statistics or self._ext4.find_statistics()
+                statistics = statistics or self.find_statistics()
                 backlog = backlog.observe(Commits.parse(_libc.read_text(statistics)), time.monotonic())
-                self.backlog_bytes = backlog.size_bytes
+                _backlog_bytes[self._volume] = backlog.size_bytes
                 wait_s = journal.IDLE_POLL_S if backlog.since_s is None else journal.BUSY_POLL_S
                 if backlog.is_due(time.monotonic()):
-                    backlog, failing = self._checkpoint(statistics), False
+                    backlog, failing = self._count_and_checkpoint(statistics), False
             except (OSError, ValueError) as error:
-                if not failing and not self._stopping.is_set():
+                if not failing and not stopping.is_set():
                     _log.warning("volume=%s cannot limit the replay of its journal: %s", self._volume, error)
                 wait_s, failing = journal.IDLE_POLL_S, True
 
-    def _checkpoint(self, statistics: Path) -> Backlog:
-        self._ext4.write_metadata()
+    def _count_and_checkpoint(self, statistics: Path) -> Backlog:
+        self.write_metadata()
         # A transaction that is committed after this count may or may not be covered, so it counts as pending.
         covered = Commits.parse(_libc.read_text(statistics)).count
-        self._ext4.checkpoint()
+        self.checkpoint()
         return Backlog(checkpointed=covered)
 
 
 def _kernel_name(device: str) -> str:
     return os.path.basename(os.path.realpath(device))
-
-
-def _ioctl(directory: Path, request: int, argument: bytes) -> bytes:
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        return fcntl.ioctl(fd, request, argument)
-    finally:
-        os.close(fd)

@@ -39,7 +39,7 @@ def test_what_is_no_disk_is_refused(spec: VolumeSpec, tmp_path: Path) -> None:
 def test_an_aborted_journal_or_a_lost_write_stops_the_file_system(spec, tmp_path, monkeypatch, journal, data, damaged):
     point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
     point.path, point.mounted, point._find = tmp_path, lambda: Mounted.OURS, lambda: Mock(options={"rw"})
-    monkeypatch.setattr("fs.mount.durability._journal._ioctl", Mock(side_effect=journal and OSError(journal, "")))
+    monkeypatch.setattr("fs.mount.durability._journal.ioctl", Mock(side_effect=journal and OSError(journal, "")))
     monkeypatch.setattr("fs.kernel._libc.syncfs", Mock(side_effect=data and OSError(data, "")))
     monkeypatch.setattr("fs.kernel._device.try_ioctl", shutdown := Mock())
     point.check_writes()
@@ -49,7 +49,7 @@ def test_an_aborted_journal_or_a_lost_write_stops_the_file_system(spec, tmp_path
 def test_a_mount_that_an_earlier_hactld_left_with_an_aborted_journal_is_refused(spec, tmp_path, monkeypatch):
     point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
     point.path, point.mounted = tmp_path, lambda: Mounted.OURS
-    monkeypatch.setattr("fs.mount.durability._journal._ioctl", Mock(side_effect=OSError(errno.EIO, "")))
+    monkeypatch.setattr("fs.mount.durability._journal.ioctl", Mock(side_effect=OSError(errno.EIO, "")))
     monkeypatch.setattr("fs.kernel._device.try_ioctl", Mock())
     monkeypatch.setattr("fs.kernel._libc.mount", Mock(side_effect=AssertionError("it was used")))
     with pytest.raises(NotPossible, match="writes to its disk failed"):
@@ -59,6 +59,6 @@ def test_a_mount_that_an_earlier_hactld_left_with_an_aborted_journal_is_refused(
 def test_a_check_for_failed_writes_that_could_not_run_is_no_success(spec, tmp_path, monkeypatch):
     point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
     point.mounted = lambda: Mounted.OURS
-    monkeypatch.setattr("fs.mount.durability._journal._ioctl", Mock(side_effect=OSError(errno.EMFILE, "no descriptor")))
+    monkeypatch.setattr("fs.mount.durability._journal.ioctl", Mock(side_effect=OSError(errno.EMFILE, "no descriptor")))
     with pytest.raises(OSError, match="no descriptor"):
         point.check_writes()
