@@ -20,7 +20,7 @@ from fencing.devices import _sgpt
 from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
 from fencing.devices._discover import disks, look_at
 from fencing.errors import FencingError, LabelError, LabelProblem
-from fencing.label import MIRROR, Disk, Label
+from fencing.label import Disk, Label
 from fencing.preflight._facts import node_facts
 from hactl import __version__
 from hactl.config.installation import WheelInstallation
@@ -31,6 +31,7 @@ from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
 from hactl.volume.storage.io_timeouts import FOREVER_S, queueing_s
+from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.sets import adopted_luns
 from nodewatch.config.cluster import IPVLAN
 from nodewatch.lease import _filter
@@ -152,7 +153,7 @@ def _iscsi_stalls_s(disk: Disk) -> Iterator[int]:
     """Yields how long I/O waits for each iSCSI path of the disk, before it uses another path or the other leg of a
     mirror. A disk that has neither should wait."""
     name = os.path.basename(disk.device)
-    leg, multipath = isinstance(disk.label, Label) and disk.label.stack == MIRROR, is_multipath(name)
+    leg, multipath = isinstance(disk.label, Label) and not kind_of(disk.label).waits_for_luns, is_multipath(name)
     queued_s = queueing_s([disk.device])[disk.device] if leg and multipath else 0
     for path in paths_of(name) if multipath else [name] if leg else []:
         for session in (part for part in (SYS_BLOCK / path / "device").resolve().parts if part.startswith("session")):

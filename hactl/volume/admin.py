@@ -7,12 +7,11 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, replace
+from functools import partial
 from typing import assert_never
 
-from fencing.acquisition.handle import label_of
-from fencing.devices._partitions import grow_data
 from fencing.errors import FencingError, some
-from fencing.label import ADOPTED, MIRROR, SINCE, Label
+from fencing.label import ADOPTED, SINCE, Label
 from fs.errors import FsError
 from fs.model import interfaces
 from fs.mount import snapshots
@@ -27,8 +26,9 @@ from hactl.volume.executor import repair_advice
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import with_settings
 from hactl.volume.state_machine import VolumePhase
+from hactl.volume.storage.changes import mirror_rules
+from hactl.volume.storage.changes.interface import OLDER_RELEASE, LunRequest
 from hactl.volume.storage.fenced_disk import HandleLost
-from hactl.volume.storage.interface import OLDER_RELEASE
 
 _log = logging.getLogger(__name__)
 
@@ -46,16 +46,13 @@ async def change(volume: LocalVolume, request: changes.ChangeRequest) -> changes
                 await _change_settings(volume, request)
             case changes.Grow():
                 result = await _grow(volume, request)
-            case changes.ChangeLuns():
+            case changes.ChangeLuns() | changes.AddLeg() | changes.RemoveLeg():
                 await _change_luns(volume, request)
-            case changes.AddLeg():
-                await _add_leg(volume, request)
-            case changes.RemoveLeg():
-                volume.relabel(await volume.storage.remove_leg(request.leaves))
             case changes.TuneMirror():
-                await volume.storage.tune_mirror(request)
+                await volume.changes.update_label(partial(mirror_rules.tuned, request))
             case changes.CancelChange():
-                result = await _cancel(volume)
+                result = await volume.changes.cancel()
+                volume.relabel(volume.storage.disk.label or volume.label)
             case _ as unreachable:
                 assert_never(unreachable)
     settings = request.settings() if isinstance(request, changes.ChangeSettings) else {}
@@ -140,15 +137,12 @@ async def _refuse_short_grace(volume: LocalVolume, request: changes.ChangeSettin
 
 
 async def _grow(volume: LocalVolume, request: changes.Grow) -> changes.Grown:
-    storage, executor = volume.storage, volume.runtime.executor
-    if blocker := storage.growth_blocker(volume.label):
+    executor = volume.runtime.executor
+    if blocker := volume.changes.growth_blocker(volume.label):
         raise RequestRefused(blocker)
     await _refuse_growth_with_errors(volume)
     await executor.on_snapshots(lambda own: own.refuse_growth(request.snapshot_percent))
-    await executor.on_disk(storage.disk.verify)  # a disk that is silent now would not report its new size
-    for device in storage.luns.devices.values():
-        await asyncio.to_thread(grow_data, device)  # may wait for a path, which the disk's own thread must not
-    volume.relabel(await executor.on_disk(storage.disk.record_sizes))
+    volume.relabel(await volume.changes.grow_luns())
     before, after = await executor.on_long(lambda service: service.file_system.grow(request.snapshot_percent))
     return changes.Grown(bytes_before=before, bytes_after=after)
 
@@ -164,24 +158,14 @@ async def _refuse_growth_with_errors(volume: LocalVolume) -> None:
         )
 
 
-async def _change_luns(volume: LocalVolume, request: changes.ChangeLuns) -> None:
-    if not request.leaves and volume.label.stack == "lvm":
+async def _change_luns(volume: LocalVolume, request: LunRequest) -> None:
+    if isinstance(request, changes.ChangeLuns) and not request.leaves and volume.label.stack == "lvm":
         await _refuse_growth_with_errors(volume)
-    if label := await volume.storage.change_luns(request.joins, request.leaves, volume.node.all_read_labels):
-        volume.relabel(label)
-
-
-async def _add_leg(volume: LocalVolume, request: changes.AddLeg) -> None:
-    if volume.label.stack != MIRROR and not volume.node.all_read_labels(SINCE["states"]):
+    needs_new_format = isinstance(request, changes.AddLeg) and not volume.label.states
+    if needs_new_format and not volume.node.all_read_labels(SINCE["states"]):
         raise RequestRefused(OLDER_RELEASE)
-    volume.relabel(await volume.storage.change_legs(request.joins, request.witness, ""))
-
-
-async def _cancel(volume: LocalVolume) -> changes.Cancelled:
-    result = await volume.storage.cancel()
-    if volume.storage.disk.handle is not None:
-        volume.relabel(label_of(volume.storage.disk.handle))
-    return result
+    if label := await volume.changes.begin(request):
+        volume.relabel(label)
 
 
 async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> messages.SnapshotResult:

@@ -168,7 +168,7 @@ class Executor:
             case VolumeStep.SEAL:
                 await self._finish_long_calls()
                 with self.timeline.time(run.step):
-                    writes_later = self.disk.assembles or self.disk.notes_draining
+                    writes_later = self.disk.writes_after_unmount
                     return not writes_later and await self.on_service(lambda service: service.file_system.seal())
             case VolumeStep.UNMOUNT:
                 if run.sealed:

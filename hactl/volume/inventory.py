@@ -155,6 +155,7 @@ class Inventory:
     def _refresh(self, volume: LocalVolume, luns: LunSet | None, rivals: list[LunSet]) -> None:
         """Update a known volume from what was read of the disks."""
         volume.storage.refresh(luns)
+        volume.changes.left = frozenset(luns.left if luns is not None else ())
         volume.gone = luns.gone if luns is not None else LunSet(label=volume.label, devices={}).gone
         claims = {volume.label.volume_uuid: volume.storage.luns.identify()}
         claims |= {rival.label.volume_uuid: rival.identify() for rival in rivals}
@@ -203,7 +204,7 @@ class Inventory:
                 volume.runtime.launch(run)
         self.node.background.start(upkeep.poll(volume))
         volume.tasks.append(asyncio.create_task(volume.monitor.run()))
-        volume.tasks += volume.storage.start_tasks(self.node.background)
+        volume.tasks += volume.storage.start_tasks(volume.runtime.executor, self.node.background)
         self.found(label.volume, volume.runtime)
 
     def standing_by(self) -> dict[str, tuple[str, ...]]:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 
-from fencing.label import MIRROR, Label, MemberState
+from fencing.label import Label, MemberState
 from fs.model import Usage
 from hactl.background import Background
 from hactl.cluster.history.forecast import RecentReplays
@@ -23,7 +23,9 @@ from hactl.volume.health.verdict import REPAIRABLE
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
+from hactl.volume.storage.changes.interface import LunChanges
 from hactl.volume.storage.interface import VolumeStorage
+from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.redundancy import PathCount
 from hactl.volume.timeline import HostClock
 
@@ -65,6 +67,7 @@ class LocalVolume:
     node: NodeContext
     label: Label
     storage: VolumeStorage
+    changes: LunChanges
     runtime: VolumeRuntime
     monitor: HealthMonitor
     renamed: Callable[[LocalVolume, Label], None]
@@ -78,8 +81,8 @@ class LocalVolume:
     waiting: bool = False
     """The check under way has taken longer than `OVERDUE_S`."""
     timeouts_due_s: float = 0.0
-    why: str = "not checked yet"
-    """Why the last check found that this node could not take the volume; "" = it could."""
+    readiness_blocker: str | None = "not checked yet"
+    """Why this node could not take the volume at the last check."""
     gone: str = ""
     """Which of its disks are not seen; "" = none."""
     services: str = ""
@@ -128,14 +131,14 @@ class LocalVolume:
     async def condition(self) -> VolumeCondition:
         load = await self.runtime.executor.nfs_load() if self.served else None
         usage = self.usage if self.served else None
-        if usage and (states := self.storage.states()):
+        if usage and (states := self.storage.disk.states()):
             usage = replace(usage, mirror=(len(states) - len(self.lacking), len(self.lacking)))
         repairs = {fault.value: self.monitor.repairs[fault] for fault in REPAIRABLE}
         return VolumeCondition(paths=(self.paths.working, self.paths.lost), usage=usage, repairs=repairs, load=load)
 
     @property
     def lacking(self) -> list[str]:
-        states, well = self.storage.states(), (MemberState.COMPLETE, MemberState.WITNESS)
+        states, well = self.storage.disk.states(), (MemberState.COMPLETE, MemberState.WITNESS)
         return [f"{wwid} of its mirror is {state}" for wwid, state in states.items() if state not in well]
 
     @property
@@ -197,19 +200,19 @@ class LocalVolume:
             progress=self.runtime.progress(),
             epoch_meant=self.storage.disk.epoch_meant,
             luns=len(self.storage.taken),
-            luns_next=0 if label.stack == MIRROR else len(label.all_wwids),
-            change=self.storage.describe(),
+            luns_next=len(label.all_wwids) if kind_of(label).fixed_devices else 0,
+            change=self.changes.describe(),
             shut_ms=self.runtime.executor.timeline.shut_ms,
             left=self.runtime.executor.timeline.left,
             sealed=self.runtime.executor.timeline.sealed,
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=self.degraded,
-            mirror=self.storage.states(),
+            mirror=self.storage.disk.states(),
             fault=fault,
             unchecked=machine.phase in SERVED and not self.monitor.checked,
             hand_over=machine.holding and health.verdict.hand_over,
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
-            copy=self.storage.copy,
+            copy=self.storage.disk.copy,
             patience_s=machine.patience_ms // 1000 if self.timeouts_due_s else None,
             move_due=self.move_due_epoch == self.epoch,
             waiting=idle and self.waiting,
@@ -240,4 +243,6 @@ class LocalVolume:
         if blocker := self.monitor.health.blocker or self.runtime.backoff.blocker(self.runtime.now_ms()):
             return blocker
         age_s = self.runtime.executor.timeline.clock.monotonic_s() - self.checked_s
-        return self.why if age_s < READY_S else f"{self.awaits or 'it was not checked'} for {age_s:.0f} s"
+        if age_s >= READY_S:
+            return f"{self.awaits or 'it was not checked'} for {age_s:.0f} s"
+        return self.readiness_blocker or ""

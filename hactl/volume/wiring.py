@@ -18,11 +18,13 @@ from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import Volume
 from hactl.volume.storage.adopted import AdoptedDisk, AdoptedStorage, mapping_of
+from hactl.volume.storage.changes.adopted import AdoptedChanges
+from hactl.volume.storage.changes.interface import LunChanges
+from hactl.volume.storage.changes.lun_set import LunSetChanges
+from hactl.volume.storage.changes.mirror import MirrorChanges
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.interface import VolumeStorage
-from hactl.volume.storage.lun_set import LunSetStorage
-from hactl.volume.storage.mirror import MirrorStorage
-from hactl.volume.storage.mirrored import MirroredDisk, device_of
+from hactl.volume.storage.mirrored import MirroredDisk, MirrorStorage, device_of
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import Timeline
 
@@ -37,10 +39,10 @@ def make_volume(
         volume.monitor.follow_phase()
         node.changed()
 
-    storage = _make_storage(node, luns, known=lambda: volume.label, machine=lambda: volume.runtime.machine)
+    storage, changes = _make_storage(node, luns, known=lambda: volume.label, machine=lambda: volume.runtime.machine)
     runtime = VolumeRuntime(
         machine=Volume(name=label.volume, order=order, fence_early_ms=node.config.cluster.timing.fence_early_ms),
-        executor=storage.executor,
+        executor=changes.executor,
         background=node.background,
         changed=changed,
         finished=node.finished,
@@ -51,6 +53,7 @@ def make_volume(
         node=node,
         label=label,
         storage=storage,
+        changes=changes,
         runtime=runtime,
         monitor=HealthMonitor(runtime),
         renamed=renamed,
@@ -62,18 +65,21 @@ def make_volume(
 
 def _make_storage(
     node: NodeContext, luns: LunSet, *, known: Callable[[], Label], machine: Callable[[], Volume]
-) -> VolumeStorage:
-    """This is the only function that chooses the kind of storage. `known` returns the volume's label."""
+) -> tuple[VolumeStorage, LunChanges]:
+    """Chooses the classes for the volume's kind of storage. `known` returns the volume's label."""
     name, mirror = luns.label.volume, device_of(luns.label)
-    kind: type[VolumeStorage] = LunSetStorage
     make_disk: Callable[..., FencedDisk] = FencedDisk
+    make_storage: type[VolumeStorage] = VolumeStorage
+    make_changes: type[LunChanges] = LunSetChanges
     if luns.label.stack == ADOPTED:
-        kind, make_disk = AdoptedStorage, partial(AdoptedDisk, device=mapping_of(luns.label))
+        make_disk = partial(AdoptedDisk, device=mapping_of(luns.label))
+        make_storage, make_changes = AdoptedStorage, AdoptedChanges
     elif luns.label.stack == MIRROR or mirror.assembled():  # A last leg is served as a mirror until the volume moves.
-        kind, site = MirrorStorage, node.config.domains.get(node.config.me, "")
+        site = node.config.domains.get(node.config.me, "")
         make_disk = partial(
             MirroredDisk, device=mirror, known=known, listed=lambda: node.devices, open=_open, site=site
         )
+        make_storage, make_changes = MirrorStorage, MirrorChanges
     disk = make_disk(
         volume=name,
         find=lambda: _open(luns.devices, luns.label.data_wwids),
@@ -82,10 +88,10 @@ def _make_storage(
         machine=machine,
         clock=node.clock,
     )
+    storage = make_storage(luns=luns, disk=disk)
 
     def newest() -> Label:
-        handle = disk.handle
-        return handle.label if handle is not None and handle.label is not None else known()
+        return disk.label or known()
 
     def make_service() -> VolumeService:
         label = replace(newest(), volume=name)
@@ -101,8 +107,7 @@ def _make_storage(
         may_open=lambda: machine().may_open,
         timeline=Timeline(node=node.config.me, clock=node.clock),
     )
-    storage = kind(luns=luns, disk=disk, executor=executor, listed=lambda: node.devices)
-    return storage
+    return storage, make_changes(storage, executor, listed=lambda: node.devices, all_read=node.all_read_labels)
 
 
 def _service_settings(label: Label) -> tuple[object, ...]:

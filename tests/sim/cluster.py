@@ -396,7 +396,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.storage.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
             "hactl.volume.wiring.open_lun": lambda device, labelled: open_lun(process().host, device),
             "hactl.volume.wiring.VolumeService": lambda spec: SimVolumeService(process().host, spec),
-            "hactl.volume.storage.lun_set.partition": lambda device, number: device,
+            "hactl.volume.storage.interface.partition": lambda device, number: device,
         }.items():
             stack.enter_context(patch(target, stand_in))
         log = logging.getLogger("hactl")

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from fencing.errors import some
-from fencing.label import MIRROR, SINCE
+from fencing.label import SINCE
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, progress, wait_until
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, yes_option
@@ -33,7 +33,7 @@ from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, trial
 from hactl.volume.offline.disks import label_on, named_wwid, refuse_misfits, require_joined, served_luns, wwid_or_name
 from hactl.volume.offline.recovery import Cancellation, LostLunReplacement
 from hactl.volume.offline.rules import refuse_servable, refuse_startable
-from hactl.volume.storage import mirror_cancel
+from hactl.volume.storage.changes.mirror_rules import withdrawn_voters
 
 GROW_S = 620.0
 """hactld itself ends the attempt a little earlier."""
@@ -259,10 +259,8 @@ def _cancel_served(state: ClusterStatus, one: VolumeStatus, what: str, *, yes: b
     )
     Plan(volume=one, steps=steps, stall=lambda: stall_of_move(name), backups=one.ready).agree(planning=planning)
     luns = served_luns(one, state.me)
-    if not yes and luns is not None and luns.label.stack == MIRROR and not luns.label.joining:
-        legs = mirror_cancel.withdrawn(luns.label)
-        if legs:
-            confirm(f"Remove the incomplete leg {some(legs)} from volume {name}, and empty it?")
+    if not yes and luns is not None and (legs := withdrawn_voters(luns.label)):
+        confirm(f"Remove the incomplete leg {some(legs)} from volume {name}, and empty it?")
     done = decode(Cancelled, set_volume(server, CancelChange(volume=name), GROW_S))
     if done.cancelled is None:  # An older release ignores the request, and answers that it changed nothing.
         fail(f"{server} or this node runs an older release, which cannot cancel; nothing was changed", Exit.REFUSED)

@@ -42,7 +42,8 @@ async def poll(volume: LocalVolume) -> None:
                     for timer in timers:
                         timer.cancel()
             elif volume.served:
-                volume.why, volume.checked_s = "", node.clock.monotonic_s()  # The state machine checks the disk.
+                # The state machine checks the disk.
+                volume.readiness_blocker, volume.checked_s = None, node.clock.monotonic_s()
                 with suppress(Exception):
                     await executor.tend_clients()
                 if not executor.busy:
@@ -58,7 +59,7 @@ async def poll(volume: LocalVolume) -> None:
 async def _check_readiness(volume: LocalVolume) -> None:
     """Asks the disks and the kernel whether this node could take the volume now."""
     node, executor = volume.node, volume.runtime.executor
-    began_s, label, why = node.clock.monotonic_s(), None, ""
+    began_s, label, blocker = node.clock.monotonic_s(), None, None
     try:
         volume.awaits = "its disk has not answered"
         found = await executor.on_disk(volume.storage.disk.check)
@@ -71,11 +72,11 @@ async def _check_readiness(volume: LocalVolume) -> None:
         await executor.prepare()
         label = found
     except Exception as error:
-        why = f"{error}"
-        if why != volume.why:
+        blocker = str(error) or None
+        if blocker != volume.readiness_blocker:
             node.scan_due.set()  # The volume may have other LUNs now.
     before = volume.unready(), volume.label
-    volume.why, volume.checked_s, volume.awaits = why, began_s, ""
+    volume.readiness_blocker, volume.checked_s, volume.awaits = blocker, began_s, ""
     volume.note_waiting(False)
     if label is not None and not volume.runtime.machine.holding:
         volume.relabel(label)
@@ -84,9 +85,9 @@ async def _check_readiness(volume: LocalVolume) -> None:
 
 
 async def _continue_lun_change(volume: LocalVolume) -> None:
-    before = volume.storage.describe()
-    await volume.storage.go_on()
-    if (now := volume.storage.describe()) != before:
+    before = volume.changes.describe()
+    await volume.changes.start_next_step()
+    if (now := volume.changes.describe()) != before:
         _log.info("volume=%s %s", volume.label.volume, now or "the change of its LUNs has ended")
         volume.node.changed()
 

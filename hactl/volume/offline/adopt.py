@@ -31,7 +31,7 @@ from hactl.errors import RequestRefused
 from hactl.volume.offline.disks import Say, epochs, named_wwid, read_disks
 from hactl.volume.offline.foreign import ForeignData
 from hactl.volume.settings import LABEL_RESERVE_BYTES, InvalidSetting
-from hactl.volume.storage.lun_set import room_on
+from hactl.volume.storage.interface import room_on
 from hactl.volume.storage.sets import adopted_luns
 
 __all__ = ["Adoption", "OldClients", "read_old_clients"]

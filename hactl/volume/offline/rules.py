@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from fencing.errors import some
-from fencing.label import MIRROR, Label
+from fencing.label import Label
 from fencing.mirror import members
 from hactl.errors import RequestRefused
 from hactl.protocol.status import VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import StopState
+from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.sets import LunSet
 
 _LOSS: dict[str, str] = {
@@ -69,8 +70,8 @@ def cancellable(luns: LunSet) -> tuple[str, ...]:
     new = label.joining or label.leaving
     if not new:
         return ()
-    if label.stack == MIRROR:
-        raise RequestRefused(f"volume {name} is a mirror with a witness: start it first. Nothing was changed")
+    if blocker := kind_of(label).offline_cancel_blocker:
+        raise RequestRefused(f"volume {name} {blocker}. Nothing was changed")
     if label.stack == "md" and not label.leaving:
         raise RequestRefused(f"{some(new)} is replacing a lost LUN: use `hactl volume replace-lun`")
     if unseen := sorted(set(label.wwids) - {*new, *luns.devices}):

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
 
 from fencing._format import opened_data, remove_volume, stopped_volume
 from fencing.acquisition import restored
@@ -22,7 +21,7 @@ from fs.mount._file_system import Assembly, Checker
 from fs.mount.durability import mount_options
 from fs.mount.snapshots import Snapshot
 from fs.mount.superblock import CheckOutcome
-from fs.stack import KINDS, Stack
+from fs.stack import KINDS
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings
@@ -32,13 +31,16 @@ from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
 from hactl.volume.settings import with_settings
 from hactl.volume.storage.adopted import mapping_of
+from hactl.volume.storage.interface import stack_on
 from hactl.volume.storage.sets import LunSet
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoppedVolume:
     """A volume that the cluster holds stopped, whether or not its label says so yet. Each operation records the stop
-    first. `state` asks the cluster; `lost` are the WWIDs of LUNs that this node cannot use."""
+    first. `state` asks the cluster; `lost` are the WWIDs of LUNs that this node cannot use.
+
+    This class handles a single LUN, LVM and md. `find` chooses a subclass for each other kind of storage."""
 
     cluster: Config
     luns: LunSet
@@ -47,16 +49,17 @@ class StoppedVolume:
     say: Say
     force: bool = False
 
-    @classmethod
+    @staticmethod
     def find(
-        cls, name: str, cluster: Config, state: Callable[[], StopState], say: Say, *, force: bool = False
+        name: str, cluster: Config, state: Callable[[], StopState], say: Say, *, force: bool = False
     ) -> StoppedVolume:
         """Reads only. Raises RequestRefused if the volume is not stopped, or if this node has outdated disks."""
         require_stopped(name, state(), force=force)
         luns, blank = seen_luns(name, cluster)
         lost = tuple(sorted(set(luns.label.all_wwids) - luns.devices.keys() - blank))
         require_takeable(luns.label, state(), force=force)
-        return cls(cluster=cluster, luns=luns, lost=lost, state=state, say=say, force=force)
+        kind = {MIRROR: _StoppedMirror, ADOPTED: _StoppedAdopted}.get(luns.label.stack, StoppedVolume)
+        return kind(cluster=cluster, luns=luns, lost=lost, state=state, say=say, force=force)
 
     @property
     def name(self) -> str:
@@ -71,13 +74,13 @@ class StoppedVolume:
             raise RequestRefused(f"volume {self.name}: {self.luns.gone}{elsewhere}. Nothing was changed")
 
     def record_stop(self) -> None:
-        """Makes the stop survive a new leader and restarts. One LUN is enough, since the newest label counts."""
+        """Makes the stop survive a new leader and restarts."""
         label, state = self.luns.label, self.state()
         if unfinished(label):  # No node can have taken it.
             return
         if label.wanted == Wanted.STOPPED and label.epoch >= state.epoch_meant and not state.holders:
             return
-        if label.stack == MIRROR and not members.is_majority(label, self.luns.devices):
+        if not self._may_write_label():
             raise RequestRefused(f"volume {self.name}: {self.luns.gone}")
         with self._owned(whole=False) as (_, handle):
             if handle.label is None:
@@ -110,49 +113,27 @@ class StoppedVolume:
     @contextmanager
     def _checker(self) -> Iterator[tuple[Checker, Callable[[], None]]]:
         """The function must be called before the file system is written."""
-        with self._owned() as (label, handle):
-            if label.stack == ADOPTED:
-                with mapping_of(label).mapped(self.luns.data) as device:
-                    yield Checker(volume=self.name, fstype=label.fstype, device=device, say=self.say), lambda: None
-                return
-            _refuse_restored(label, handle)
-            leg = min(members.having(label, members.COMPLETE) & self.luns.devices.keys())
-            if label.stack == MIRROR:  # An earlier release may have made the partition too small.
-                extend_data(self.luns.devices[leg], label.data_bytes)
-            before_write = partial(self._give_up_other_legs, handle, leg)
-            joined = Assembly(self._stack(label, leg))
-            try:
-                joined.assemble()
-                checker = Checker(volume=self.name, fstype=label.fstype, device=joined.stack.device, say=self.say)
-                yield checker, before_write
-            finally:
-                joined.disassemble()
+        with self._owned() as (label, handle), self._file_system(label, handle) as (device, before_write):
+            yield Checker(volume=self.name, fstype=label.fstype, device=device, say=self.say), before_write
 
-    def _stack(self, label: Label, leg: str) -> Stack:
-        """A mirror is checked on one leg."""
-        parts = {wwid: partition(device, 2) for wwid, device in self.luns.devices.items()}
-        if label.stack == MIRROR:
-            return Stack.of("", self.name, label.volume_uuid, (parts[leg],))
-        joining, leaving = (tuple(parts[wwid] for wwid in wwids) for wwids in (label.joining, label.leaving))
-        stack = Stack.of(label.stack, self.name, label.volume_uuid, tuple(parts.values()))
-        return replace(stack, joining=joining, leaving=leaving)
+    @contextmanager
+    def _file_system(self, label: Label, handle: Handle) -> Iterator[tuple[str, Callable[[], None]]]:
+        """Yields the device of the file system, and the function that must be called before it is written."""
+        _refuse_restored(label, handle)
+        joined = Assembly(stack_on(self.luns.devices, label, label.stack))
+        try:
+            joined.assemble()
+            yield joined.stack.device, lambda: None
+        finally:
+            joined.disassemble()
 
-    def _give_up_other_legs(self, handle: Handle, leg: str) -> None:
-        """The label must record this BEFORE one leg is written without the others."""
-        if label_of(handle).stack == MIRROR and (others := members.legs(label_of(handle)) - {leg}):
-            for _ in range(COPIES):
-                update_label(handle, lambda label: members.forgetting(label, others))
-            self.say(f"writing to the leg {leg}; {some(sorted(others))} gets a full copy when the volume starts")
+    def _may_write_label(self) -> bool:
+        """One LUN is enough, since the newest label counts."""
+        return True
 
     def where_data_stays(self) -> list[str]:
-        """For each leg of a mirror, a sentence on whether it has the data. Only the label records that."""
-        label, devices, lines = self.luns.label, self.luns.devices, []
-        for wwid in sorted(members.legs(label)) if label.stack == MIRROR else ():
-            state = members.of(label)[wwid].state
-            where = partition(devices[wwid], 2) if wwid in devices else "not seen on this node"
-            verdict = "has the complete data" if state == members.COMPLETE else f"is {state}: DO NOT USE its data"
-            lines.append(f"the leg {wwid} ({where}) {verdict}")
-        return lines
+        """Returns a sentence for each LUN whose state only the label records."""
+        return []
 
     def remove(self, *, with_data: bool) -> None:
         """Removes label and reservation from the LUNs that are left.
@@ -208,7 +189,7 @@ class StoppedVolume:
             raise RequestRefused(f"volume {self.name}: only a volume on LVM can have snapshots")
         with self._owned() as (label, handle):
             _refuse_restored(label, handle)  # LVM would update old metadata.
-            group = Assembly(self._stack(label, ""))
+            group = Assembly(stack_on(self.luns.devices, label, label.stack))
             group.rename_group()  # A volume group keeps its old name until a renamed volume is activated.
             yield group
 
@@ -241,6 +222,43 @@ class StoppedVolume:
             data=list(self.luns.data.values()) if data is None else data,
         ) as owned:
             yield owned
+
+
+class _StoppedMirror(StoppedVolume):
+    @contextmanager
+    def _file_system(self, label: Label, handle: Handle) -> Iterator[tuple[str, Callable[[], None]]]:
+        """A mirror is checked on one leg."""
+        _refuse_restored(label, handle)
+        leg = min(members.having(label, members.COMPLETE) & self.luns.devices.keys())
+        extend_data(self.luns.devices[leg], label.data_bytes)  # An earlier release may have made it too small.
+
+        def give_up_other_legs() -> None:
+            """The label must record this BEFORE one leg is written without the others."""
+            if others := members.legs(label_of(handle)) - {leg}:
+                for _ in range(COPIES):
+                    update_label(handle, lambda label: members.forgetting(label, others))
+                self.say(f"writing to the leg {leg}; {some(sorted(others))} gets a full copy when the volume starts")
+
+        yield partition(self.luns.devices[leg], 2), give_up_other_legs
+
+    def _may_write_label(self) -> bool:
+        return members.is_majority(self.luns.label, self.luns.devices)
+
+    def where_data_stays(self) -> list[str]:
+        label, devices, lines = self.luns.label, self.luns.devices, []
+        for wwid in sorted(members.legs(label)):
+            state = members.of(label)[wwid].state
+            where = partition(devices[wwid], 2) if wwid in devices else "not seen on this node"
+            verdict = "has the complete data" if state == members.COMPLETE else f"is {state}: DO NOT USE its data"
+            lines.append(f"the leg {wwid} ({where}) {verdict}")
+        return lines
+
+
+class _StoppedAdopted(StoppedVolume):
+    @contextmanager
+    def _file_system(self, label: Label, handle: Handle) -> Iterator[tuple[str, Callable[[], None]]]:
+        with mapping_of(label).mapped(self.luns.data) as device:
+            yield device, lambda: None
 
 
 def _refuse_restored(label: Label, handle: Handle) -> None:

@@ -1,1 +1,1 @@
-"""The disks of a volume: which LUNs it has, how that changes, and the paths to them."""
+"""The disks of a volume: which LUNs it has, how they are used and changed, and the paths to them."""

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import NoReturn
 
 from fencing.acquisition.timing import StepTime
-from fencing.label import ADOPTED, Label
+from fencing.label import Label
 from fs.adoption._mapping import MappedData, deactivate_unused
 from fs.adoption.layout import DataLayout
 from fs.kernel.record import Room
 from fs.model import VolumeSpec
 from fs.stack import Stack
-from hactl.errors import HaError, RequestRefused
+from hactl.errors import HaError
 from hactl.volume.storage.fenced_disk import FencedDisk
-from hactl.volume.storage.interface import VolumeStorage
-from hactl.volume.storage.lun_set import room_on
+from hactl.volume.storage.interface import VolumeStorage, room_on
+from hactl.volume.storage.kinds import ADOPTED_LUNS
 from hactl.volume.storage.sets import LunSet
 
 
@@ -52,21 +51,11 @@ class AdoptedDisk(FencedDisk):
 
 
 class AdoptedStorage(VolumeStorage):
-    @property
-    def taken(self) -> frozenset[str]:
-        return frozenset(self.luns.devices)
+    kind = ADOPTED_LUNS
 
-    def fits(self, label: Label) -> bool:
-        return label.stack == ADOPTED
-
-    def waits(self) -> bool:
-        return False
-
-    def _differs(self, found: LunSet, known: Label) -> bool:
+    def _identity(self, luns: LunSet) -> object:
         """An adoption that is repeated may find the file system elsewhere."""
-        old, new = ((each.devices, each.label.data_map, each.label.fs_uuid) for each in (self.luns, found))
-        renewed = (self.disk.volume, self.luns.label.volume_uuid) != (found.label.volume, found.label.volume_uuid)
-        return not found.gone and (old != new or renewed)
+        return luns.devices, luns.label.volume_uuid, luns.label.data_map, luns.label.fs_uuid
 
     def _layout(self, label: Label) -> tuple[Stack, Room]:
         stack = Stack.of("", label.volume, label.volume_uuid, (mapping_of(label).path,))
@@ -76,29 +65,3 @@ class AdoptedStorage(VolumeStorage):
         """An idle client of the old server notices the change only when it renews the NFS lease that it got there."""
         spec = super().service_spec(label, gate_lifetime_s)
         return replace(spec, adopted=True, scope=label.scope, grace_s=max(spec.grace_s, label.old_lease_s))
-
-    async def _continue(self, label: Label) -> None:
-        """After the first grace period, every client that may reclaim has this volume's own NFS lease."""
-        ask = self.executor.on_service
-        if label.old_lease_s and await ask(lambda service: service.nfs.grace_status().active) is False:
-            await self._update(lambda label: replace(label, old_lease_s=0))
-
-    def growth_blocker(self, label: Label) -> str:
-        return self._fixed
-
-    async def change_luns(self, new: Sequence[str], old: str, all_read: Callable[[int], bool | None]) -> NoReturn:
-        raise RequestRefused(self._fixed)
-
-    async def change_legs(self, new_legs: Sequence[str], witness: str, old: str) -> NoReturn:
-        raise RequestRefused(self._fixed)
-
-    async def remove_leg(self, leg: str) -> NoReturn:
-        raise RequestRefused(self._fixed)
-
-    async def _take_back(self, label: Label) -> tuple[str, ...]:
-        return ()
-
-    @property
-    def _fixed(self) -> str:
-        what = f"volume {self.disk.volume} was adopted, so hactl cannot grow it or change its LUNs"
-        return f"{what} (docs/manual/migrate.md). Nothing was changed"

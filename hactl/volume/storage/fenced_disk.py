@@ -23,14 +23,16 @@ from fencing.devices._partitions import ask_for_size, follow_growth
 from fencing.devices.multipath import MultipathPort
 from fencing.errors import FencingError, LabelError, LabelProblem, LostRace, NotDelivered, SharedNexus
 from fencing.foreign import describe_key
-from fencing.label import COPIES, MIRROR, FoundLabel, Label, common_label
+from fencing.label import COPIES, FoundLabel, Label, common_label
 from fencing.model import PROBE_EPOCH, Identity, Key
 from fencing.port import Lun
 from fencing.preflight.device_check import probe_pr_out
 from fencing.preflight.promises import StoragePromise, is_accepted
+from fs.mount.mirror import CopyProgress
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records
 from hactl.volume.state_machine import Volume
+from hactl.volume.storage.kinds import kind_of
 from hactl.volume.timeline import HostClock
 
 _log = logging.getLogger(__name__)
@@ -60,6 +62,8 @@ class FencedDisk:
     """Counts the answers of the disks to `acquire`, and its pauses."""
     epoch_meant: int = 0
     """The highest epoch that `acquire` began to use."""
+    copy: CopyProgress | None = None
+    """How far a LUN that lacks data has caught up."""
     _opened: tuple[Lun, ...] = ()
     _beside: dict[int, float] = field(default_factory=dict)
     """Keys that are registered beside this node's, and since when."""
@@ -69,6 +73,12 @@ class FencedDisk:
     _spread: Threads = field(default_factory=Threads)
     _writing_labels: threading.Lock = field(default_factory=threading.Lock)
     _round_due_s: float = 0.0
+
+    @property
+    def label(self) -> Label | None:
+        """The newest label, while this node has a handle."""
+        handle = self.handle
+        return handle.label if handle is not None else None
 
     def luns(self) -> tuple[Lun, ...]:
         """Opened when they are first needed: that may wait for a path."""
@@ -83,8 +93,8 @@ class FencedDisk:
             raise self._twin
         try:
             handle = self._acquire()
-        except LabelError as wrong:
-            if wrong.problem is not LabelProblem.SHRANK:
+        except LabelError as error:
+            if error.problem is not LabelProblem.SHRANK:
                 raise
             for lun in self.luns():  # or it grew just before, and this node does not know that yet
                 ask_for_size(lun.port.device)
@@ -211,11 +221,6 @@ class FencedDisk:
             with self._writing_labels, suppress(FencingError):  # `verify` reports a lost handle or a silent LUN
                 next_round(handle, in_turn)
 
-    @property
-    def assembles(self) -> bool:
-        """Whether `disassemble` writes to the LUNs, so that the next owner must wait for it."""
-        return False
-
     def assemble(self) -> None:
         """Before the mount, on its thread. A mirror and an adopted volume make their device here."""
 
@@ -240,24 +245,20 @@ class FencedDisk:
         self.records.hold(self.volume, replace(self.records.held()[self.volume], label=label))
         return label
 
-    def record_sizes(self) -> Label:
-        """Other nodes learn from the label that the disks grew."""
-        own = {lun.wwid: lun.size_bytes() for lun in self.luns()}
-        return self.update(
-            lambda label: replace(label, sizes=tuple(own.get(wwid, label.size_of(wwid)) for wwid in label.wwids)),
-            copies=1,
-        )
+    def states(self) -> dict[str, str]:
+        """Returns the state of each LUN while this node owns the volume, if the LUNs can differ in their state."""
+        return {}
 
     @property
-    def notes_draining(self) -> bool:
-        """Whether `forget` may write to the label, so that the next owner should wait for it."""
-        label = self.handle.label if self.handle is not None else None
-        return label is not None and label.stack != MIRROR and is_accepted(StoragePromise.ABORT, label.risk)
+    def writes_after_unmount(self) -> bool:
+        """Whether `disassemble` or `forget` may write to the LUNs, so that the next owner must wait for them."""
+        label = self.label
+        return label is not None and kind_of(label).uses_drained and is_accepted(StoragePromise.ABORT, label.risk)
 
     def forget(self, *, drained: bool = False) -> None:
         """`drained`: the file system was unmounted in order. On storage that cannot abort, the label then spares the
         next owner its wait. The record goes BEFORE that, so that no restarted hactld mounts under this epoch again."""
-        handle = self.handle if drained and self.notes_draining else None
+        handle = self.handle if drained and self.writes_after_unmount else None
         self.handle = None
         self.records.forget(self.volume)
         if handle is not None and not any(lun.in_use() for lun in handle.luns):
@@ -270,22 +271,22 @@ class FencedDisk:
         if self._twin is not None:
             raise self._twin
         found: dict[str, FoundLabel | None] = {}
-        wrong: dict[str, Exception] = {}
-        self._spread([partial(self._check_one, lun, found, wrong) for lun in self.luns()])
-        if wrong:
-            raise wrong[min(wrong)]
+        errors: dict[str, Exception] = {}
+        self._spread([partial(self._check_one, lun, found, errors) for lun in self.luns()])
+        if errors:
+            raise errors[min(errors)]
         sizes = {lun.wwid: lun.size_bytes() for lun in handles.labelled(self.luns())}
         label = common_label({wwid: found[wwid] for wwid in sizes}, self.identity, sizes)
         handles.refuse_unfinished(label)
         refuse_restored(label, found, self.luns(), self._spread)
         return label
 
-    def _check_one(self, lun: Lun, found: dict[str, FoundLabel | None], wrong: dict[str, Exception]) -> None:
+    def _check_one(self, lun: Lun, found: dict[str, FoundLabel | None], errors: dict[str, Exception]) -> None:
         try:
             found[lun.wwid] = lun.labels.read()
             self._probe(lun)
         except (FencingError, HaError) as error:
-            wrong[lun.wwid] = error
+            errors[lun.wwid] = error
 
     def _probe(self, lun: Lun) -> None:
         own_key = self.identity.key(PROBE_EPOCH)

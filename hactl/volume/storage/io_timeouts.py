@@ -13,8 +13,9 @@ from pathlib import Path
 
 from fencing.devices._device_mapper import SYS_BLOCK, attribute, is_multipath
 from fencing.devices._nvme_host import controllers
-from fencing.label import MIRROR, Label
+from fencing.label import Label
 from fencing.preflight.promises import StoragePromise, is_accepted
+from hactl.volume.storage.kinds import kind_of
 
 SYS_CLASS = Path("/sys/class")
 FOREVER_S = 1 << 30
@@ -32,7 +33,8 @@ def patience_ms(label: Label, queueing_s: Iterable[int], limit_s: int) -> int:
     A mirror must drop a silent leg instead of waiting. Storage without persistence may return without this node's
     registration, and then fails the writes that waited."""
     shortest_s = min(queueing_s, default=0)
-    if shortest_s < USEFUL_S or label.stack == MIRROR or is_accepted(StoragePromise.PERSISTENCE, label.risk):
+    may_wait = kind_of(label).waits_for_luns and not is_accepted(StoragePromise.PERSISTENCE, label.risk)
+    if shortest_s < USEFUL_S or not may_wait:
         return 0
     return min(shortest_s - MARGIN_S, limit_s) * 1000
 

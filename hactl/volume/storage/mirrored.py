@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.ownership import Lost
 from fencing.acquisition.timing import StepTime
-from fencing.devices._disk import LABEL_AREA_END, RECORDS_OFFSET
+from fencing.devices._disk import LABEL_AREA_END, RECORDS_END, RECORDS_OFFSET
 from fencing.devices._partitions import partition_disk
 from fencing.errors import LostRace
 from fencing.label import COPIES, Label, MemberState
@@ -24,12 +24,16 @@ from fencing.mirror._lanes import Lanes
 from fencing.mirror.quorum import MirrorHandle, MirrorPorts, ask_majority, read_majority
 from fencing.model import Key
 from fencing.port import Lun
+from fs.kernel.record import Room
 from fs.mount._file_system import MirrorDevice
-from fs.mount.mirror import CopyProgress
+from fs.stack import Stack
 from hactl.background import Background
 from hactl.volume.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
+from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.keeper import MirrorKeeper
+from hactl.volume.storage.kinds import MIRRORED
+from hactl.volume.storage.sets import LunSet
 from nodewatch._host import NOTICE
 
 _log = logging.getLogger(__name__)
@@ -51,7 +55,6 @@ class MirroredDisk(FencedDisk):
     listed: Callable[[], Mapping[str, str]]
     open: Callable[[Mapping[str, str]], tuple[Lun, ...]]
     site: str
-    copy: CopyProgress | None = None
     _keeper: MirrorKeeper | None = None
     _unfenced: dict[str, str] = field(default_factory=dict)
     _owning: asyncio.Event = field(default_factory=asyncio.Event)
@@ -157,7 +160,7 @@ class MirroredDisk(FencedDisk):
         return self.update(change)
 
     @property
-    def assembles(self) -> bool:
+    def writes_after_unmount(self) -> bool:
         return True
 
     def assemble(self) -> None:
@@ -187,14 +190,13 @@ class MirroredDisk(FencedDisk):
             lun.close()
 
     def states(self) -> dict[str, str]:
-        """Of each member, while this node owns the volume."""
         keeper = self._keeper
         if keeper is None:
             return {}
         handle = keeper.handle
         return {
-            wwid: each.state + ("" if wwid in handle.answering else ", unreachable")
-            for wwid, each in members.of(handle.proposed).items()
+            wwid: member.state + ("" if wwid in handle.answering else ", unreachable")
+            for wwid, member in members.of(handle.proposed).items()
         }
 
     async def keep(self, executor: Executor, background: Background) -> None:
@@ -226,3 +228,20 @@ class MirroredDisk(FencedDisk):
                 await asyncio.sleep(every_s)
 
         await asyncio.gather(repeat("guarding", guard, GUARD_EVERY_S), repeat("repairing", tend, TEND_EVERY_S))
+
+
+class MirrorStorage(VolumeStorage):
+    """Its disk finds the devices by itself, so LUNs come and go while the volume is served."""
+
+    kind = MIRRORED
+    disk: MirroredDisk
+
+    def start_tasks(self, executor: Executor, background: Background) -> list[asyncio.Task[None]]:
+        return [asyncio.create_task(self.disk.keep(executor, background))]
+
+    def _identity(self, luns: LunSet) -> object:
+        return luns.label.volume_uuid
+
+    def _layout(self, label: Label) -> tuple[Stack, Room]:
+        stack = Stack.of("", label.volume, label.volume_uuid, (self.disk.device.data,))
+        return stack, Room((self.disk.device.records,), 0, RECORDS_END - RECORDS_OFFSET)

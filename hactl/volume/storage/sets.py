@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 
 from fencing.acquisition.witness import is_witness
 from fencing.errors import FencingError, some
-from fencing.label import MIRROR, Disk, Label, age, check_member, disagreement
-from fencing.mirror.members import missing as missing_of_mirror
+from fencing.label import Disk, Label, age, check_member, disagreement
+from hactl.volume.storage.kinds import kind_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,20 +38,12 @@ class LunSet:
     @property
     def gone(self) -> str:
         """What is missing, as text; "" when the volume can be served."""
-        if self.label.stack == MIRROR:
-            return missing_of_mirror(self.label, self.devices)
-        missing = tuple(wwid for wwid in sorted(self.label.all_wwids) if wwid not in self.devices)
-        if not missing:
-            return ""
-        if len(self.label.all_wwids) == 1:
-            return "its disk is not seen on this node"
-        count = f"{len(missing)} of its {len(self.label.all_wwids)} disks"
-        return f"{count} are not seen on this node, or cannot be used: {some(missing)}"
+        return kind_of(self.label).missing(self.label, self.devices)
 
     @property
     def can_be_listed(self) -> bool:
-        """A mirror finds its devices later, and reports which it lacks. Any other volume needs all of them now."""
-        return self.label.stack == MIRROR or not self.gone
+        """A kind that finds its devices later reports which it lacks. Any other needs all of them now."""
+        return not kind_of(self.label).fixed_devices or not self.gone
 
     def describe(self) -> str:
         """The devices, as text."""

@@ -44,7 +44,7 @@ from hactl.volume.offline import adopt, disks, stopped
 from hactl.volume.offline.adopt import Adoption
 from hactl.volume.offline.foreign import ForeignData
 from hactl.volume.offline.stopped import StoppedVolume
-from hactl.volume.storage import lun_set
+from hactl.volume.storage import interface
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.sets import gather
 from hactl.volume.wiring import make_volume
@@ -143,7 +143,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
         monkeypatch.setattr(module, "erase_labels", lambda lun: made.step("erase", made.units[lun.wwid].blocks.clear))
     for name in ("wipe", "blank"):
         monkeypatch.setattr(_format, name, lambda device: pytest.fail(device) if device[0] != "m" else None)
-    for user in (_format, lun_set):
+    for user in (_format, interface):
         monkeypatch.setattr(user, "partition", lambda device, number: f"{device}{number}")
     monkeypatch.setattr(_format, "size_bytes", lambda device: made.units[device].size_bytes)
     monkeypatch.setattr(
@@ -457,15 +457,15 @@ def served(site: Site, in_grace: bool) -> Any:
     [luns] = gather(map(site.disk, site.units), CLUSTER)[0].values()
     volume = make_volume(node, luns, ORDER_NONE, renamed=print)
     volume.storage.disk.handle = site.acquire(2)
-    volume.storage.executor.on_service = AsyncMock(return_value=in_grace)  # type: ignore[method-assign]
+    volume.runtime.executor.on_service = AsyncMock(return_value=in_grace)  # type: ignore[method-assign]
     return volume
 
 
 @pytest.mark.parametrize(("in_grace", "grace_s"), [(True, 90), (False, 10)])
 def test_the_grace_period_covers_the_old_lease_until_one_has_ended(site: Site, in_grace: bool, grace_s: int) -> None:
-    storage = served(site, in_grace).storage
-    asyncio.run(storage.go_on())
-    spec = storage.service_spec(site.label, 1)
+    volume = served(site, in_grace)
+    asyncio.run(volume.changes.start_next_step())
+    spec = volume.storage.service_spec(site.label, 1)
     assert (spec.grace_s, spec.lease_s, spec.scope, spec.adopted) == (grace_s, 10, "old", True)
     assert spec.room.partitions == ("m1",)
 

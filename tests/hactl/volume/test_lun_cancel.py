@@ -20,7 +20,7 @@ from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Crash
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import Cancelled
-from hactl.volume.storage import lun_set, mirror_cancel
+from hactl.volume.storage.changes import lun_set, mirror_rules
 from tests.fencing.conftest import label_for
 from tests.hactl.volume.test_lun_change import (
     NEW,
@@ -29,7 +29,6 @@ from tests.hactl.volume.test_lun_change import (
     Node,
     Storage,
     all_of_it,
-    all_read,
     carry_on,
     open_as,
     take,
@@ -53,7 +52,7 @@ def attempts(storage: Storage, after: bool, folder: Path) -> Iterator[tuple[int,
 def begin(storage: Storage, folder: Path, patch: Patch, *, moved: bool) -> Node:
     """naa.1 is being replaced. `moved`: the server has the new LUN, and LVM uses it."""
     server = take(storage, 1, folder, patch)
-    asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
+    server.begin(NEW, "naa.1")
     if moved:
         server = take(storage, 2, folder, patch)
         storage.data.add(NEW)
@@ -84,13 +83,13 @@ def test_cancelling_twice_does_not_resume_the_change(storage: Storage, tmp_path:
     for _ in range(3):
         for _ in range(2):
             assert asyncio.run(server.change.cancel()).cancelled == [NEW]
-        asyncio.run(server.change.go_on())
+        asyncio.run(server.change.start_next_step())
     all_of_it(storage, carry_on(storage, server, tmp_path, monkeypatch), set(OLD))
 
 
 def test_a_finished_copy_is_not_cancelled(storage: Storage, tmp_path: Path, monkeypatch: Patch) -> None:
     server = begin(storage, tmp_path, monkeypatch, moved=True)
-    asyncio.run(server.change.go_on())
+    asyncio.run(server.change.start_next_step())
     with pytest.raises(RequestRefused, match=f"already on {NEW}"):
         asyncio.run(server.change.cancel())
 
@@ -112,7 +111,7 @@ def test_no_data_move_while_a_failed_cancellation_is_on_some_luns(
     assert storage.sets().label.leaving == (NEW,)
     seen = []
     monkeypatch.setattr(server, "settle", lambda: seen.append(storage.sets().label.joining) or "copying")
-    asyncio.run(server.change.go_on())
+    asyncio.run(server.change.start_next_step())
     assert seen == [(NEW,)]
 
 
@@ -124,7 +123,7 @@ def test_a_misfit_is_refused_before_anything_changes(storage: Storage, tmp_path:
     monkeypatch.setattr(lun_set, "refuse_misfit", refuse)
     before = [unit.fingerprint() for unit in storage.units.values()]
     with pytest.raises(FormatRefused):
-        asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
+        server.begin(NEW, "naa.1")
     assert [unit.fingerprint() for unit in storage.units.values()] == before
 
 
@@ -192,9 +191,9 @@ WHOLE = {"a": "complete", "b": "complete", "w": "witness"}
     ],
 )
 def test_a_mirror_keeps_the_luns_that_it_had(label: Label, wwids: str, leaving: str) -> None:
-    after = mirror_cancel.cancelled(label)
+    after = mirror_rules.cancelled(label)
     assert (after.wwids, after.joining, after.leaving) == (tuple(wwids), (), tuple(leaving))
-    assert mirror_cancel.cancelled(after) == after and bool(after.stack) is (len(wwids) > 1)
+    assert mirror_rules.cancelled(after) == after and bool(after.stack) is (len(wwids) > 1)
 
 
 @pytest.mark.parametrize(
@@ -207,4 +206,4 @@ def test_a_mirror_keeps_the_luns_that_it_had(label: Label, wwids: str, leaving: 
 )
 def test_what_a_mirror_cannot_take_back_is_refused(label: Label, why: str) -> None:
     with pytest.raises(RequestRefused, match=why):
-        mirror_cancel.cancelled(label)
+        mirror_rules.cancelled(label)

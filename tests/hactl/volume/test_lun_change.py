@@ -24,11 +24,12 @@ from fencing.testing.faulty import Crash, Fault, faulty_lun
 from fs.errors import NotPossible
 from fs.stack import Stack
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.changes import ChangeLuns
 from hactl.volume.record import Records
 from hactl.volume.state_machine import Volume
-from hactl.volume.storage import interface, lun_set
+from hactl.volume.storage.changes import interface, lun_set
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
-from hactl.volume.storage.lun_set import LunSetStorage
+from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.sets import LunSet, gather
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import CLUSTER, label_for
@@ -100,7 +101,7 @@ class Node(FakeService):
     folder: Path
     luns: LunSet
     disk: FencedDisk = field(init=False)
-    change: LunSetStorage = field(init=False)
+    change: lun_set.LunSetChanges = field(init=False)
 
     def __post_init__(self) -> None:
         identity = Identity(cluster_uuid=CLUSTER, node=self.number, node_name=f"n{self.number}")
@@ -112,12 +113,15 @@ class Node(FakeService):
             machine=lambda: Volume(name="v1", mine=True),
             clock=HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 0.0, pause_s=lambda seconds: None),
         )
-        self.change = LunSetStorage(
-            luns=self.luns,
-            disk=self.disk,
+        self.change = lun_set.LunSetChanges(
+            storage=VolumeStorage(luns=self.luns, disk=self.disk),
             executor=self,  # type: ignore[arg-type]
             listed=lambda: {wwid: f"/dev/{wwid}" for wwid in self.storage.units},
+            all_read=lambda label_format: True,
         )
+
+    def begin(self, new: str, old: str) -> None:
+        asyncio.run(self.change.begin(ChangeLuns(volume="v1", joins=(new,), leaves=old)))
 
     def open(self, device: str) -> Lun:
         unit = self.storage.units[device.removeprefix("/dev/")]
@@ -138,7 +142,7 @@ class Node(FakeService):
         """Of the service: LVM takes the new LUN, then moves the data, then gives the old one up."""
         assert self.disk.handle is not None and self.disk.handle.label is not None
         label = self.disk.handle.label
-        assert self.storage.data <= self.change.taken, "a LUN with data is not this node's"
+        assert self.storage.data <= self.change.storage.taken, "a LUN with data is not this node's"
         for wwid in set(label.wwids) - set(label.leaving):
             with self.storage.change():
                 self.storage.data.add(wwid)
@@ -162,10 +166,6 @@ class FakeAssembly:
         with self.storage.change():
             self.storage.data -= set(self.stack.leaving)
         return ""
-
-
-def all_read(label_format: int) -> bool:
-    return True
 
 
 def open_as(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -213,7 +213,7 @@ def take(storage: Storage, number: int, folder: Path, monkeypatch: pytest.Monkey
         monkeypatch.setattr(module, "open_lun", node.open)
     assert node.luns.gone == ""
     node.disk.acquire()
-    assert storage.data <= node.change.taken, "a LUN with data was left out"
+    assert storage.data <= node.change.storage.taken, "a LUN with data was left out"
     return node
 
 
@@ -221,17 +221,17 @@ def carry_on(storage: Storage, node: Node, folder: Path, monkeypatch: pytest.Mon
     """As servers and `hactl` do: until nothing is under way."""
     for number in range(node.number + 1, node.number + 8):
         for _ in range(3):
-            asyncio.run(node.change.go_on())
+            asyncio.run(node.change.start_next_step())
         if not node.change.describe():
             return node
-        assert node.change.waits(), node.change.describe()
+        assert node.change.needs_move(), node.change.describe()
         node = take(storage, number, folder, monkeypatch)
     raise AssertionError(f"it never ends: {node.change.describe()}")
 
 
 def all_of_it(storage: Storage, node: Node, wanted: set[str]) -> None:
     """Afterwards the volume is on these LUNs, and the others are as new."""
-    assert storage.data == wanted == set(storage.sets().devices) and node.change.taken == wanted
+    assert storage.data == wanted == set(storage.sets().devices) and node.change.storage.taken == wanted
     assert storage.sets().label.format < 5, "an older hactl reads it again"
     for wwid, unit in storage.units.items():
         if wwid in wanted:
@@ -265,7 +265,7 @@ def test_whoever_comes_next_goes_on_or_takes_it_back_wherever_a_node_ends(
         )
         storage.left = steps
         try:
-            asyncio.run(server.change.change_luns([NEW], old, all_read))
+            server.begin(NEW, old)
             carry_on(storage, server, folder, monkeypatch)
         except Crash:
             pass
@@ -275,7 +275,7 @@ def test_whoever_comes_next_goes_on_or_takes_it_back_wherever_a_node_ends(
         except (FencingError, HandleLost):
             pass
         else:
-            assert storage.data <= outdated.change.taken, f"after {steps} steps"
+            assert storage.data <= outdated.change.storage.taken, f"after {steps} steps"
         node = carry_on(storage, take(storage, 20, folder, monkeypatch), folder, monkeypatch)
         ends.append(set(storage.data))
         all_of_it(storage, node, changed if len(storage.data - set(OLD)) else set(OLD))
@@ -311,7 +311,7 @@ def test_what_a_volume_cannot_do_is_refused_before_anything_changes(
     server = take(storage, 1, tmp_path, monkeypatch)
     before = [unit.fingerprint() for unit in storage.units.values()]
     with pytest.raises(RequestRefused, match=says):
-        asyncio.run(server.change.change_luns([new], old, all_read))
+        server.begin(new, old)
     assert [unit.fingerprint() for unit in storage.units.values()] == before
 
 
@@ -319,11 +319,11 @@ def test_a_change_that_was_begun_can_be_asked_for_again(
     storage: Storage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = take(storage, 1, tmp_path, monkeypatch)
-    asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
+    server.begin(NEW, "naa.1")
     said = server.change.describe()
     assert said == "naa.0 joins, naa.1 leaves: continues when the volume moves"
-    asyncio.run(server.change.change_luns([NEW], "naa.1", all_read))
-    asyncio.run(server.change.go_on())
+    server.begin(NEW, "naa.1")
+    asyncio.run(server.change.start_next_step())
     assert server.change.describe() == said
 
 
@@ -356,7 +356,7 @@ def test_a_mirror_gets_another_lun_for_one_that_is_gone_wherever_the_command_end
         node.change.left = frozenset(storage.sets().left)
         assert node.change.left == {"naa.2"}
         for _ in range(3):
-            asyncio.run(node.change.go_on())
+            asyncio.run(node.change.start_next_step())
         all_of_it(storage, node, {NEW, "naa.1"})
         if not ended:
             assert steps > 10

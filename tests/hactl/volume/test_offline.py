@@ -24,6 +24,7 @@ from hactl.protocol.volumes import StopState
 from hactl.storage_checks import fitness
 from hactl.volume.offline import disks, recovery, rules, stopped
 from hactl.volume.offline.stopped import StoppedVolume
+from hactl.volume.storage import interface
 from tests.fencing.conftest import CLUSTER, label_for
 
 CONFIG: Any = SimpleNamespace(
@@ -66,7 +67,8 @@ def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
     monkeypatch.setattr(_discover, "disks", lambda: map(made.disk, made.units))
     monkeypatch.setattr(stopped, "extend_data", lambda device, at_least: None)
     monkeypatch.setattr(_discover, "look_at", made.disk)
-    monkeypatch.setattr(stopped, "partition", lambda device, number: f"{device}{number}")
+    for module in (stopped, interface):
+        monkeypatch.setattr(module, "partition", lambda device, number: f"{device}{number}")
     monkeypatch.setattr(disks, "wwid_of", lambda device: device)
     monkeypatch.setattr(_format, "erase_labels", lambda lun: made.units[lun.wwid].blocks.clear())
     return made

@@ -39,7 +39,7 @@ class Ports(FakeService):
         self.reclaimed = self.stamps = 0
         self.ruined = False
         self.admitting = True
-        self.assembles = False
+        self.writes_after_unmount = False
         self.records_apart = True
         self.has_source = self.inherited_nfsd = False
         self.spec = SimpleNamespace(grace_s=10)
@@ -74,8 +74,6 @@ class Ports(FakeService):
 
     def release(self) -> None:
         self._call("release")
-
-    notes_draining = False
 
     def is_unreachable(self, error: Exception) -> bool:
         return False
@@ -272,7 +270,7 @@ def test_a_takeover_runs_in_order_and_every_step_is_recorded() -> None:
 def test_a_move_is_reported_before_the_unmount_unless_a_mirror_must_be_taken_apart(mirror):
     async def go():
         rig, released = Rig(), []
-        rig.ports.assembles = mirror
+        rig.ports.writes_after_unmount = mirror
         rig.runtime.feed(LeaseChanged(held=True))
         rig.assign(1)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)

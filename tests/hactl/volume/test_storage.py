@@ -22,7 +22,7 @@ from hactl.errors import RequestRefused
 from hactl.protocol import changes
 from hactl.volume import admin
 from hactl.volume.local import LocalVolume
-from hactl.volume.storage import interface
+from hactl.volume.storage.changes import interface, mirror, mirror_rules
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.wiring import make_volume
 from tests.fencing.conftest import CLUSTER, label_for
@@ -39,8 +39,9 @@ CANCEL = changes.CancelChange(volume="v1")
 
 @pytest.fixture(autouse=True)
 def fitting_disks(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("refuse_misfit", "size_if_empty", "data_bytes", "known_data_bytes", "_release"):
-        monkeypatch.setattr(interface, name, lambda *args: SIZE)
+    for name in ("refuse_misfit", "size_if_empty", "data_bytes", "known_data_bytes"):
+        monkeypatch.setattr(mirror, name, lambda *args: SIZE)
+    monkeypatch.setattr(interface, "_release", lambda *args: None)
 
 
 def found(label: Label) -> LunSet:
@@ -71,8 +72,8 @@ def owned(label: Label, *requests: changes.ChangeRequest, all_read: bool = True)
 def test_a_single_lun_becomes_a_mirror_when_it_moves() -> None:
     volume, _ = owned(SINGLE, ADD_LEG)
     assert [member.state for member in members.of(volume.label).values()] == [COMPLETE, BLANK, WITNESS]
-    assert volume.storage.describe() == "b, w joins: continues when the volume moves"
-    assert volume.storage.taken == {"a"} and volume.storage.growth_blocker(volume.label)
+    assert volume.changes.describe() == "b, w joins: continues when the volume moves"
+    assert volume.storage.taken == {"a"} and volume.changes.growth_blocker(volume.label)
     assert volume.storage.is_replaced_by(found(volume.label), volume.label)
 
 
@@ -84,14 +85,14 @@ def test_a_leg_is_added_only_if_all_nodes_know_mirrors() -> None:
 def test_a_leg_that_was_never_reserved_is_dropped_by_a_cancellation() -> None:
     volume, result = owned(SINGLE, ADD_LEG, CANCEL)
     assert result == changes.Cancelled(cancelled=["b", "w"])
-    assert (volume.label.stack, volume.label.wwids, volume.storage.describe()) == ("", ("a",), "")
+    assert (volume.label.stack, volume.label.wwids, volume.changes.describe()) == ("", ("a",), "")
 
 
 def test_a_mirror_replaces_a_leg_without_a_move_and_releases_it_after_a_cancellation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     volume, _ = owned(MIRROR, REPLACE_LEG, all_read=False)
-    assert (volume.storage.describe(), volume.label.joining) == ("c joins, b leaves", ("c",))
+    assert (volume.changes.describe(), volume.label.joining) == ("c joins, b leaves", ("c",))
     released: list[str] = []
     monkeypatch.setattr(interface, "_release", lambda handle, device, identity: released.append(device))
     volume, _ = owned(MIRROR, REPLACE_LEG, CANCEL)
@@ -108,8 +109,8 @@ def test_a_last_leg_is_served_as_a_mirror_until_it_moves(monkeypatch: pytest.Mon
     monkeypatch.setattr(MirrorDevice, "assembled", lambda self: True)
     volume, result = owned(SINGLE, CANCEL)
     assert result == changes.Cancelled(cancelled=[])
-    assert volume.storage.describe() == "it becomes a plain volume on its last leg at the next move"
-    assert volume.storage.waits() and volume.storage.growth_blocker(SINGLE)
+    assert volume.changes.describe() == "it becomes a plain volume on its last leg at the next move"
+    assert volume.changes.needs_move() and volume.changes.growth_blocker(SINGLE)
     assert volume.storage.is_replaced_by(found(SINGLE), SINGLE)
 
 
@@ -120,6 +121,20 @@ def test_a_mirror_follows_its_devices_and_a_single_lun_is_replaced_when_its_devi
         assert storage.is_replaced_by(moved, label) is replaced
         storage.refresh(moved)
         assert (storage.luns is moved) is not replaced
+
+
+@pytest.mark.parametrize(("uuid", "new"), [(SINGLE.volume_uuid, False), ("another", True)])
+def test_a_mirror_with_an_older_label_replaces_a_plain_volume_only_if_it_is_another_one(uuid, new):
+    """A name that is used again begins with low epochs."""
+    older = found(replace(MIRROR, volume_uuid=uuid))
+    assert owned(SINGLE)[0].storage.is_replaced_by(older, replace(SINGLE, epoch=SINGLE.epoch + 9)) is new
+
+
+def test_a_new_leg_with_a_vote_is_named_before_a_cancellation_removes_it():
+    begun = members.planned(MIRROR, {"c": MirrorMember(SIZE, BLANK)}, {"b"})
+    lvm = replace(label_for("a", "b"), stack="lvm", leaving=("b",))
+    labels = begun, replace(begun, joining=()), lvm
+    assert [mirror_rules.withdrawn_voters(label) for label in labels] == [(), ("c",), ()]
 
 
 def test_only_a_mirror_can_be_tuned_and_it_cannot_grow() -> None:

@@ -1,19 +1,52 @@
-"""Cancels a change of the LUNs of a mirror with a witness. Pure.
+"""Decides which changes of a mirror with a witness are possible, and how they are cancelled. Pure.
 
-No vote changes here (Q5 of `fencing/mirror/quorum.py`). A LUN that is still `joining` has no vote and no data, and is
-dropped at once. A new leg that has a vote becomes `leaving` instead of the old one, and the keeper removes it.
+A cancellation changes no vote (Q5 of `fencing/mirror/quorum.py`). A LUN that is still `joining` has no vote and no
+data, and is dropped at once. A new leg with a vote becomes `leaving` instead of the old one, and the keeper removes it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
+from fencing.errors import some
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, COPYING, STALE, WITNESS
 from hactl.errors import RequestRefused
+from hactl.protocol.changes import TuneMirror
 
 _BEST_FIRST = (COMPLETE, STALE, COPYING, BLANK, WITNESS)
+
+
+def require_possible(label: Label, new: Sequence[str], old: str) -> None:
+    name, complete = label.volume, members.having(label, COMPLETE)
+    if not old and (label.stack or len(set(new)) != 2):
+        raise RequestRefused("only a volume on one LUN can become a mirror, by adding a leg and a mirror witness")
+    if old and old not in (label.wwids if new else members.legs(label)):
+        raise RequestRefused(f"{old} is not a {'LUN' if new else 'leg'} of {name}: see `hactl volume show {name}`")
+    if known := [wwid for wwid in new if wwid in (*label.wwids, *label.loose)]:
+        raise RequestRefused(f"{some(known)} already belongs to volume {name}")
+    # A change that is stuck on a failing LUN continues when that LUN is replaced or removed.
+    if (label.joining or label.leaving) and (old in complete or old in label.leaving):
+        raise RequestRefused(under_way(name))
+    if not new and not complete - {old, *label.leaving}:
+        raise RequestRefused(f"no other leg of volume {name} is complete. Nothing was changed")
+
+
+def under_way(name: str) -> str:
+    return (
+        f"another change of the LUNs of volume {name} is in progress; see `hactl status`, or run `hactl volume "
+        f"cancel-change {name}`"
+    )
+
+
+def tuned(request: TuneMirror, label: Label) -> Label:
+    if label.stack != MIRROR or not request.sites.keys() <= members.legs(label):
+        raise RequestRefused(f"that LUN is not a leg of a mirror: see `hactl volume show {label.volume}`")
+    for wwid, site in request.sites.items():
+        label = members.changed(label, [wwid], site=site)
+    return replace(label, copy_mb_s=request.copy_mb_s or label.copy_mb_s)
 
 
 def withdrawn(label: Label) -> tuple[str, ...]:
@@ -35,6 +68,11 @@ def withdrawn(label: Label) -> tuple[str, ...]:
         why = "two of its legs are incomplete" if unfinished else "its new leg already has a complete copy"
         raise RequestRefused(f"volume {name}: {why}. Let the change finish, or use `hactl volume replace-lun`")
     return tuple(unfinished)
+
+
+def withdrawn_voters(label: Label) -> tuple[str, ...]:
+    """The incomplete legs that already have a vote, and that a cancellation would remove."""
+    return withdrawn(label) if label.stack == MIRROR and not label.joining else ()
 
 
 def cancelled(label: Label) -> Label:

@@ -1,0 +1,100 @@
+"""Adds, replaces and removes the LUNs of a mirror with a witness. `keeper.py` then moves the data."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from fencing._joining import refuse_misfit
+from fencing.acquisition import set_change
+from fencing.acquisition.handle import label_of
+from fencing.devices._disk import MIB
+from fencing.devices._partitions import bytes_for, data_bytes, extend_data, known_data_bytes
+from fencing.label import Label
+from fencing.mirror import members
+from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
+from hactl.errors import RequestRefused
+from hactl.protocol.changes import AddLeg, ChangeLuns
+from hactl.volume.storage.changes import mirror_rules
+from hactl.volume.storage.changes.interface import LunChanges, LunRequest, size_if_empty
+from hactl.volume.storage.mirrored import MirrorStorage
+
+
+class LegChanges(LunChanges):
+    """The steps that the owner of a mirror shares with the owner of a single LUN that becomes a mirror."""
+
+    def growth_blocker(self, label: Label) -> str | None:
+        return "a mirror cannot grow: run `hactl volume remove-leg`, `grow`, then `add-leg`"
+
+    async def _change_legs(self, new_legs: Sequence[str], *, witness: str = "", old: str = "") -> Label:
+        """Names the LUNs that join or leave a mirror, or make the volume one."""
+        async with self._one_at_a_time:
+            label, joins = label_of(self._handle()), [*new_legs, *filter(None, [witness])]
+            if set(joins) <= set(label.wwids) - {old} and old not in set(label.wwids) - set(label.leaving):
+                return label  # The change was begun before, or is done.
+            if self.needs_move():
+                raise RequestRefused(f"an earlier change is waiting for a move: run `hactl volume move {label.volume}`")
+            mirror_rules.require_possible(label, joins, old)
+            source = min(members.having(label, COMPLETE))
+            self._require_seen((source, *joins))
+            first, witnesses, new = self.listed()[source], members.having(label, WITNESS), {}
+            room = label.data_bytes or await asyncio.to_thread(data_bytes, first)
+            for wwid in joins:
+                device, leg = self.listed()[wwid], wwid != witness and old not in witnesses
+                if leg:
+                    await asyncio.to_thread(refuse_misfit, device, label, {source: first})
+                size = await asyncio.to_thread(size_if_empty, device, 0 if leg else bytes_for(MIB))
+                new[wwid] = MirrorMember(size, BLANK if leg else WITNESS)
+            if not joins:  # The leg that stays is used through its partition from now on.
+                await self._extend_legs(label, members.having(label, COMPLETE) - {old})
+            leaving = {old, *(() if joins else witnesses)} - {""}
+            await self.update_label(lambda label: members.planned(label, new, leaving, room))
+            return label_of(self._handle())
+
+    async def _take_back_legs(self, *, reserved: bool) -> tuple[str, ...]:
+        """`reserved`: this node may have reserved the LUNs that join, so they must be released."""
+        new: list[str] = []
+
+        def cancelled(label: Label) -> Label:
+            """It gets the keeper's newest label, because a copy may have ended just now."""
+            new.extend(mirror_rules.withdrawn(label))
+            after = mirror_rules.cancelled(label)
+            return set_change.announced(after, set(label.wwids) - set(after.wwids) if reserved else set())
+
+        await self.update_label(cancelled)
+        return tuple(new)
+
+    async def _extend_legs(self, label: Label, legs: set[str]) -> None:
+        """A mirror maps whole disks, so a leg works with a partition that is too small until it is used alone."""
+        for device in (device for wwid, device in self.listed().items() if wwid in legs):
+            if await asyncio.to_thread(known_data_bytes, device) < label.data_bytes:
+                await asyncio.to_thread(extend_data, device, label.data_bytes)
+
+
+class MirrorChanges(LegChanges):
+    """LUNs join and leave without a move, until only one leg is left."""
+
+    storage: MirrorStorage
+
+    async def begin(self, request: LunRequest) -> Label:
+        if isinstance(request, AddLeg):
+            return await self._change_legs(request.joins, witness=request.witness)
+        return await self._change_legs(request.joins if isinstance(request, ChangeLuns) else (), old=request.leaves)
+
+    def needs_move(self) -> bool:
+        label = self.storage.disk.label
+        return label is not None and not self.storage.fits(label)
+
+    def describe(self) -> str:
+        label = self.storage.disk.label
+        last_leg = label is not None and len(label.wwids) == 1
+        return super().describe() or ("it becomes a plain volume on its last leg at the next move" if last_leg else "")
+
+    async def _take_back(self, label: Label) -> tuple[str, ...]:
+        """No LUN joins or leaves a volume that is on its last leg."""
+        return await self._take_back_legs(reserved=True) if self.storage.fits(label) else ()
+
+    async def _continue(self, label: Label) -> None:
+        self._trouble = await self._release_loose(label)
+        if self.storage.fits(label):
+            await self._extend_legs(label, members.legs(label) & self.storage.disk.keeper.handle.current)
