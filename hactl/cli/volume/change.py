@@ -81,7 +81,7 @@ def volume_list(json_wanted: bool) -> None:
 @json_option
 def volume_show(name: str, json_wanted: bool) -> None:
     """Show all settings and the state of one volume."""
-    one = _find(name)
+    one = look(name)[1]
     render.show(one, describe(one), json_wanted)
 
 
@@ -282,7 +282,7 @@ def _change_served(
     if change.name:
         name = change.name
         _wait_for_name(name, target, before.epoch, timeout_s)
-    if _find(name).epoch == before.epoch:  # else its server failed, and another one has taken it already
+    if look(name)[1].epoch == before.epoch:  # else its server failed, and another one has taken it already
         try:
             call(MoveVolume(volume=name, node=target, cause="its settings changed"))
         except HaError as refused:
@@ -344,14 +344,10 @@ def whereabouts(volume: VolumeStatus) -> str:
     return STEPS.get(volume.state, f"the volume is {volume.state} on {{}}").format(volume.server)
 
 
-def _find(name: str) -> VolumeStatus:
-    return look(name)[1]
-
-
 def wait_for_volume(name: str, done: Callable[[VolumeStatus], bool], timeout_s: float) -> VolumeStatus:
     return wait_until(
         lambda one: done(one) and not one.in_transit,
-        read=lambda: _find(name),
+        read=lambda: look(name)[1],
         show=whereabouts,
         what=f"volume {name}",
         timeout_s=timeout_s,

@@ -55,6 +55,13 @@ class ChangeOptions(TypedDict):
     config: Path
 
 
+class ExportOptions(ChangeOptions):
+    words: tuple[str, ...]
+    clients: tuple[str, ...]
+    directory: str | None
+    fsid: str | None
+
+
 @click.group(cls=CommandGroup)
 def export() -> None:
     """Manage the exported directories of volumes.
@@ -119,15 +126,7 @@ def _row(volume: str, one: Export) -> ExportRow:
 @_of_volume
 @_describing
 @changing
-def export_add(
-    volume: str,
-    path: str,
-    words: tuple[str, ...],
-    clients: tuple[str, ...],
-    directory: str | None,
-    fsid: str | None,
-    **options: Unpack[ChangeOptions],
-) -> None:
+def export_add(volume: str, path: str, **options: Unpack[ExportOptions]) -> None:
     """Export a directory of a volume.
 
     Clients mount it as ADDRESS:PATH. The directory is created if it does not exist.
@@ -137,30 +136,22 @@ def export_add(
 
     def edit(table: ExportTable) -> ExportTable:
         where = syntax.checked_path(path)
-        if not words and not clients:
+        if not options["words"] and not options["clients"]:
             raise ValueError("name at least one client, such as '192.0.2.0/24(rw)'")
         blank = Export(path=where, directory=table.usual_directory(where), access=())
-        changed = syntax.with_exports(table, [_edited(blank, words, clients, directory, fsid)])
+        changed = syntax.with_exports(table, [_edited(blank, options)])
         if table.at(where) not in (None, changed.at(where)):
             fail(f"{where} is already exported; change it with `hactl export set`. Nothing was changed", Exit.REFUSED)
         return changed
 
-    _change(volume, edit, **options)
+    _change(volume, edit, options)
 
 
 @export.command("set")
 @_of_volume
 @_describing
 @changing
-def export_set(
-    volume: str,
-    path: str,
-    words: tuple[str, ...],
-    clients: tuple[str, ...],
-    directory: str | None,
-    fsid: str | None,
-    **options: Unpack[ChangeOptions],
-) -> None:
+def export_set(volume: str, path: str, **options: Unpack[ExportOptions]) -> None:
     """Change an export.
 
     The given clients replace all previous ones, and whatever is not given stays. After a change of the directory or
@@ -168,25 +159,24 @@ def export_set(
 
     Example: hactl export set v1 /home '192.0.2.0/24(ro)'
     """
-    if not words and not clients and directory is None and fsid is None:
+    if not (options["words"] or options["clients"]) and options["directory"] is None and options["fsid"] is None:
         fail("no change was given; see `hactl export set --help`", Exit.USAGE)
 
     def edit(table: ExportTable) -> ExportTable:
-        return syntax.with_exports(table, [_edited(_present(table, path), words, clients, directory, fsid)])
+        return syntax.with_exports(table, [_edited(_present(table, path), options)])
 
-    _change(volume, edit, **options)
+    _change(volume, edit, options)
 
 
-def _edited(
-    old: Export, words: tuple[str, ...], clients: tuple[str, ...], directory: str | None, fsid: str | None
-) -> Export:
+def _edited(old: Export, options: ExportOptions) -> Export:
+    words, directory, fsid = options["words"], options["directory"], options["fsid"]
     if any(word.startswith("(") or not word for word in words):
         raise ValueError("options without a client would admit every host; remove the blank before '(', or write '*'")
     written = syntax.WrittenExport()
     written.read(words)
     if words and not written.rules:
         raise ValueError("default options need a client after them")
-    for rule in syntax.rules_by_size(map(chosen, clients)):
+    for rule in syntax.rules_by_size(map(chosen, options["clients"])):
         written.add(rule)
     new = written.export(old.path, old.directory, inherit=old.inherit and not written.rules)
     return replace(
@@ -229,7 +219,7 @@ def export_remove(volume: str, path: str, clients: tuple[str, ...], **options: U
         left = (replace(each, access=kept) if each is old else each for each in table.exports)
         return ExportTable(each for each in left if each.access)
 
-    _change(volume, edit, **options)
+    _change(volume, edit, options)
 
 
 def _same_client(one: Access, other: Access) -> bool:
@@ -268,7 +258,7 @@ def export_import(
             raise ValueError("the file has no export for this volume")
         return syntax.with_exports(ExportTable(()) if replacing else table, found.exports)
 
-    _change(volume, edit, **options)
+    _change(volume, edit, options)
 
 
 def _warn(lines: Iterable[str]) -> None:
@@ -276,11 +266,11 @@ def _warn(lines: Iterable[str]) -> None:
         click.echo(f"warning: {line}", err=True)
 
 
-def _change(name: str, edit: Callable[[ExportTable], ExportTable], **options: Unpack[ChangeOptions]) -> None:
+def _change(name: str, edit: Callable[[ExportTable], ExportTable], options: ChangeOptions) -> None:
     for attempts_left in reversed(range(ATTEMPTS)):
         state, before = look(name)
         try:
-            _change_once(state, before, edit, **options)
+            _change_once(state, before, edit, options)
             return
         except RequestRefused as error:
             if error.refusal is not RefusalCode.EXPORTS_CHANGED or not attempts_left:
@@ -289,16 +279,10 @@ def _change(name: str, edit: Callable[[ExportTable], ExportTable], **options: Un
 
 
 def _change_once(
-    state: ClusterStatus,
-    before: VolumeStatus,
-    edit: Callable[[ExportTable], ExportTable],
-    *,
-    planning: bool,
-    force: bool,
-    config: Path,
+    state: ClusterStatus, before: VolumeStatus, edit: Callable[[ExportTable], ExportTable], options: ChangeOptions
 ) -> None:
     """A change that leaves the label as it is still reaches the server, which completes an interrupted one."""
-    name = before.name
+    name, planning = before.name, options["planning"]
     old = syntax.table_of(before.clients, before.exports)
     try:
         clients, exports = syntax.fields_of(edit(old), before.clients)
@@ -316,11 +300,11 @@ def _change_once(
         if behind:
             _warn([f"{', '.join(behind)} cannot serve the volume before an upgrade"])
         Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
-        change_stopped(change, config)
+        change_stopped(change, options["config"])
     else:
         server = able_server(state, before, SINCE["exports"])
         able = backups(state, before, server, label_format=label_format)
-        Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
+        Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=options["force"])
         set_volume(server, change)
     if exports_digest(clients, exports) == seen:
         unchanged(f"the exports of volume {name} stay as they are")

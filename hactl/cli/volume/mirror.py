@@ -6,7 +6,6 @@ from pathlib import Path
 
 import click
 
-from fencing.label import Label
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, megabytes, yes_option
@@ -105,14 +104,11 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
     Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
     sites_by_wwid = {wwid_or_name(disk): site for disk, site in sites}
     label = label_on(one, state.me, ())
-    if label and copy_mb_s in (None, label.copy_mb_s) and set(sites_by_wwid.items()) <= _sites(label):
+    present = dict(zip(label.wwids, label.sites, strict=False)) if label else {}
+    if label and copy_mb_s in (None, label.copy_mb_s) and sites_by_wwid.items() <= present.items():
         unchanged(f"volume {name} already has these settings")
     set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, copy_mb_s=copy_mb_s or 0))
     click.echo(f"volume {name} is changed")
-
-
-def _sites(label: Label) -> set[tuple[str, str]]:
-    return set(zip(label.wwids, label.sites, strict=False))
 
 
 @click.command("force")
