@@ -50,6 +50,7 @@ from hactl.volume.storage.sets import gather
 from hactl.volume.wiring import make_volume
 from tests.fencing.conftest import CLUSTER, at_once, counting_clock, label_for
 from tests.hactl.cli.examples import run
+from tests.hactl.volume.test_lun_change import in_one_thread
 
 NODES = {number: Identity(cluster_uuid=CLUSTER, node=number, node_name=f"n{number}") for number in (1, 2, 3)}
 CONFIG: Any = SimpleNamespace(identity=NODES[1], cluster=SimpleNamespace(uuid=CLUSTER))
@@ -134,6 +135,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    in_one_thread(monkeypatch)
     made = Site({})
     made.clear()
     data = ForeignData(name="vg/lv", layout=LAYOUT, devices={wwid: wwid for wwid in DATA}, neighbours=())

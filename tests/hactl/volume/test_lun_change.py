@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -15,6 +16,8 @@ from typing import Any, TypeVar
 import pytest
 
 from fencing import _format, _lost_luns
+from fencing.acquisition._threads import Threads
+from fencing.acquisition.spread import in_turn
 from fencing.errors import FencingError, FormatRefused
 from fencing.label import Disk, FoundLabel, Label
 from fencing.model import Identity
@@ -173,8 +176,15 @@ def open_as(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "open_lun", node.open)
 
 
+def in_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Commands then reach the disks in a fixed order. The records need no fsync, since no real host crashes."""
+    monkeypatch.setattr(Threads, "__call__", lambda self, tasks: in_turn(tasks))
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)
+
+
 @pytest.fixture
 def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
+    in_one_thread(monkeypatch)
     made = Storage({wwid: FakeLogicalUnit(name=wwid, size_bytes=SIZE) for wwid in (NEW, *OLD)})
     label = replace(label_for(*OLD), stack="lvm", sizes=(SIZE, SIZE), member=0)
     for wwid in OLD:
