@@ -101,7 +101,7 @@ class VolumeStorage:
 
 
 def stack_on(devices: Mapping[str, str], label: Label, joined_by: str) -> Stack:
-    """Returns what joins the data partitions of these disks. Raises ValueError if this release does not know it."""
+    """Returns what joins the data partitions of these disks. Raises ValueError if `joined_by` is unknown."""
     parts = {wwid: partition(device, 2) for wwid, device in devices.items()}
     moving = label.joining, label.leaving
     joining, leaving = (tuple(parts[wwid] for wwid in wwids if wwid in parts) for wwids in moving)

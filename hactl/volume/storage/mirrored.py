@@ -231,7 +231,7 @@ class MirroredDisk(FencedDisk):
 
 
 class MirrorStorage(VolumeStorage):
-    """Its disk finds the devices by itself, so LUNs come and go while the volume is served."""
+    """Its disk looks the devices up at each use, so LUNs come and go while the volume is served."""
 
     kind = MIRRORED
     disk: MirroredDisk
