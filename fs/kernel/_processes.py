@@ -17,7 +17,7 @@ from fs.kernel import _libc
 _STOP_WITHIN_S = 5.0
 
 
-class Standby:
+class PreloadedProgram:
     """A Python program that is loaded in advance, because a failover has no time for it. It begins when it reads a
     line. It inherits the namespaces of the thread that loads it."""
 

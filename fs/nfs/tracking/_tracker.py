@@ -18,7 +18,7 @@ from io import FileIO
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed
-from fs.kernel._processes import Standby, process_works, terminate
+from fs.kernel._processes import PreloadedProgram, process_works, terminate
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room
 from fs.kernel.words import quote
@@ -51,7 +51,7 @@ class Tracker:
         self._options = (f"{_recorder.EXPORT_OPTION}{quote(export)}",) if export else ()
         self._record = Record(room)
         place = (str(room.offset), str(room.size), *room.partitions)
-        self.standby = Standby(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
+        self.standby = PreloadedProgram(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
         self._child: subprocess.Popen[bytes] | None = None
         self._adopted: int | None = None
         self._nfsdcld: int | None = None

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from fs.errors import FsError
 from fs.kernel import _libc
-from fs.kernel._processes import Standby, process_works, terminate
+from fs.kernel._processes import PreloadedProgram, process_works, terminate
 from fs.model import VolumeSpec
 from fs.nfs.v3 import _statd
 from fs.nfs.v3.monitored import StatdReport
@@ -30,7 +30,7 @@ class StatdProcess:
         self._log = report.with_name(f"{_statd.NAME}.log")
         addresses = [str(interface.ip) for interface in spec.interfaces]
         settings = json.dumps({"room": spec.room, "addresses": addresses, "versions": spec.versions})
-        self.standby = Standby(self._log, _statd.__name__, str(report), settings)
+        self.standby = PreloadedProgram(self._log, _statd.__name__, str(report), settings)
         self._child: subprocess.Popen[bytes] | None = None
         self._pid = self.report().pid
 
