@@ -3,6 +3,9 @@ SHELL := /bin/bash
 PY := $(shell deploy/scripts/setup --print-python)
 DRILL ?= kill-primary
 SEEDS ?= 1000
+# `make test` runs the seeds below TEST_SEEDS, so `make test-more` begins there.
+TEST_SEEDS := 20
+FIRST_SEED ?= 0
 HOURS ?= 1
 RUNS ?= 1
 SEED ?= $(shell date +%s)
@@ -18,7 +21,7 @@ LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
 	@echo "make test     run make check, a short simulation and the main drills on real kernels"
-	@echo "make test-more   run what CI runs after make test: 300 seeds and the other lab tests"
+	@echo "make test-more   run what CI runs after make test: the rest of 300 seeds and the other lab tests"
 	@echo "make test-all    run everything, including the long lab tests; takes hours"
 	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
@@ -65,8 +68,8 @@ reference: setup-dev
 	$(PY) -m deploy.reference
 
 sim: setup-dev
-	$(PY) -m pytest -m sim -vv -n 2
-	$(PY) -m tests.sim --seeds $(SEEDS)
+	$(PY) -m pytest -m sim -vv -n 2 --dist worksteal
+	$(PY) -m tests.sim --first $(FIRST_SEED) --seeds $$(($(SEEDS) - $(FIRST_SEED)))
 	$(PY) -m tests.sim.mirror $(SEEDS)
 	$(PY) -m tests.sim.dormancy $(SEEDS)
 
@@ -89,12 +92,12 @@ test: setup
 	@echo "make test, part 1 of 3: lint, types, layers, unit tests; the lab's disk image, if there is none."
 	@$(MAKE) --no-print-directory -j2 check image
 	@echo "make test, part 2 of 3: a short simulation."
-	$(PY) -m tests.sim --seeds 20
+	$(PY) -m tests.sim --seeds $(TEST_SEEDS)
 	@echo "make test, part 3 of 3: the main drills on a lab of real kernels."
 	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and main"
 
 test-more: setup
-	@$(MAKE) --no-print-directory sim SEEDS=300
+	@$(MAKE) --no-print-directory sim SEEDS=300 FIRST_SEED=$(TEST_SEEDS)
 	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and not long and not main"
 
 test-all: setup
