@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
-import gc
 import sys
 from collections.abc import Callable, Iterator
 from types import ModuleType
@@ -29,11 +28,9 @@ def shortcuts() -> Iterator[None]:
     originals = [(owner, name, vars(owner)[name]) for owner, name, _ in changes]
     for change in changes:
         setattr(*change)
-    gc.freeze()  # The collector need not search the imported modules for the garbage of each run.
     try:
         yield
     finally:
-        gc.unfreeze()
         for original in originals:
             setattr(*original)
 

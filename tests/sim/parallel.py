@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import os
 import sys
@@ -20,6 +21,7 @@ def run_each(run_seed: Callable[[int], T], seeds: Iterable[int], processes: int 
     if processes <= 1:
         yield from map(run_seed, seeds)
         return
+    gc.freeze()  # The workers need not search the imported modules for the garbage of each seed.
     with multiprocessing.get_context("fork").Pool(processes) as pool:
         yield from pool.imap_unordered(run_seed, seeds)
 

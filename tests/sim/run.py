@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import time
 from collections import Counter
@@ -110,6 +111,7 @@ def run_seed(
     outcome = Outcome(seed=seed)
     began = time.process_time()
     with seams(world):
+        gc.collect()  # The coroutines of an earlier run must not be finalized in the middle of this one.
         cluster = Cluster(world, **{**asdict(setup), "timing": setup.timing, **changes})
         try:
             _live(world, cluster, drawn if schedule is None else schedule, whole, outcome)
