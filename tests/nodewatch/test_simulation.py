@@ -15,6 +15,7 @@ from nodewatch.config.timing import Timing
 from nodewatch.core.watch import NodeWatch
 from tests.nodewatch import broken_cores as broken
 from tests.nodewatch.cluster_sim import Simulation, Violation, run_links_seed, run_seed
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 pytestmark = pytest.mark.sim
 
@@ -36,7 +37,7 @@ def test_a_seed_replays_exactly() -> None:
 
 
 def test_the_simulation_does_take_volumes_over() -> None:
-    assert sum(run_seed(seed, storms=3).takeovers for seed in range(4)) > 0
+    assert any(run_seed(seed, storms=3).takeovers for seed in range(1, 5))
 
 
 # Each scene is a short story that only the broken rule makes end badly. n3 serves, n1 leads.

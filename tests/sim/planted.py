@@ -95,7 +95,7 @@ def epoch_reused() -> Iterator[dict[str, Any]]:
         return max([floor, *(Key.parse(key).epoch for key in seen)])
 
     with patch("fencing.acquisition.acquire.next_epoch", highest):
-        yield {}
+        yield {"nodes": 3, "links": 1, "volumes": 1, "storms": 0, "schedule": []}
 
 
 @contextlib.contextmanager

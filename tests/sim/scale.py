@@ -33,7 +33,6 @@ from .process import KEY
 from .world import World
 
 T = TypeVar("T")
-SETTLE_MS = 6000.0
 LETTER_MAX = 60_000
 
 
@@ -56,6 +55,7 @@ class Watches:
         self.config = cluster_config(count, non_voters=count - voters)
         self.now = 0.0
         self.dead = 0
+        self.measuring = False
         self.longest = 0
         self.packets, self.sent_bytes, self.cpu_s = (defaultdict[int, float](float) for _ in range(3))
         self._dice = random.Random(count)
@@ -80,7 +80,7 @@ class Watches:
         core = self.cores[number]
         began = time.process_time()
         effects = core.step(event)
-        if any(isinstance(effect, ev.Publish) for effect in effects):
+        if self.measuring and any(isinstance(effect, ev.Publish) for effect in effects):
             core.view(event.now_ms)
         self.cpu_s[number] += time.process_time() - began
         for effect in effects:
@@ -118,13 +118,15 @@ class Watches:
         self._feed(to, ev.Datagram(now_ms=int(self.world.now), source=source, data=datagram))
 
 
-def watch_cost(count: int, voters: int, *, idle_ms: float = 5000.0) -> WatchCost:
+def watch_cost(count: int, voters: int, *, settle_ms: float = 6000.0, idle_ms: float = 5000.0) -> WatchCost:
     watches = Watches(count, voters)
-    watches.world.run_until(SETTLE_MS)
+    watches.world.run_until(settle_ms)
     counters = watches.packets, watches.sent_bytes, watches.cpu_s
     for counter in counters:
         counter.clear()
-    watches.world.run_until(SETTLE_MS + idle_ms)
+    watches.measuring = True
+    watches.world.run_until(settle_ms + idle_ms)
+    watches.measuring = False
     packets, sent, cpu = ([each * 1000 / idle_ms for each in counter.values()] for counter in counters)
     detect_ms, confirmed_ms = _kill(watches)
     return WatchCost(

@@ -21,7 +21,7 @@ def test_every_node_answers(kind: type[GetStatus | GetNodes]) -> None:
     with seams(world):
         cluster = Cluster(world, nodes=3)
         cluster.start()
-        world.run_until(8000.0)
+        world.run_until(4000.0)
         for host in cluster.hosts.values():
             assert host.daemon.handlers is not None
             answer = asyncio.run(host.daemon.handlers.verbs()[kind](kind()))

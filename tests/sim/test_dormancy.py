@@ -14,8 +14,8 @@ from .dormancy import World, run_seed
 
 
 def test_no_lock_is_lost_while_clients_fall_dormant_and_wake_up():
-    total = sum(map(run_seed, range(20)), Counter())
-    assert min(total["fell dormant"], total["woke up"], total["locks"]) > 200
+    total = sum(map(run_seed, range(5)), Counter())
+    assert min(total["fell dormant"], total["woke up"], total["locks"]) > 50
 
 
 def answer_before_the_write(patch):

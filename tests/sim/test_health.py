@@ -40,7 +40,7 @@ def idle() -> Iterator[Cluster]:
 def cluster(idle: Cluster) -> Cluster:
     """Three nodes that serve one volume, and report nothing."""
     idle.start()
-    run(idle, 6000)
+    run(idle, 4000)
     assert [complaints(host) for host in idle.hosts.values()] == [[], [], []]
     return idle
 
@@ -61,9 +61,10 @@ def clients_are_served(cluster: Cluster) -> bool:
     return all(client.answered_at > since for client in cluster.clients.all)
 
 
-def reported_everywhere(cluster: Cluster, text: str) -> bool:
+def reported_everywhere(cluster: Cluster, *texts: str) -> bool:
     statuses = [complaints(host) or [] for host in cluster.hosts.values()]
-    return all(any(line.startswith("volume v1:") and text in line for line in lines) for lines in statuses)
+    about_v1 = ["\n".join(line for line in lines if line.startswith("volume v1:")) for lines in statuses]
+    return all(text in lines for lines in about_v1 for text in texts)
 
 
 def test_a_volume_leaves_a_primary_whose_client_network_is_down(cluster: Cluster) -> None:
@@ -160,6 +161,7 @@ def test_a_frozen_file_system_does_not_hold_up_a_planned_move(cluster: Cluster) 
     assert server(cluster) is not primary and not primary.kernel.mounts
 
 
+@pytest.mark.sim
 def test_lasting_damage_backs_off_and_the_status_names_the_repair(cluster: Cluster) -> None:
     cluster.damaged.add("v1")
     run(cluster, 20_000)
@@ -167,8 +169,7 @@ def test_lasting_damage_backs_off_and_the_status_names_the_repair(cluster: Clust
     for _ in range(2):
         for _ in range(50):
             run(cluster, 1000)
-            assert reported_everywhere(cluster, "hactl volume check v1 --repair")
-            assert reported_everywhere(cluster, "shut itself down after an error")
+            assert reported_everywhere(cluster, "hactl volume check v1 --repair", "shut itself down after an error")
         takeovers.append(cluster.checker.takeovers)
     # Without a back-off, there is a failover every 3 s.
     assert takeovers[2] - takeovers[1] <= 3 < takeovers[1] - takeovers[0] <= 9

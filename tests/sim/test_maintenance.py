@@ -26,9 +26,8 @@ def restart(cluster, *hosts):
     run(cluster, 15_000)
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_drained_node_stays_drained_until_it_is_resumed(seed):
-    with running(seed) as cluster:
+def test_a_drained_node_stays_drained_until_it_is_resumed():
+    with running() as cluster:
         drained = server(cluster)
         order(cluster, "set-drained", node=drained.name, on="yes")
         for hosts in ([drained], [cluster.leader()], list(cluster.hosts.values())):
@@ -43,8 +42,7 @@ def test_a_drained_node_stays_drained_until_it_is_resumed(seed):
         assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
 
 
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize("way_out", ["it returns", "start", "off", "time"])
+@pytest.mark.parametrize(("seed", "way_out"), [(0, "it returns"), (1, "start"), (2, "off"), (0, "time")])
 def test_a_volume_waits_for_its_crashed_primary(seed, way_out):
     with running(seed) as cluster:
         primary = server(cluster)

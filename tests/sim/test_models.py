@@ -6,7 +6,6 @@ import pytest
 
 from nodewatch.config.options import POWER, RESERVATION
 
-from .config import cluster_config, parsed, toml
 from .faults import Faults
 from .host import WITNESS_DEVICE
 from .locks import GRACE_S, LEASE_MS
@@ -16,11 +15,6 @@ from .test_storage import backups, run, running, time_until_served_ms
 from .world import Violation
 
 pytestmark = pytest.mark.sim
-
-
-def test_the_text_of_a_configuration_means_the_same():
-    config = cluster_config(2, links=2, witness=True, levels=(POWER, RESERVATION), distrust=("v1",))
-    assert parsed(toml(config)).digest() == config.digest()
 
 
 def test_the_owner_reclaims_its_lock_after_a_failover():

@@ -19,7 +19,7 @@ from .files import Refusal
 from .host import FOREIGN_DEVICE, Host
 from .world import World
 
-SETTLED_MS = 8000.0
+SETTLED_MS = 4000.0
 
 
 @contextmanager

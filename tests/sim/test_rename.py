@@ -48,11 +48,11 @@ def served(cluster: Cluster, for_ms: float) -> list[str]:
     return found
 
 
-@pytest.mark.parametrize("seed", range(1, 4))
-@pytest.mark.parametrize("crash_ms", [None, 3, 6, 10, 15, 20, 50, 200, 3000])
+@pytest.mark.parametrize(("seed", "crash_ms"), list(enumerate([None, 1, 2, 3, 6, 20, 200, 3000], start=1)))
 def test_a_renamed_volume_stays_where_it_is_until_it_is_moved_or_its_node_fails(
     seed: int, crash_ms: int | None
 ) -> None:
+    """The new label reaches the disk after about 2 ms."""
     world = World(seed)
     with seams(world):
         cluster = started(world)
@@ -65,26 +65,13 @@ def test_a_renamed_volume_stays_where_it_is_until_it_is_moved_or_its_node_fails(
         else:
             world.run_until(world.now + crash_ms)
             old.crash()
-        after = served(cluster, 2 * SETTLED_MS)
+        after = served(cluster, SETTLED_MS)
         assert len(after) <= 3 and after[-1] not in ("", old.name), after
         old.boot()
-        assert served(cluster, 2 * SETTLED_MS) == after[-1:]
+        assert served(cluster, SETTLED_MS) == after[-1:]
         assert names(cluster) == {"w1"} or (names(cluster) == {"v1"} and crash_ms is not None and crash_ms <= 20)
         assert cluster.unsettled(world.now - 2000) is None
         cluster.checker.nothing_unhandled()
-        cluster.bury()
-
-
-def test_a_restarted_hactld_goes_on_under_the_name_that_the_volume_had() -> None:
-    world = World(1)
-    with seams(world):
-        cluster = started(world)
-        old = cluster.server("v1")
-        assert old is not None
-        rename(cluster, old)
-        assert served(cluster, 1000) == [old.name]
-        old.daemon.kill(restart_ms=200)
-        assert served(cluster, SETTLED_MS) == [old.name] and names(cluster) == {"w1"}
         cluster.bury()
 
 

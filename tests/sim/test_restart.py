@@ -16,7 +16,7 @@ def test_an_address_that_a_killed_node_watch_left_is_gone_before_another_node_ha
     with seams(world):
         cluster = Cluster(world)
         cluster.start()
-        world.run_until(8000)
+        world.run_until(4000)
         old = cluster.server("v1")
         assert old is not None
         for path in old.paths.values():

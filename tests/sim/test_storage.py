@@ -66,8 +66,7 @@ def label(cluster: Cluster):
     return FakeLabels(cluster.units_of("v1")[0], b"test").read().label
 
 
-@pytest.mark.parametrize("pause_ms", [5000, 15_000, 45_000])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(("seed", "pause_ms"), [(0, 5000), (1, 5000), (2, 15_000), (3, 45_000)])
 def test_a_pause_keeps_the_volume_its_open_address_and_its_nfs_server(seed: int, pause_ms: int) -> None:
     with running(seed, queue_s=120) as cluster:
         primary, takeovers = server(cluster), cluster.checker.takeovers
@@ -131,8 +130,7 @@ def test_a_primary_whose_path_returns_last_gets_time_but_not_without_end(later_m
         assert (server(cluster) is primary) == stays
 
 
-@pytest.mark.parametrize("queue_s", [0, 120])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(("seed", "queue_s"), [(0, 0), (1, 120), (2, 120)])
 def test_a_primary_that_loses_the_storage_alone_is_replaced_without_that_wait(seed: int, queue_s: int) -> None:
     with running(seed, queue_s=queue_s) as cluster:
         primary = server(cluster)

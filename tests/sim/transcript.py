@@ -52,11 +52,12 @@ class Transcript:
     def __init__(self, world: World) -> None:
         self._world = world
         self._since = 0.0
+        self.begun = False
         self._rows: list[tuple[int, str, str, str]] = []
 
     def begin(self) -> None:
         """Times count from now, and what was decided before is left out."""
-        self._since = self._world.now
+        self._since, self.begun = self._world.now, True
         self._rows.clear()
 
     def add(self, node: str, subject: str, decision: str) -> None:
@@ -83,13 +84,13 @@ def recorded_cluster(nodes: int, volumes: int) -> Iterator[tuple[Cluster, Transc
             (Kernel, "close_gate", _close_gate(add)),
         ):
             stack.enter_context(patch.object(target, name, stand_in))
-        cluster = Cluster(world, nodes=nodes, volumes=volumes, make_watch=_recorded_watch(add))
+        cluster = Cluster(world, nodes=nodes, volumes=volumes, make_watch=_recorded_watch(transcript))
         yield cluster, transcript
         cluster.checker.nothing_unhandled()
         cluster.bury()
 
 
-def _recorded_watch(add: Add) -> type[NodeWatch]:
+def _recorded_watch(transcript: Transcript) -> type[NodeWatch]:
     class RecordedWatch(NodeWatch):
         """Compares what it shows before and after each event, and what it writes to its disk."""
 
@@ -97,15 +98,16 @@ def _recorded_watch(add: Add) -> type[NodeWatch]:
             super().__init__(**rest)
             self._names = {node.number: node.name for node in rest["config"].nodes}
             self._written: Stable = rest["stored"]
-            self._shown = self.view(rest["now_ms"])
+            self._shown: View | None = None
 
         def step(self, event: ev.Event) -> tuple[ev.Effect, ...]:
+            old = (self._shown or self.view(self.state.now_ms)) if transcript.begun else None
             effects = super().step(event)
-            old, new = self._shown, self.view(event.now_ms)
-            self._shown = new
             written = [text for effect in effects if isinstance(effect, ev.Persist) for text in self._write(effect)]
-            for decision in (*_observed(old, new), *written, *_decided(old, new)):
-                add(new.me, "cluster", decision)
+            if old is not None:
+                new = self._shown = self.view(event.now_ms)
+                for decision in (*_observed(old, new), *written, *_decided(old, new)):
+                    transcript.add(new.me, "cluster", decision)
             return effects
 
         def _write(self, effect: ev.Persist) -> Iterator[str]:

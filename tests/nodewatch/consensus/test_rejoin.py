@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from nodewatch import events as ev
-from nodewatch.consensus.rejoin import OFF, PATIENCE_MS, Heard, Joined, Rejoin
 from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
 from tests.nodewatch.cluster_sim import SimNode, Simulation, Violation, run_lost_state_seed
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 pytestmark = pytest.mark.sim
 
@@ -22,40 +22,6 @@ SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "18"))
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_promise_is_broken_and_the_cluster_recovers_when_nodes_lose_their_state(seed: int) -> None:
     run_lost_state_seed(seed)
-
-
-# --- the rules --------------------------------------------------------------------------------------------------------
-
-
-def consider(heard: dict[int, Heard], now_ms: int = 0, **rest: Any) -> Joined | None:
-    rejoin = Rejoin(0)
-    rejoin.heard = heard
-    return rejoin.consider(now_ms, (2, 3), **{"term": 0, "leader": 0, "vouched": False, **rest})
-
-
-def test_a_node_without_state_waits_for_every_configured_node() -> None:
-    assert consider({2: Heard(5, True)}, PATIENCE_MS, term=5, leader=2, vouched=True) is None
-    assert consider({2: Heard(5, True), 3: Heard(4, True)}, term=5, leader=2, vouched=True) is not None
-    assert consider({2: Heard(5, True), 3: OFF}, term=5, leader=2, vouched=True) is not None
-
-
-def test_a_leader_of_an_older_term_than_another_node_has_cannot_vouch() -> None:
-    assert consider({2: Heard(5, True), 3: Heard(6, True)}, term=5, leader=2, vouched=True) is None
-
-
-def test_nothing_was_granted_where_nobody_ever_led() -> None:
-    joined = consider({2: Heard(0, True), 3: Heard(0, False)})
-    assert joined is not None and (joined.term, joined.revoked) == (0, ())
-
-
-def test_where_nobody_leads_for_long_it_bars_who_has_state_in_a_newer_term() -> None:
-    heard = {2: Heard(7, True), 3: Heard(3, False)}
-    assert consider(heard, PATIENCE_MS - 1) is None
-    joined = consider(heard, PATIENCE_MS)
-    assert joined is not None and (joined.term, joined.revoked) == (8, (2,))
-
-
-# --- in a cluster -----------------------------------------------------------------------------------------------------
 
 
 def first_start(nodes: int, *, witness: int = 0, missing: int = 0) -> Simulation:

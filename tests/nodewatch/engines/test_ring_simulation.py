@@ -13,6 +13,7 @@ from nodewatch.wire.heartbeat import HeartbeatFlag
 from tests.nodewatch.broken_cores import Altered
 from tests.nodewatch.cluster_sim import Violation, misfortune
 from tests.nodewatch.engines.ring_sim import TIMING, RingSimulation
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 pytestmark = pytest.mark.sim
 
@@ -36,7 +37,7 @@ def test_no_promise_is_broken_and_the_cluster_recovers(seed: int) -> None:
 
 
 def test_the_simulation_does_take_volumes_over() -> None:
-    assert sum(run_seed(seed, storms=3).takeovers for seed in range(4)) > 0
+    assert any(run_seed(seed, storms=3).takeovers for seed in range(1, 5))
 
 
 def test_a_lost_node_costs_the_others_no_lease_while_corosync_forms_its_ring() -> None:

@@ -20,6 +20,7 @@ from nodewatch.witness.rules import WITNESS, Arbitration
 from tests.nodewatch.broken_cores import Altered
 from tests.nodewatch.cluster_sim import Simulation, Violation, run_misfortune, run_witness_seed
 from tests.nodewatch.witness.sim_witness import WitnessAgent
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 pytestmark = pytest.mark.sim
 
