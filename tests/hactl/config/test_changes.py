@@ -19,6 +19,7 @@ from hactl.protocol.nodes import AddNode
 from nodewatch import events as ev
 from nodewatch.config import keyring
 from nodewatch.consensus.membership import change_from
+from nodewatch.core.state import State
 from nodewatch.ipc.view import View
 from tests.hactl.cluster.examples import facts, node, volume
 from tests.hactl.config.examples import TEXT, UUID, again
@@ -52,6 +53,9 @@ class ShippedNode(ChangingNode):
     def kill(self) -> None:
         super().kill()
         self.again()
+
+    def has_change_to_tend(self, state: State) -> bool:
+        return True
 
     def tend_change(self, view: View) -> None:
         self.hactld.tend(view)
