@@ -17,7 +17,6 @@ from fs.address._namespace import Link, Namespace
 from fs.kernel import _libc
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import VolumeSpec
-from fs.nfs.load._requests import Requests
 from nodewatch._host import clock_ms
 from nodewatch.lease import _filter
 from nodewatch.lease._gate import BadGate, Gate, HeldGates
@@ -46,10 +45,10 @@ class Guarded:
         self.own = Loopback("v1")
         self.own.links = (Link(name="lo", index=1, parent=1, mac=b"", interfaces=SPEC.interfaces),)
         _libc.unshare(_libc.CLONE_NEWNET)
-        self.own.netlink = NetlinkSocket()
+        self.own.netlink = self.own.host_netlink = NetlinkSocket()
         self.own.set_up("lo")
-        Requests(SPEC, self.own, cast(Any, None)).prepare(idle=False)
         self.served = FloatingAddress(SPEC, self.own, cast(Any, None))
+        self.served.admit_requests()
         self.held = HeldGates(exact=True)
 
     def register(self) -> bool:

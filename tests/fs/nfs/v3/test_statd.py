@@ -16,7 +16,7 @@ import pytest
 from fs import peers
 from fs.address._peer_file import PeerFile
 from fs.kernel._record import Record
-from fs.kernel.record import Room, split_room
+from fs.kernel.record import Room
 from fs.nfs.v3 import _lockd, _monitor, _transport, portmap, rpc
 from fs.nfs.v3._monitor import StatusMonitor
 from fs.nfs.v3._monitor_record import MonitorRecord
@@ -316,11 +316,10 @@ def test_the_largest_records_of_peers_and_of_monitored_hosts_fit_side_by_side(ro
     hosts = [f"2001:1db8:1111:2222:3333:4444:5555:{0x1000 + number:x}" for number in range(peers.PEERS_MAX)]
     full = Monitored(2**31 - 1, frozenset(hosts[:HOSTS_MAX]), dict.fromkeys(hosts[:HOSTS_MAX], COOKIE))
     MonitorRecord(room).replace(full)
-    place = split_room(room, nfs3=True).peers
     for port in (60000, 60001):
         seen = peers.Seen(frozenset(peers.TcpPeer(host, port, 20048) for host in hosts))
-        PeerFile(Record(place), place.reserved).save(seen)
-    assert {peer.port for peer in PeerFile(Record(split_room(room).peers)).load().peers} == {60001}
+        PeerFile(room, nfs3=True).save(seen)
+    assert {peer.port for peer in PeerFile(room).load().peers} == {60001}
     assert MonitorRecord(room).read() == full
     with pytest.raises(OSError, match="at most 750 hosts"):
         MonitorRecord(room).write(full.with_host(hosts[-1], COOKIE))
