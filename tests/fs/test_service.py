@@ -70,3 +70,13 @@ def test_a_failover_trusts_only_a_recent_preparation_that_nothing_undid(spec, mo
     clock.monotonic.return_value += after_s
     service.ensure_prepared()
     assert service.address.prepare.call_count == 1 + again
+
+
+def test_a_preparation_that_found_the_floating_ip_still_there_is_repeated(spec, monkeypatch):
+    service = VolumeService(spec)
+    for name in ("namespace", "file_system", "address", "nfs"):
+        monkeypatch.setattr(service, name, Mock())
+    service.address.prepare.return_value = False
+    service.prepare()
+    service.ensure_prepared()
+    assert service.address.prepare.call_count == 2

@@ -10,16 +10,18 @@ from itertools import count
 import pytest
 
 from hactl.cluster.messages import Assign, Assignment, OrderNumber
+from hactl.volume.state_machine.machine import VERIFY_EVERY_MS
+from hactl.volume.storage.fenced_disk import FencedDisk
 
-from .scenario import scenario
+from .scenario import SCAN_MS, scenario
 
 NUMBERS = count(1000)
 
 
-def assign(host, to, uuid="uuid-v1"):
+def assign(host, to, uuid="uuid-v1", volume="v1", number=None):
     node = host.daemon.node
-    order = Assignment(order=OrderNumber(term=node.view.term, number=next(NUMBERS)), node=to, uuid=uuid)
-    message = Assign(term=node.view.term, volumes={"v1": order}, stores_orders=True)
+    order = Assignment(order=OrderNumber(term=node.view.term, number=number or next(NUMBERS)), node=to, uuid=uuid)
+    message = Assign(term=node.view.term, volumes={volume: order}, stores_orders=True)
     host.daemon.run(lambda: node.on_message(node.view.leader or "", message))
 
 
@@ -127,3 +129,29 @@ def test_a_volume_is_not_left_because_an_earlier_one_with_its_name_was_stopped(e
         assign(host, to=leader.name if elsewhere else "", uuid=uuid)
         cluster.run(500)
         assert (cluster.server("v1") is None) is leaves
+
+
+def test_an_older_assignment_for_the_new_name_of_a_volume_is_not_followed():
+    with scenario(nodes=2) as cluster:
+        cluster.renamed["w1"] = "v1"
+        host, leader = follower(cluster)
+        assign(host, to=leader.name, number=500)
+        cluster.relabel(cluster.unit, volume="w1", seq=2)
+        cluster.until(lambda: cluster.is_ready(host, "w1"))
+        before = cluster.unit.fingerprint()
+        assign(host, to=host.name, volume="w1", number=499)
+        cluster.run(1000)
+        assert cluster.unit.fingerprint() == before
+
+
+def test_a_suspended_primary_checks_its_disk_only_as_often_as_its_state_machine_asks(monkeypatch):
+    with scenario(nodes=2) as cluster:
+        host, leader = follower(cluster)
+        assign(host, to=host.name)
+        cluster.until(lambda: cluster.reports(host)["v1"].phase == "serving")
+        end_lease(cluster, host, leader)
+        cluster.until(lambda: cluster.reports(host)["v1"].phase == "suspended")
+        checks, verify = [], FencedDisk.verify
+        monkeypatch.setattr(FencedDisk, "verify", lambda disk: checks.append(verify(disk)))
+        cluster.run(SCAN_MS)
+        assert 0 < len(checks) <= SCAN_MS // VERIFY_EVERY_MS

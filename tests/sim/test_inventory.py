@@ -14,6 +14,7 @@ from fencing.testing.fake import own, seed_label
 from hactl.protocol.changes import ChangeSettings, to_json
 from hactl.protocol.volumes import RescanDisks, SetVolume
 from hactl.volume import wiring
+from hactl.volume.storage.disks import ANSWER_S
 
 from .host import FOREIGN_DEVICE
 from .kernel import SimVolumeService
@@ -108,6 +109,17 @@ def test_a_disk_that_falls_silent_is_not_taken_for_missing(alone):
     assert not report.ready and "its disk has not answered" in report.why
 
 
+def test_a_restarted_hactld_reports_its_volume_without_waiting_for_the_silent_disk(alone):
+    alone.serve()
+    alone.n1.paths["/dev/sda"].cut("silent", None)
+    began_ms = alone.world.now
+    alone.n1.daemon.kill(restart=True, restart_ms=10)
+    alone.until(lambda: (report := alone.reports(alone.n1).get("v1")) and report.holding)
+    assert alone.world.now - began_ms < ANSWER_S * 1000
+    alone.run(SCAN_MS)
+    assert not alone.has_logged("not known whether it holds a volume")
+
+
 def test_a_restarted_hactld_does_not_claim_to_hold_a_volume_that_lacks_a_lun(specs, alone, monkeypatch):
     with_second_lun(alone, monkeypatch)
     alone.serve()
@@ -156,6 +168,18 @@ def test_of_two_volumes_with_one_name_both_are_reported_and_the_served_one_is_ke
         report = alone.reports(alone.n1)["v1"]
         assert (report.uuid, report.phase) == ("uuid-v1", "serving")
         assert report.claims == {"uuid-v1": "lun1 = /dev/sda", uuid: f"foreign = {FOREIGN_DEVICE}"}
+
+
+def test_a_held_volume_whose_disk_returns_together_with_a_rival_is_kept(alone):
+    """The restarted hactld saw no disk, so only its record says which of the two is mounted."""
+    alone.serve()
+    path = alone.n1.paths.pop("/dev/sda")
+    alone.restart_hactld(alone.n1)
+    alone.run(500)
+    assert alone.reports(alone.n1) == {}
+    seed_label(alone.foreign, replace(alone.label(alone.unit), volume_uuid="a-lower", wwids=("foreign",), member=0))
+    alone.n1.paths["/dev/sda"] = path
+    assert alone.until(lambda: alone.reports(alone.n1).get("v1")).uuid == "uuid-v1"
 
 
 def test_another_volume_with_the_same_name_replaces_one_whose_disk_is_gone(alone):
