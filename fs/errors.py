@@ -20,3 +20,16 @@ class Busy(FsError):
 
 class NotConfirmed(FsError):
     """The kernel neither confirmed nor refused in time."""
+
+
+class Tolerated:
+    """Like `contextlib.suppress`, for the error numbers that have no exception class of their own."""
+
+    def __init__(self, *numbers: int) -> None:
+        self._numbers = numbers
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return isinstance(error, OSError) and error.errno in self._numbers

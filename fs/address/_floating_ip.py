@@ -28,6 +28,7 @@ from fs.address._peer_file import PeerFile, connected
 from fs.address._probe import host_addresses, who_has
 from fs.address.links._follower import HostFollower
 from fs.address.links._kinds import HOST_NAMESPACE, visiting
+from fs.errors import Tolerated
 from fs.kernel._background import BackgroundThread
 from fs.kernel._netlink import NetlinkSocket, encode, open_socket
 from fs.model import GateMessages, Interface, VolumeSpec
@@ -103,7 +104,7 @@ class FloatingAddress:
             self._arp = _packet_socket(frames.ETH_ARP if self._arp_addresses else 0)
             self._arp.setblocking(False)
         if self._arp_addresses:
-            self._defence.listen(self._arp, self._macs, self._arp_addresses)
+            self._defence.listen(self._arp, [link.mac for link in self.namespace.links], self._arp_addresses)
 
     def close(self) -> None:
         for each in (self._gate_socket, self._packets, self._ip, self._arp, self._background_netlink):
@@ -133,10 +134,6 @@ class FloatingAddress:
     def _encode_each(self, kind: int, flags: int, lifetime: int) -> bytes:
         each = ((link.index, interface) for link in self.namespace.links for interface in link.interfaces)
         return b"".join(encode(self._message(*one, lifetime), kind, flags) for one in each)
-
-    @property
-    def _macs(self) -> tuple[bytes, ...]:
-        return tuple(link.mac for link in self.namespace.links)
 
     def _message(self, index: int, interface: Interface, lifetime: int) -> Any:
         message = ifaddrmsg()
@@ -171,11 +168,8 @@ class FloatingAddress:
         """Sets the links down, too: then a renewal that is still under way opens nothing."""
         present = self.namespace.present()
         for index, interface in product(present.values(), self.spec.interfaces):
-            try:
+            with Tolerated(errno.EADDRNOTAVAIL):  # it is gone
                 self.namespace.netlink.change(self._message(index, interface, 0), rtnl.RTM_DELADDR)
-            except OSError as error:
-                if error.errno != errno.EADDRNOTAVAIL:  # it is gone
-                    raise
         for index in present.values():
             change_link(self.namespace.netlink, index, clear_flags=IFF_UP)
             remove_deadline(self.namespace.netlink, index)
@@ -239,11 +233,8 @@ class FloatingAddress:
         """The kernel reports ENOBUFS if a full queue or a filter of this host drops the frame. That is no worse than a
         loss on the wire, and must not make the volume leave this node."""
         assert self._packets is not None
-        try:
+        with Tolerated(errno.ENOBUFS):
             self._packets.sendto(frame, (link.name, 0))
-        except OSError as error:
-            if error.errno != errno.ENOBUFS:
-                raise
 
     def tickle(self, clients: frozenset[TcpPeer]) -> None:
         """Makes the previous server's clients reconnect. Those that cannot be reached find out by themselves. Of two

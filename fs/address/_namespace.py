@@ -89,11 +89,6 @@ class Namespace:
         self.netlink = self._sockets.enter_context(contextlib.closing(NetlinkSocket()))
 
     @property
-    def host_socket(self) -> socket.socket:
-        """A socket in the host's own network namespace."""
-        return self.host_netlink.socket
-
-    @property
     def kind(self) -> str:
         """The kind of new links. It differs from the configured one until the node is restarted without volumes."""
         return _kinds.choose_kind(self._wanted_kind, filter(is_namespace, _RUN_NETNS.glob("hactl-*")))
@@ -151,8 +146,10 @@ class Namespace:
             wanted[parent] = (*wanted.get(parent, ()), interface)
         used = {found["index"] for found in self.netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR)}
         present: dict[str, int] = {}
-        for name, link in self._present().items():
-            parent = link.get_attr("IFLA_LINK")
+        for link in self.netlink.dump(ifinfmsg(), rtnl.RTM_GETLINK):
+            name, parent = str(link.get_attr("IFLA_IFNAME")), link.get_attr("IFLA_LINK")
+            if not name.startswith(LINK):
+                continue
             if parent in wanted or link["index"] in used:
                 present[name] = parent
             else:
@@ -164,10 +161,6 @@ class Namespace:
             present[name] = parent
         names = {parent: name for name, parent in present.items()}
         return tuple(self._link(names[parent], parent, each) for parent, each in wanted.items())
-
-    def _present(self) -> dict[str, ifinfmsg]:
-        found = {str(link.get_attr("IFLA_IFNAME")): link for link in self.netlink.dump(ifinfmsg(), rtnl.RTM_GETLINK)}
-        return {name: link for name, link in found.items() if name.startswith(LINK)}
 
     def present(self) -> dict[str, int]:
         """The index of each link that is there, if only from an earlier hactld."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Collection
 
 from fs import peers
@@ -35,8 +34,5 @@ class PeerFile:
 def connected(addresses: Collection[str] = ()) -> frozenset[TcpPeer]:
     """Who is connected in the calling thread's namespace, be it to some addresses only: to nfsd, or to another service
     of the volume."""
-    found: frozenset[TcpPeer] = frozenset()
-    for table in ("tcp", "tcp6"):
-        with contextlib.suppress(OSError):
-            found |= peers.connected(_libc.read_text(f"/proc/thread-self/net/{table}"), addresses)
-    return found
+    tables = (_libc.try_read_text(f"/proc/thread-self/net/{name}") for name in ("tcp", "tcp6"))
+    return frozenset(peer for table in tables for peer in peers.connected(table, addresses))

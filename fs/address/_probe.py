@@ -10,7 +10,7 @@ import ipaddress
 import socket
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 
 from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
@@ -67,11 +67,9 @@ def who_has(
 
 def _listen(answers: socket.socket, sender: Callable[[bytes], str | None], wait_s: float) -> str | None:
     deadline = time.monotonic() + wait_s
-    while (left_s := deadline - time.monotonic()) > 0:
-        answers.settimeout(left_s)
-        try:
+    with suppress(TimeoutError):
+        while (left_s := deadline - time.monotonic()) > 0:
+            answers.settimeout(left_s)
             if found := sender(answers.recv(_PACKET_BYTES)):
                 return found
-        except TimeoutError:
-            break
     return None

@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from fs import peers
+from fs.kernel._libc import Descriptor
 from fs.nfs.tracking.recorded import HASH_BYTES_MAX, NAME_BYTES_MAX
 from fs.peers import Seen
 
@@ -133,21 +134,17 @@ def _directory(top: Path, *names: str) -> Iterator[int]:
 
 
 def _read(parent: int, name: str, bytes_max: int) -> bytes:
-    fd = os.open(name, _OPEN_FILE, dir_fd=parent)
-    try:
+    with Descriptor(os.open(name, _OPEN_FILE, dir_fd=parent)) as fd:
         found = os.fstat(fd)
         if not stat.S_ISREG(found.st_mode) or found.st_size > bytes_max:
             raise OSError(errno.EINVAL, f"not a regular file of at most {bytes_max} bytes", name)
         with open(fd, "rb", closefd=False) as file:
             return file.read(bytes_max)
-    finally:
-        os.close(fd)
 
 
 def _remove_tree(parent: int, name: str, depth: int) -> None:
     with contextlib.suppress(OSError):
-        fd = os.open(name, _OPEN_DIRECTORY, dir_fd=parent)
-        try:
+        with Descriptor(os.open(name, _OPEN_DIRECTORY, dir_fd=parent)) as fd:
             with os.scandir(fd) as listing:
                 entries = list(itertools.islice(listing, _REMOVED_MAX))
             for entry in entries:
@@ -155,6 +152,4 @@ def _remove_tree(parent: int, name: str, depth: int) -> None:
                     os.unlink(entry.name, dir_fd=fd)
                 elif depth > 1:
                     _remove_tree(fd, entry.name, depth - 1)
-        finally:
-            os.close(fd)
         os.rmdir(name, dir_fd=parent)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from fs.adoption.layout import DataLayout
 from fs.errors import NotPossible
-from fs.kernel._device import retry_busy
+from fs.kernel._device import kernel_name, retry_busy
 from fs.kernel._tools import load_modules
 from fs.mount import _dm, superblock
 
@@ -43,7 +43,7 @@ class MappedData:
             return
         self.prepare()
         self.disassemble()
-        device = retry_busy(lambda: _dm.concatenate(self._name, self.layout.table(devices)))
+        device = retry_busy(lambda: _dm.create(self._name, *self.layout.table(devices)))
         try:
             self._require_file_system(device)
         except BaseException:
@@ -78,7 +78,7 @@ def deactivate_unused(disk: str) -> None:
     """Removes the logical volumes that udev has activated on a disk. The kernel refuses that for one that is open.
 
     Turning autoactivation off would change LVM's metadata, which belongs to the old server."""
-    for holder in _holders(os.path.basename(os.path.realpath(disk))):
+    for holder in _holders(kernel_name(disk)):
         deactivate_unused(f"/dev/{holder.name}")
         with contextlib.suppress(OSError):  # It is open, which the caller finds, or it is gone.
             if (holder / "dm/uuid").read_text().startswith("LVM-"):

@@ -35,7 +35,7 @@ class Inspector:
 
     def check(self, *, served: bool) -> ServiceCheck:
         """For a volume that is not served here, only the host's network interfaces are checked."""
-        links, routed = self._address.namespace.links, self._address.network.routed
+        links, routed = self._address.namespace.links, self._address.network.routes.samples
         if not links:  # The volume was never prepared, and the reason is reported elsewhere.
             return ServiceCheck()
         self._namespace.enter()
@@ -68,15 +68,12 @@ class Inspector:
             yield ServiceFault.TRACKER, f"the client-tracking daemon {self._server.tracker.name} is not running"
         wait_s = self._nfs.wait_s()
         self._server.governor.probed(wait_s)
-        if wait_s is not None:
-            if self._server.governor.stuck:  # A grown pool answers the probe although the clients' requests hang.
-                yield ServiceFault.NO_REPLY, "nfsd does not reply"
-            return
-        # The control files are read only now: they wait for a mutex that all NFS servers of the host share.
-        if self._server.nfsd.serving():
-            yield ServiceFault.NO_REPLY, "nfsd does not reply"
-        else:
+        # The control files are read only without a reply: they wait for a mutex that all NFS servers of the host share.
+        if wait_s is None and not self._server.nfsd.serving():
             yield ServiceFault.NFSD, "nfsd is stopped"
+        # A grown pool answers the probe although the clients' requests hang.
+        elif wait_s is None or self._server.governor.stuck:
+            yield ServiceFault.NO_REPLY, "nfsd does not reply"
 
     def _file_system_faults(self) -> Iterator[Finding]:
         path = self._files.path

@@ -13,7 +13,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 
 from fs.address._namespace import Link, Namespace
-from fs.errors import NotPossible
+from fs.errors import NotPossible, Tolerated
 from fs.health.faults import ServiceFault
 from fs.model import Interface
 
@@ -29,10 +29,10 @@ Finding = tuple[ServiceFault, str]
 def host_faults(namespace: Namespace, links: Iterable[Link]) -> Iterator[Finding]:
     """Checks the host's interfaces that carry these links."""
     for link in links:
-        network, found = link.interfaces[0].network, _interface(namespace.host_socket, link.parent)
+        network, found = link.interfaces[0].network, _interface(namespace.host_netlink.socket, link.parent)
         if found is None:  # A VLAN or bond that was created again has another index.
             try:
-                found = _interface(namespace.host_socket, namespace.parent(link.interfaces[0]))
+                found = _interface(namespace.host_netlink.socket, namespace.parent(link.interfaces[0]))
             except NotPossible:
                 pass
         if found is None:
@@ -75,11 +75,8 @@ def _address_faults(interface: Interface, remote: Iterable[str]) -> Iterator[Fin
 
 def _interface(in_namespace: socket.socket, index: int) -> tuple[str, int] | None:
     """Returns the name and flags of an interface in the socket's namespace, or None if it does not exist."""
-    try:
+    with Tolerated(errno.ENODEV):
         name, _ = _BY_INDEX.unpack(fcntl.ioctl(in_namespace, _SIOCGIFNAME, _BY_INDEX.pack(b"", index)))
         _, flags = _FLAGS.unpack(fcntl.ioctl(in_namespace, _SIOCGIFFLAGS, _FLAGS.pack(name, 0)))
-    except OSError as error:
-        if error.errno != errno.ENODEV:
-            raise
-        return None
-    return name.partition(b"\0")[0].decode(errors="backslashreplace"), flags
+        return name.partition(b"\0")[0].decode(errors="backslashreplace"), flags
+    return None

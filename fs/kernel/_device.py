@@ -38,7 +38,7 @@ def is_free(device: str) -> bool | None:
         return False if error.errno == errno.EBUSY else None
 
 
-def retry_busy(action: Callable[[], T], within_s: float = _BUSY_WITHIN_S) -> T:
+def retry_busy(action: Callable[[], T], within_s: float = _BUSY_WITHIN_S, poll_s: float = _BUSY_POLL_S) -> T:
     """Tries again for a moment on EBUSY: the kernel drops its last references (of nfsd's file cache, of a process that
     just ended) a little after the call that caused it returned."""
     deadline = time.monotonic() + within_s
@@ -48,12 +48,17 @@ def retry_busy(action: Callable[[], T], within_s: float = _BUSY_WITHIN_S) -> T:
         except OSError as error:
             if error.errno != errno.EBUSY or time.monotonic() > deadline:
                 raise
-        time.sleep(_BUSY_POLL_S)
+        time.sleep(poll_s)
+
+
+def kernel_name(device: str) -> str:
+    """The name under which sysfs and /proc list the device."""
+    return os.path.basename(os.path.realpath(device))
 
 
 def mirror(device: str, sysfs: Path = Path("/sys")) -> tuple[int, int]:
     """How many disks of an md array are up to date, and how many are not; (0, 0) for any other device."""
-    array = sysfs / "class/block" / os.path.basename(os.path.realpath(device)) / "md"
+    array = sysfs / "class/block" / kernel_name(device) / "md"
     try:
         disks, lost = (int((array / name).read_text()) for name in ("raid_disks", "degraded"))
     except (OSError, ValueError):
@@ -98,11 +103,8 @@ def ensure_partition(device: str) -> None:
 
 
 def ioctl(path: Path | str, request: int, argument: bytes = b"") -> bytes:
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    with _libc.Descriptor(os.open(path, os.O_RDONLY | os.O_CLOEXEC)) as fd:
         return fcntl.ioctl(fd, request, argument)
-    finally:
-        os.close(fd)
 
 
 def try_ioctl(path: Path | str, request: int, argument: bytes = b"") -> None:

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from fs.kernel._device import device_number
+from fs.kernel._libc import Descriptor
 from fs.kernel.host_settings import IO_STATS, PASSTHROUGH_STATS
 
 SYS = Path("/sys")
@@ -236,8 +237,5 @@ def _published(namespace: Path) -> tuple[int, int]:
 def _publish(namespace: Path, own: _OwnSectors) -> None:
     with contextlib.suppress(OSError):  # a full /run must not keep a client from being recorded
         RECORDER_IO.mkdir(exist_ok=True)
-        descriptor = os.open(RECORDER_IO / namespace.name, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            os.pwrite(descriptor, _PUBLISHED.pack(own.started, own.ended), 0)
-        finally:
-            os.close(descriptor)
+        with Descriptor(os.open(RECORDER_IO / namespace.name, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)) as fd:
+            os.pwrite(fd, _PUBLISHED.pack(own.started, own.ended), 0)

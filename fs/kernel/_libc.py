@@ -89,3 +89,24 @@ def read_text(path: str | os.PathLike[str]) -> str:
         return os.fsdecode(b"".join(iter(lambda: os.read(fd, _READ_BYTES), b"")))
     finally:
         os.close(fd)
+
+
+def try_read_text(path: str | os.PathLike[str]) -> str:
+    """Returns "" if the file cannot be read, for example because its process has ended."""
+    try:
+        return read_text(path)
+    except OSError:
+        return ""
+
+
+class Descriptor:
+    """Closes a file descriptor at the end of a `with` block. `open` would refuse that of a directory."""
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+
+    def __enter__(self) -> int:
+        return self._fd
+
+    def __exit__(self, *raised: object) -> None:
+        os.close(self._fd)

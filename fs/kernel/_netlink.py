@@ -15,6 +15,8 @@ from typing import Any
 
 from pyroute2.netlink import NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR
 
+from fs.errors import Tolerated
+
 _HEADER = struct.Struct("=LHHLL")
 _TIMEOUT_S = 5.0
 
@@ -54,12 +56,9 @@ class NetlinkSocket:
 
     def get(self, message: Any, kind: int) -> Any | None:
         """None if there is no such object."""
-        try:
+        found = []
+        with Tolerated(errno.ENODEV, errno.ENOENT):
             found = [_decode(message, data) for data in self._request(message, kind, NLM_F_ACK)]
-        except OSError as error:
-            if error.errno in (errno.ENODEV, errno.ENOENT):
-                return None
-            raise
         return found[-1] if found else None
 
     def dump(self, message: Any, kind: int) -> list[Any]:

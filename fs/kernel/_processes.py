@@ -50,10 +50,7 @@ class PreloadedProgram:
 
 def process_works(pid: int | None, name: str) -> bool:
     """Whether the process has this name, and is alive and not stopped."""
-    try:
-        found, _, rest = _libc.read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
-    except OSError:
-        return False
+    found, _, rest = _libc.try_read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
     return found == name and rest[0] not in "TZX"
 
 

@@ -9,7 +9,8 @@ import mmap
 import os
 from collections.abc import Iterator
 
-from fs.kernel import record
+from fs.errors import Tolerated
+from fs.kernel import _libc, record
 from fs.kernel._io_stats import own_io
 from fs.kernel.record import BLOCK_BYTES, COPIES, Room, Written
 
@@ -46,11 +47,8 @@ class Record:
     def write(self, content: bytes) -> None:
         """Durable before it returns."""
         if self._newest is None:
-            try:
+            with Tolerated(errno.ENODATA):
                 self.read()
-            except OSError as error:
-                if error.errno != errno.ENODATA:
-                    raise
         copy = Written(self._newest.number + 1 if self._newest else 1, content)
         data = record.encode(copy)
         if len(data) > self._copy_bytes:
@@ -78,19 +76,13 @@ class Record:
 
     @contextlib.contextmanager
     def _opened(self, flags: int) -> Iterator[tuple[int, ...]]:
-        if self._held:
-            yield self._held
-            return
         with contextlib.ExitStack() as opened:
-            yield self._open(opened, flags)
+            yield self._held or self._open(opened, flags)
 
     def _open(self, opened: contextlib.ExitStack, flags: int) -> tuple[int, ...]:
         """All of them, or none."""
-        disks = []
-        for each in self._room.partitions:
-            disks.append(os.open(each, flags | os.O_DIRECT | os.O_CLOEXEC))
-            opened.callback(os.close, disks[-1])
-        return tuple(disks)
+        flags |= os.O_DIRECT | os.O_CLOEXEC
+        return tuple(opened.enter_context(_libc.Descriptor(os.open(each, flags))) for each in self._room.partitions)
 
 
 def _read(disk: int, offset: int, size: int, *, held: bool) -> Written | None:

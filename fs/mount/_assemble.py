@@ -9,7 +9,7 @@ from pathlib import Path
 
 from fs import stack as stacks
 from fs.errors import Busy, FsError, NotConfirmed, NotPossible
-from fs.kernel._device import busy, device_number, ensure_partition, is_free, mapped, mirror
+from fs.kernel._device import busy, device_number, ensure_partition, is_free, kernel_name, mapped, mirror
 from fs.kernel._io_stats import io_done
 from fs.kernel._tools import installed, load_modules, run
 from fs.mount import lvm_metadata, snapshots
@@ -206,7 +206,7 @@ class Assembly:
     def _member_states(self) -> dict[str, set[str]]:
         """The set is empty for a member that md does not have."""
         states = _states(self.stack.device)
-        return {member: states.get(_name(member), set()) for member in self.stack.members}
+        return {member: states.get(kernel_name(member), set()) for member in self.stack.members}
 
     def withdrawable(self) -> tuple[str, ...]:
         """The joining members that can leave again. NotPossible if the change cannot be cancelled. Changes nothing."""
@@ -325,14 +325,9 @@ def _mdadm_conf() -> str:
     return "\n".join(path.read_text(errors="replace") for path in paths)
 
 
-def _name(device: str) -> str:
-    """As the kernel calls it."""
-    return os.path.basename(os.path.realpath(device))
-
-
 def _states(array: str) -> dict[str, set[str]]:
     """What md says of each member: `in_sync`, `spare`, `faulty`, `replacement` and so on (admin-guide/md.rst)."""
-    folders = (Path("/sys/class/block") / _name(array) / "md").glob("dev-*")
+    folders = (Path("/sys/class/block") / kernel_name(array) / "md").glob("dev-*")
     return {each.name.removeprefix("dev-"): set((each / "state").read_text().strip().split(",")) for each in folders}
 
 
@@ -342,7 +337,7 @@ def _synced(state: set[str]) -> bool:
 
 
 def _set_state(array: str, member: str, word: str) -> None:
-    (Path("/sys/class/block") / _name(array) / f"md/dev-{_name(member)}/state").write_text(word)
+    (Path("/sys/class/block") / kernel_name(array) / f"md/dev-{kernel_name(member)}/state").write_text(word)
 
 
 def _rewrite_first_block(array: str) -> None:
@@ -353,12 +348,12 @@ def _rewrite_first_block(array: str) -> None:
 
 
 def _progress(array: str) -> str:
-    done, _, total = (Path("/sys/class/block") / _name(array) / "md/sync_completed").read_text().partition("/")
+    done, _, total = (Path("/sys/class/block") / kernel_name(array) / "md/sync_completed").read_text().partition("/")
     return f"{100 * int(done) // int(total)} % copied" if total else "started copying"
 
 
 def _users(member: str) -> str:
-    holders = Path("/sys/class/block") / os.path.basename(os.path.realpath(member)) / "holders"
+    holders = Path("/sys/class/block") / kernel_name(member) / "holders"
     try:
         return ", ".join(sorted(each.name for each in holders.iterdir())) or "the kernel"
     except OSError:

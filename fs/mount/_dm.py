@@ -30,28 +30,19 @@ def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = ()
     return buffer
 
 
-def create(name: str, sectors: int, table: str) -> str:
-    """A device with one target, as in `linear /dev/sda 0`. Returns its path."""
-    return concatenate(name, [(sectors, table)])
-
-
-def concatenate(name: str, targets: Sequence[tuple[int, str]]) -> str:
-    """A device with several targets, each given by its sectors and its table. Returns its path."""
+def create(name: str, *targets: tuple[int, str]) -> str:
+    """Each target is given by its sectors and its table, as in `linear /dev/sda 0`. Returns the device's path."""
     if status(name) is None:  # else a process was killed here
         _call(_CREATE, name)
     try:
-        return _load(name, targets)
+        return load(name, *targets)
     except OSError:
         remove(name)
         raise
 
 
-def load(name: str, sectors: int, table: str) -> str:
+def load(name: str, *targets: tuple[int, str]) -> str:
     """Replaces the table, and resumes the device."""
-    return _load(name, [(sectors, table)])
-
-
-def _load(name: str, targets: Sequence[tuple[int, str]]) -> str:
     start, packed = 0, []
     for sectors, table in targets:
         kind, _, arguments = table.encode().partition(b" ")

@@ -77,7 +77,9 @@ class FileSystem(MountPoint):
         """Runs while clients are still served, so that the unmount has little left to write."""
         if not self.stack.kind:
             self.drop_names()
-        super().flush()
+        if self.mounted() is Mounted.OURS:
+            self._sync()
+            self._journal.empty()
 
     def seal(self) -> bool:
         """Returns whether another node may mount the volume before the unmount here. LVM and md have metadata of

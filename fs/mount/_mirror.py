@@ -32,7 +32,9 @@ from functools import partial
 from io import FileIO
 from pathlib import Path
 
+from fs.errors import Tolerated
 from fs.kernel._device import device_number, mapped, retry_busy
+from fs.kernel._libc import Descriptor
 from fs.kernel._tools import load_modules
 from fs.mount import _dm
 from fs.mount.mirror import BITMAP_BYTES, Bitmap, CopyProgress, LegCondition, progress, ranges
@@ -82,8 +84,8 @@ class MirrorDevice:
         self._number += 1
         sectors, array = (_DATA_AT + bitmap.size) >> 9, f"/dev/{self._md.parent.name}"
         with self._changing:
-            error, zero = (_dm.create(f"{self._name}-{kind}", sectors, kind) for kind in ("error", "zero"))
-            _dm.create(f"{self._name}-void", sectors, f"delay {error} 0 0 {zero} 0 0")
+            error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
+            _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
             legs = [self._make_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
             dirty = 0
             for leg in legs:
@@ -112,8 +114,8 @@ class MirrorDevice:
             self._set("array_state", "active")
             os.makedirs(os.path.dirname(self.data), exist_ok=True)
             split = self._records_bytes >> 9
-            os.symlink(_dm.create(f"{self._name}-records", split, f"linear {array} 0"), self.records)
-            os.symlink(_dm.create(f"{self._name}-data", data_bytes >> 9, f"linear {array} {split}"), self.data)
+            os.symlink(_dm.create(f"{self._name}-records", (split, f"linear {array} 0")), self.records)
+            os.symlink(_dm.create(f"{self._name}-data", (data_bytes >> 9, f"linear {array} {split}")), self.data)
 
     def disassemble(self) -> None:
         """Whatever there is of it."""
@@ -163,7 +165,7 @@ class MirrorDevice:
         for name in guards:
             _dm.suspend(name)
         for name, sectors in guards.items():
-            _dm.load(name, sectors or 1, "error")
+            _dm.load(name, (sectors or 1, "error"))
 
     def unblock(self, wwid: str) -> None:
         """Lets md go on without a leg that is cut. Not on this thread: md's lock may be held by a write that waits."""
@@ -249,8 +251,8 @@ class MirrorDevice:
         void, sectors, _ = _dm.status(f"{self._name}-void") or ("", 0, "")
         place, region = f"{disk} {self._leg_at >> 9}", 1 << min(sectors.bit_length() - 1, 21)
         table = f"mirror core 2 {region} nosync 2 {place} {void} 0 1 handle_errors"
-        guard = _dm.create(f"{self._name}-{_part('guard', wwid)}", sectors, table)
-        return _dm.create(f"{self._name}-{_part('leg', wwid)}", sectors, f"delay {place} 0 {guard} 0 0")
+        guard = _dm.create(f"{self._name}-{_part('guard', wwid)}", (sectors, table))
+        return _dm.create(f"{self._name}-{_part('leg', wwid)}", (sectors, f"delay {place} 0 {guard} 0 0"))
 
     def _add(self, leg: str, slot: int) -> None:
         member = f"dev-{os.path.basename(leg)}"
@@ -295,12 +297,9 @@ class MirrorDevice:
         return f"dev-{os.path.basename(self._leg(wwid))}"
 
     def _get(self, name: str) -> str:
-        try:
+        with Tolerated(errno.ENOENT, errno.ENODEV, errno.EBUSY):  # it is not there, or is being removed
             return (self._md / name).read_text().strip()
-        except OSError as error:
-            if error.errno in (errno.ENOENT, errno.ENODEV, errno.EBUSY):  # it is not there, or is being removed
-                return ""
-            raise
+        return ""
 
     def _set(self, name: str, value: object) -> None:
         try:
@@ -317,12 +316,8 @@ def _part(kind: str, wwid: str) -> str:
 
 @contextlib.contextmanager
 def _direct(leg: str, flags: int) -> Iterator[tuple[int, mmap.mmap]]:
-    descriptor = os.open(leg, flags | os.O_DIRECT)
-    try:
-        with mmap.mmap(-1, BITMAP_BYTES) as buffer:
-            yield descriptor, buffer
-    finally:
-        os.close(descriptor)
+    with Descriptor(os.open(leg, flags | os.O_DIRECT)) as descriptor, mmap.mmap(-1, BITMAP_BYTES) as buffer:
+        yield descriptor, buffer
 
 
 def _read_bitmap(leg: str) -> bytes:

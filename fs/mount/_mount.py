@@ -11,17 +11,16 @@ import shutil
 import stat
 import struct
 import time
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from fs.errors import FsError, NotConfirmed, NotPossible
+from fs.errors import FsError, NotConfirmed, NotPossible, Tolerated
 from fs.kernel import _device, _io_stats, _libc, mountinfo
 from fs.model import Mounted, Usage, VolumeSpec
 from fs.mount import superblock
 from fs.mount._ext4_errors import CONTINUE, Ext4Errors
 from fs.mount.durability import _flusher, journal, mount_options, policy
-from fs.mount.durability._journal import journal_of
+from fs.mount.durability._journal import Ext4Journal, XfsLog
 from fs.rules.access import new_owner
 
 SRV = Path("/srv")
@@ -53,7 +52,7 @@ class MountPoint:
         self._flags = mount_options.flags(spec.mount_options)
         self._errors = Ext4Errors(spec.device, run)
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
-        self._journal = journal_of(spec.name, spec.fstype, spec.device, self.path)
+        self._journal = (XfsLog if spec.fstype == "xfs" else Ext4Journal)(spec.name, spec.device, self.path)
         self._writes_failed = False
 
     def mounted(self) -> Mounted:
@@ -204,13 +203,8 @@ class MountPoint:
         with self.open_root() as top:
             _libc.syncfs(top)
 
-    @contextlib.contextmanager
-    def open_root(self) -> Iterator[int]:
-        fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            yield fd
-        finally:
-            os.close(fd)
+    def open_root(self) -> _libc.Descriptor:
+        return _libc.Descriptor(os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
 
     def _check_device(self) -> superblock.SuperBlock:
         """Nothing on this node may use it (an earlier mount of ours, say), and it must be what the label says."""
@@ -234,16 +228,12 @@ class MountPoint:
         return found
 
     def _mount_failed(self, error: OSError) -> FsError:
-        what = f"mount of {self.spec.device} failed: {error.strerror}"
         if error.errno == errno.EBUSY:
             return _device.busy(self.spec.name, self.spec.device, self.path)
+        advice = "see the kernel log (dmesg) and the paths to the disk"
         if error.errno == errno.EBADE:
-            return FsError(
-                self.spec.name,
-                what,
-                "the disk refused to write the journal: this node must acquire the reservation again",
-            )
-        return FsError(self.spec.name, what, "see the kernel log (dmesg) and the paths to the disk")
+            advice = "the disk refused to write the journal: this node must acquire the reservation again"
+        return FsError(self.spec.name, f"mount of {self.spec.device} failed: {error.strerror}", advice)
 
     def _make_directories(self) -> None:
         """The volume's root is closed to local users: grace binds NFS clients only, and a local process could take a
@@ -266,11 +256,6 @@ class MountPoint:
                 f"{self.export} is not a directory: a client replaced it",
                 f"mount the volume manually, find the original directory, and rename it to {self.export.name}",
             )
-
-    def flush(self) -> None:
-        if self.mounted() is Mounted.OURS:
-            self._sync()
-            self._journal.empty()
 
     def drop_names(self) -> None:
         """Empties the cache of file names while clients are served. Every remount does that, and so would `seal`."""
@@ -360,14 +345,12 @@ class MountPoint:
 
     def _open_unused(self) -> None:
         """Raises EBUSY while the device is in use. Copies of the mount are detached for the next attempt."""
-        try:
+        with Tolerated(errno.EBUSY):
             _device.open_exclusive(self.spec.device).close()
-        except OSError as error:
-            if error.errno != errno.EBUSY:
-                raise
-            with contextlib.suppress(OSError):  # the caller reports who still uses the device
-                detach_copies(self.path)
-            _device.open_exclusive(self.spec.device).close()
+            return
+        with contextlib.suppress(OSError):  # the caller reports who still uses the device
+            detach_copies(self.path)
+        _device.open_exclusive(self.spec.device).close()
 
 
 def detach_copies(mount_point: Path) -> None:

@@ -20,6 +20,7 @@ import stat
 import time
 from collections.abc import Callable, Collection
 
+from fs.kernel._libc import Descriptor
 from fs.model import Exportable, Mounted
 from fs.nfs._inodes import open_inode
 from fs.nfs.clients import Client, short_name
@@ -82,11 +83,9 @@ def _is_free(top: int, fstype: str, inode: int) -> bool:
     """Starts the recall if the file is delegated. The delegation of a directory (Linux 6.19) covers no locks."""
     try:
         if (found := open_inode(top, fstype, inode)) is not None:
-            try:
+            with Descriptor(found):
                 if stat.S_ISREG(os.fstat(found).st_mode):
                     os.close(os.open(f"/proc/self/fd/{found}", os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC))
-            finally:
-                os.close(found)
     except OSError:  # EWOULDBLOCK is the usual one. An immutable file gives EPERM, and keeps its delegation.
         return False
     return True

@@ -7,6 +7,7 @@ import fcntl
 import os
 import struct
 
+from fs.errors import Tolerated
 from fs.kernel import _libc
 
 _FILEID_INO32_GEN, _XFS_FILEID_INO64_GEN = 0x01, 0x81
@@ -19,13 +20,10 @@ _XFS_REPLY = struct.Struct("=16xI44xQ56xI124x")
 
 def open_inode(top: int, fstype: str, inode: int) -> int | None:
     """Returns an O_PATH descriptor, or None if the file system of the directory `top` has no such inode."""
-    try:
+    with Tolerated(errno.ESTALE):
         handle = _xfs_handle(top, inode) if fstype == "xfs" else _ext4_handle(inode)
         return None if handle is None else _libc.open_by_handle(top, *handle, os.O_PATH | os.O_CLOEXEC)
-    except OSError as error:
-        if error.errno == errno.ESTALE:
-            return None
-        raise
+    return None
 
 
 def _ext4_handle(inode: int) -> tuple[int, bytes] | None:

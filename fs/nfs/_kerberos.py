@@ -6,6 +6,7 @@ keys of the volume's name are on every node.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import socket
 from collections.abc import Iterable
@@ -30,14 +31,11 @@ def require(volume: str, clients: Iterable[str]) -> bool:
         return False
     if not _tools.installed("gssproxy"):
         raise NotPossible(volume, "its clients need Kerberos, and gssproxy is not installed", "install it")
-    try:
-        found = _KEY_OF_NFS in KEYTAB.read_bytes()
-    except FileNotFoundError:
-        found = False
-    if not found:
-        what = f"its clients need Kerberos, and {KEYTAB} has no key for a principal nfs/NAME"
-        raise NotPossible(volume, what, "add the key as described in docs/manual/kerberos-and-tls.md")
-    return True
+    with contextlib.suppress(FileNotFoundError):
+        if _KEY_OF_NFS in KEYTAB.read_bytes():
+            return True
+    what = f"its clients need Kerberos, and {KEYTAB} has no key for a principal nfs/NAME"
+    raise NotPossible(volume, what, "add the key as described in docs/manual/kerberos-and-tls.md")
 
 
 class Kerberos:

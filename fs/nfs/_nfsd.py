@@ -29,7 +29,6 @@ CONNECTIONS_MAX = 8192
 """Of clients. The kernel's own limit is 20 for each thread and 60 more, or 64 that sent nothing yet: one more closes
 another. After a takeover all of them come at once."""
 _LEASE = "nfsv4leasetime"
-_MODULES = ("nfsd",)
 _ORPHAN_RETRIES = Path("/proc/sys/net/ipv4/tcp_orphan_retries")
 """This setting belongs to the namespace, and also applies to IPv6."""
 _DISCARD_AT_CLOSE = struct.pack("ii", 1, 0)
@@ -55,7 +54,7 @@ class Nfsd:
         wanted = (("sunrpc", self.pipefs, "rpc_pipefs"), ("nfsd", self.control, "nfsd"))
         missing = [each for each in wanted if not mountinfo.at(present, str(each[1]))]
         if missing:
-            load_modules(self.spec.name, (*_MODULES, self.spec.fstype))
+            load_modules(self.spec.name, ("nfsd", self.spec.fstype))
         for source, path, fstype in missing:
             path.mkdir(parents=True, exist_ok=True)
             _libc.mount(source, str(path), fstype, _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOEXEC)
@@ -110,10 +109,7 @@ class Nfsd:
             self._write(f"clients/{client.entry}/ctl", "expire")
 
     def _read(self, name: str) -> str:
-        try:
-            return _libc.read_text(self.control / name).strip()
-        except OSError:
-            return ""
+        return _libc.try_read_text(self.control / name).strip()
 
     def configure(self) -> None:
         """Versions, times and limits, before the first thread: afterwards the kernel rejects changes."""

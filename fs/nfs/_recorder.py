@@ -7,15 +7,14 @@ line. It survives restarts of hactld. Every node has one for each volume, so it 
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import os
 import select
 import signal
 import sys
-import time
 from contextlib import suppress
 
+from fs.kernel._device import retry_busy
 from fs.kernel._record import Record
 from fs.kernel.record import Room
 from fs.nfs.tracking import recorded
@@ -41,7 +40,7 @@ def main() -> None:
         return
     with open("/proc/self/comm", "w") as name:
         name.write(NAME)
-    _hold(record)
+    retry_busy(record.hold, _BUSY_S, _POLL_S)  # Whoever looks whether this node uses the disk has it open for a moment.
     run = os.path.dirname(pipefs)
     nfsd = KernelNfsd(run, export)
     keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)
@@ -90,18 +89,6 @@ class Folder:
         """Whether a directory may have changed since the last call."""
         unseen, self._unseen = self._unseen, self._longest_s == _DEAF_S
         return unseen
-
-
-def _hold(record: Record) -> None:
-    """Whoever looks whether this node uses the disk has it open for a moment."""
-    until = time.monotonic() + _BUSY_S
-    while True:
-        try:
-            return record.hold()
-        except OSError as error:
-            if error.errno != errno.EBUSY or time.monotonic() > until:
-                raise
-        time.sleep(_POLL_S)
 
 
 def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd) -> None:

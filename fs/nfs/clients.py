@@ -126,11 +126,11 @@ class ClientRow:
 
     id: str
     name: str
-    address: str | None
-    nfs: str | None
-    opens: int | None
-    locks: int | None
-    silent_s: int | None
+    address: str | None = None
+    nfs: str | None = None
+    opens: int | None = None
+    locks: int | None = None
+    silent_s: int | None = None
     state: str
     dormant: bool = False
     """The next failover will not wait for it."""
@@ -162,19 +162,8 @@ def rows(
     ]
     missing = recorded.may_reclaim.keys() - {each.name for each in present} if in_grace else frozenset[bytes]()
     for name in missing:
-        last = before.get(name)
-        found.append(
-            ClientRow(
-                id=name.decode("latin-1"),
-                name=short_name(name),
-                address=last.address if last else None,
-                nfs=None,
-                opens=last.opens if last else None,
-                locks=last.locks if last else None,
-                silent_s=None,
-                state=ClientState.AWAITED,
-            )
-        )
+        last = before[name]._asdict() if name in before else {}
+        found.append(ClientRow(id=name.decode("latin-1"), name=short_name(name), state=ClientState.AWAITED, **last))
     return sorted(found, key=lambda row: (row.name, row.address or ""))
 
 

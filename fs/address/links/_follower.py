@@ -5,12 +5,13 @@ from __future__ import annotations
 import errno
 import logging
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 
 from fs.address._namespace import Link, Namespace
 from fs.address.links import _kinds
 from fs.address.links._host_path import HostPath
 from fs.address.links._routes import RouteCopies
+from fs.errors import Tolerated
 from fs.model import VolumeSpec
 
 _log = logging.getLogger(__name__)
@@ -29,18 +30,13 @@ class HostFollower:
         self._spec = spec
         self._namespace = namespace
         self._announce = announce
-        self._routes = RouteCopies(namespace, socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6)
+        self.routes = RouteCopies(namespace, socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6)
         self._path = HostPath(namespace, spec.interfaces)
         self._events: socket.socket | None = None
         self._read_for: tuple[Link, ...] = ()
         """The links for which the host was last read with success."""
         self._applied = False
         self._logged: set[str] = set()
-
-    @property
-    def routed(self) -> Mapping[str, tuple[str, ...]]:
-        """Addresses to which each link must have a route. May be read by any thread."""
-        return self._routes.samples
 
     def prepare(self, *, idle: bool) -> None:
         """Reads the host in advance, since a failover has no time for it. `idle`: the floating IP is not here."""
@@ -52,7 +48,7 @@ class HostFollower:
         if idle:
             self._namespace.find_parents(self._spec.interfaces)
         followed = self._attempt(self._namespace.follow_parents, "cannot follow the MTU of its interface")
-        self._routes.read_host()
+        self.routes.read_host()
         if self._attempt(self._path.prepare) and followed:
             self._read_for = self._namespace.links
 
@@ -61,7 +57,7 @@ class HostFollower:
 
         The path from the host is left to `follow`, unless the host is among the clients that are waiting."""
         self._applied = False
-        self._report(self._routes.install())
+        self._report(self.routes.install())
         if self._path.is_used_by(frozenset(clients)):
             self._attempt(self._path.open)
 
@@ -73,9 +69,9 @@ class HostFollower:
         if macs != [link.mac for link in self._namespace.links]:
             self._announce()
         if not self._applied:
-            refusals = self._routes.install()
+            refusals = self.routes.install()
             self._report(refusals)
-            self._routes.prune()
+            self.routes.prune()
             self._applied = self._attempt(self._path.open) and not refusals
         elif expiring:
             self._attempt(self._path.open)
@@ -98,12 +94,10 @@ class HostFollower:
         changed = False
         while True:
             try:
-                self._events.recv(1)
+                with Tolerated(errno.ENOBUFS):  # Events were lost, which also shows a change.
+                    self._events.recv(1)
             except BlockingIOError:
                 return changed
-            except OSError as error:
-                if error.errno != errno.ENOBUFS:  # Events were lost, which also shows a change.
-                    raise
             changed = True
 
     def _attempt(self, step: Callable[[], None], failure: str = _NO_HOST_PATH) -> bool:

@@ -10,10 +10,9 @@ import struct
 import threading
 import time
 from pathlib import Path
-from typing import Protocol
 
 from fs.kernel import _libc
-from fs.kernel._device import ioctl
+from fs.kernel._device import ioctl, kernel_name
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
 from fs.mount.durability import _threads, _xfs_replay, journal
@@ -31,7 +30,12 @@ _XFS_GEOMETRY = 0x8100587E  # XFS_IOC_FSGEOMETRY
 _log = logging.getLogger(__name__)
 
 
-class Journal(Protocol):
+class Journal:
+    def __init__(self, volume: str, device: str, mount_point: Path) -> None:
+        self._volume = volume
+        self._device = device
+        self._mount_point = mount_point
+
     def stand_by(self) -> None:
         """Is called repeatedly on every node that could mount the volume. No disk I/O."""
 
@@ -55,18 +59,12 @@ class Journal(Protocol):
         """How much a mount would have to replay now, or None if that is unknown. No disk I/O. Any thread."""
 
 
-def journal_of(volume: str, fstype: str, device: str, mount_point: Path) -> Journal:
-    return (XfsLog if fstype == "xfs" else Ext4Journal)(volume, device, mount_point)
-
-
-class XfsLog:
+class XfsLog(Journal):
     """XFS has no call that empties one file system's log, short of freezing it. Its log worker does so periodically,
     at an interval that applies to the whole host. The worker writes nothing while a file system is idle."""
 
     def __init__(self, volume: str, device: str, mount_point: Path) -> None:
-        self._volume = volume
-        self._device = device
-        self._mount_point = mount_point
+        super().__init__(volume, device, mount_point)
         self._log_bytes = 0
         self._stands_by = False
 
@@ -109,7 +107,7 @@ class XfsLog:
         """XFS shuts down as soon as a write to its log fails."""
 
     def backlog_bytes(self) -> int | None:
-        log = XFS / _kernel_name(self._device) / "log"
+        log = XFS / kernel_name(self._device) / "log"
         try:
             tail, head = _libc.read_text(log / "log_tail_lsn"), _libc.read_text(log / "log_head_lsn")
             return journal.xfs_backlog_bytes(head, tail, self._log_bytes) if self._log_bytes else None
@@ -121,19 +119,8 @@ _backlog_bytes: dict[str, int] = {}
 """The last finding of each volume's thread, which an earlier `Ext4Journal` may have started."""
 
 
-class Ext4Journal:
+class Ext4Journal(Journal):
     """A thread of its own makes the checkpoints, because they wait for the disk. Between them it has nothing open."""
-
-    def __init__(self, volume: str, device: str, mount_point: Path) -> None:
-        self._volume = volume
-        self._device = device
-        self._mount_point = mount_point
-
-    def stand_by(self) -> None:
-        pass
-
-    def prepare(self, options: str, *, expect_clean: bool) -> bool | None:
-        return None
 
     def start(self) -> None:
         _threads.start(f"journal-{self._volume}", self._run)
@@ -158,17 +145,14 @@ class Ext4Journal:
 
     def find_statistics(self) -> Path:
         """jbd2 names a journal after its device and its inode."""
-        for found in JBD2.glob(f"{_kernel_name(self._device)}-*/info"):
+        for found in JBD2.glob(f"{kernel_name(self._device)}-*/info"):
             return found
         raise FileNotFoundError(errno.ENOENT, f"{JBD2} lists no journal of {self._device}")
 
     def write_metadata(self) -> None:
         """Writes the committed blocks to their place while writers continue. ext4 keeps them in the device's cache."""
-        fd = os.open(self._device, os.O_RDONLY | os.O_CLOEXEC)
-        try:
+        with _libc.Descriptor(os.open(self._device, os.O_RDONLY | os.O_CLOEXEC)) as fd:
             _libc.write_back(fd)
-        finally:
-            os.close(fd)
 
     def checkpoint(self) -> None:
         """Stops all writers until the journal is empty."""
@@ -195,7 +179,3 @@ class Ext4Journal:
         covered = Commits.parse(_libc.read_text(statistics)).count
         self.checkpoint()
         return Backlog(checkpointed=covered)
-
-
-def _kernel_name(device: str) -> str:
-    return os.path.basename(os.path.realpath(device))

@@ -13,7 +13,7 @@ from __future__ import annotations
 import fcntl
 import os
 import struct
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 from fs.errors import FsError
 from fs.kernel import _libc
@@ -46,10 +46,8 @@ def replay(device: str, options: str) -> bool:
         os.posix_fadvise(log.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         if xfs_log.ends_cleanly(lambda first, count: os.pread(log.fileno(), count * size, first * size)):
             return False
-    with ExitStack() as stack:
-        disk = os.open(device, os.O_RDWR | os.O_EXCL)
-        stack.callback(os.close, disk)
-        loop = stack.enter_context(open(_free_loop_device(), "r+b", buffering=0))
+    disk = os.open(device, os.O_RDWR | os.O_EXCL)
+    with _libc.Descriptor(disk), open(_free_loop_device(), "r+b", buffering=0) as loop:
         fcntl.flock(loop, fcntl.LOCK_EX)  # udev leaves a locked device alone.
         fcntl.ioctl(loop, _CONFIGURE, _LOOP_CONFIG.pack(disk, size, _AUTOCLEAR))
         _libc.mount_briefly(loop.name, "xfs", options.split(","))

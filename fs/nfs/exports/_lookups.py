@@ -145,12 +145,8 @@ def _has_name(address: str) -> bool:
     """Only getnameinfo(3) reports a temporary failure reliably. Python 3.11 would hold the interpreter's lock during
     that call, and so stop all of hactld."""
     packed = ipaddress.ip_address(address).packed
-    version4 = len(packed) == 4
-    raw = (
-        struct.pack("=H2x4s8x", socket.AF_INET, packed)
-        if version4
-        else struct.pack("=H6x16s4x", socket.AF_INET6, packed)
-    )
+    layout, family = ("=H2x4s8x", socket.AF_INET) if len(packed) == 4 else ("=H6x16s4x", socket.AF_INET6)
+    raw = struct.pack(layout, family, packed)
     name = ctypes.create_string_buffer(_NAME_BYTES_MAX)
     error = ctypes.CDLL(None).getnameinfo(raw, len(raw), name, len(name), None, 0, socket.NI_NAMEREQD)
     if error and error not in _NO_SUCH_NAME:

@@ -20,7 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from posixpath import basename, dirname
 
-from fs.errors import NotConfirmed, NotPossible
+from fs.errors import NotConfirmed, NotPossible, Tolerated
 from fs.kernel import _libc
 from fs.kernel.words import quote, split
 from fs.model import Exportable
@@ -146,8 +146,7 @@ class ExportTree:
             parent = opened.enter_context(self._opened(str(above), dirname(node)))
             with contextlib.suppress(FileExistsError):
                 os.mkdir(name, 0o755, dir_fd=parent)
-            place = os.open(name, _DIRECTORY, dir_fd=parent)
-            opened.callback(os.close, place)
+            place = opened.enter_context(_libc.Descriptor(os.open(name, _DIRECTORY, dir_fd=parent)))
             mounted = f"{_by_descriptor(parent)}/{name}"
             if directory is None:
                 _libc.mount("hactl", _by_descriptor(place), "tmpfs", _FLAGS, "mode=0755,size=4k")
@@ -161,15 +160,13 @@ class ExportTree:
     def _opened(self, top: str, directory: str, creating: ExportTable | None = None) -> Iterator[int]:
         """Opens a directory below `top`. With `creating`, both are on the volume, and missing ones are made."""
         with contextlib.ExitStack() as opened:
-            fd = os.open(top, _DIRECTORY)
-            opened.callback(os.close, fd)
+            fd = opened.enter_context(_libc.Descriptor(os.open(top, _DIRECTORY)))
             device = os.fstat(fd).st_dev
             for step in ancestry(directory)[1:]:
                 try:
                     if creating is not None:
                         _create(fd, step, creating)
-                    fd = os.open(basename(step), _DIRECTORY, dir_fd=fd)
-                    opened.callback(os.close, fd)
+                    fd = opened.enter_context(_libc.Descriptor(os.open(basename(step), _DIRECTORY, dir_fd=fd)))
                     if top == str(self._mount.export) and os.fstat(fd).st_dev != device:
                         raise OSError(errno.EXDEV, "another file system is mounted there")
                 except OSError as error:
@@ -221,12 +218,9 @@ def _create(parent: int, directory: str, table: ExportTable) -> None:
     except FileExistsError:
         return
     owner = new_owner([rule for export in table.exports if export.directory == directory for rule in export.access])
-    made = os.open(basename(directory), _DIRECTORY & ~os.O_PATH, dir_fd=parent)
-    try:
+    with _libc.Descriptor(os.open(basename(directory), _DIRECTORY & ~os.O_PATH, dir_fd=parent)) as made:
         os.fchown(made, *owner)
         os.fsync(made)
-    finally:
-        os.close(made)
 
 
 def _by_descriptor(fd: int) -> str:
@@ -241,9 +235,6 @@ def _explain(error: OSError) -> str:
 def _detach(tree: Path) -> None:
     """Files that clients have open stay usable. Removing the directory also detaches the copies of the tree in other
     mount namespaces."""
-    try:
+    with Tolerated(errno.EINVAL):  # Nothing is mounted there.
         _libc.umount(str(tree), _libc.MNT_DETACH)
-    except OSError as error:
-        if error.errno != errno.EINVAL:  # Nothing is mounted there.
-            raise
     tree.rmdir()

@@ -82,8 +82,5 @@ def _between(before: int, after: int) -> set[int]:
 
 def _state(pid: int) -> str | None:
     """None if the process has ended, or is not an nfsd thread."""
-    try:
-        _, found, rest = _libc.read_text(f"{PROC}/{pid}/stat").partition(" (nfsd) ")
-    except OSError:
-        return None
+    _, found, rest = _libc.try_read_text(f"{PROC}/{pid}/stat").partition(" (nfsd) ")
     return rest[0] if found else None

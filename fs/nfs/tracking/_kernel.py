@@ -8,6 +8,7 @@ import time
 from collections.abc import Collection
 from contextlib import suppress
 
+from fs.errors import Tolerated
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_info
 
 ALLOWED, IDLE_CLIENTS = "dormancy-allowed", "idle-clients"
@@ -129,13 +130,10 @@ class KernelNfsd:
                 file.write(_NEVER + b"\n")
 
     def _write(self, *words: bytes) -> bool:
-        try:
+        with Tolerated(*_GONE):  # The domain or the path is gone.
             os.write(self.channels[0], b" ".join(words) + b"\n")
-        except OSError as error:
-            if error.errno not in _GONE:  # The domain or the path is gone.
-                raise
-            return False
-        return True
+            return True
+        return False
 
     def publish(self, content: bytes) -> None:
         """The file only informs hactld, so a full /run must not stop the recorder."""

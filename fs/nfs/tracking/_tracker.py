@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping
 from io import FileIO
 from pathlib import Path
 
-from fs.errors import FsError, NotConfirmed
+from fs.errors import FsError, NotConfirmed, Tolerated
 from fs.kernel._processes import PreloadedProgram, process_works, terminate
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room
@@ -59,14 +59,9 @@ class Tracker:
 
     def secure(self) -> None:
         """Replaces a lost record by an empty one. OSError: the disk does not answer, and the record is kept."""
-        try:
+        with Tolerated(errno.ENODATA), contextlib.suppress(*clients.NOT_DECODED):
             clients.decode(self._record.read())
             return
-        except OSError as error:
-            if error.errno != errno.ENODATA:
-                raise
-        except clients.NOT_DECODED:
-            pass
         _log.warning("volume=%s the client records are lost, so clients cannot reclaim their locks", self.volume)
         self.write(NOBODY)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import time
 
+from fs.errors import Tolerated
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room, split_room
 from fs.nfs.v3.monitored import HOSTS_MAX, Monitored
@@ -19,12 +20,9 @@ class MonitorRecord:
 
     def read(self) -> Monitored:
         """Without a record, the state number comes from the clock, so that no client has seen it before."""
-        try:
+        with Tolerated(errno.ENODATA):
             return Monitored.decode(self._record.read())
-        except OSError as error:
-            if error.errno != errno.ENODATA:
-                raise
-            return Monitored(state=int(time.time()) // 2)
+        return Monitored(state=int(time.time()) // 2)
 
     def write(self, monitored: Monitored) -> None:
         """The record is durable when this returns."""

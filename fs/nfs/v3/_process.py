@@ -48,10 +48,7 @@ class StatdProcess:
         """An earlier hactld may have started it, and its number may belong to another process by now."""
         if self._child is not None:
             return self._child.poll() is None
-        try:
-            return str(self._report) in _libc.read_text(f"/proc/{self._pid}/cmdline").split("\0")
-        except OSError:
-            return False
+        return str(self._report) in _libc.try_read_text(f"/proc/{self._pid}/cmdline").split("\0")
 
     def prepare(self) -> None:
         if not self._exists():

@@ -136,7 +136,8 @@ def routes_are_copied(kind: str) -> None:
     assert [hop["weight"] for hop in ip("route show 10.2.0.0/16")[0]["nexthops"]] == [3, 1]
 
     def faults() -> list[str]:
-        return [fault for fault, _ in link_faults(volume.namespace, volume.namespace.links, volume.follower.routed)]
+        routed = volume.follower.routes.samples
+        return [fault for fault, _ in link_faults(volume.namespace, volume.namespace.links, routed)]
 
     assert faults() == []
     ip("route flush proto static")

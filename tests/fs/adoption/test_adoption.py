@@ -115,7 +115,7 @@ def test_the_superblock_gives_identity_and_size(image: Path) -> None:
 def test_another_file_system_is_not_mapped(image: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_mapping, "LINKS", image.parent / "links")
     monkeypatch.setattr(_mapping, "load_modules", lambda *_: None)
-    monkeypatch.setattr(_dm, "concatenate", lambda *_: str(image))
+    monkeypatch.setattr(_dm, "create", lambda *_: str(image))
     monkeypatch.setattr(_dm, "status", lambda _: None)
     devices, other = dict.fromkeys(LAYOUT.wwids, "disk"), MappedData("v1", "u", LAYOUT, str(uuid.uuid4()))
     with pytest.raises(NotPossible, match=UUID):
