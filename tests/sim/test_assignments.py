@@ -155,3 +155,16 @@ def test_a_suspended_primary_checks_its_disk_only_as_often_as_its_state_machine_
         monkeypatch.setattr(FencedDisk, "verify", lambda disk: checks.append(verify(disk)))
         cluster.run(SCAN_MS)
         assert 0 < len(checks) <= SCAN_MS // VERIFY_EVERY_MS
+
+
+def test_an_assignment_that_arrives_before_the_new_name_of_a_served_volume_is_followed_afterwards():
+    with scenario(nodes=2) as cluster:
+        cluster.renamed["w1"] = "v1"
+        host, leader = follower(cluster)
+        assign(host, to=host.name)
+        cluster.until(lambda: cluster.server("v1") is host)
+        assign(host, to=leader.name, volume="w1")
+        cluster.relabel(cluster.unit, volume="w1", seq=99)
+        cluster.until(lambda: "w1" in cluster.reports(host))
+        cluster.run(500)
+        assert cluster.server("v1") is None

@@ -16,9 +16,10 @@ from hactl.protocol.volumes import RescanDisks, SetVolume
 from hactl.volume import wiring
 from hactl.volume.storage.disks import ANSWER_S
 
-from .host import FOREIGN_DEVICE
+from .host import FOREIGN_DEVICE, WITNESS_DEVICE
 from .kernel import SimVolumeService
 from .loop import pause
+from .outages import status_on
 from .scenario import SCAN_MS, scenario
 
 OPEN_MS = 5
@@ -263,3 +264,13 @@ def test_a_served_volume_whose_label_gets_the_name_of_another_one_displaces_neit
         cluster.run(SCAN_MS)
         uuids = {name: report.uuid for name, report in cluster.reports(cluster.n1).items()}
         assert uuids == {"v1": "uuid-v1", "v2": "uuid-v2"}
+
+
+def test_a_quorum_witness_that_is_attached_after_the_start_is_found():
+    with scenario(nodes=2, witness=True) as cluster:
+        path = cluster.n1.paths.pop(WITNESS_DEVICE)
+        cluster.start()
+        cluster.until(lambda: (status := status_on(cluster.n1)) and status.witness)
+        assert not status_on(cluster.n1).witness.luns[0].reachable
+        cluster.n1.paths[WITNESS_DEVICE] = path
+        cluster.until(lambda: status_on(cluster.n1).witness.luns[0].reachable)
