@@ -30,17 +30,17 @@ async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> 
     """Raises NoAnswer. Every working hactld must know the directive, and must have stored it if it can. Half of the
     nodes must have stored it in any case, or all that are reachable. Releases without directives do not count."""
 
-    def knows(report: Report | None) -> bool:
-        known = (report.directives or {}) if report is not None else {}
-        return known.get(issued.subject, NO_DIRECTIVE).serial >= (issued.term, issued.number)
+    def knows(report: Report) -> bool:
+        return (report.directives or {}).get(issued.subject, NO_DIRECTIVE).serial >= (issued.term, issued.number)
 
     for _ in range(round(STORED_S / LOOK_S)):
         facts = node.facts()
         nodes = {name: member for name, member in facts.nodes.items() if not _is_too_old(member.report)}
         reachable = {name for name, member in nodes.items() if member.alive}
         reports = {name: report for name, report in facts.working() if name in nodes}
-        stored = {name for name, report in reports.items() if report and report.directives_stored and knows(report)}
-        unable = {name for name, report in reports.items() if knows(report) and _may_not_store(report)}
+        informed = {name: report for name, report in reports.items() if report is not None and knows(report)}
+        stored = {name for name, report in informed.items() if report.directives_stored}
+        unable = {name for name, report in informed.items() if report.state_full or report.unfit}
         if reports.keys() <= stored | unable and len(stored) >= min((len(nodes) + 1) // 2, len(reachable)):
             return
         await asyncio.sleep(LOOK_S)
@@ -51,10 +51,6 @@ async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> 
 def leader_is_too_old(node: Node) -> bool:
     leader = node.facts().nodes.get(node.view.leader or "")
     return leader is not None and _is_too_old(leader.report)
-
-
-def _may_not_store(report: Report | None) -> bool:
-    return report is not None and (report.state_full or bool(report.unfit))
 
 
 def _is_too_old(report: Report | None) -> bool:

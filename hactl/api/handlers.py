@@ -162,10 +162,8 @@ class Handlers:
         )
         exercise = self.exerciser.show() if self.exerciser is not None else None
         witness = self.witness.show(view.witness) if view.witness else None
-        drained = facts.orders.drained
-        nodes = tuple(replace(row, drained=True) if row.name in drained else row for row in state.nodes)
-        state = replace(state, nodes=nodes, maintenance=maintenance_status(node, facts))
-        return aliases.of_status(replace(state, exercise=exercise, witness=witness))
+        maintenance = maintenance_status(node, facts)
+        return aliases.of_status(replace(state, maintenance=maintenance, exercise=exercise, witness=witness))
 
     def _problems(self) -> list[str]:
         """Those of this node and of the whole cluster; volumes and nodes have their own."""

@@ -136,16 +136,14 @@ def _by_volume(name: str, text: str, parts: Mapping[str, T], value: Callable[[T]
 
 def _clients(counts: Mapping[str, NfsStatus]) -> Iterator[Metric]:
     """Of the volumes that are served."""
-
-    def each(name: str, text: str, value: Callable[[NfsStatus], int]) -> Metric:
-        return _by_volume(name, text, counts, value)
-
-    yield each("hactl_volume_clients_known", "NFS clients; after a failover, those that may reclaim", lambda n: n.known)
+    text = "NFS clients; after a failover, those that may reclaim"
+    yield _by_volume("hactl_volume_clients_known", text, counts, lambda nfs: nfs.known)
     text = "Number of NFS clients present; after a failover, the known clients that have returned"
-    yield each("hactl_volume_clients_back", text, lambda nfs: nfs.back)
-    yield each("hactl_volume_client_states", "Number of opens and locks that NFS clients hold", lambda nfs: nfs.states)
+    yield _by_volume("hactl_volume_clients_back", text, counts, lambda nfs: nfs.back)
+    text = "Number of opens and locks that NFS clients hold"
+    yield _by_volume("hactl_volume_client_states", text, counts, lambda nfs: nfs.states)
     text = "Longest remaining time of the NFS grace period"
-    yield each("hactl_volume_grace_left_seconds", text, lambda nfs: nfs.grace_left_s)
+    yield _by_volume("hactl_volume_grace_left_seconds", text, counts, lambda nfs: nfs.grace_left_s)
 
 
 def _disks(disks: Mapping[str, VolumeCondition], me: str) -> Iterator[Metric]:

@@ -65,8 +65,7 @@ def cluster_status(
         problems = ["no quorum: this node cannot reach a majority of the nodes, so it cannot serve volumes", *problems]
     elif view.leader is None:
         problems = ["no leader is elected yet: until then no node can take over a volume", *problems]
-    if plan is None:
-        plan = placement.begin(view.term, facts)
+    plan = plan or placement.begin(view.term, facts)
     if not view_is_current:
         problems = [f"hactl-nodewatch on {view.me} has stalled; see `systemctl status hactl-nodewatch`", *problems]
     volumes = []
@@ -87,7 +86,7 @@ def cluster_status(
             if name in view.nodes  # node watch may not have the newest configuration yet
         ),
         non_voters=tuple(sorted(config.cluster.non_voters)),
-        spare_votes=votes.spare,
+        spare_votes=votes.left - votes.needed,
         volumes=tuple(volumes),
         missing_volumes=tuple(MissingVolume(name=name, uuid=uuid) for name, uuid in missing.items()),
         problems=tuple(problems),
@@ -157,6 +156,7 @@ def _node(
         links=tuple(link.state for link in view.links),
         config_version=view.config_version,
         fenced=fenced,
+        drained=name in facts.orders.drained,
         standby=alive and report is not None and report.standby,
         cannot_vote=cannot_vote,
         state_full=alive and report is not None and report.state_full,
@@ -189,30 +189,21 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
         state = VolumeState.STOPPED if wanted == Wanted.STOPPED else VolumeState.DOWN
     fit = placement.candidates(plan, volume, facts)
     reports = sorted(facts.reports_of(volume).items())
-    return VolumeStatus(
+    return convert(
+        VolumeStatus,
+        label,
         name=volume,
         state=state,
         server=server or None,
         fault=report.fault or None if report is not None else None,
         in_transit=report is not None and _in_transit(report),
         move_due=report is not None and report.move_due,
-        epoch=label.epoch,
         key=f"0x{report.key:016x}" if report and report.key else None,
         next=next((name for name in fit if name != server), None),
         ready=tuple(name for name in fit if name != server),
         wanted=wanted,
         uuid=(report or label).uuid,
-        address=label.address,
-        clients=label.clients,
-        nodes=label.nodes,
-        risk=label.risk,
-        lease_s=label.lease_s,
-        grace_s=label.grace_s,
-        weight=label.weight,
-        threads=label.threads,
-        exports=label.exports,
         nfs_versions=label.nfs_versions or DEFAULT_VERSIONS,
-        mount_options=label.mount_options,
         grace_s_max=grace.longest_s(label.grace_s),
         owner=label.owner or None,
         snapshot_age_s=_age_s(report, facts) if report is not None else None,

@@ -102,8 +102,7 @@ def node_confirm_off(name: str, yes: bool) -> None:
     """
     named("node", name, call(GetStatus()).nodes)
     click.echo(f"If {name} is still running, two nodes may write to one volume and DESTROY ITS DATA.")
-    if not yes:
-        confirm(f"Have you seen that {name} has no power?")
+    confirm(f"Have you seen that {name} has no power?", yes=yes)
     if call(ConfirmOff(node=name)).unchanged:
         unchanged(f"{name} is already known to be off")
     click.echo(f"{name} counts as powered off; `hactl status` shows the failover")

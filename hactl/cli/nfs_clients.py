@@ -76,8 +76,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
         "If the client is still running, other clients get its locks while its applications still rely on them, and\n"
         "files may be damaged. Make sure that it is powered off or permanently disconnected."
     )
-    if not yes:
-        confirm(f"Is {one.name} powered off?")
+    confirm(f"Is {one.name} powered off?", yes=yes)
     silent_s = (one.silent_s or 0) + time.monotonic() - asked_s - ROUNDED_S
     call(EvictClient(volume=volume, client=one.id, name=name, silent_s=round(max(silent_s, 0.0), 1)))
     click.echo(f"{one.name} is evicted from {volume}: its open files and locks are released")

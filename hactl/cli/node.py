@@ -88,8 +88,7 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
         f"If {listed} is still running, two nodes may serve the same volume, and clients may read old data.\n"
         f"Make sure that {listed} is powered off or was never installed."
     )
-    if not yes:
-        confirm(f"Is {listed} powered off?")
+    confirm(f"Is {listed} powered off?", yes=yes)
     call(StartWithout(nodes=names))
     click.echo("Done. `hactl status` shows when this node has joined the cluster.")
 
@@ -263,9 +262,13 @@ def change_members(request: ConfigRequest, timeout_s: float) -> ConfigChanged:
         return state.version >= target and state.change is None and not state.behind
 
     def show(state: ConfigProgress) -> str:
-        if isinstance(request, RemoveNode) and state.change is not None and state.version + 1 == target:
-            state = replace(state, change=answer.what)  # The daemon forgets the name once it has rewritten its file.
-        return _progress(state)
+        if state.change is None:
+            late = f", but not yet on {', '.join(state.behind)}" if state.behind else ""
+            return f"version {state.version} is in effect{late}"
+        # The daemon forgets the name of a node that is removed once it has rewritten its file.
+        what = answer.what if isinstance(request, RemoveNode) and state.version + 1 == target else state.change
+        how = "chosen" if state.chosen else f"accepted by {', '.join(state.accepted_by) or 'no node yet'}"
+        return f"version {state.version + 1}: {what}, {how}"
 
     state = wait_until(
         done,
@@ -291,14 +294,6 @@ def _begin(request: ConfigRequest, deadline: float) -> ConfigChangeBegun:
                 raise
             progress(str(refused))
         time.sleep(POLL_S)
-
-
-def _progress(state: ConfigProgress) -> str:
-    if state.change is not None:
-        how = "chosen" if state.chosen else f"accepted by {', '.join(state.accepted_by) or 'no node yet'}"
-        return f"version {state.version + 1}: {state.change}, {how}"
-    late = f", but not yet on {', '.join(state.behind)}" if state.behind else ""
-    return f"version {state.version} is in effect{late}"
 
 
 def _show(result: ConfigChanged, json_wanted: bool, *, title: str | None = None) -> None:

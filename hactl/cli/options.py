@@ -108,7 +108,7 @@ clients_option = click.option(
     help="Network (CIDR) that may mount the volume; repeatable. The options are those of exports(5), such as ro, "
     "no_root_squash, insecure, sec=krb5p or xprtsec=tls. Without them, clients may write and root is mapped to nobody.",
 )
-nodes_option = click.option(
+_nodes_option = click.option(
     "--node",
     "nodes",
     multiple=True,
@@ -118,12 +118,12 @@ nodes_option = click.option(
 probe_option = click.option(
     "--no-probe", is_flag=True, help="Accept the floating IP even if a host answers for it, as with proxy ARP."
 )
-weight_option = click.option(
+_weight_option = click.option(
     "--weight",
     type=click.IntRange(0, 1000),
     help="Relative load of the volume (initially 1). A failover prefers the node with the lowest total weight.",
 )
-threads_option = click.option(
+_threads_option = click.option(
     "--threads", type=click.IntRange(1, 1024), help="Minimum number of nfsd threads (initially 8). Load adds more."
 )
 
@@ -135,13 +135,13 @@ def _words(context: click.Context, option: click.Parameter, value: str | None) -
     return tuple(dict.fromkeys(word for word in re.split(r"[,;\s]+", value) if word not in ("", "-", "defaults")))
 
 
-versions_option = click.option(
+_versions_option = click.option(
     "--nfs-versions",
     metavar="LIST",
     callback=_words,
     help="NFS versions to serve, from 3,4.0,4.1,4.2 (initially 4.1,4.2).",
 )
-mount_options_option = click.option(
+_mount_options_option = click.option(
     "--mount-options",
     metavar="LIST",
     callback=_words,
@@ -156,23 +156,33 @@ snapshot_space_option = click.option(
 )
 
 
+def load_options(command: Callable[..., None]) -> Callable[..., None]:
+    return _nodes_option(_weight_option(_threads_option(command)))
+
+
+def serving_options(command: Callable[..., None]) -> Callable[..., None]:
+    return _versions_option(_mount_options_option(command))
+
+
 class DiskName(click.ParamType):  # type: ignore[type-arg]
     """A disk by any of its names. The command gets a device file."""
 
     name = "disk"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        from hactl.volume.offline.disks import device_named
+        from hactl.volume.offline.disks import device_named  # Most commands start without importing fencing.
 
         if re.fullmatch(r"[\d.]+/\d+(,.*)?|[\da-f]*:[\da-f:]*/\d+(,.*)?", value):
             self.fail(f"{value!r} is a network, not a disk; repeat --clients before each network", param, ctx)
         try:
-            return device_named(value, _disks)
+            return device_named(value)
         except HaError as error:
             self.fail(str(error), param, ctx)
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
-        return [CompletionItem(wwid, help=device) for device, wwid in _disks() if wwid.startswith(incomplete)]
+        from hactl.volume.offline.disks import visible_disks
+
+        return [CompletionItem(wwid, help=device) for device, wwid in visible_disks() if wwid.startswith(incomplete)]
 
 
 class Named(click.ParamType):  # type: ignore[type-arg]
@@ -190,20 +200,14 @@ class Named(click.ParamType):  # type: ignore[type-arg]
         return [CompletionItem(row.name) for row in rows if row.name.startswith(incomplete)]
 
 
-def _disks() -> list[tuple[str, str]]:
-    from hactl.volume.offline.disks import visible_disks  # Most commands start without importing fencing.
-
-    return visible_disks()
-
-
 def say(line: str) -> None:
     """Prints one step of a command's progress."""
     click.echo(f"  {harmless(line)}")
 
 
-def confirm(question: str) -> None:
-    """Ends the command unless the administrator agrees."""
-    if not click.confirm(question):
+def confirm(question: str, *, yes: bool = False) -> None:
+    """Ends the command unless the administrator agrees, or has given --yes."""
+    if not (yes or click.confirm(question)):
         fail("nothing was changed", Exit.REFUSED)
 
 

@@ -80,7 +80,6 @@ def witness_force(yes: bool) -> None:
     if state is not None and state.quorum and state.witness is not None and state.me in state.witness.used_by:
         unchanged(f"{state.me} already uses the quorum witness")
     click.echo(WARNING)
-    if not yes:
-        confirm("Are all unreachable nodes powered off?")
+    confirm("Are all unreachable nodes powered off?", yes=yes)
     call(ForceWitness())
     click.echo("The request was sent; `hactl witness show` shows the result.")

@@ -25,10 +25,6 @@ class VoteCount:
     cannot_vote: tuple[str, ...]
     """The reachable voters that cannot store a vote."""
 
-    @property
-    def spare(self) -> int:
-        return self.left - self.needed
-
 
 def count_votes(view: View, cluster: ClusterConfig, lost: Collection[str] = ()) -> VoteCount:
     """Counts the votes that a failover could get if the nodes in `lost` failed.

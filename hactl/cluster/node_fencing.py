@@ -83,11 +83,11 @@ class Fencer:
 
     def require_level(self, name: str, level: str) -> None:
         """Raises RequestRefused unless this level can be used on the node. "" stands for the configured levels."""
-        if level == Level.POWER:
-            self._agent(name)
-        elif level == Level.WATCHDOG and self.reset_after_ms is None:
+        if level == Level.POWER and self.config.agent(name) is None:
+            raise RequestRefused(f"{name} has no [[fencing.agent]] in hactl.toml, so its power cannot be switched")
+        if level == Level.WATCHDOG and self.reset_after_ms is None:
             raise RequestRefused('"watchdog" is not in [fencing] levels, so nodes do not reset themselves')
-        elif level not in ("", *Level):
+        if level not in ("", *Level):
             raise RequestRefused(f"there is no level {level!r}; the levels are {', '.join(Level)}")
 
     def switch_on(self, name: str, done: Callable[[], object]) -> None:
@@ -105,12 +105,6 @@ class Fencer:
             _log.warning("fencing: node=%s power-on was not confirmed: %s", agent.node, failed)
             await asyncio.sleep(RETRY_MS / 1000)
         self._switching_on.discard(agent.node)
-
-    def _agent(self, name: str) -> Agent:
-        agent = self.config.agent(name)
-        if agent is None:
-            raise RequestRefused(f"{name} has no [[fencing.agent]] in hactl.toml, so its power cannot be switched")
-        return agent
 
     def switch_off(self, names: Iterable[str]) -> None:
         """Run the agents of these nodes, unless they ran. Does nothing to a node that no majority revoked (L5)."""

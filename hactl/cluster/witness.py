@@ -12,6 +12,7 @@ import logging
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -183,10 +184,7 @@ class Witness:
         found = await self._ask(
             each, lambda lun: (lun.port.read(), survey(lun, self.config.identity, self.config.numbers))
         )
-        if found is not None:
-            each.state, each.standing = found
-        else:
-            each.standing = None
+        each.state, each.standing = found or (each.state, None)
         return each.standing
 
     async def _ask(self, each: WitnessLun, work: Callable[[Lun], T]) -> T | None:
@@ -215,10 +213,8 @@ class Witness:
                 read_at = time.monotonic() + READ_S
             self._wake.clear()
             pause = CHECK_S if self._watched else max(0.0, read_at - time.monotonic())
-            try:
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self._wake.wait(), pause)
-            except TimeoutError:
-                continue
 
     async def _check(self, epoch: int) -> None:
         """The clock is read BEFORE the first command: W3 of `nodewatch/witness/rules.py`."""

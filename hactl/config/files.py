@@ -72,8 +72,8 @@ class ConfigFile:
     def keys(self) -> tuple[bytes, ...]:
         """All keys of the key file. Raises ConfigFileError."""
         try:
-            return keyring.parse(_read(Path(self.cluster.key_file)))
-        except keyring.BadKeys as wrong:
+            return keyring.parse(Path(self.cluster.key_file).read_text())
+        except (OSError, UnicodeDecodeError, keyring.BadKeys) as wrong:
             raise ConfigFileError(f"{self.cluster.key_file}: {wrong}") from wrong
 
     def counting_keys(self) -> tuple[bytes, ...]:
@@ -99,13 +99,6 @@ class ConfigFile:
     def _write_keys(self, keys: Iterable[bytes]) -> None:
         path = Path(os.path.realpath(self.cluster.key_file))
         write_atomic(path, keyring.to_text(tuple(keys)), stable=True, mode=_KEYS_MODE)
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text()
-    except (OSError, UnicodeDecodeError) as wrong:
-        raise ConfigFileError(f"{path}: {wrong}") from wrong
 
 
 # Editing hactl.toml. Comments, order and what belongs to this host alone stay as they are: tomlkit keeps the text.

@@ -15,6 +15,7 @@ from enum import StrEnum
 
 from fs.model import interfaces
 from hactl.doctor.rules import HostFinding, Hosts, Weight
+from hactl.protocol.codec import convert
 from hactl.protocol.status import VolumeStatus
 from nodewatch.decode import FromAnyRelease
 
@@ -118,16 +119,7 @@ def judge_links(
         if doubts and test.volume in moved:
             doubts = [_unknown("the volume moved during the test", "run `hactl doctor` again")]
         subject = f"floating IP {test.address} of volume {test.volume}"
-        found += [
-            HostFinding(
-                check=doubt.check,
-                weight=doubt.weight,
-                nodes=(node,),
-                says=f"{subject}: {doubt.says}",
-                to_do=doubt.to_do,
-            )
-            for doubt in doubts
-        ]
+        found += [convert(HostFinding, doubt, nodes=(node,), says=f"{subject}: {doubt.says}") for doubt in doubts]
         failed = any(doubt.weight is not Weight.NOTE for doubt in doubts)
         row = FloatingIpRow(
             volume=test.volume,

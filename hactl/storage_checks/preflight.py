@@ -17,6 +17,7 @@ from fencing.preflight.plan import PreflightOptions, run_preflight
 from fencing.preflight.promises import Finding, Verdict, named, worst
 from fencing.preflight.shared_device import ActResult, NodeAct, SharedDevice
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.codec import convert
 from hactl.storage_checks.results import PreflightResult
 from nodewatch.decode import structure
 
@@ -118,15 +119,12 @@ class PreflightRun:
 
     def keep_result(self, report: DeviceReport, nodes: Sequence[str], *, by: str, unix_s: int) -> None:
         """Stores the result on every node, so that `volume add` finds it wherever it is run."""
-        wwid, risk = report.wwid, report.risk
-        result = PreflightResult(
-            wwid=wwid, verdict=report.verdict, risk=risk, unix_s=str(unix_s), by=by, untested=report.untested
-        )
+        wwid, result = report.wwid, convert(PreflightResult, report, unix_s=str(unix_s), by=by)
         answers = self.run([NodeAct(node=node, wwid=wwid, act="keep-result", args=asdict(result)) for node in nodes])
         for node, answer in zip(nodes, answers, strict=True):
             if answer.error:
                 self.say(f"{node} did not store the result: {answer.error}")
-        for old in sorted({str(answer.result["risk"]) for answer in answers if not answer.error} - {risk}):
+        for old in sorted({str(answer.result["risk"]) for answer in answers if not answer.error} - {report.risk}):
             self.say(f"{report.device}: an earlier preflight found a failure that this one did not test for: {old}")
 
     def run(self, acts: Sequence[NodeAct]) -> list[ActResult]:

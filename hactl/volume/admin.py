@@ -11,7 +11,7 @@ from functools import partial
 from typing import assert_never
 
 from fencing.errors import FencingError, some
-from fencing.label import ADOPTED, SINCE, Label
+from fencing.label import ADOPTED, SINCE
 from fs.errors import FsError
 from fs.model import interfaces
 from fs.mount import snapshots
@@ -24,7 +24,7 @@ from hactl.protocol.codec import convert
 from hactl.protocol.volumes import SnapshotRow
 from hactl.volume.executor import repair_advice
 from hactl.volume.local import LocalVolume
-from hactl.volume.settings import with_settings
+from hactl.volume.settings import changed_label, with_settings
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.storage.changes import mirror_rules
 from hactl.volume.storage.changes.interface import OLDER_RELEASE, LunRequest
@@ -81,11 +81,7 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings)
     await _refuse_short_grace(volume, request)
     addresses = interfaces(request.address) if request.address is not None else ()
     await executor.on_service(lambda service: service.allow(request.clients or (), addresses))
-    server_name = volume.label.server_name
-
-    def changed(label: Label) -> Label:
-        return replace(with_settings(label, request), first_name=server_name if request.name else label.first_name)
-
+    changed = partial(changed_label, request)
     volume.relabel(await executor.on_disk(lambda: volume.storage.disk.update(changed, copies=1)))
     if request.needs_move:
         volume.move_due_epoch = volume.epoch

@@ -14,6 +14,7 @@ from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
+from hactl.protocol.codec import convert
 from hactl.protocol.metrics import VolumeCondition
 from hactl.volume import state_machine
 from hactl.volume.executor import repair_advice
@@ -168,7 +169,9 @@ class LocalVolume:
             why = explanation
         if not why and machine.phase in SERVED and self.runtime.just_resumed:
             why = "it has only just resumed after an interruption"
-        return VolumeReport(
+        return convert(
+            VolumeReport,
+            label,
             phase=str(machine.phase),
             holding=machine.holding or machine.phase is VolumePhase.LISTENING,
             ready=machine.holding or (idle and not (unready or unfit)),
@@ -177,22 +180,9 @@ class LocalVolume:
             failed=machine.failed,
             epoch=self.epoch,
             owner=self.node.config.me if handle else label.owner,
-            wanted=label.wanted,
-            nodes=label.nodes,
             key=handle.key.value if handle else 0,
-            address=label.address,
-            clients=label.clients,
             device=self.storage.luns.describe(),
-            risk=label.risk,
-            lease_s=label.lease_s,
-            grace_s=label.grace_s,
-            weight=label.weight,
-            threads=label.threads,
-            exports=label.exports,
-            nfs_versions=label.nfs_versions,
-            mount_options=label.mount_options,
             uuid=label.volume_uuid,
-            seq=label.seq,
             snapshot_unix_s=self.snapshot_unix_s if machine.phase is VolumePhase.SERVING else 0,
             replay_ms=self.replay.expected_ms if machine.phase is VolumePhase.SERVING else None,
             claims=self.claims,

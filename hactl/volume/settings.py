@@ -100,6 +100,11 @@ def with_settings(old: S, change: ChangeSettings) -> S:
     return new
 
 
+def changed_label(change: ChangeSettings, label: Label) -> Label:
+    """As `with_settings`. A volume that is renamed keeps the name by which NFS clients know its server."""
+    return replace(with_settings(label, change), first_name=label.server_name if change.name else label.first_name)
+
+
 def exports_digest(clients: Collection[str], exports: Collection[str]) -> str:
     return hashlib.sha256("\n".join((*clients, "", *exports)).encode()).hexdigest()[:16]
 

@@ -71,11 +71,9 @@ def doctor(local: bool, json_wanted: bool) -> None:
         volumes = state.volumes
         nodes = [node for node in state.nodes if not node.votes_only]
         with ThreadPoolExecutor(len(nodes)) as pool:
-            for node, answer in zip(nodes, pool.map(_facts, nodes), strict=True):
-                if isinstance(answer, str):
-                    silent[node.name] = answer
-                else:
-                    hosts[node.name] = answer
+            answers = list(zip(nodes, pool.map(_facts, nodes), strict=True))
+            silent = {node.name: answer for node, answer in answers if isinstance(answer, str)}
+            hosts = {node.name: answer for node, answer in answers if isinstance(answer, HostFacts)}
             primaries = [name for name in hosts if any(volume.server == name for volume in volumes)]
             blockers.update(zip(primaries, pool.map(blockers_on, primaries), strict=True))
             tests = {name: link_tests(name, hosts, volumes) for name in hosts}
@@ -113,17 +111,15 @@ def _facts(node: MemberStatus) -> HostFacts | str:
 
 def _links(node: str, tests: Sequence[LinkTest]) -> dict[str, LinkFacts]:
     """What the node found for each floating IP."""
-    batches = (tests[first : first + LINKS_AT_ONCE] for first in range(0, len(tests), LINKS_AT_ONCE))
-    return {address: facts for batch in batches for address, facts in _test_links(node, batch).items()}
-
-
-def _test_links(node: str, tests: Sequence[LinkTest]) -> dict[str, LinkFacts]:
-    request = {"tests": json.dumps([asdict(test) for test in tests])}
-    try:
-        return structure(dict[str, LinkFacts], trial("", node, TEST_LINKS, "", request, FACTS_S))
-    except (HaError, DecodeError) as error:
-        failed = LinkFacts(obstacle=f"it sent no test packets, and may run an older release ({error})")
-        return {test.address: failed for test in tests}
+    found: dict[str, LinkFacts] = {}
+    for batch in (tests[first : first + LINKS_AT_ONCE] for first in range(0, len(tests), LINKS_AT_ONCE)):
+        request = {"tests": json.dumps([asdict(test) for test in batch])}
+        try:
+            found |= structure(dict[str, LinkFacts], trial("", node, TEST_LINKS, "", request, FACTS_S))
+        except (HaError, DecodeError) as error:
+            failed = LinkFacts(obstacle=f"it sent no test packets, and may run an older release ({error})")
+            found |= {test.address: failed for test in batch}
+    return found
 
 
 def _text(found: list[HostFinding], disks: list[SharedDiskRow], floating_ips: list[FloatingIpRow], hosts: int) -> str:

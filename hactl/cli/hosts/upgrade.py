@@ -113,11 +113,7 @@ def _is_in_place(node: MemberStatus) -> bool:
 
 def _show(state: ClusterStatus) -> None:
     rows = [
-        {
-            "node": node.name,
-            "release": node.version or "-",
-            "could_be_upgraded": obstacle(state, node.name) or "yes",
-        }
+        {"node": node.name, "release": node.version, "could_be_upgraded": obstacle(state, node.name) or "yes"}
         for node in state.nodes
     ]
     click.echo(render.table("node release could_be_upgraded", rows))

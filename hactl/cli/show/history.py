@@ -62,7 +62,23 @@ html_option = click.option(
 )
 
 
-@click.group(cls=CommandGroup, invoke_without_command=True)
+class _History(CommandGroup):
+    """`history VOLUME`, the form of release e040837, lists the takeovers of that volume."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        @click.command(cmd_name, hidden=True, context_settings={"allow_extra_args": True})
+        @json_option
+        def takeovers(json_wanted: bool) -> None:
+            if click.get_current_context().args:  # This form has no further argument, so `show ID` was mistyped.
+                self.refuse_unknown(ctx, cmd_name)
+            found = call(GetHistory(volume=cmd_name))
+            text = table(found) if found else f"the history has no failover of a volume {cmd_name!r}"
+            render.show(found, text, json_wanted or ctx.params["json_wanted"])
+
+        return super().get_command(ctx, cmd_name) or (None if cmd_name.startswith("-") else takeovers)
+
+
+@click.group(cls=_History, invoke_without_command=True)
 @click.option("--volume", type=VOLUME, default="", help="Show only this volume.")
 @click.option("--since", type=Since(), help="Start time, such as 30m, 2h, 7d, 2026-12-23 or '2026-12-23 03:00'.")
 @html_option
@@ -137,32 +153,24 @@ def row(entry: HistoryEntry) -> dict[str, str]:
     }
 
 
-def joined(steps: Sequence[TimedStep]) -> Iterator[tuple[str, float, float, TimedStep]]:
-    """(name, begin, end, step) in ms since the first one began. The leader's clock and the taker's may differ by days:
+def joined(steps: Sequence[TimedStep]) -> Iterator[tuple[TimedStep, float, float]]:
+    """(step, begin, end) in ms since the first one began. The leader's clock and the taker's may differ by days:
     what the leader noted ended when the taker was assigned the volume."""
     begun = next((index for index, step in enumerate(steps) if step.name == "assigned"), 0)
     known, own = steps[:begun], steps[begun:]
-    before_ms = 0.0
-    if known:
-        zero_ms = min(step.start_unix_ms for step in known)
-        before_ms = max(step.end_unix_ms for step in known) - zero_ms
-        for step in known:
-            yield step.name, step.start_unix_ms - zero_ms, step.end_unix_ms - zero_ms, step
+    zero_ms = min((step.start_unix_ms for step in known), default=0.0)
+    before_ms = max((step.end_unix_ms for step in known), default=0.0) - zero_ms
+    for step in known:
+        yield step, step.start_unix_ms - zero_ms, step.end_unix_ms - zero_ms
     for step in own:
         start_ms, end_ms = (ms - own[0].start_unix_ms + before_ms for ms in (step.start_unix_ms, step.end_unix_ms))
-        yield step.name, start_ms, end_ms, step
+        yield step, start_ms, end_ms
 
 
 def _steps(takeover: HistoryEntry) -> str:
     rows = [
-        {
-            "step": name,
-            "after_ms": round(start_ms),
-            "took_ms": round(end_ms - start_ms),
-            "node": step.node,
-            "detail": step.detail,
-        }
-        for name, start_ms, end_ms, step in joined(takeover.steps)
+        encode(step) | {"step": step.name, "after_ms": round(start_ms), "took_ms": round(end_ms - start_ms)}
+        for step, start_ms, end_ms in joined(takeover.steps)
     ]
     fenced = f", {takeover.from_} fenced by: {takeover.fenced}" if takeover.fenced else ""
     head = f"epoch {takeover.epoch}, key {takeover.key}{fenced}"
@@ -173,13 +181,9 @@ def page(entries: Sequence[HistoryEntry]) -> str:
     """It looks like the report of a drill."""
     from hactl.api.picture import page as drawn  # few commands need it
 
-    pictures = {_title(entry): _picture(entry) for entry in reversed(entries) if entry.steps}
+    title = "{when}  {what}: {why}".format_map
+    pictures = {title(row(entry)): _picture(entry) for entry in reversed(entries) if entry.steps}
     return drawn("History", table(entries), pictures)
-
-
-def _title(entry: HistoryEntry) -> str:
-    shown = row(entry)
-    return f"{shown['when']}  {shown['what']}: {shown['why']}"
 
 
 def _picture(takeover: HistoryEntry) -> str:
@@ -187,8 +191,8 @@ def _picture(takeover: HistoryEntry) -> str:
     from hactl.api.picture import Picture
 
     steps = list(joined(takeover.steps))
-    end_ms = max(end_ms for _, _, end_ms, _ in steps) + 1
+    end_ms = max(end_ms for _, _, end_ms in steps) + 1
     drawn = Picture(-end_ms / 20, end_ms * 1.05, 0)
-    for name, start_ms, end_ms, _ in steps:
-        drawn.phase(name, start_ms, end_ms)
+    for step, start_ms, end_ms in steps:
+        drawn.phase(step.name, start_ms, end_ms)
     return drawn.draw()

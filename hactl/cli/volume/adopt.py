@@ -19,13 +19,10 @@ from hactl.cli.options import (
     DISK,
     clients_option,
     config_option,
-    mount_options_option,
-    nodes_option,
+    load_options,
     probe_option,
     say,
-    threads_option,
-    versions_option,
-    weight_option,
+    serving_options,
     whole_seconds,
 )
 from hactl.cli.volume.change import whereabouts
@@ -82,11 +79,8 @@ _SCOPE = re.compile(r"[!-~]{1,64}")
     default=0,
     help="Make all checks first, then wait this long for the old server to stop.",
 )
-@versions_option
-@mount_options_option
-@nodes_option
-@weight_option
-@threads_option
+@serving_options
+@load_options
 @click.option("--lease-s", type=whole_seconds(), default=10, show_default=True, help="NFS lease time in seconds.")
 @click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients. Default: --lease-s.")
 @probe_option

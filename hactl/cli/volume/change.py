@@ -20,13 +20,10 @@ from hactl.cli.options import (
     clients_option,
     config_option,
     json_option,
-    mount_options_option,
-    nodes_option,
+    load_options,
     probe_option,
-    threads_option,
+    serving_options,
     timeout_option,
-    versions_option,
-    weight_option,
     whole_seconds,
 )
 from hactl.cli.volume.create import SettingOptions, checked_address
@@ -122,11 +119,8 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
 @click.command("set")
 @click.argument("name", type=VOLUME)
 @clients_option
-@nodes_option
-@weight_option
-@threads_option
-@versions_option
-@mount_options_option
+@load_options
+@serving_options
 @click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients to reclaim state.")
 @click.option("--address", help="New floating IP with prefix length. The old one stays until --drop-address.")
 @probe_option
@@ -242,12 +236,9 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
 def is_stopped(before: VolumeStatus) -> bool:
     """Only the leader's status shows a stop that the label does not record yet. Fails if the volume is neither stopped
     nor served."""
-    name = before.name
-    if before.is_served:
-        return False
-    if before.state != VolumeState.STOPPED:
-        require_stopped(name, stop_state(name))
-    return True
+    if not before.is_served and before.state != VolumeState.STOPPED:
+        require_stopped(before.name, stop_state(before.name))
+    return not before.is_served
 
 
 def change_stopped(change: ChangeSettings, config: Path) -> None:

@@ -18,14 +18,11 @@ from hactl.cli.options import (
     DISK,
     clients_option,
     config_option,
-    mount_options_option,
-    nodes_option,
+    load_options,
     probe_option,
     say,
+    serving_options,
     snapshot_space_option,
-    threads_option,
-    versions_option,
-    weight_option,
     whole_seconds,
 )
 from hactl.config.settings import load
@@ -82,11 +79,8 @@ class SettingOptions(TypedDict):
     help="File system. On xfs, a crash can bring back old data at the edges of a punched hole or truncation.",
 )
 @snapshot_space_option
-@nodes_option
-@weight_option
-@threads_option
-@versions_option
-@mount_options_option
+@load_options
+@serving_options
 @click.option("--lease-s", type=whole_seconds(), default=10, show_default=True, help="NFS lease time in seconds.")
 @click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients. Default: --lease-s.")
 @click.option("--format", "formatting", is_flag=True, help="Confirm that the disks are to be formatted.")

@@ -132,8 +132,7 @@ def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -
     Plan(steps=steps, stall="no node can serve it now").agree(planning=planning)
     last_use = f"It was last used in epoch {forced.label.epoch}: `hactl history --volume {name}` shows when."
     click.echo(f"{forced.loss}. {last_use}")
-    if not yes:
-        confirm("The other leg must never be mapped to these nodes again. Continue?")
+    confirm("The other leg must never be mapped to these nodes again. Continue?", yes=yes)
     refuse_servable(look(name)[1])  # the question may have waited for long
     call(StopVolume(volume=name))
     forced.carry_out(cluster)

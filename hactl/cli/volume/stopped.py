@@ -71,8 +71,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
     Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
     if discard_log:
         click.echo(DISCARD_WARNING)
-        if not yes:
-            confirm(f"Discard the log of volume {name} if it cannot be replayed?")
+        confirm(f"Discard the log of volume {name} if it cannot be replayed?", yes=yes)
     try:
         outcome, errors = stopped.check(repair=repair, discard_log=discard_log)
     finally:
@@ -131,8 +130,7 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     for line in (*lost, *legs):
         say(line)
     data = "erase" if wipe else "keep"
-    if not yes:
-        confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?")
+    confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?", yes=yes)
     stopped.remove(with_data=wipe)
     call(RescanDisks(volume=name, after="volume remove", removed=luns.label.volume_uuid))
     click.echo(f"volume {name} is removed; {', '.join(luns.labelled.values())} can be reused")
@@ -148,8 +146,7 @@ def _forget(before: MissingVolume, *, wipe: bool, yes: bool, planning: bool) -> 
     if wipe:
         fail(f"{unseen}, so it cannot erase the data. Without --wipe, the nodes forget the volume", Exit.REFUSED)
     Plan(steps=(unseen, "all nodes forget the volume"), stall=NOT_SERVED).agree(planning=planning)
-    if not yes:
-        confirm(f"This node sees no disk of volume {name}. Forget the volume?")
+    confirm(f"This node sees no disk of volume {name}. Forget the volume?", yes=yes)
     call(RescanDisks(volume=name, after="volume remove", removed=before.uuid))
     wait_until(
         lambda state: not state.nodes,
@@ -182,8 +179,7 @@ def accept_restore(name: str, yes: bool, config: Path) -> None:
         if copies
         else "The file system is a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. Use it anyway?"
     )
-    if not yes:
-        confirm(question)
+    confirm(question, yes=yes)
     wwids = stopped.accept_restore()
     call(RescanDisks(volume=name, after="volume accept-restore"))
     if not wwids:

@@ -58,13 +58,13 @@ def named_wwid(device: str) -> str:
         raise InvalidSetting(f"{device}: {error.strerror or error}") from error
 
 
-def device_named(name: str, listed: Callable[[], list[tuple[str, str]]] = visible_disks) -> str:
+def device_named(name: str) -> str:
     """Returns the device file of a disk that is named by a path, a WWID in any form, or a name such as sdb or mpatha.
     Raises InvalidSetting."""
     name = name.strip()
     if "/" in name:
         return name
-    devices = {wwid: device for device, wwid in reversed(listed())}
+    devices = {wwid: device for device, wwid in reversed(visible_disks())}
     matches = matching_wwids(name, devices)
     if len(matches) > 1:
         raise InvalidSetting(f"{name!r} matches several disks: {', '.join(matches)}; give the whole WWID")

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 
 from fencing._format import opened_data, remove_volume, stopped_volume
 from fencing.acquisition import restored
@@ -29,7 +30,7 @@ from hactl.protocol.status import Wanted
 from hactl.protocol.volumes import StopState
 from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
-from hactl.volume.settings import with_settings
+from hactl.volume.settings import changed_label, with_settings
 from hactl.volume.storage.adopted import mapping_of
 from hactl.volume.storage.interface import stack_on
 from hactl.volume.storage.sets import LunSet
@@ -93,12 +94,7 @@ class StoppedVolume:
         if features := mount_options.features(self.luns.label.fstype, settings.mount_options or ()):
             with self._checker() as (checker, before_write):
                 checker.enable(features, before_write)
-
-        def changed(label: Label) -> Label:
-            first_name = label.server_name if settings.name else label.first_name
-            return replace(with_settings(label, settings), first_name=first_name)
-
-        with self._owned(change=changed):
+        with self._owned(change=partial(changed_label, settings)):
             pass
 
     def check(self, *, repair: bool, discard_log: bool) -> tuple[CheckOutcome, int]:

@@ -30,7 +30,6 @@ from fencing.testing.faulty import Crash, Fault, faulty_lun, run_with
 from fs.adoption._old_server import OldClients
 from fs.adoption.layout import DataLayout, LunPlace, MapSegment
 from fs.mount.superblock import SuperBlock
-from hactl.cli import options
 from hactl.cli.volume import adopt as cli
 from hactl.cli.volume import start_stop
 from hactl.cluster.messages import ORDER_NONE
@@ -416,7 +415,7 @@ def command(site: Site, monkeypatch: pytest.MonkeyPatch, *words: str) -> Result:
     for name in ("refuse_known", "call", "_wait_until_served"):
         monkeypatch.setattr(cli, name, lambda *_: None)
     monkeypatch.setattr(adopt, "in_use", lambda device: "")
-    monkeypatch.setattr(options, "_disks", lambda: [("m", "m")])
+    monkeypatch.setattr("hactl.volume.offline.disks.visible_disks", lambda: [("m", "m")])
     fixed = ("v1", "vg/lv", "--label-disk", "m", "--address", "10.77.1.50/24", "--scope", "old", "--no-probe")
     return CliRunner().invoke(cli.volume_adopt, [*fixed, *words])
 
