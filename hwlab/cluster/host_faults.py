@@ -133,7 +133,10 @@ PERSISTENT = "rm -f /etc/target/volatile && sync\n"
 BUSY = """systemd-run --quiet --collect --unit=hwlab-busy sh -c '
 for i in $(seq $(($(nproc) * 4))); do (while :; do :; done) & done; while :; do /bin/true; done'
 """
-IDLE = "systemctl kill --signal=KILL hwlab-busy 2>/dev/null; systemctl stop hwlab-busy 2>/dev/null; true\n"
+IDLE = """if [ -e /run/systemd/transient/hwlab-busy.service ]; then
+    systemctl kill --signal=KILL hwlab-busy; systemctl stop hwlab-busy 2>/dev/null; true
+fi
+"""
 
 # The condition is needed because hactld.service wants node watch, and would start it with each of its own starts.
 _KEEP_DOWN = "/run/systemd/system/hactl-nodewatch.service.d/hwlab-down.conf"

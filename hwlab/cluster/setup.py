@@ -15,6 +15,7 @@ from typing import Any
 
 from hwlab.cluster import host_faults, service_faults
 from hwlab.cluster.client import degraded
+from hwlab.cluster.commands import query
 from hwlab.cluster.faults import DAEMON, NODEWATCH, without_lag
 from hwlab.errors import LabError
 from hwlab.image.package import MODULES_DIR, Release, ensure_package
@@ -40,6 +41,8 @@ START_S = 180.0
 SERVING_TIMEOUT_S = 120.0
 # The first Python of an emulated processor that has just booted.
 STATUS_TIMEOUT_S = 120.0
+STATUS_LAG_S = 1.0
+"""With the default timing, every node's status shows a fault after this time."""
 
 
 def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None:
@@ -56,7 +59,7 @@ def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None
     for name in lab.topology.witness:
         once(nodes, f"witness-{name}", ["hactl", "witness", "add", lab.disks[name].device], log)
     add_volume(lab, volume, nodes, log)
-    wait_until_serving(volume, nodes)
+    wait_until_serving(volume, nodes, since_s=started)
     in_parallel(lambda client: mount(client, volume), lab.with_role(HostRole.CLIENT))
     log(f"cluster: volume {volume.name} is served and mounted [{time.monotonic() - started:.1f} s]")
 
@@ -93,6 +96,14 @@ def undo_commands(lab: Lab) -> None:
     """Undo what faults did on the hosts themselves: filters, interfaces, load, clocks, frozen or full file systems."""
 
     def on(host: Host) -> None:
+        if host.role is HostRole.TARGET:
+            host.sh(host_faults.ANSWER_FOREIGN_LUN)
+        elif host.role is HostRole.CLIENT:
+            host.sh(without_lag(host) + service_faults.RELIEVE)
+        elif host.role in (HostRole.NODE, HostRole.VOTER):
+            on_node(host)
+
+    def on_node(host: Host) -> None:
         names = {network: host.interfaces.get(network, network) for network in host.links}
         script = "".join(host_faults.unfiltered(names[network]) for network in (LAN, CLIENTS) if network in names)
         script += "".join(service_faults.full_speed(names[san]) for san in lab.topology.sans if san in names)
@@ -100,11 +111,7 @@ def undo_commands(lab: Lab) -> None:
         script += host_faults.FREE_ROOT + host_faults.REVIVE_NODEWATCH
         host.sh(script + service_faults.THAW + host_faults.IDLE + host_faults.TRUE_CLOCKS)
 
-    for target in lab.with_role(HostRole.TARGET):
-        target.sh(host_faults.ANSWER_FOREIGN_LUN)
-    in_parallel(on, [*lab.with_role(HostRole.NODE), *lab.with_role(HostRole.VOTER)])
-    for client in lab.with_role(HostRole.CLIENT):
-        client.sh(without_lag(client) + service_faults.RELIEVE)
+    in_parallel(on, lab.hosts.values())
 
 
 def install(nodes: Sequence[Host], log: LogFunction, release: Release = ensure_package) -> None:
@@ -176,13 +183,17 @@ def configure(lab: Lab, nodes: Sequence[Host], log: LogFunction) -> None:
     if len(existing) != 1:
         raise LabError("the nodes have different configurations, or none: take the lab down and up again")
     [(config, key)] = existing.values()
-    for host, present in zip(nodes, found, strict=True):
-        if present is None:
+    configured = {host.name for host, present in zip(nodes, found, strict=True) if present}
+
+    def complete(host: Host) -> None:
+        if host.name not in configured:
             host.command.put({CONFIG: config})
             host.command.put({KEY: key}, mode=0o600)
             host.command.run(["sync"])
         if lab.topology.bmc is not None:
             host.command.put({bmc.SECRET: f"{bmc.password(lab.name)}\n".encode()}, mode=0o600)
+
+    in_parallel(complete, nodes)
 
 
 def init_argv(topology: Topology, nodes: Sequence[Host]) -> list[str]:
@@ -217,9 +228,10 @@ def start_corosync(nodes: Sequence[Host], log: LogFunction) -> None:
 def start_daemons(host: Host) -> None:
     """Node watch and hactld; on a voter node watch alone."""
     units = NODEWATCH if host.role is HostRole.VOTER else f"{NODEWATCH} {DAEMON}"
-    # SIGCONT after a drill that stopped them with a signal.
-    script = f"systemctl --quiet enable {units}; systemctl start {units}; systemctl kill --signal=CONT {units}"
-    host.sh(script, timeout_s=START_S)
+    enabled = " && ".join(f"[ -L /etc/systemd/system/multi-user.target.wants/{unit} ]" for unit in units.split())
+    # A reload would take a guest a second. SIGCONT is for a drill that stopped the daemons with a signal.
+    enable = f"{enabled} || {{ systemctl --quiet --no-reload enable {units} && sync; }}"
+    host.sh(f"{enable}; systemctl start {units}; systemctl kill --signal=CONT {units}", timeout_s=START_S)
 
 
 def wait_for_leader(nodes: Sequence[Host]) -> None:
@@ -263,8 +275,12 @@ def add_volume(lab: Lab, volume: LabVolume, nodes: Sequence[Host], log: LogFunct
     once(nodes, volume.name, argv, log)
 
 
-def wait_until_serving(volume: LabVolume, nodes: Sequence[Host]) -> None:
-    """The volume is served, and every node could take it over."""
+def wait_until_serving(volume: LabVolume, nodes: Sequence[Host], since_s: float | None = None) -> None:
+    """The volume is served, and every node could take it over.
+
+    Only a status that shows everything done to the cluster until now counts, or until the monotonic time `since_s`.
+    """
+    time.sleep(STATUS_LAG_S if since_s is None else max(since_s + STATUS_LAG_S - time.monotonic(), 0))
 
     def well() -> bool:
         now = status(nodes)
@@ -285,7 +301,7 @@ def wait_until_serving(volume: LabVolume, nodes: Sequence[Host]) -> None:
 def status(nodes: Sequence[Host]) -> Mapping[str, Any]:
     """`hactl status --json` of the first node that answers; empty if none does."""
     for host in nodes:
-        result = host.command.run(["hactl", "status", "--json"], timeout_s=STATUS_TIMEOUT_S, check=False)
+        result = query(host, ["status", "--json"], STATUS_TIMEOUT_S)
         if result.status == 0:
             answer: Mapping[str, Any] = json.loads(result.stdout)
             return answer

@@ -4,6 +4,7 @@ import ipaddress
 import subprocess
 
 from hwlab.cluster import faults, setup
+from hwlab.cluster.commands import QUERIES, query
 from hwlab.errors import LabError, LabLost, TopologyError
 from hwlab.image.package import Release, ensure_package
 from hwlab.machines.protocols import Lab, Share
@@ -26,7 +27,10 @@ class LabStage:
         self.share = _share(lab.topology, self.client)
 
     def exec(self, host: str, argv: list[str], *, timeout_s: float = 30.0) -> Completed:
-        ended = self._lab.hosts[host].command.run(argv, timeout_s=timeout_s, check=False)
+        if argv[0] == "hactl" and QUERIES.intersection(argv[1:2]):
+            ended = query(self._lab.hosts[host], argv[1:], timeout_s)
+        else:
+            ended = self._lab.hosts[host].command.run(argv, timeout_s=timeout_s, check=False)
         if ended.status == SSH_FAILED:
             raise LabLost(f"{host} cannot be reached by ssh: {ended.stderr.decode(errors='replace').strip()[-300:]}")
         return ended

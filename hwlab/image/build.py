@@ -65,7 +65,7 @@ ENABLED = ("hwlab-boot", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-tar
 
 # Parts of the keys: raise one when the code below builds something else from the same inputs.
 _BASE_RECIPE = 2
-_IMAGE_RECIPE = 5
+_IMAGE_RECIPE = 6
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -206,11 +206,12 @@ class _Builder:
     def _build_image(self, base: Path, partial: Path) -> None:
         partial.mkdir()
         tree = partial / "tree"
-        self._run(["cp", "--archive", "--reflink=auto", str(base), str(tree)])
+        # The files are hard links into the base, so the following steps must replace a file instead of writing to it.
+        self._run(["cp", "--archive", "--link", str(base), str(tree)])
         if self._inputs.hactl:
             self._say("installing hactl")
             self._run(["cp", str(self._inputs.hactl.file), str(tree / "hactl.deb")])
-            self._run(["chroot", str(tree), "dpkg", "--force-unsafe-io", "--install", "/hactl.deb"])
+            self._run(["chroot", str(tree), "dpkg", "--force-unsafe-io", "--log=/dev/null", "--install", "/hactl.deb"])
             (tree / "hactl.deb").unlink()
         self._configure(tree)
         self._say("writing the ext4 image")
@@ -254,6 +255,9 @@ class _Builder:
         (tree / "root/.ssh").mkdir(mode=0o700, exist_ok=True)
         _install(tree / "etc/hosts", b"127.0.0.1 localhost\n", 0o644)
         (tree / "etc/resolv.conf").unlink(missing_ok=True)
+        # A library of the fence agents has this file, which makes every start of Python import further modules.
+        for hook in tree.glob("usr/lib/python3/dist-packages/*-nspkg.pth"):
+            hook.unlink()
 
     def _prune(self, base: Path, image: Path) -> None:
         """Remove what was superseded, except the newest few and the images below the disks of labs that exist."""

@@ -29,7 +29,7 @@ from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml
 from hwlab.machines.guests import Guest, key_file, lun_file
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.ssh import SshCommand, in_parallel
-from hwlab.machines.topology import MGMT, QEMU, UML, HostSpec
+from hwlab.machines.topology import MGMT, QEMU, UML, HostRole, HostSpec
 from hwlab.paths import LogFunction, runtime_dir, state_dir
 
 # A whole lab boots in about 12 s on two idle cores, and in a minute if QEMU emulates its processors; a busy machine may
@@ -64,6 +64,11 @@ class LocalLab(Lab):
             off = [host for host in self.hosts.values() if host.power.state() is PowerState.OFF]
             names = ", ".join(host.name for host in off)
             log(f"lab {self.name}: starting {names or 'nothing, all hosts are on'}")
+            # An iSCSI login that comes before its target listens is repeated only after a timeout of 5 s.
+            targets = [host for host in off if host.role is HostRole.TARGET and self.topology.driver == UML]
+            for host in targets:
+                host.power.on()
+            in_parallel(self._wait_for, targets)
             for host in off:
                 host.power.on()
             in_parallel(self._wait_for, self.hosts.values())
@@ -109,9 +114,10 @@ class LocalLab(Lab):
             key_file=key_file(self.name),
             prefix=netns.entering(self.name),
             handshake_s=HANDSHAKE_S[spec.driver],
+            is_off=lambda: not power.processes(),
         )
         guest = Guest(lab=self.name, spec=spec, topology=self.topology)
-        power = GuestPower(guest, command)
+        power: GuestPower = GuestPower(guest, command)
         return Host(
             name=spec.name,
             role=spec.role,

@@ -58,7 +58,10 @@ def ssh_argv(control: Path, *, key_file: Path | None = None, handshake_s: int = 
 
 
 class SshCommand:
-    """Runs commands on a host, as root. `prefix` comes before ssh, to enter a network namespace."""
+    """Runs commands on a host, as root. `prefix` comes before ssh, to enter a network namespace.
+
+    `is_off` tells that the host has no power, which spares a command the seconds that ssh would wait for it.
+    """
 
     def __init__(
         self,
@@ -70,8 +73,10 @@ class SshCommand:
         prefix: Sequence[str] = (),
         options: Sequence[str] = (),
         handshake_s: int = HANDSHAKE_S,
+        is_off: Callable[[], bool] = lambda: False,
     ) -> None:
         self._host = host
+        self._is_off = is_off
         self._connect_timeout_s = max(CONNECT_TIMEOUT_S, 2.0 * handshake_s)
         self._control = control
         self._lock = threading.Lock()
@@ -88,8 +93,12 @@ class SshCommand:
     ) -> Completed:
         """Run to the end. CommandFailed on a status other than 0 if `check`, CommandTimeout after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
-        self._connect(timeout_s)
         text = shlex.join(argv)
+        if self._has_no_power():
+            if check:
+                raise CommandFailed(self._host, text, SSH_FAILED, "the host is off")
+            return Completed(status=SSH_FAILED, stdout=b"", stderr=b"the host is off")
+        self._connect(timeout_s)
         process = subprocess.Popen(
             [*self._argv, "--", text],
             stdin=subprocess.DEVNULL if input is None else subprocess.PIPE,
@@ -101,7 +110,7 @@ class SshCommand:
         except subprocess.TimeoutExpired as error:
             raise CommandTimeout(self._host, text, timeout_s) from error
         finally:
-            _end(process)
+            end_process(process)
         if check and process.returncode != 0:
             raise CommandFailed(self._host, text, process.returncode, stderr.decode(errors="replace"))
         return Completed(status=process.returncode, stdout=stdout, stderr=stderr)
@@ -115,6 +124,8 @@ class SshCommand:
         stderr: int | IO[bytes] = subprocess.DEVNULL,
     ) -> subprocess.Popen[bytes]:
         """Start a long-running command; the caller ends it. Killing the returned process leaves the remote one."""
+        if self._has_no_power():
+            return subprocess.Popen(["sh", "-c", f"exit {SSH_FAILED}"], stdin=stdin, stdout=stdout, stderr=stderr)
         self._connect()
         return subprocess.Popen([*self._argv, "--", shlex.join(argv)], stdin=stdin, stdout=stdout, stderr=stderr)
 
@@ -138,6 +149,9 @@ class SshCommand:
                 subprocess.run([*self._argv, "-O", "exit"], stdin=subprocess.DEVNULL, capture_output=True, timeout=10)
                 self._control.unlink(missing_ok=True)
 
+    def _has_no_power(self) -> bool:
+        return not _listens(self._control) and self._is_off()
+
     def _connect(self, timeout_s: float | None = None) -> bool:
         """Open the kept connection if there is none; if that fails, ssh itself tries again for each command."""
         with self._lock:
@@ -159,7 +173,7 @@ class SshCommand:
             return made.returncode == 0
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def end_process(process: subprocess.Popen[bytes]) -> None:
     """End a client of the kept connection without waiting for the end of its output.
 
     The kept connection has copies of the client's pipes and keeps them open for as long as the host is silent.

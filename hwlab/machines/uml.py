@@ -53,8 +53,9 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
         "root=/dev/ubda",
         # Catch system calls by seccomp if this machine can.
         "seccomp=auto",
-        # Nearly a second of each boot goes into finding the fastest RAID-6 code, which nothing here uses.
-        "initcall_blacklist=raid6_select_algo",
+        # Nearly a second of each boot goes into finding the fastest RAID-6 code, which nothing here uses. The
+        # name of that function depends on the version of Linux.
+        "initcall_blacklist=raid6_select_algo,raid6_init",
         "con=null",
         "con0=null,fd:1",
         f"uml_dir={runtime_dir(guest.lab) / 'uml'}",

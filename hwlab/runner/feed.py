@@ -50,6 +50,7 @@ class Feed:
         self.ended = False
         self.complaint = ""
         self._process = process
+        self._changed = threading.Condition()
         for read in (self._read_events, self._read_errors):
             threading.Thread(target=read, daemon=True).start()
 
@@ -61,8 +62,12 @@ class Feed:
             except ValueError:
                 continue
             event["received_ms"] = clocks.now_ms()
-            self.events.append(event)
-        self.ended = True
+            with self._changed:
+                self.events.append(event)
+                self._changed.notify_all()
+        with self._changed:
+            self.ended = True
+            self._changed.notify_all()
 
     def _read_errors(self) -> None:
         assert self._process.stderr is not None
@@ -85,7 +90,8 @@ class Feed:
 
     def next(self, kind: str, deadline_s: float, known: int = 0) -> Row | None:
         """The next event of a kind after so many of it, or None if it ended or took too long."""
-        wait(lambda: len(self.all(kind)) > known or self.ended, deadline_s)
+        with self._changed:
+            self._changed.wait_for(lambda: len(self.all(kind)) > known or self.ended, deadline_s)
         return next(iter(self.all(kind)[known:]), None)
 
     def ask(self, command: str, kind: str, deadline_s: float) -> Row | None:
@@ -120,7 +126,7 @@ EXCHANGES = 20
 
 def read_clock(start: StartFunction, host: str) -> clocks.BootClock:
     """LabLost if the host does not answer in time."""
-    feed = run_script(start, PROBES / "clock.py")
+    feed = Feed(start(["python3", "-S", "-c", (PROBES / "clock.py").read_text()]))
     try:
         started = feed.next("started", CLOCK_S)
         found: list[clocks.BootClock] = []

@@ -50,12 +50,20 @@ class Observers:
 
     def start(self) -> None:
         """Clocks first, then the target's observer, then the load: nothing happens before it can be seen."""
-        stage, settings, share = self._stage, self._settings, self._stage.share
+        stage = self._stage
         hosts = (stage.target, stage.client, *stage.nodes.values())
+        self.status = self._closing.enter_context(closing(StatusWatch(stage, self._stalled_ms)))
         with ThreadPoolExecutor(len(hosts)) as pool:
             read = pool.map(self._read_clock, hosts)
             self.clocks = {clock.host: HostClocks(before=clock, after=clock) for clock in read}
-        self.status = self._closing.enter_context(closing(StatusWatch(stage, self._stalled_ms)))
+            prepared = pool.submit(self.status.prepare, START_S)
+            self._start_scripts()
+            prepared.result()
+        self._warm_up(self._settings.warm_up_records)
+        self.status.begin()
+
+    def _start_scripts(self) -> None:
+        stage, settings, share = self._stage, self._settings, self._stage.share
         self._watch_target(self.clocks[stage.target].before)
         self._on_client("arp_watch", link=share.arp_watch_link, address=share.arp_watch_address, served=share.served)
         load = {"directory": share.mount_point, "run": self.run}
@@ -68,8 +76,6 @@ class Observers:
         self._on_client("lock_contender", **mount, address=share.contender_address, pause_ms=settings.lock_pause_ms)
         if settings.reader:
             self._on_client("reader", **mount, address=share.reader_address)
-        self._warm_up(settings.warm_up_records)
-        self.status.begin(START_S)
 
     def _read_clock(self, host: str) -> clocks.BootClock:
         return read_clock(partial(self._stage.stream, host), host)

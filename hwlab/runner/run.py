@@ -21,7 +21,9 @@ from hwlab.runner.feed import wait
 from hwlab.runner.observers import NotReady, Observers
 
 T = TypeVar("T")
-POLL_S = 1.0
+POLL_S = 0.3
+AFTERMATH_S = 1.0
+"""The observers continue this long after the last step, so that the end is not judged in the moment of a repair."""
 HEALTHY_S = 120.0
 END_S = 20.0
 JOURNAL_LINES = 2000
@@ -121,10 +123,7 @@ class DrillRun:
         return cluster.read_status(self._stage, self._answering())
 
     def _poll(self, ask: Callable[[], T], good: Callable[[T], bool], deadline_s: float) -> T | None:
-        """What the cluster answers once that is good, or in the end; None if it does not answer, or with an error.
-
-        It is asked seldom: its command line costs the nodes time.
-        """
+        """What the cluster answers once that is good, or in the end; None if it does not answer, or with an error."""
         end = time.monotonic() + deadline_s
         while True:
             answer = None
@@ -201,8 +200,6 @@ class DrillRun:
         self._marks.append(replace(mark, stall_ms_max=step.stall_ms_max, detection=step.detection) if step else mark)
         if kind in ("kill", "reboot"):
             self._rebooted_ms[host] = at_ms
-        if kind in ("power-on", "reboot") or kind.endswith("-release"):
-            self._observers.status.renew(host)
         if kind in ("kill", "pause"):
             self._silent.add(host)
         if kind in ("power-on", "resume"):
@@ -281,6 +278,7 @@ class DrillRun:
 
     def _evidence(self) -> history.RunHistory:
         """Stop everything in order and collect what it saw; what cannot be had stays None."""
+        time.sleep(AFTERMATH_S)
         self._log("collecting the evidence")
         observers, stage, marker = self._observers, self._stage, self._marker()
         # After a takeover the cluster's own view may lag behind the client's.

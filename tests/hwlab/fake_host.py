@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -29,6 +30,10 @@ class FakeCommand(SshCommand):
         self.on_run(line)
         status, output = next((answer for start, answer in self.answers.items() if line.startswith(start)), (0, b""))
         return Completed(status=status, stdout=output, stderr=b"")
+
+    def start(self, argv: Sequence[str], **pipes: object) -> subprocess.Popen[bytes]:  # type: ignore[override]
+        """The command ends at once, without output."""
+        return subprocess.Popen(["true"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def put(self, files: Mapping[str, bytes | Path], *, mode: int = 0o644) -> None:
         self.calls += [f"put {path} {mode:o}" for path in files]

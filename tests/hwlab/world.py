@@ -79,6 +79,8 @@ class World:
         words = " ".join(argv)
         if words == "hactl status --json":
             return self._answer(self._status())
+        if words.startswith("hactl status"):
+            return Completed(status=5, stdout=words.encode(), stderr=b"")
         if words == "hactl timing --json":
             return self._answer([{"phase": "detect", "best_ms": 0, "worst_ms": 5000, "because": "a toy"}])
         if words == "hactl history --json":

@@ -1,16 +1,17 @@
-"""Answers each line on stdin with the clocks of its host."""
+"""Answers each line on stdin with the clocks of its host.
+
+A drill starts it twice on every host, so it imports only built-in modules.
+"""
 
 import sys
 import time
 
-from hwlab.scripts.events import report
-
 
 def main() -> None:
     with open("/proc/sys/kernel/random/boot_id") as file:
-        report("started", boot=file.read().strip())
+        print(f'{{"t": "started", "boot": "{file.read().strip()}"}}', flush=True)
     for _ in sys.stdin:
-        report("clocks", mono_ns=time.monotonic_ns(), wall_ns=time.time_ns())
+        print(f'{{"t": "clocks", "mono_ns": {time.monotonic_ns()}, "wall_ns": {time.time_ns()}}}', flush=True)
 
 
 if __name__ == "__main__":

@@ -12,15 +12,15 @@ from typing import Any
 from hwlab.checker.clocks import now_ms
 from hwlab.checker.history import ClusterStatus, Reason, RunVerdict, unknown, worst
 from hwlab.cluster.client import parse_status
+from hwlab.cluster.commands import CommandProcess
 from hwlab.cluster.extra_clients import ExtraClient, extra_clients
 from hwlab.cluster.setup import wait_until
 from hwlab.errors import LabError, LabLost
-from hwlab.image.package import MODULES_DIR
 from hwlab.machines.protocols import Stage
 from hwlab.paths import LogFunction
 from hwlab.report.ledger import commit
 from hwlab.runner.evidence import collect
-from hwlab.runner.feed import PROBES, Feed, read_clock, run_script, wait
+from hwlab.runner.feed import read_clock, run_script, wait
 from hwlab.runner.series import DrillExit
 from hwlab.runner.sleepers import rules
 from hwlab.runner.sleepers.plan import KILL, LEAD_S, RoundPlan, Wake, fault_of, plan_round
@@ -39,16 +39,15 @@ class Commands:
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
-        self._feeds: dict[str, Feed] = {}
+        self._processes: dict[str, CommandProcess] = {}
 
     def run(self, node: str, command: str) -> str:
-        if node not in self._feeds:
-            start = partial(self._stage.stream, node)
-            self._feeds[node] = run_script(start, PROBES / "commands.py", modules=MODULES_DIR)
-        answer = self._feeds[node].ask(command, "checked", PATIENCE_S)
+        if node not in self._processes:
+            self._processes[node] = CommandProcess(node, partial(self._stage.stream, node))
+        answer = self._processes[node].run(command.split(), PATIENCE_S)
         if answer is None:
-            raise LabLost(f"{node} did not answer `hactl {command}`: {self._feeds[node].complaint}")
-        return str(answer["output"])
+            raise LabLost(f"{node} did not answer `hactl {command}`")
+        return (answer.stdout + answer.stderr).decode()
 
     def table(self, node: str, command: str) -> Any:
         """Returns None if the command failed, as it may while a volume moves."""
@@ -58,11 +57,11 @@ class Commands:
             return None
 
     def forget(self, node: str) -> None:
-        if node in self._feeds:
-            self._feeds.pop(node).close(0.0)
+        if node in self._processes:
+            self._processes.pop(node).close()
 
     def close(self) -> None:
-        for node in list(self._feeds):
+        for node in list(self._processes):
             self.forget(node)
 
 

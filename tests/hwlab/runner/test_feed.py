@@ -43,19 +43,19 @@ class Exchanges:
     def close(self, deadline_s: float) -> None: ...
 
 
-def test_the_exchange_with_the_shortest_round_trip_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_exchange_with_the_shortest_round_trip_decides(monkeypatch: pytest.MonkeyPatch) -> None:
     exchanges = Exchanges((0, 40, 300), (50, 52, 310), (60, 90, 305))
-    monkeypatch.setattr(feed, "run_script", lambda *_: exchanges)
+    monkeypatch.setattr(feed, "Feed", lambda *_: exchanges)
     monkeypatch.setattr(feed, "EXCHANGES", 3)
     monkeypatch.setattr(feed.clocks, "now_ms", exchanges.now_ms)
-    clock = feed.read_clock(partial(World(tmp_path).stream, "n1"), "n1")
+    clock = feed.read_clock(lambda argv: None, "n1")
     assert clock.mono_offset_ms == pytest.approx(310)
     assert clock.uncertainty_ms == pytest.approx(1)
     assert clock.from_mono_ns(1_310_000_000) == pytest.approx(1000)
     assert clock.from_wall_ms(1_001_310) == pytest.approx(1000)
 
 
-def test_a_host_that_does_not_answer_has_no_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(feed, "BOOT", "raise SystemExit('no route')")
+def test_a_host_that_does_not_answer_has_no_clock(tmp_path: Path) -> None:
+    failing = ["python3", "-c", "raise SystemExit('no route')"]
     with pytest.raises(LabLost, match="n1 did not answer: no route"):
-        feed.read_clock(partial(World(tmp_path).stream, "n1"), "n1")
+        feed.read_clock(lambda argv: World(tmp_path).stream("n1", failing), "n1")

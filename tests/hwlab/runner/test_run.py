@@ -105,6 +105,7 @@ def play(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[.
     monkeypatch.setattr(observers, "STOP_S", 5.0)
     monkeypatch.setattr("hwlab.runner.run.HEALTHY_S", 0.3)
     monkeypatch.setattr("hwlab.runner.run.POLL_S", 0.1)
+    monkeypatch.setattr("hwlab.runner.run.AFTERMATH_S", 0.0)
 
     monkeypatch.setattr("hwlab.runner.conditions.SILENT_MS", 300.0)
 
