@@ -1,9 +1,25 @@
-"""Keeps the consoles of a lab fixture whose test has failed. A fixture does not see that failure itself."""
+"""Orders the files that share a lab, and keeps the consoles of a lab fixture whose test has failed."""
 
 import pytest
 
 from hwlab.machines.protocols import Lab
-from tests.lab.labs import keep_consoles
+from tests.lab.labs import HERE, keep_consoles
+
+SHARING = (
+    *("test_topologies.py", "test_exports.py", "test_clerk.py"),
+    *("test_networks.py", "test_two_nodes.py"),
+    *("test_service_health.py", "test_service_drills.py"),
+)
+"""The files of each line run one after another in the same `shared_lab`."""
+
+
+def pytest_configure(config):
+    config.option.loadscopereorder = False  # xdist would sort the files by their number of tests.
+
+
+def pytest_collection_modifyitems(items):
+    places = {HERE / name: place for place, name in enumerate(SHARING)}
+    items.sort(key=lambda item: places.get(item.path, -1))
 
 
 @pytest.hookimpl(wrapper=True)

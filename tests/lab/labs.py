@@ -9,12 +9,15 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
+from hwlab.cluster.commands import query
 from hwlab.cluster.setup import serve, status, wait_until, wait_until_serving
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
@@ -27,7 +30,7 @@ from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
 from hwlab.paths import state_dir
-from hwlab.runner.drillfile import load_drill
+from hwlab.runner.drillfile import FaultStep, load_drill
 from hwlab.runner.series import DrillExit, run_drill
 from hwlab.runner.sleepers import drill as sleepers
 
@@ -36,6 +39,8 @@ GROWTH_BYTES = 256 << 20
 TRIES = 2
 """A drill during which the lab itself was too slow to observe is `unknown`, and is played once more; an invalid one
 never is."""
+_handed_on: list[tuple[Lab, ExitStack]] = []
+"""The lab that the previous file has left for the next one, if any, and what removes it."""
 
 
 @contextmanager
@@ -45,6 +50,7 @@ def fresh_lab(name: str, topology: str = "default") -> Iterator[Lab]:
         preconditions()
     except LabError as error:
         pytest.skip(str(error))
+    _remove_handed_on()
     remove_lab(name, print)
     lab = open_lab(name, topology)
     try:
@@ -71,6 +77,40 @@ def served_lab(name: str, topology: str = "default") -> Iterator[Lab]:
     with fresh_lab(name, topology) as lab:
         serve(lab, print)
         yield lab
+
+
+@contextmanager
+def shared_lab(request: pytest.FixtureRequest, name: str, topology: str, *, hand_on: bool = True) -> Iterator[Lab]:
+    """A served lab, which is that of the previous file if it has this topology and can be healed.
+
+    With `hand_on`, the next file may get it, unless a test has failed or was a long one. See `SHARING` in conftest.py.
+    """
+    failed_before = request.session.testsfailed
+    with ExitStack() as removal:
+        if _handed_on and _handed_on[0][0].topology.name == topology and _heals(_handed_on[0][0]):
+            lab, inherited = _handed_on.pop()
+            removal.push(inherited)
+        else:
+            lab = removal.enter_context(served_lab(name, topology))
+        yield lab
+        long = any(item.get_closest_marker("long") for item in request.session.items if item.path == request.path)
+        if hand_on and not long and request.session.testsfailed == failed_before:
+            _handed_on.append((lab, removal.pop_all()))
+            request.config.add_cleanup(_remove_handed_on)
+
+
+def _heals(lab: Lab) -> bool:
+    try:
+        serve(lab, print)
+    except LabError as error:
+        print(f"the lab of the previous file is replaced: {error}\nconsoles: {keep_consoles(lab)}")
+        return False
+    return True
+
+
+def _remove_handed_on() -> None:
+    while _handed_on:
+        _handed_on.pop()[1].close()
 
 
 def install(hosts: list[Host], packages: list[str], work: Path) -> None:
@@ -105,26 +145,32 @@ def server(lab: Lab) -> Host:
     return lab.hosts[status(lab.with_role(HostRole.NODE))["volumes"][0]["server"]]
 
 
+def history(node: Host) -> list[dict[str, Any]]:
+    entries: list[dict[str, Any]] = json.loads(query(node, ["history", "--json"], 60).stdout)
+    return entries
+
+
 class Failover(NamedTuple):
     steps: dict[str, Any]
     back_ms: float
     """From the failure until the last client was back."""
 
 
-def fail_over(lab: Lab) -> Failover:
-    """The server loses its power, another one takes over, and the old one is a backup again."""
+def fail_over(lab: Lab, *, wait_for_return: bool = True) -> Failover:
+    """The server loses its power, another one takes over, and the old one boots to become a backup again."""
     old, nodes = server(lab), lab.with_role(HostRole.NODE)
     other = next(node for node in nodes if node is not old)
 
     def last() -> Any:
-        return [each for each in json.loads(other.sh("hactl history --json")) if each["kind"] == "takeover"][-1]
+        return [each for each in history(other) if each["kind"] == "takeover"][-1]
 
     before = last()["epoch"]
     old.power.off()
-    wait_until(lambda: last()["epoch"] > before, "another node to have all clients back", 120, every_s=3)
+    wait_until(lambda: last()["epoch"] > before, "another node to have all clients back", 120, every_s=0.5)
     taken = last()
     old.power.on()
-    wait_until_serving(lab.topology.volume, nodes)
+    if wait_for_return:
+        wait_until_serving(lab.topology.volume, nodes)
     steps = {step["name"]: step for step in taken["steps"]}
     return Failover(steps, taken["stall_ms"] + steps["reclaim"]["end_unix_ms"] - steps["address"]["end_unix_ms"])
 
@@ -249,10 +295,16 @@ class WritingClient:
         return result
 
 
-def assert_valid(lab: Lab, drill: str, duration_s: float | None = None, runs: int = 1) -> None:
-    """Play a drill and judge it; its reports stay in build/drills, by the process that ran the test."""
+def assert_valid(lab: Lab, drill: str, duration_s: float | None = None, runs: int = 1, *, to_end: bool = True) -> None:
+    """Play a drill and judge it; its reports stay in build/drills, by the process that ran the test.
+
+    Without `to_end`, it ends before the killed node gets its power back. That is for the last test of a lab.
+    """
     out = Path("build/drills", os.environ.get("PYTEST_XDIST_WORKER", ""))
     loaded = load_drill(drill, duration_s=duration_s)
+    if not to_end:
+        steps = takewhile(lambda step: not (isinstance(step, FaultStep) and step.fault == "power-on"), loaded.step)
+        loaded = replace(loaded, step=tuple(steps), end=replace(loaded.end, ready=()))
     for _ in range(TRIES):
         code = run_drill(loaded, runs=runs, stage=LabStage(lab, RELEASES[loaded.release]), out_dir=out)
         if code is not DrillExit.UNKNOWN:

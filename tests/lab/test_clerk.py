@@ -9,11 +9,11 @@ from collections.abc import Iterator
 import pytest
 
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import serve, status, wait_until
+from hwlab.cluster.setup import serve, status, wait_until, wait_until_serving
 from hwlab.image.package import ensure_package
 from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import fail_over, locks, served_lab, server
+from tests.lab.labs import fail_over, locks, server, shared_lab
 
 pytestmark = pytest.mark.lab
 
@@ -22,8 +22,8 @@ TOKEN = f"{LOCK} --timeout 0 -- printenv HACTL_LOCK_TOKEN"
 
 
 @pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with served_lab("clerk") as made:
+def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
+    with shared_lab(request, "clerk", "onemac", hand_on=False) as made:
         client = made.hosts["c1"]
         [package] = ensure_package(print).file.parent.glob("hactl-clerk_*.deb")
         hook = b'#!/bin/sh\necho "$@" >>/run/phases\n'
@@ -58,7 +58,7 @@ def test_a_lock_survives_a_takeover_and_its_command_ends_when_the_client_is_cut_
     assert int(client.sh(TOKEN)) == 1
     holder = client.command.start(["sh", "-c", f"{LOCK} -- sh -c 'echo $$; exec sleep 600'"])
     running = ["grep", "-q", "sleep", f"/proc/{int(holder.stdout.readline())}/cmdline"]
-    fail_over(lab)
+    fail_over(lab, wait_for_return=False)
     client.command.run(running)
     assert client.command.run(TOKEN.split(), check=False).status == 75
     inject("cut", client)
@@ -68,6 +68,7 @@ def test_a_lock_survives_a_takeover_and_its_command_ends_when_the_client_is_cut_
     assert holder.wait(60) == 76
     await_hook(lab, "serving")
     assert int(client.sh(TOKEN)) == 3
+    wait_until_serving(lab.topology.volume, lab.with_role(HostRole.NODE))
 
 
 def test_a_command_ends_when_its_client_is_evicted(lab: Lab) -> None:

@@ -21,7 +21,7 @@ from hwlab.machines.ssh import Completed, in_parallel
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import SCRIPTS, run_script
 from tests.lab import runbooks
-from tests.lab.labs import WritingClient, assert_sleepers_valid, assert_valid, served_lab
+from tests.lab.labs import WritingClient, assert_sleepers_valid, assert_valid, history, served_lab
 
 pytestmark = pytest.mark.lab
 
@@ -184,7 +184,7 @@ def test_a_killed_daemon_that_waits_for_a_silent_disk_is_replaced(lab: Lab, node
 
 
 def test_every_node_has_the_same_history_and_its_journal_knows_the_volume(nodes: list[Host]) -> None:
-    wait_until(lambda: len({host.sh("hactl history --json") for host in nodes}) == 1, "one history")
+    wait_until(lambda: history(nodes[0]) == history(nodes[1]) == history(nodes[2]), "one history")
     logged = [host.sh("journalctl --output cat VOLUME=v1 EVENT=serving") for host in nodes]
     assert any("->serving" in lines for lines in logged)
 

@@ -12,7 +12,7 @@ from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.cluster.stage import LabStage
 from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import HERE, WritingClient, fail_over, locks, served_lab, server
+from tests.lab.labs import HERE, WritingClient, fail_over, locks, server, shared_lab
 
 pytestmark = pytest.mark.lab
 
@@ -48,8 +48,8 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
-    with served_lab("exports") as lab:
+def site(request: pytest.FixtureRequest) -> Iterator[Site]:
+    with shared_lab(request, "exports", "onemac") as lab:
         yield Site(lab)
 
 
@@ -84,6 +84,7 @@ def test_a_stopped_volume_takes_changes_and_a_symbolic_link_exports_nothing(site
     server(site.lab).sh("cd /srv/v1/export && mv kept old && mkdir kept && touch kept/restored")
     site.export(f"set v1 /new {C1}")
     assert site.mounts("/new", "/mnt/new") and site.works("ls /mnt/new/restored; umount /mnt/new")
+    site.export("remove v1 /new")
 
 
 @pytest.mark.long

@@ -7,6 +7,8 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -132,6 +134,8 @@ FAULTS = {
         "rpc.nfsd 0; umount /proc/fs/nfsd; : >/var/lib/nfs/etab",
     ),
 }  # fmt: skip
+ROUNDS = (("multipath-queue", "twins", "state-directory", "module"), ("nfs-server", "clock", "versions", "heartbeats"))
+"""The faults of a round are planted together, in this order, because one examination takes several seconds."""
 
 
 def found(node: Host) -> dict[str, str]:
@@ -148,13 +152,14 @@ def test_the_doctor_finds_each_planted_fault_and_nothing_else(lab: Lab) -> None:
     first, second, third = lab.with_role(HostRole.NODE)
     second.sh("mkdir -p /etc/nvme; echo 5f0c1a52 >/etc/nvme/hostid")
     assert found(first) == {}
-    for check, (plant, undo) in FAULTS.items():
-        third.sh(plant)
-        try:
+    assert sorted(chain(*ROUNDS)) == sorted(FAULTS)
+    for checks in ROUNDS:
+        with ExitStack() as planted:
+            for plant, undo in map(FAULTS.get, checks):
+                third.sh(plant)
+                planted.callback(third.sh, undo)
             seen = found(first)
-        finally:
-            third.sh(undo)
-        assert set(seen) == {check} and "n3" in seen[check], check
+        assert set(seen) == set(checks) and all("n3" in nodes for nodes in seen.values()), seen
 
 
 def test_the_doctor_finds_disks_that_a_node_lacks_or_somebody_else_uses(lab: Lab) -> None:

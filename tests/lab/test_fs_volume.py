@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from hwlab.cluster.setup import install, wait_until
-from hwlab.machines.protocols import Host, Lab
+from hwlab.cluster.setup import wait_until
+from hwlab.machines.protocols import Host, Lab, PowerState
 from tests.lab.labs import WritingClient, fresh_lab, locks
 
 pytestmark = pytest.mark.lab
@@ -28,23 +28,32 @@ without = ["n3"]
 luns.v1.size_mb = 1024
 """
 DISK = "/dev/sda"
-FORMAT = f"""
+PARTITION = f"""
 set -e
 until [ -b {DISK} ]; do sleep 0.2; done
-out="sg_persist --no-inquiry --out {DISK}"
+layout='label: gpt\\nstart=1MiB,size=3MiB\\nstart=4MiB,size=500MiB\\nsize=500MiB\\nsize=3MiB\\n'
+printf "$layout" | sfdisk -q {DISK}
+blockdev --rereadpt {DISK} || true
+"""
+AWAIT_PARTITIONS = f"until udevadm settle && [ -b {DISK}4 ]; do sleep 0.1; done"
+"""udev removes the partitions and makes them again when the disk is closed after writing."""
+FORMAT = f"""
+set -e
+{AWAIT_PARTITIONS}
+out="sg_persist --readonly --no-inquiry --out {DISK}"
 $out --register-ignore --param-sark=1 || $out --register-ignore --param-sark=1
 $out --clear --param-rk=1
-wipefs -q -a {DISK}
-layout='label: gpt\\nstart=1MiB,size=3MiB\\nstart=4MiB,size=500MiB\\nsize=500MiB\\nsize=3MiB\\n'
-printf "$layout" | sfdisk -q --wipe-partitions always {DISK}
-dd if=/dev/zero of={DISK} bs=1M seek=1 count=3 oflag=direct status=none
-blockdev --rereadpt {DISK} || true
-udevadm settle  # it removes the old partitions and makes them again
-until [ -b {DISK}4 ]; do sleep 0.2; done
-dd if=/dev/zero of={DISK}4 bs=1M count=3 oflag=direct status=none
-mkfs.$1 -q {DISK}2 $2
-mkfs.$1 -q {DISK}3 $2
+dd if=/dev/zero of=$1 bs=1M count=3 oflag=direct status=none
+mkfs.$3 -q $4 $2
+udevadm settle
 """
+RESET = """
+pkill -9 -x 'python3|hactl-recorder'
+while pgrep -r DRS -x 'python3|hactl-recorder'; do sleep 0.05; done
+dmesg --clear
+[ ! -e /proc/sys/fs/xfs ] || echo 3000 >/proc/sys/fs/xfs/xfssyncd_centisecs
+"""
+"""Ends the renewers of the gates, and removes what would satisfy the assertions of the next test."""
 RECORDS = {"v1": f"{DISK}1", "v2": f"{DISK}4"}
 """The partition with the client records of each volume. A recorder opens it exclusively."""
 LINKS = {"n1": "ipvlan", "n2": "macvlan"}
@@ -109,21 +118,26 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     path = tmp_path_factory.mktemp("lab") / "fs.toml"
     path.write_text(TOPOLOGY)
     with fresh_lab("fs", str(path)) as lab:
+        lab.up(print)
+        lab.hosts["n1"].sh(PARTITION)
+        lab.hosts["n2"].sh(f"until blockdev --rereadpt {DISK}; do sleep 0.2; done")
         yield lab
 
 
 @pytest.fixture
-def fresh(lab: Lab) -> Callable[[str], Start]:
-    """All hosts rebooted, the disk formatted; returns how to start drivers."""
+def fresh(lab: Lab, request: pytest.FixtureRequest) -> Iterator[Callable[[str], Start]]:
+    """Formats v1, and returns how to start drivers. A host that cannot be cleaned up afterwards is rebooted."""
     n1, n2, c1 = (lab.hosts[name] for name in ("n1", "n2", "c1"))
+    drivers: dict[tuple[str, str], Driver] = {}
+    failed_before = request.session.testsfailed
 
     def make(fstype: str) -> Start:
         for host in (n1, n2, c1):
-            host.power.off()
+            host.power.on()
+        n1.command.wait_reachable(120)
+        n1.sh(FORMAT, RECORDS["v1"], f"{DISK}2", fstype, FORCE[fstype])
         lab.up(print)
-        install([n1, n2], print)
-        n1.sh(FORMAT, fstype, FORCE[fstype])
-        n2.sh(f"until blockdev --rereadpt {DISK}; do sleep 0.2; done; udevadm settle; [ -b {DISK}4 ]")
+        n2.sh(AWAIT_PARTITIONS)
 
         def start(
             node: Host = n1,
@@ -135,12 +149,34 @@ def fresh(lab: Lab) -> Callable[[str], Start]:
             node.command.put({f"/root/{script}": Path(__file__).with_name(script) for script in SCRIPTS})
             spec = {"name": name, "device": device, "address_cidr": address, "link": LINKS[node.name]}
             driver = Driver(node, **spec, fstype=fstype, clients=[clients])
+            drivers[node.name, name] = driver
             driver.do("prepare")
             return driver
 
         return start
 
-    return make
+    yield make
+    dirty = [n1, n2, c1]
+    try:
+        if request.session.testsfailed == failed_before and not request.node.get_closest_marker("long"):
+            if not c1.sh("findmnt --types nfs4", check=False):
+                dirty.remove(c1)
+            for node in (n1, n2):
+                if node.power.state() is PowerState.ON:
+                    clean_up(node, [driver for driver in drivers.values() if driver.node is node])
+                    dirty.remove(node)
+    finally:
+        for host in dirty:
+            host.power.off()
+
+
+def clean_up(node: Host, drivers: list[Driver]) -> None:
+    for driver in drivers:
+        driver.give()
+    for driver in drivers:
+        driver.kill()
+    if drivers:
+        node.sh(RESET)
 
 
 def mount_on_client(lab: Lab, address: str = "10.77.1.50", path: str = "/mnt/v1") -> None:
@@ -212,7 +248,7 @@ def test_a_restarted_daemon_adopts_and_interrupts_nothing(lab: Lab, fresh: Calla
 def test_a_primary_that_lost_its_disk_releases_everything(lab: Lab, fresh: Callable[[str], Start]) -> None:
     start = fresh("ext4")
     n1, n2 = lab.hosts["n1"], lab.hosts["n2"]
-    out = f"sg_persist --no-inquiry --out {DISK}"
+    out = f"sg_persist --readonly --no-inquiry --out {DISK}"
     register = f"{out} --register-ignore --param-sark=$1 || {out} --register-ignore --param-sark=$1"
     n1.sh(f"({register}) && {out} --reserve --param-rk=$1 --prout-type=5", "0xa1")
     first, second = start(), start(lab.hosts["n2"])
@@ -257,6 +293,7 @@ def test_a_volume_stops_starts_and_loses_its_address_beside_another_one(
     lab: Lab, fresh: Callable[[str], Start]
 ) -> None:
     start = fresh("ext4")
+    lab.hosts["n1"].sh(FORMAT, RECORDS["v2"], f"{DISK}3", "ext4", FORCE["ext4"])
     one, two = start(), start(name="v2", device=f"{DISK}3", address="10.77.1.51/24")
     one.take()
     two.take()

@@ -11,7 +11,7 @@ import pytest
 from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import HERE, WritingClient, locks, power_cycle, served_lab, server
+from tests.lab.labs import HERE, WritingClient, locks, power_cycle, server, shared_lab
 
 pytestmark = pytest.mark.lab
 
@@ -60,8 +60,8 @@ def connects(host: Host) -> bool:
 
 
 @pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with served_lab("networks", "two") as made:
+def lab(request) -> Iterator[Lab]:
+    with shared_lab(request, "networks", "two") as made:
         yield made
 
 
@@ -116,6 +116,7 @@ def test_the_volume_follows_the_routes_and_the_mtu_of_its_node(lab, name):
     wait_until(lambda: not pings(client, "-I 198.51.100.1"), "the removal of the first route")
     wait_until(lambda: pings(node, "-M do -s 1472"), "a large packet from the node itself")
     node.sh("ip route delete 198.51.100.128/25")
+    client.sh(f"ip address delete {ROUTERS[1]}/24 dev lan")  # Drills use it for their second client.
 
 
 @pytest.mark.parametrize("name", sorted(KINDS, reverse=True))

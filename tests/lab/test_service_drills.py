@@ -7,22 +7,26 @@ from collections.abc import Iterator
 import pytest
 
 from hwlab.machines.protocols import Lab
-from tests.lab.labs import assert_valid, served_lab
+from tests.lab.labs import assert_valid, shared_lab
 
 pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with served_lab("servicedrills", "clientnet") as made:
+def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
+    with shared_lab(request, "servicedrills", "clientnet", hand_on=False) as made:
         yield made
 
 
-@pytest.mark.parametrize("name", ["nfsd-stopped", "client-network-down"])
+@pytest.mark.parametrize("name", ["client-network-down", "nfsd-stopped"])
 def test_the_median_pause_of_three_runs_meets_the_goal(lab: Lab, name: str) -> None:
     assert_valid(lab, name, runs=3)
 
 
-@pytest.mark.parametrize("name", ["volume-stays", "mixed-load"])
-def test_a_drill_is_valid(lab: Lab, name: str) -> None:
-    assert_valid(lab, name)
+def test_the_volume_stays_when_no_failover_can_help(lab: Lab) -> None:
+    assert_valid(lab, "volume-stays")
+
+
+def test_a_mixed_load_survives_a_failover(lab: Lab) -> None:
+    """The drill `kill-primary` judges the return of the killed node."""
+    assert_valid(lab, "mixed-load", to_end=False)

@@ -12,15 +12,15 @@ from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, assert_all_there, locks, served_lab, server
+from tests.lab.labs import WritingClient, assert_all_there, locks, server, shared_lab
 from tests.lab.slow_disk import GOAL_MS, compete, load_metrics
 
 pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with served_lab("health", "clientnet") as made:
+def lab(request) -> Iterator[Lab]:
+    with shared_lab(request, "health", "clientnet") as made:
         yield made
 
 

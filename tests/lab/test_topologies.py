@@ -12,7 +12,7 @@ from hwlab.image.package import ensure_oldest
 from hwlab.machines import netns
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import CLIENTS, LAN, HostRole
-from tests.lab.labs import TRIES, WritingClient, assert_valid, fresh_lab, served_lab, server
+from tests.lab.labs import TRIES, WritingClient, assert_valid, fresh_lab, served_lab, server, shared_lab
 
 pytestmark = pytest.mark.lab
 
@@ -61,8 +61,8 @@ def client_connects(lab: Lab) -> bool:
 class TestOneMacAddress:
     @pytest.fixture(scope="class")
     @staticmethod
-    def lab() -> Iterator[Lab]:
-        with served_lab("topologies", "onemac") as made:
+    def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
+        with shared_lab(request, "topologies", "onemac") as made:
             yield made
 
     def test_doctor_passes_with_ipvlan_and_finds_the_node_with_macvlan(self, lab: Lab) -> None:

@@ -13,7 +13,7 @@ from hwlab.cluster.setup import CONFIG, serve
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import assert_valid, served_lab
+from tests.lab.labs import assert_valid, shared_lab
 
 pytestmark = pytest.mark.lab
 
@@ -21,8 +21,8 @@ ROUNDS = 6
 
 
 @pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with served_lab("twonodes", "two") as made:
+def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
+    with shared_lab(request, "twonodes", "two", hand_on=False) as made:
         yield made
 
 
