@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import logging
 import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,12 +23,28 @@ sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 
+@contextmanager
+def _first_worker_alone(config: pytest.Config) -> Iterator[None]:
+    """The first worker of `pytest -n N` fills the bytecode cache while the others wait, so that only one compiles."""
+    if not hasattr(config, "workerinput"):
+        yield
+        return
+    with (Path(config.option.basetemp).parent / "collection.lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if os.fstat(lock.fileno()).st_size:
+            fcntl.flock(lock, fcntl.LOCK_UN)
+        else:
+            print("taken", file=lock, flush=True)
+        yield
+
+
 @pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     """Modules and collected tests live until the end, so the garbage collector need not search them."""
     gc.disable()
     try:
-        return (yield)
+        with _first_worker_alone(session.config):
+            return (yield)
     finally:
         gc.freeze()
         gc.set_threshold(20_000)

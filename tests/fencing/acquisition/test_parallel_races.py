@@ -20,6 +20,7 @@ from fencing.model import Key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun
 from fencing.testing.faulty import Fault, faulty_lun
 from tests.fencing.conftest import at_once
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 T = TypeVar("T")
 FAULTS = [Fault.LOST, Fault.UNANSWERED, Fault.TWICE]

@@ -11,6 +11,7 @@ from fencing.model import Key
 from fencing.testing.fake import FakeLogicalUnit, own
 from fencing.testing.faulty import Fault
 from tests.fencing.acquisition.tape import Contender, Moves, Units, visible
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 
 class Watch:

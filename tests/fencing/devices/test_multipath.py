@@ -30,6 +30,7 @@ from fencing.port import Lun, ReservationPort
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, own, seed_label
 from fencing.testing.faulty import Fault, FaultyPort
 from tests.fencing.conftest import CLUSTER, at_once, label_for
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 K1, K2, FOREIGN = 0x3A79000100000001, 0x3A79000200000002, 0x1
 

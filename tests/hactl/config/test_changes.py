@@ -25,6 +25,7 @@ from tests.hactl.cluster.examples import facts, node, volume
 from tests.hactl.config.examples import TEXT, UUID, again
 from tests.nodewatch.cluster_sim import KEY
 from tests.nodewatch.consensus.change_sim import ChangingNode, ChangingSimulation
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 # --- whole clusters -----------------------------------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ from nodewatch.core.watch import NodeWatch
 from tests.nodewatch import broken_cores as broken
 from tests.nodewatch.cluster_sim import Violation, cluster
 from tests.nodewatch.consensus.change_sim import ChangingSimulation, run_changing_seed
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "10"))
 N4 = NodeConfig(name="n4", number=4, address="10.0.0.4")

@@ -15,6 +15,7 @@ from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
 from tests.nodewatch.cluster_sim import UUID, Simulation, Violation, _install_anew, cluster, run_misfortune
 from tests.nodewatch.consensus.change_sim import ChangingSimulation, run_changes
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "4"))
 

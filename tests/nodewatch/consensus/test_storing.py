@@ -5,6 +5,7 @@ import pytest
 from nodewatch.consensus.storing import ANSWER_MS, PROBE_MS
 from tests.nodewatch.cluster_sim import Simulation
 from tests.nodewatch.core.test_core import leader, view
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 NOTICED_MS = (PROBE_MS + ANSWER_MS) * 1.06 + 500
 

@@ -9,6 +9,7 @@ from nodewatch.config.timing import LIVE_SETTINGS, BridgeTiming, Timing
 from nodewatch.consensus.membership import Change, ChangeRefused
 from tests.nodewatch.cluster_sim import Violation, cluster
 from tests.nodewatch.consensus.change_sim import ChangingSimulation, run_changes
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "10"))
 TIMINGS = (Timing(), Timing(overdue_ms=5000, lease_ms=6000, heartbeat_ms=300), Timing(overdue_ms=400, heartbeat_ms=100))

@@ -14,6 +14,7 @@ from nodewatch.core.state import UNDELIVERED
 from nodewatch.decode import structure
 from nodewatch.ipc.view import View, encode_view
 from tests.nodewatch.cluster_sim import SimNode, Simulation
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 
 def settled(nodes: int = 3) -> Simulation:

@@ -9,6 +9,7 @@ from nodewatch.config.timing import Timing
 from nodewatch.core import pace
 from nodewatch.ipc.view import FALLBACK_REASONS, FallbackView
 from tests.nodewatch.cluster_sim import SimNode, Simulation, new_state
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 TIMING = Timing()
 

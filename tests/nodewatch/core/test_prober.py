@@ -15,6 +15,7 @@ from nodewatch.wire import heartbeat as wire
 from nodewatch.wire.frames import Cipher, parse_header
 from nodewatch.wire.heartbeat import SIGHTING_REQUEST, Sighting, SightingRequest, kind_of
 from tests.nodewatch.cluster_sim import KEY, UUID, SimNode, Simulation, new_state
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 TIMING = Timing()
 

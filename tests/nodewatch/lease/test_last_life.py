@@ -8,6 +8,7 @@ from nodewatch.core import revocation
 from tests.nodewatch.cluster_sim import Simulation, run_misfortune
 from tests.nodewatch.consensus.test_storing import quiet_cluster, refuse_writes
 from tests.nodewatch.core.test_core import leader, view
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "2"))
 

@@ -28,6 +28,7 @@ from nodewatch.wire.heartbeat import DaemonStatus
 from tests.nodewatch.cluster_sim import KEY, SimNode, Simulation, cluster
 from tests.nodewatch.consensus.test_timing_change import step
 from tests.nodewatch.examples import GOOD
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 WELL = Condition(lease=True, shut=False, daemon=DaemonStatus.OK, held=1, lost=0)
 STOPPED = Condition(lease=False, shut=True, daemon=DaemonStatus.OK, held=0, lost=0)

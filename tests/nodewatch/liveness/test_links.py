@@ -11,6 +11,7 @@ from nodewatch.ipc.view import LinkView, View
 from nodewatch.wire.frames import REPLAYED, WRONG_SOURCE
 from nodewatch.wire.heartbeat import PeerEntry
 from tests.nodewatch.cluster_sim import SimNode, Simulation, new_state
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 
 def settled(links: int = 2) -> Simulation:
