@@ -217,6 +217,8 @@ def test_a_node_without_contact_is_reset_before_others_count_on_it(seed: int) ->
     timing, draw = world.sim.config.timing, Random(seed)
     world.sim.run_until(world.sim.now + draw.uniform(0, 2000))
     counted_ms = world.taken_for_reset(10_000)
+    for number in (1, 2):  # They have fixed their deadline, and node 3 cannot hear them, so they need not run on.
+        world.sim.nodes[number].power_off()
     if seed % 3:
         world.sim.run_until(world.sim.now + draw.uniform(0, timing.watchdog_s * 1000))
         if world.last_ms + timing.watchdog_s * 1000 / world.node.rate > world.sim.now:
