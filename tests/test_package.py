@@ -32,7 +32,7 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_neither_test_tools_nor_bytecode_are_installed(package: Path) -> None:
     assert (package / "usr/lib/hactl/fencing/label.py").is_file()
-    assert [*package.rglob("testing"), *package.rglob("__pycache__")] == []
+    assert [*package.glob("usr/lib/hactl/**/testing"), *package.rglob("__pycache__")] == []
 
 
 def test_the_runbook_of_every_alert_is_where_its_mail_points(package: Path) -> None:

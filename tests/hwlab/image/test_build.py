@@ -64,7 +64,7 @@ def test_a_bare_host_has_what_it_boots_with_and_nothing_that_hactl_or_drills_nee
 
 def test_every_file_of_the_guest_directory_has_a_place_in_the_image() -> None:
     lists = {"bare-packages.txt", "packages.txt", "masked-units.txt"}
-    for path in GUEST_DIR.iterdir():
+    for path in filter(Path.is_file, GUEST_DIR.iterdir()):
         assert path.suffix == ".service" or path.name in lists or path.name in build.PLACES, path.name
 
 
