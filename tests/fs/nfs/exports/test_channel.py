@@ -84,7 +84,7 @@ def test_remembered_peer_that_may_not_mount_any_more_is_not_let_in() -> None:
 
 
 @settings(deadline=None)
-@given(st.text(st.characters(codec="utf-8", exclude_characters="\0"), min_size=1).map(lambda word: "/" + word))
+@given(st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1).map("/".__add__))
 def test_quoted_path_is_read_back_as_it_was(path: str) -> None:
     quoted = quote(path)
     assert not set(quoted) & set(" \n\t")
