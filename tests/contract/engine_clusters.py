@@ -184,7 +184,9 @@ class Processes:
             self._make_networks()
             self._configure()
             for name in NAMES:
-                self.power_on(name)
+                self._launch(name)
+            for name in NAMES:
+                self._loop.run_until_complete(self._connect(name))
         except BaseException:
             self.end()
             raise
@@ -235,6 +237,10 @@ class Processes:
             process.wait()
 
     def power_on(self, node: str) -> None:
+        self._launch(node)
+        self._loop.run_until_complete(self._connect(node))
+
+    def _launch(self, node: str) -> None:
         if self._engine == COROSYNC and (node, COROSYNC) not in self._processes:
             # Its directories are this node's alone; `exec` all the way, so that the process we hold is corosync.
             script = (
@@ -245,7 +251,6 @@ class Processes:
         argv = ["-m", "nodewatch", "--config", str(self._home / "hactl.toml"), "--node", node, "--no-realtime"]
         argv += ["--socket", self._socket(node), "--state", str(self._home / node / "state")]
         self._start(node, "nodewatch", sys.executable, *argv)
-        self._loop.run_until_complete(self._connect(node))
 
     def _socket(self, node: str) -> str:
         return str(self._home / node / "socket")

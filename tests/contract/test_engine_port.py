@@ -28,21 +28,26 @@ def make(kind: str, home: Path) -> Cluster:
     return Processes(home, kind.rpartition("-")[2])
 
 
-@pytest.fixture(
-    params=[
-        f"simulated-{BUILTIN}",
-        f"simulated-{COROSYNC}",
-        pytest.param(f"processes-{BUILTIN}", marks=pytest.mark.lab),
-        pytest.param(f"processes-{COROSYNC}", marks=pytest.mark.lab),
-    ]
+KINDS = (
+    f"simulated-{BUILTIN}",
+    f"simulated-{COROSYNC}",
+    pytest.param(f"processes-{BUILTIN}", marks=pytest.mark.lab),
+    pytest.param(f"processes-{COROSYNC}", marks=pytest.mark.lab),
 )
-def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    found = make(request.param, tmp_path)
+
+
+def settled(kind: str, home: Path) -> Iterator[Cluster]:
+    found = make(kind, home)
     try:
         settle(found)
         yield found
     finally:
         found.end()
+
+
+@pytest.fixture(params=KINDS)
+def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
+    yield from settled(request.param, tmp_path)
 
 
 def settle(cluster: Cluster) -> None:
@@ -58,11 +63,6 @@ def leaders(cluster: Cluster, *among: str) -> set[str | None]:
 
 def state(cluster: Cluster, by: str, of: str) -> str:
     return cluster.view(by).nodes[of].state
-
-
-def test_everybody_sees_everybody_and_one_leader(cluster: Cluster) -> None:
-    assert all(state(cluster, by, of) == "alive" for by in NAMES for of in NAMES)
-    assert all(cluster.view(name).quorum for name in NAMES)
 
 
 def test_a_lost_node_is_seen_by_all_that_are_left_and_confirmed_by_their_leader(cluster: Cluster) -> None:
@@ -115,23 +115,33 @@ def test_quorum_is_lost_with_the_majority_and_comes_back_with_it(cluster: Cluste
     cluster.until("a leader", lambda: leaders(cluster, "n1", "n2") not in (set(), {None}))
 
 
-def test_messages_come_in_order_and_once(cluster: Cluster) -> None:
-    wanted = [("n1", {"number": number, "long": "x" * (number % 7 * 900)}) for number in range(60)]
-    for _, body in wanted:
-        cluster.send("n1", "*", body)
-    cluster.send("n3", "n2", {"to": "n2 alone"})
-    cluster.until("n3 has all", lambda: len(cluster.inbox("n3")) >= 60)
-    cluster.until("n2 has all", lambda: len(cluster.inbox("n2")) >= 61)
-    assert cluster.inbox("n3") == wanted
-    assert [message for message in cluster.inbox("n2") if message[0] == "n1"] == wanted
-    assert [message for message in cluster.inbox("n2") if message[0] == "n3"] == [("n3", {"to": "n2 alone"})]
-    assert cluster.inbox("n1") == []
+class TestWithoutFailures:
+    @pytest.fixture(scope="class", params=KINDS)
+    @staticmethod
+    def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+        """These tests share one cluster, because real processes take seconds to elect a leader."""
+        yield from settled(request.param, tmp_path_factory.mktemp("engine"))
 
+    def test_everybody_sees_everybody_and_one_leader(self, cluster: Cluster) -> None:
+        assert all(state(cluster, by, of) == "alive" for by in NAMES for of in NAMES)
+        assert all(cluster.view(name).quorum for name in NAMES)
 
-def test_garbage_is_counted_and_changes_nothing(cluster: Cluster) -> None:
-    before = cluster.view("n1")
-    cluster.garbage("n1")
-    cluster.until("counted", lambda: sum(cluster.view("n1").drops.values()) >= sum(before.drops.values()) + 3)
-    after = cluster.view("n1")
-    assert (after.leader, after.term, after.quorum) == (before.leader, before.term, True)
-    assert all(state(cluster, "n1", of) == "alive" for of in NAMES)
+    def test_messages_come_in_order_and_once(self, cluster: Cluster) -> None:
+        wanted = [("n1", {"number": number, "long": "x" * (number % 7 * 900)}) for number in range(60)]
+        for _, body in wanted:
+            cluster.send("n1", "*", body)
+        cluster.send("n3", "n2", {"to": "n2 alone"})
+        cluster.until("n3 has all", lambda: len(cluster.inbox("n3")) >= 60)
+        cluster.until("n2 has all", lambda: len(cluster.inbox("n2")) >= 61)
+        assert cluster.inbox("n3") == wanted
+        assert [message for message in cluster.inbox("n2") if message[0] == "n1"] == wanted
+        assert [message for message in cluster.inbox("n2") if message[0] == "n3"] == [("n3", {"to": "n2 alone"})]
+        assert cluster.inbox("n1") == []
+
+    def test_garbage_is_counted_and_changes_nothing(self, cluster: Cluster) -> None:
+        before = cluster.view("n1")
+        cluster.garbage("n1")
+        cluster.until("counted", lambda: sum(cluster.view("n1").drops.values()) >= sum(before.drops.values()) + 3)
+        after = cluster.view("n1")
+        assert (after.leader, after.term, after.quorum) == (before.leader, before.term, True)
+        assert all(state(cluster, "n1", of) == "alive" for of in NAMES)
