@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 from fs.kernel._io_stats import enable_io_stats, io_done, own_io
@@ -32,6 +33,8 @@ class FileSystem(MountPoint):
     def prepare(self) -> None:
         self._assembly.prepare()
         self._journal.stand_by()
+        with suppress(FileExistsError):  # The root disk may be full by the time of a failover.
+            self.path.mkdir(parents=True)
 
     def count_io(self) -> None:
         """Switches on the statistics that `io_done` needs. It may wait for a disk that hangs."""

@@ -7,6 +7,7 @@ import pytest
 
 from fs.errors import FsError, NotPossible
 from fs.model import Mounted, VolumeSpec
+from fs.mount._file_system import FileSystem
 from fs.mount._mount import MountPoint
 
 
@@ -62,3 +63,12 @@ def test_a_check_for_failed_writes_that_could_not_run_is_no_success(spec, tmp_pa
     monkeypatch.setattr("fs.mount.durability._journal.ioctl", Mock(side_effect=OSError(errno.EMFILE, "no descriptor")))
     with pytest.raises(OSError, match="no descriptor"):
         point.check_writes()
+
+
+@pytest.mark.parametrize("adopted", [False, True])
+def test_a_backup_node_has_the_mount_point_before_its_root_disk_can_be_full(spec, tmp_path, monkeypatch, adopted):
+    monkeypatch.setattr("fs.mount._mount.SRV", tmp_path / "srv")
+    files = FileSystem(replace(spec, adopted=adopted), tmp_path)
+    for _ in range(2):
+        files.prepare()
+        assert files.path.is_dir()
