@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import struct
 
@@ -14,6 +15,7 @@ _WAIT_BEFORE_WRITE_WAIT_AFTER = 7
 _FSOPEN, _FSCONFIG = 430, 431  # These system calls have the same numbers on all architectures.
 _FSOPEN_CLOEXEC = 1
 _SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
+_SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s390x": 206, "i686": 206, "armv7l": 206}
 _READ_BYTES = 16 << 10
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -27,8 +29,8 @@ _libc.unshare.argtypes = [ctypes.c_int]
 
 def _check(result: int, path: str | None = None) -> None:
     if result != 0:
-        errno = ctypes.get_errno()
-        raise OSError(errno, os.strerror(errno), path)
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number), path)
 
 
 def mount(source: str, target: str, fstype: str, flags: int = 0, data: str = "") -> None:
@@ -47,6 +49,17 @@ def setns(fd: int, kind: int) -> None:
 def unshare(flags: int) -> None:
     """Gives the calling *thread* new namespaces."""
     _check(_libc.unshare(flags))
+
+
+def become_for_files(uid: int, gid: int, groups: tuple[int, ...]) -> None:
+    """Gives the calling *thread* this identity in permission checks. The C library's setgroups changes all threads."""
+    if (number := _SETGROUPS.get(os.uname().machine)) is None:
+        raise OSError(errno.ENOSYS, "the system call setgroups is not known for this architecture")
+    _check(_libc.syscall(ctypes.c_long(number), ctypes.c_long(len(groups)), (ctypes.c_uint * len(groups))(*groups)))
+    for change, wanted in ((_libc.setfsgid, gid), (_libc.setfsuid, uid)):
+        change(ctypes.c_uint(wanted))
+        if change(ctypes.c_uint(wanted)) % 2**32 != wanted:  # They report no errors, and return the previous value.
+            raise PermissionError(errno.EPERM, f"cannot take the identity {uid}:{gid}")
 
 
 def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:

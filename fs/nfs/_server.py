@@ -64,7 +64,7 @@ class NfsServer:
         if spec.nfs3 or (run / REPORT).exists():
             from fs.nfs.v3._nfs3 import Nfs3
 
-            self.nfs3 = Nfs3(spec, self.nfsd, self.exports, background, files.path)
+            self.nfs3 = Nfs3(spec, self.nfsd, self.exports, background, files)
 
     def prepare(self) -> None:
         for part in (self.nfsd, self.tracker, self.nfs3, self._kerberos, self._tls):

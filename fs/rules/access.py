@@ -14,6 +14,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from typing import NamedTuple
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 ROOT_SQUASH, ALL_SQUASH, READ_ONLY, INSECURE = "root_squash", "all_squash", "ro", "insecure"
@@ -44,6 +45,7 @@ only if every network that may write has it."""
 NO_DORMANCY = "no_dormancy"
 """Idle clients stay on the record (`tracking/dormancy.py`). It counts for all clients of the volume."""
 NOBODY = 65534
+_INVALID_ID = 2**32 - 1
 
 _SWITCHES = (MANAGE_GIDS, ASYNC_HOLES, NO_DORMANCY, INSECURE, "insecure_locks", "nordirplus", ALL_SQUASH, ROOT_SQUASH)
 """In the order of a label."""
@@ -79,6 +81,12 @@ class ClientKind(IntEnum):
     WILDCARD = 2
     NETGROUP = 3
     ANYONE = 4
+
+
+class Credential(NamedTuple):
+    uid: int
+    gid: int
+    groups: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +175,15 @@ class Access:
         """The user and the group to which squashed requests are mapped."""
         given = {found[1]: int(found[2]) for found in map(_ID.fullmatch, self.options) if found}
         return given.get("anonuid", NOBODY), given.get("anongid", NOBODY)
+
+    def squashed(self, claimed: Credential | None) -> Credential:
+        """Returns the identity with which nfsd would serve the caller (`nfsd_setuser` in fs/nfsd/auth.c)."""
+        uid, gid = self.anonymous
+        if claimed is None or ALL_SQUASH in self.options:
+            return Credential(uid, gid)
+        replaced = (_INVALID_ID, 0) if ROOT_SQUASH in self.options else (_INVALID_ID,)
+        first, *others = (gid if group in replaced else group for group in (claimed.gid, *claimed.groups))
+        return Credential(uid if claimed.uid in replaced else claimed.uid, first, tuple(others))
 
 
 def new_owner(rules: Sequence[Access]) -> tuple[int, int]:

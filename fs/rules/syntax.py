@@ -188,7 +188,7 @@ def doubts(table: ExportTable) -> Iterator[str]:
         if export.inherit and not table.is_mount(export.path):
             outer, *_ = table.around(dirname(export.path))
             if set(outer.access) != set(export.access):
-                yield f"NFSv4 clients of {outer.path} keep its rules in {export.path}, as on a plain kernel server"
+                yield f"clients of {outer.path} keep its rules in {export.path}, as on a plain kernel server"
 
 
 def _hidden_rules(export: Export) -> Iterator[tuple[Access, Access]]:

@@ -126,6 +126,19 @@ class ExportTable:
             return False
         return not export.inherit or export.directory != moved(node, dirname(node), above)
 
+    def is_nested(self, node: str) -> bool:
+        """Returns whether the node is a mount inside another export."""
+        return node != "/" and self.directory_of(dirname(node)) is not None and self.is_mount(node)
+
+    def enclosing_rule(self, node: str, address: ClientAddress, facts: Facts) -> Access | None:
+        """Returns the rule that a client keeps when it enters a nested export that has none for it."""
+        for outer in self.around(dirname(node)) if self.is_nested(node) else ():
+            if moved(node, outer.path, outer.directory or "") != self.directory_of(node):
+                break  # The enclosing export does not contain that directory.
+            if rule := outer.rule_for(address, facts):
+                return rule
+        return None
+
     def leads_to_export(self, node: str, address: ClientAddress, facts: Facts) -> bool:
         """Whether an export at or below the node admits the client. Rules without names are tried first."""
         rules = [rule for export in self.exports if node == "/" or within(export.path, node) for rule in export.access]

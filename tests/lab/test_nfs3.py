@@ -69,6 +69,51 @@ def test_the_standard_tools_find_the_services_and_a_subdirectory_can_be_mounted(
     assert server(lab).sh("nsenter --net=/run/netns/hactl-v1 head -c1 /proc/fs/lockd/nlm_end_grace") == "Y"
 
 
+def test_mounts_and_nested_exports_give_a_client_only_the_rights_of_its_rule(lab: Lab) -> None:
+    client, node = lab.hosts["c1"], server(lab)
+    node.sh(
+        "mkdir /srv/v1/export/pub; cd /srv/v1/export/pub; mkdir -p secret/sub ro theirs/deep ../elsewhere"
+        " && chmod 777 . ro theirs theirs/deep ../elsewhere secret/sub && chmod 700 secret"
+        " && touch secret/sub/file ../elsewhere/marker && ln -s theirs relative && ln -s /pub/ro absolute"
+        " && ln -s secret/sub sneak"
+    )
+    exports = {
+        "/pub": f"{CLIENT}(rw)",
+        "/pub/ro": f"{CLIENT}(ro)",
+        "/pub/moved": f"{CLIENT}(ro,dir=/elsewhere)",
+        "/pub/theirs": "10.77.1.99(rw)",
+        "/pub/theirs/deep": f"{CLIENT}(ro)",
+        "/pub/foreign": "10.77.1.99(ro)",
+    }
+    lines = "\n".join(map(" ".join, exports.items()))
+    node.sh('printf %s "$1" >/run/nested && hactl export import v1 /run/nested', lines)
+
+    def outcome(path: str, command: str = "touch new") -> str:
+        mount = 'mkdir -p /mnt/try; mount -o vers=3,retry=0 "$1" /mnt/try 2>&1 || exit 0'
+        script = f"{mount}; (cd /mnt/try && {command} && echo done) 2>&1 || true; umount -R /mnt/try"
+        said = client.sh(script, f"{ADDRESS}:{path}")
+        return next((word for word in ("access denied", "No such file", "Read-only", "done") if word in said), said)
+
+    expected = {
+        ("/pub/secret/sub",): "access denied",
+        ("/pub/sneak",): "access denied",
+        ("/pub/missing",): "No such file",
+        ("/pub/relative",): "done",
+        ("/pub/absolute",): "Read-only",
+        ("/pub", "touch ro/new"): "Read-only",
+        ("/pub", "ls moved/marker && touch moved/new"): "Read-only",
+        ("/pub", "touch theirs/other"): "done",
+        ("/pub", "touch theirs/deep/new"): "Read-only",
+        ("/pub/theirs", "touch deep/new"): "Read-only",
+        ("/pub/foreign", "ls"): "done",
+        ("/", "touch pub/ro/new"): "Read-only",
+    }
+    try:
+        assert {case: outcome(*case) for case in expected} == expected
+    finally:
+        node.sh("hactl export list v1 | grep -v ^/pub >/run/nested && hactl export import v1 /run/nested --replace")
+
+
 def test_a_lock_survives_a_planned_move_and_restarts_and_the_hosts_rpcbind_is_left_alone(lab: Lab) -> None:
     old = server(lab)
     new = another(lab, old)

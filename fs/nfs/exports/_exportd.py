@@ -27,7 +27,7 @@ from fs.nfs.exports._lookups import NameLookups
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports.channel import CacheReply, ServedExports
 from fs.rules.access import Access
-from fs.rules.table import ExportTable, Facts, moved
+from fs.rules.table import ExportTable, Facts
 
 _log = logging.getLogger(__name__)
 
@@ -43,10 +43,14 @@ _GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class Located(NamedTuple):
-    """What nfsd's file `filehandle` needs for a MOUNT request, and the rule that admits the client."""
+    """The export that a MOUNT request leads into, and the rule that admits the client."""
 
     domain: str
+    node: str
     path: str
+    """Where that node is on this host."""
+    below: tuple[str, ...]
+    """The names that follow it in the request."""
     access: Access
 
 
@@ -145,7 +149,9 @@ class ExportResponder:
                 if reply.rule is not None and self._channels:
                     self._write("auth.unix.ip", CacheReply(("nfsd", address), (name,)).line(expiry))
                     self._write("nfsd.export", reply.line(expiry))
-                    result = Located(name, moved(wanted, self._served.nodes[reply.key[1]], reply.key[1]), reply.rule)
+                    node = self._served.nodes[reply.key[1]]
+                    below = tuple(filter(None, wanted.removeprefix(node).split("/")))
+                    result = Located(name, node, reply.key[1], below, reply.rule)
             finally:
                 located.set_result(result)
 

@@ -32,7 +32,7 @@ NEVER = 0x7FFFFFFF
 CACHES = ("auth.unix.ip", "nfsd.export")
 
 _DOMAIN = "client@"
-_NO_SUBTREE_CHECK, _FSID, _V4ROOT = 0x0400, 0x2000, 0x10000
+_NOHIDE, _NO_SUBTREE_CHECK, _FSID, _V4ROOT = 0x0200, 0x0400, 0x2000, 0x10000
 _FSID_NUM, _FSID_UUID16, _FSID_UUID16_INUM = 1, 6, 7
 
 
@@ -130,13 +130,16 @@ def export_reply(name: str, path: str, served: ServedExports, facts: Facts) -> C
     if address is None or node is None:
         return CacheReply((name, path))
     export = table.at(node)
-    if export is not None and export.directory is not None and (rule := export.rule_for(address, facts)):
-        return CacheReply((name, path), _export_words(rule, served.identity(node)), admitted=True, rule=rule)
-    if not table.leads_to_export(node, address, facts):
+    # Without this flag, an NFSv3 client of the enclosing export would stay in that one, and keep its rights.
+    entered = _NOHIDE if table.is_nested(node) else 0
+    rule = export.rule_for(address, facts) if export is not None and export.directory is not None else None
+    if rule is None and not table.leads_to_export(node, address, facts):
         return CacheReply((name, path))
+    if rule := rule or table.enclosing_rule(node, address, facts):
+        return CacheReply((name, path), _export_words(rule, served.identity(node), entered), admitted=True, rule=rule)
     used = {flavor for rule in table.access for flavor in rule.flavors} | {FLAVORS["sec=sys"]}
     passage = Access.of("*", (READ_ONLY, INSECURE, ROOT_SQUASH, *(word for word in FLAVORS if FLAVORS[word] in used)))
-    words = _export_words(passage, served.identity(node), _V4ROOT)
+    words = _export_words(passage, served.identity(node), _V4ROOT | entered)
     return CacheReply((name, path), words, admitted=export is None or export.directory is None)
 
 

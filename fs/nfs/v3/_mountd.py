@@ -8,23 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 from collections.abc import Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from fs.kernel._background import BackgroundThread
-from fs.kernel.words import quote
+from fs.model import Exportable
 from fs.nfs.exports._exportd import ExportResponder
 from fs.nfs.v3 import rpc
+from fs.nfs.v3._lookup import look_up
 from fs.nfs.v3._transport import RpcServer, bind
 from fs.nfs.v3.portmap import MOUNT, MOUNT_PORT
 from fs.nfs.v3.rpc import RpcCaller, RpcProgram, XdrReader
 
 _MOUNT, _DUMP, _UNMOUNT, _UNMOUNT_ALL, _EXPORTS = 1, 2, 3, 4, 5
-_HANDLE_BYTES_MAX = 64
-_AUTH_SYS = 1
+_LINKS_MAX = 40
 _OK, _ACCESS_DENIED = 0, 13
 _STATUSES = {errno.ENOENT: 2, errno.EIO: 5, errno.ENOTDIR: 20, errno.ENAMETOOLONG: 63}
 
@@ -32,7 +32,8 @@ _STATUSES = {errno.ENOENT: 2, errno.EIO: 5, errno.ENOTDIR: 20, errno.ENAMETOOLON
 class MountService:
     """Answers on the volume's background thread. Another thread looks paths up, since that may wait for the disk."""
 
-    def __init__(self, exports: ExportResponder, control: Path) -> None:
+    def __init__(self, exports: ExportResponder, files: Exportable, control: Path) -> None:
+        self._files = files
         self._exports = exports
         self._control = control
         self._lookups = ThreadPoolExecutor(1, thread_name_prefix="mountd")
@@ -40,23 +41,24 @@ class MountService:
         self.program = RpcProgram(MOUNT, {1: listing, 3: {**listing, _MOUNT: self._mount}})
 
     async def _mount(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
-        located = await asyncio.wrap_future(self._exports.locate(arguments.text(), caller.host))
-        if located is None or not (located.access.insecure or caller.port < 1024):
-            return rpc.numbers(_ACCESS_DENIED)
-        try:
-            handle = await asyncio.wrap_future(self._lookups.submit(self._handle, located.domain, located.path))
-        except OSError as error:
-            return rpc.numbers(_STATUSES.get(error.errno or 0, _ACCESS_DENIED))
-        except RuntimeError:  # The service was closed meanwhile, and the client must try again.
-            raise ConnectionAbortedError from None
-        flavors = located.access.flavors or (_AUTH_SYS,)
-        return rpc.numbers(_OK) + rpc.opaque(handle) + rpc.numbers(len(flavors), *flavors)
-
-    def _handle(self, domain: str, path: str) -> bytes:
-        """The kernel refuses a path that leads out of the domain's exports (`exp_rootfh` in fs/nfsd/export.c)."""
-        with open(self._control / "filehandle", "r+b", buffering=0) as file:
-            file.write(f"{quote(domain)} {quote(path)} {_HANDLE_BYTES_MAX}\n".encode())
-            return bytes.fromhex(os.read(file.fileno(), 4 * _HANDLE_BYTES_MAX).decode().removeprefix("\\x"))
+        path = arguments.text()
+        for _ in range(_LINKS_MAX):
+            located = await asyncio.wrap_future(self._exports.locate(path, caller.host))
+            if located is None or "\0" in path or not (located.access.insecure or caller.port < 1024):
+                break
+            find = partial(look_up, self._files, self._control, located, located.access.squashed(caller.user))
+            try:
+                found = await asyncio.wrap_future(self._lookups.submit(find))
+            except OSError as error:
+                return rpc.numbers(_STATUSES.get(error.errno or 0, _ACCESS_DENIED))
+            except RuntimeError:  # The service was closed meanwhile, and the client must try again.
+                raise ConnectionAbortedError from None
+            if isinstance(found, bytes):
+                flavors = located.access.flavors or (rpc.AUTH_SYS,)
+                return rpc.numbers(_OK) + rpc.opaque(found) + rpc.numbers(len(flavors), *flavors)
+            if len(path := found) > rpc.TEXT_BYTES_MAX:
+                return rpc.numbers(_STATUSES[errno.ENAMETOOLONG])
+        return rpc.numbers(_ACCESS_DENIED)
 
     async def _list(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
         return rpc.linked_list(

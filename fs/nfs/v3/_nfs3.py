@@ -6,10 +6,9 @@ import contextlib
 import math
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 from fs.kernel._background import BackgroundThread
-from fs.model import LockRecovery, VolumeSpec
+from fs.model import Exportable, LockRecovery, VolumeSpec
 from fs.nfs import grace
 from fs.nfs._nfsd import Nfsd
 from fs.nfs.exports._exportd import ExportResponder
@@ -26,13 +25,13 @@ _COUNT_EVERY_S = 1.0
 
 class Nfs3(NoNfs3):
     def __init__(
-        self, spec: VolumeSpec, server: Nfsd, exports: ExportResponder, background: BackgroundThread, mount: Path
+        self, spec: VolumeSpec, server: Nfsd, exports: ExportResponder, background: BackgroundThread, files: Exportable
     ) -> None:
         self._spec = spec
         self._server = server
         self._exports = exports
         self._background = background
-        self._mount = mount
+        self._files = files
         self._addresses = [str(each.ip) for each in spec.interfaces]
         self._statd = StatdProcess(spec, server.run / REPORT)
         self._mountd: Mountd | None = None
@@ -59,7 +58,8 @@ class Nfs3(NoNfs3):
         elif self._grace is not None:  # The process was replaced during the grace period.
             self.opened()
         if self._mountd is None:
-            self._mountd = Mountd(MountService(self._exports, self._server.control), self._addresses, self._background)
+            service = MountService(self._exports, self._files, self._server.control)
+            self._mountd = Mountd(service, self._addresses, self._background)
 
     def opened(self) -> None:
         if self._statd.report().in_grace:
@@ -74,7 +74,7 @@ class Nfs3(NoNfs3):
             self._grace = None
             return LockRecovery()
         if now_s >= self._count_again_s:
-            self._grace = self._grace.with_locks(_lockd.count_locks(self._mount), now_s)
+            self._grace = self._grace.with_locks(_lockd.count_locks(self._files.path), now_s)
             self._count_again_s = now_s + _COUNT_EVERY_S
         longest_s = self._grace.opened_s + grace.longest_s(self._spec.grace_s)
         left_s = min(self._grace.ends_s(report, self._spec.grace_s), longest_s) - now_s

@@ -1,6 +1,6 @@
 """ONC RPC messages (RFC 5531) and their XDR encoding (RFC 4506), as far as NFSv3's side protocols need them (pure).
 
-Anybody who reaches the floating IP can send these messages. Credentials are skipped, because no procedure uses them.
+Anybody who reaches the floating IP can send these messages.
 """
 
 from __future__ import annotations
@@ -9,11 +9,14 @@ import struct
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from fs.rules.access import Credential
+
 MESSAGE_BYTES_MAX = 4096
 """The longest call has a path of 1024 bytes, and a credential and a verifier of 400 each."""
 TEXT_BYTES_MAX = 1024
 LAST_FRAGMENT = 0x80000000
-_AUTH_BYTES_MAX = 400
+AUTH_SYS = 1
+_AUTH_BYTES_MAX, _MACHINE_NAME_BYTES_MAX, _GROUPS_MAX = 400, 255, 16
 _CALL, _REPLY = 0, 1
 _RPC_VERSION = 2
 _ACCEPTED = 0
@@ -51,6 +54,18 @@ class XdrReader:
         self.number()
         self.opaque(_AUTH_BYTES_MAX)
 
+    def credential(self) -> Credential | None:
+        """Returns None unless it is a valid one of the flavor AUTH_SYS (RFC 5531, appendix A)."""
+        flavor, body = self.number(), XdrReader(self.opaque(_AUTH_BYTES_MAX))
+        try:
+            body.number()
+            body.opaque(_MACHINE_NAME_BYTES_MAX)
+            uid, gid, count = body.number(), body.number(), body.number()
+            groups = tuple(body.number() for _ in range(min(count, _GROUPS_MAX)))
+        except MalformedXdr:
+            return None
+        return Credential(uid, gid, groups) if flavor == AUTH_SYS else None
+
 
 def numbers(*values: int) -> bytes:
     return struct.pack(f"!{len(values)}I", *values)
@@ -75,6 +90,8 @@ class RpcCaller(NamedTuple):
     port: int
     own: str
     protocol: str
+    user: Credential | None = None
+    """The identity that the call claims."""
 
 
 Procedure = Callable[[XdrReader, RpcCaller], Awaitable[bytes]]
@@ -93,7 +110,7 @@ async def answer(program: RpcProgram, message: bytes, caller: RpcCaller) -> byte
     reader = XdrReader(message)
     try:
         xid, kind, rpc_version, number, version, procedure = (reader.number() for _ in range(6))
-        reader.skip_authentication()
+        caller = caller._replace(user=reader.credential())
         reader.skip_authentication()
     except MalformedXdr:
         return None

@@ -171,3 +171,24 @@ def test_another_export_can_be_the_root_of_nfsv4() -> None:
     served = tree("/export *(fsid=root)", "/export/home *(rw)")
     assert (served.table.root, served.identity("/export")) == ("/export", 0)
     assert served.identity("/") != 0
+
+
+NOHIDE, READ_ONLY = 0x200, 0x1
+
+
+def flags(served, client, node):
+    return int(found[0]) & (NOHIDE | READ_ONLY | V4ROOT) if (found := words(served, client, node)) else None
+
+
+def test_an_nfs3_client_enters_a_nested_export_that_has_a_rule_for_it():
+    served = tree("/a 10.0.0.0/24(rw)", "/a/b 10.0.0.1(ro)", "/a/c 10.0.0.1(ro,inherit)", "/d 10.0.0.1(ro)")
+    assert [flags(served, "10.0.0.1", node) for node in ("/a", "/a/b", "/d")] == [0, NOHIDE | READ_ONLY, READ_ONLY]
+    assert flags(served, "10.0.0.2", "/a/b") is None
+    assert flags(served, "10.0.0.1", "/a/c") == READ_ONLY
+
+
+def test_a_client_keeps_the_enclosing_rule_on_its_way_to_a_deeper_export_but_gets_no_other_directory():
+    entries = "/a 10.0.0.1(rw)", "/a/b/c 10.0.0.1(ro) 10.0.0.3(ro)"
+    same, other = tree(*entries, "/a/b 10.0.0.2(ro)"), tree(*entries, "/a/b 10.0.0.2(rw,dir=/secret)")
+    assert flags(same, "10.0.0.1", "/a/b") == NOHIDE
+    assert flags(same, "10.0.0.3", "/a/b") == flags(other, "10.0.0.1", "/a/b") == NOHIDE | READ_ONLY | V4ROOT

@@ -136,8 +136,8 @@ def test_a_mount_request_gets_the_innermost_export_that_admits_the_client(server
         return server.exports.locate(path, address).result(WITHIN_S)
 
     inner, outer = locate("/a/b/c", "10.0.0.1"), locate("/a/b/", "10.0.0.2")
-    assert inner and (inner.domain, inner.path, inner.access.client) == ("client@10.0.0.1", "/t/a/b/c", "10.0.0.1")
-    assert outer and outer.access.client == "10.0.0.0/24"
+    assert inner and (*inner[:4], inner.access.client) == ("client@10.0.0.1", "/a/b", "/t/a/b", ("c",), "10.0.0.1")
+    assert outer and (outer.path, outer.below, outer.access.client) == ("/t/a", ("b",), "10.0.0.0/24")
     assert locate("/a/..", "10.0.0.1") is locate("/ab", "10.0.0.1") is locate("/a", "10.9.0.1") is None
 
 

@@ -17,6 +17,7 @@ from fs import peers
 from fs.address._peer_file import PeerFile
 from fs.kernel._record import Record
 from fs.kernel.record import Room
+from fs.nfs.exports._exportd import Located
 from fs.nfs.v3 import _lockd, _monitor, _transport, portmap, rpc
 from fs.nfs.v3._monitor import StatusMonitor
 from fs.nfs.v3._monitor_record import MonitorRecord
@@ -27,6 +28,7 @@ from fs.nfs.v3.lock_grace import RECLAIM_S, LockGrace
 from fs.nfs.v3.monitored import HOSTS_MAX, Monitored, StatdReport
 from fs.nfs.v3.portmap import MOUNT, NFS, NLM, NSM, PORTMAP, PortMapper
 from fs.nfs.v3.rpc import RpcCall, RpcCaller, RpcProgram, numbers, text
+from fs.rules.access import Access, Credential
 
 KERNEL = RpcCaller("127.0.0.1", 700, "127.0.0.1", "tcp")
 CLIENT = RpcCaller("192.0.2.7", 700, "192.0.2.50", "udp")
@@ -78,16 +80,16 @@ async def listening(server, address="127.0.0.1"):
 
 def mount_service(tmp_path, *, insecure=False):
     def locate(path, address):
-        access = SimpleNamespace(insecure=insecure, flavors=())
+        access = Access.of("*", ("root_squash", *["insecure"] * insecure))
         future = Future()
-        future.set_result(SimpleNamespace(domain="d", path=path, access=access) if address == CLIENT.host else None)
+        future.set_result(Located("d", path, path, (), access) if address == CLIENT.host else None)
         return future
 
     exports = [
         SimpleNamespace(path="/srv", directory=None, access=()),
         SimpleNamespace(path="/srv/a", directory="/a", access=[SimpleNamespace(client="192.0.2.0/24")]),
     ]
-    return MountService(SimpleNamespace(locate=locate, table=SimpleNamespace(exports=exports)), tmp_path)
+    return MountService(SimpleNamespace(locate=locate, table=SimpleNamespace(exports=exports)), None, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -115,7 +117,7 @@ def test_the_port_mapper_answers_from_its_fixed_table(call, caller, expected):
 
 
 def test_mount_lists_the_exports_and_refuses_strangers_and_unprivileged_ports(tmp_path, monkeypatch):
-    monkeypatch.setattr(MountService, "_handle", lambda self, domain, path: b"handle")
+    monkeypatch.setattr("fs.nfs.v3._mountd.look_up", lambda *_: b"handle")
     program, mount = mount_service(tmp_path).program, RpcCall(MOUNT, 3, 1, text("/srv/a"))
     granted, unprivileged = numbers(0, 0) + rpc.opaque(b"handle") + numbers(1, 1), CLIENT._replace(port=4000)
     assert asyncio.run(ask(program, mount, CLIENT)) == granted
@@ -124,6 +126,24 @@ def test_mount_lists_the_exports_and_refuses_strangers_and_unprivileged_ports(tm
     assert asyncio.run(ask(mount_service(tmp_path, insecure=True).program, mount, unprivileged)) == granted
     listed = numbers(0, 1) + text("/srv/a") + numbers(1) + text("192.0.2.0/24") + numbers(0, 0)
     assert asyncio.run(ask(program, RpcCall(MOUNT, 3, 5), CLIENT)) == listed
+
+
+def test_mount_uses_the_squashed_caller_and_follows_a_limited_number_of_links(tmp_path, monkeypatch):
+    found, users = {"/link": "/a", "/a": b"handle", "/loop": "/loop", "/long": "/x" * 600}, set()
+
+    def look_up(files, control, located, user):
+        users.add(user)
+        return found[located.path]
+
+    def mount(path):
+        call = RpcCall(MOUNT, 3, 1, text(path)).encode(9)
+        as_root = call[:24] + numbers(1) + rpc.opaque(numbers(0, 0, 0, 50, 0)) + call[32:]
+        return asyncio.run(rpc.answer(mount_service(tmp_path).program, as_root, CLIENT))[24:]
+
+    monkeypatch.setattr("fs.nfs.v3._mountd.look_up", look_up)
+    assert mount("/link") == numbers(0) + rpc.opaque(b"handle") + numbers(1, 1)
+    assert (mount("/loop"), mount("/a\0"), mount("/long")) == (numbers(13), numbers(13), numbers(63))
+    assert users == {Credential(65534, 50)}
 
 
 def mutated(rng, message):
