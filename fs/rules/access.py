@@ -60,12 +60,17 @@ _OPPOSITES = {
 _BY_FLAVOR = frozenset((READ_ONLY, INSECURE, ROOT_SQUASH, ALL_SQUASH))
 """In exports(5), these apply only to the flavors of the `sec=` before them."""
 _WITHOUT_EFFECT = re.compile(r"sync|no_subtree_check|(no_)?wdelay|hide|nocrossmnt|acl|no_pnfs|(mp|mountpoint)(=.*)?")
+IGNORED = {
+    "async": "changes are on the disk before the reply, because a failover would lose them otherwise",
+    **dict.fromkeys(("crossmnt", "nohide"), "a volume is one file system, and other ones below it are not exported"),
+    "no_acl": "Linux does not implement it",
+    "pnfs": "all data passes through the primary",
+}
+"""Options of exports(5) that hactl does not honour, but without which no client gains access or loses data."""
 _REFUSED = {
-    "async": "a failover would lose acknowledged writes; use sync",
+    **{name: f"{reason}; remove the option" for name, reason in IGNORED.items()},
     "subtree_check": "it makes the file handles of renamed files stale; use no_subtree_check",
-    "crossmnt": "a volume is one file system; remove the option",
-    "nohide": "a volume is one file system; remove the option",
-    **dict.fromkeys(("no_acl", "pnfs", "refer", "replicas", "reexport", "security_label"), "remove the option"),
+    **dict.fromkeys(("refer", "replicas", "reexport", "security_label"), "remove the option"),
 }
 _IDS = ("anonuid", "anongid")
 _ID = re.compile(r"(anon[ug]id)=(-?[0-9]{1,10})")
@@ -105,7 +110,7 @@ class Access:
             return cls(client, tuple(options), ClientKind.ANYONE if client == "*" else ClientKind.NETGROUP, None)
         if client.startswith("gss/"):
             raise ValueError(f"the client {client!r} is not supported; use the option sec=")
-        if re.fullmatch(r"[0-9.*?]*[0-9][0-9.*?]*", client) and set(client) & set("*?"):
+        if re.fullmatch(r"[.*?]*[0-9][0-9.*?]*", client) and set(client) & set("*?"):
             raise ValueError(f"{client!r}: wildcards match only names; write a network such as 192.0.2.0/24")
         if re.search(r"[/:]|^[0-9.]*$", client) and re.fullmatch(r"[\w.:/%-]*", client, re.ASCII):
             network = ipaddress.ip_network(client, strict=False)
@@ -113,7 +118,7 @@ class Access:
                 return cls(str(network), tuple(options), ClientKind.NETWORK, network)
             return cls(str(network.network_address), tuple(options), ClientKind.HOST, network)
         if not (client.isascii() and _NAME.fullmatch(name := client.lower())) or ".." in name:
-            raise ValueError(f"{client!r} is not an address, a network, a host name, a wildcard or a @netgroup")
+            raise ValueError(f"{client[:255]!r} is not an address, a network, a host name, a wildcard or a @netgroup")
         return cls(name, tuple(options), ClientKind.WILDCARD if set(name) & set("*?[") else ClientKind.HOST, None)
 
     @classmethod

@@ -12,18 +12,18 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import combinations
 from posixpath import dirname
 from typing import NamedTuple
 
 from fs.kernel.words import quote, unquote
-from fs.rules.access import Access, ClientKind, as_chosen, chosen, options_of
-from fs.rules.table import ROOT_FSID, Export, ExportTable, moved, within
+from fs.rules.access import IGNORED, Access, ClientKind, Network, as_chosen, chosen, options_of
+from fs.rules.table import ROOT_FSID, Export, ExportTable, ancestry, moved, within
 
 _TOKEN = re.compile(r'[ \t]+|\\\n|#[^\n]*|(?P<end>\n)|(?P<word>(?:"[^"\n]*"|\\(?!\n)|[^ \t\n"\\])+)|(?P<quote>")')
 _RULE = re.compile(r"([^()]*)(?:\(([^()]*)\))?")
 _OF_EXPORT = re.compile(r"(fsid|dir)=.*|inherit|pseudo")
 _PATH_CHARACTERS_MAX, _NAME_BYTES_MAX = 1024, 255
+_ERRORS_SHOWN = 50
 
 
 class Imported(NamedTuple):
@@ -37,6 +37,13 @@ class Imported(NamedTuple):
         return tuple(map(line_of, self.exports))
 
 
+class InvalidExports(ValueError):
+    def __init__(self, errors: Iterable[str]) -> None:
+        self.errors = list(dict.fromkeys(errors))
+        more = len(self.errors) - _ERRORS_SHOWN
+        super().__init__("\n".join(self.errors[:_ERRORS_SHOWN] + [f"and {more} more errors"] * (more > 0)))
+
+
 @dataclass(slots=True)
 class WrittenExport:
     """What a file or a command says about one path."""
@@ -44,26 +51,50 @@ class WrittenExport:
     rules: dict[str, Access] = field(default_factory=dict)
     own: dict[str, str] | None = None
     """The options that belong to the export rather than to a client."""
+    warnings: list[str] = field(default_factory=list)
 
     def read(self, words: Iterable[str]) -> None:
         """Takes the words that follow the path. Default options apply to the clients after them."""
         defaults: list[str] = []
+        unused, errors = None, []
         for word in words:
-            if word.startswith("-"):
+            unused = word if word.startswith("-") else None
+            if unused:
                 defaults += filter(None, word[1:].split(","))
             elif found := _RULE.fullmatch(word):
-                self._read_rule(found[1] or "*", [*defaults, *filter(None, (found[2] or "").split(","))])
+                errors += self._read_rule(found[1] or "*", [*defaults, *filter(None, (found[2] or "").split(","))])
             else:
-                raise ValueError(f"{word!r} is not CLIENT(OPTION,...); the list of options must not contain blanks")
+                errors.append(f"{word!r} is not CLIENT(OPTION,...); the list of options must not contain blanks")
+                break
+        if errors:
+            raise InvalidExports(errors)
+        if unused and self.rules:
+            self.warnings.append(f"{unused!r} has no effect, because default options apply only to clients after them")
 
-    def _read_rule(self, client: str, options: list[str]) -> None:
+    def _read_rule(self, client: str, options: list[str]) -> Iterator[str]:
+        """Yields every error."""
+        self.warnings += (f"the option {name!r} is ignored: {IGNORED[name]}" for name in options if name in IGNORED)
+        try:
+            own = self._take(client, options)
+        except ValueError as error:
+            found = [text for option in options if (text := _error_in("*", [option]))]
+            yield from filter(None, (*found, _error_in(client, [])) if found else (str(error),))
+            return
+        if self.own is None:
+            self.own = own
+        elif different := own.items() ^ self.own.items():
+            name = min(different)[0]
+            both = " and ".join(repr(f"{name}={one[name]}") if name in one else "none" for one in (self.own, own))
+            yield f"the clients of one export have {both}; write the option {name!r} once before them, after a '-'"
+
+    def _take(self, client: str, options: list[str]) -> dict[str, str]:
+        """Adds the client's rule, and returns the options that belong to the export."""
         own = dict(_own_option(option) for option in options if _OF_EXPORT.fullmatch(option))
-        if self.own is not None and (different := own.items() ^ self.own.items()):
-            raise ValueError(f"the option {min(different)[0]!r} must be the same for all clients of an export")
-        self.own = own
         if "," in client:
             raise ValueError(f"{client!r} is not CLIENT(OPTION,...)")
-        self.add(Access.of(client, options_of(option for option in options if not _OF_EXPORT.fullmatch(option))))
+        rights = (option for option in options if not (option in IGNORED or _OF_EXPORT.fullmatch(option)))
+        self.add(Access.of(client, options_of(rights)))
+        return own
 
     def add(self, rule: Access) -> None:
         if self.rules.setdefault(rule.client, rule) != rule:
@@ -81,6 +112,14 @@ class WrittenExport:
             fsid=own.get("fsid", ""),
             inherit="inherit" in own or (inherit and "dir" not in own),
         )
+
+
+def _error_in(client: str, options: list[str]) -> str | None:
+    try:
+        WrittenExport()._take(client, options)
+    except ValueError as error:
+        return str(error)
+    return None
 
 
 def _own_option(option: str) -> tuple[str, str]:
@@ -123,15 +162,14 @@ def decoded(data: bytes) -> str:
 
 
 def _lines(text: str) -> Iterator[tuple[int, list[str]]]:
-    """Yields the words of each entry without their quotes, and the number of its first line."""
+    """Yields the words of each entry without their quotes, and the number of its first line. A quotation mark that
+    is not closed is a word of its own."""
     words: list[str] = []
     number = first = 1
     for token in _TOKEN.finditer(re.sub(r"\r\n?", "\n", text.removeprefix("\ufeff")) + "\n\n"):
-        if token["quote"]:
-            raise ValueError(f"line {number}: a quotation mark is not closed")
-        if token["word"]:
+        if token["word"] or token["quote"]:
             first = first if words else number
-            words.append(token["word"].replace('"', ""))
+            words.append(token["quote"] or token["word"].replace('"', ""))
         elif token["end"] and words:
             yield first, words
             words = []
@@ -141,21 +179,39 @@ def _lines(text: str) -> Iterator[tuple[int, list[str]]]:
 def _read(text: str, top: str = "/") -> tuple[dict[str, WrittenExport], list[str], list[str]]:
     """Returns the exports at or below `top` and an NFSv4 root above it, then the other paths, and warnings."""
     found: dict[str, WrittenExport] = {}
-    skipped, warnings = [], []
+    skipped, warnings, errors, after_bare_path = [], [], [], False
     for number, (first, *words) in _lines(text):
+        wrapped, after_bare_path, slips = after_bare_path, not words, list(_slips(first, words))
         try:
+            if '"' in (first, *words):
+                raise ValueError("a quotation mark is not closed")
+            if wrapped and "(" in first and not first.startswith("/"):
+                raise ValueError("clients must follow their path on one line; `exportfs -s` prints them so")
             path = checked_path(unquote(first))
             if not within(path, top) and not (within(top, path) and re.search(r"\bfsid=(0|root)\b", " ".join(words))):
                 skipped.append(path)
                 continue
             if all(word.startswith("-") for word in words):
                 words.append("()")
-            if any(word.startswith("(") for word in words):
-                warnings.append(f"line {number}: no client is named, so every host may use {path}")
             found.setdefault(path, WrittenExport()).read(words)
         except ValueError as error:
-            raise ValueError(f"line {number}: {error}") from error
-    return found, skipped, warnings
+            causes = [*error.errors, *slips] if isinstance(error, InvalidExports) else [str(error)]
+            errors += (f"line {number}: {cause}" for cause in causes)
+        warnings += (f"line {number}: {slip}" for slip in slips)
+    if errors:
+        raise InvalidExports(errors)
+    return found, skipped, [*warnings, *dict.fromkeys(line for one in found.values() for line in one.warnings)]
+
+
+def _slips(path: str, words: list[str]) -> Iterator[str]:
+    """Describes what exportfs accepts in a line, but reads differently from what its author meant."""
+    clients = [word for word in words if not word.startswith("-")]
+    if not clients or clients[0].startswith("("):
+        yield f"no client is named, so every host may use {path}"
+    elif any(word.startswith("(") for word in clients):
+        yield f"a blank separates a client from its options, so they apply to '*', and every host may use {path}"
+    elif len(words) > 1 and re.fullmatch(r"[A-Za-z][\w/-]*", words[0]) and "(" in words[-1]:
+        yield f"{words[0]!r} is read as a client of {path}; put a path that contains blanks in quotation marks"
 
 
 def import_file(text: str, mount_point: str | None = None, present: Iterable[Export] = ()) -> Imported:
@@ -168,7 +224,7 @@ def import_file(text: str, mount_point: str | None = None, present: Iterable[Exp
     exports = []
     for path, written in found.items():
         if mount_point is not None:
-            nested = any(other != path and within(path, other) and within(other, top) for other in found)
+            nested = any(outer in found and within(outer, top) for outer in ancestry(path)[:-1])
             exports.append(written.export(path, moved(path, top, "/") if within(path, top) else None, inherit=nested))
         elif (old := before.at(path)) is not None:
             exports.append(written.export(path, old.directory, inherit=old.inherit))
@@ -180,7 +236,12 @@ def import_file(text: str, mount_point: str | None = None, present: Iterable[Exp
 
 def doubts(table: ExportTable) -> Iterator[str]:
     """Describes what is valid, but probably not intended."""
+    if any(rule.insecure for rule in table.access):
+        yield "with the option 'insecure', idle clients of the whole volume can delay a failover by several seconds"
     for export in table.exports:
+        for rule in export.access:
+            if re.fullmatch(r"[0-9]+(\.[0-9]+){3}-[0-9.]+", rule.client):
+                yield f"{export.path}: {rule.client} is read as a host name; write a network instead of a range"
         if not within(export.path, table.root):
             yield f"NFSv4 clients cannot reach {export.path}, because their root is {table.root} (fsid=0)"
         for first, later in _hidden_rules(export):
@@ -192,11 +253,14 @@ def doubts(table: ExportTable) -> Iterator[str]:
 
 
 def _hidden_rules(export: Export) -> Iterator[tuple[Access, Access]]:
-    networks = [rule for rule in export.access if rule.kind is ClientKind.NETWORK]
-    for first, later in combinations(networks, 2):
-        wide, narrow = first.network, later.network
-        if wide and narrow and narrow.network_address in wide and wide.prefixlen <= narrow.prefixlen:
-            yield first, later
+    """Yields each rule for a network together with the widest earlier one that contains it."""
+    earlier: dict[Network, Access] = {}
+    for rule in export.access:
+        if rule.kind is ClientKind.NETWORK and (network := rule.network) is not None:
+            around = (network.supernet(new_prefix=length) for length in range(network.prefixlen + 1))
+            if first := next(filter(None, map(earlier.get, around)), None):
+                yield first, rule
+            earlier[network] = rule
 
 
 def line_of(export: Export) -> str:

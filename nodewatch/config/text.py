@@ -10,7 +10,7 @@ from typing import Any
 BYTES_MAX = 1 << 20
 DEPTH_MAX = 32
 """Of nested arrays and inline tables, and of the parts of a dotted key."""
-_STRINGS_AND_COMMENTS = re.compile(r""""(?:[^"\\\n]|\\.)*"|'[^'\n]*'|#[^\n]*""")
+_STRINGS_AND_COMMENTS = re.compile(r""""(?:[^"\\\n]|\\.)*"?|'[^'\n]*'|#[^\n]*""")
 
 
 class BadText(ValueError):

@@ -174,6 +174,7 @@ def _edited(old: Export, options: ExportOptions) -> Export:
         raise ValueError("options without a client would admit every host; remove the blank before '(', or write '*'")
     written = syntax.WrittenExport()
     written.read(words)
+    _warn(dict.fromkeys(written.warnings))
     if words and not written.rules:
         raise ValueError("default options need a client after them")
     for rule in syntax.rules_by_size(map(chosen, options["clients"])):
@@ -253,12 +254,17 @@ def export_import(
     def edit(table: ExportTable) -> ExportTable:
         found = syntax.import_file(syntax.decoded(data), mount_point, table.exports)
         _warn(f"{path} is skipped, because it is not below {mount_point}" for path in found.skipped)
-        _warn(warning for warning in found.warnings if warning not in syntax.doubts(ExportTable(found.exports)))
+        _warn(_without(found.warnings, syntax.doubts(ExportTable(found.exports))))
         if not found.exports:
             raise ValueError("the file has no export for this volume")
         return syntax.with_exports(ExportTable(()) if replacing else table, found.exports)
 
     _change(volume, edit, options)
+
+
+def _without(lines: Iterable[str], known: Iterable[str]) -> list[str]:
+    excluded = set(known)
+    return [line for line in lines if line not in excluded]
 
 
 def _warn(lines: Iterable[str]) -> None:
@@ -292,7 +298,7 @@ def _change_once(
     seen = exports_digest(before.clients, before.exports)
     change = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=seen)
     steps = tuple(_differences(old, new)) or (f"the exports of volume {name} stay as they are",)
-    _warn(doubt for doubt in syntax.doubts(new) if doubt not in syntax.doubts(old))
+    _warn(_without(syntax.doubts(new), syntax.doubts(old)))
     _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old.at(each.path), each))
     label_format = SINCE["exports"] if exports else format_of(before.address, clients)
     if is_stopped(before):

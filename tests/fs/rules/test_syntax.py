@@ -59,11 +59,13 @@ def test_an_nfsv4_root_above_the_mount_point_only_leads_to_the_exports() -> None
 @pytest.mark.parametrize(
     ("line", "named"),
     [
-        *((f"/a *({option})", option) for option in ("async", "crossmnt", "nohide", "subtree_check", "pnfs", "wr")),
+        *((f"/a *({option})", option) for option in ("subtree_check", "security_label", "wr")),
         *((f"/a *({option})", option) for option in ("sec=none", "xprtsec=ssl", "anonuid=x", "anongid=-1", "fsid=x")),
         ("/a *(refer=/b@c)", "refer"),
         ("/a *(sec=krb5,rw,sec=sys,ro)", "sec="),
-        ("/a a(fsid=1) b", "fsid"),
+        ("/a a(fsid=1) b", "have 'fsid=1' and none"),
+        ("/a a(fsid=1) b(fsid=2)", "have 'fsid=1' and 'fsid=2'"),
+        ("/a a (rw,fsid=2)", "a blank separates"),
         ("/a a(rw) a(ro)", "twice"),
         ("/a a(rw, sync)", "blanks"),
         ("/a 10.0.0.0/24,ro", "CLIENT"),
@@ -94,7 +96,12 @@ def test_two_exports_must_not_have_the_same_file_handles(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "warning"),
     [
-        ("/a host (rw)", "every host may use /a"),
+        ("/a host (rw)", "a blank separates a client from its options"),
+        ("/a (rw)", "every host may use /a"),
+        ("/my share 10.0.0.1(rw)", "'share' is read as a client of /my"),
+        ("/a 10.0.0.10-20(rw)", "instead of a range"),
+        ("/a 10.0.0.1 -rw", "'-rw' has no effect"),
+        ("/a *(insecure)\n/b *(insecure)", "delay a failover"),
         ("/a", "every host may use /a"),
         ("/a 10.0.0.0/8 10.1.0.0/16(rw)", "10.1.0.0/16 never applies"),
         ("/a *(fsid=0)\n/b *", "cannot reach /b"),
@@ -104,6 +111,29 @@ def test_two_exports_must_not_have_the_same_file_handles(text: str) -> None:
 def test_what_is_probably_a_mistake_gets_a_warning(text: str, warning: str) -> None:
     [found] = import_file(text, "/").warnings
     assert warning in found
+
+
+@pytest.mark.parametrize("option", ["async", "crossmnt", "nohide", "no_acl", "pnfs"])
+def test_a_harmless_option_gets_one_warning_and_changes_nothing(option):
+    text = "/a -{0} a.example(rw) b.example\n/b *(rw,{0})"
+    found = import_file(text.format(option))
+    [warning] = found.warnings
+    assert f"{option!r} is ignored" in warning and found.exports == import_file(text.format("sync")).exports
+
+
+def test_all_errors_are_reported_at_once():
+    with pytest.raises(ValueError, match="line 1: ") as refusal:
+        import_file('/a *(wr,subtree_check) 10.0.0.*\n"/b *\n/fine *\n/long\n\t\t*(rw)\nc *')
+    named = ["1: unknown option 'wr'", "1: the option 'subtree_check'", "1: '10.0.0.*'", "2: a quotation", "5: clients"]
+    lines = str(refusal.value).splitlines()
+    assert [line[5 : 5 + len(start)] for line, start in zip(lines, [*named, "6: 'c'"], strict=True)][:5] == named
+
+
+def test_the_work_grows_with_the_number_of_exports_and_not_with_its_square(monkeypatch):
+    calls = []
+    monkeypatch.setattr(syntax, "within", lambda path, top, within=syntax.within: calls.append(1) or within(path, top))
+    import_file("".join(f"/data/u{number} *\n" for number in range(200)), "/data")
+    assert len(calls) < 200 * 10
 
 
 FACTS = {"one.example": ["10.1.0.1"], "* 10.9.0.1": ["a.b.example"], "@group 10.9.0.1": ["a"], "@group 10.9.0.2": ["b"]}

@@ -99,7 +99,9 @@ def test_a_full_label_is_refused_while_a_failover_still_fits(primary: Primary) -
 @pytest.mark.parametrize(
     ("words", "code", "named"),
     [
-        ("add v1 /a *(async)", 2, "async"),
+        ("add v1 /a *(subtree_check)", 2, "subtree_check"),
+        ("add v1 /a *(async) --plan", 0, "'async' is ignored"),
+        ("add v1 /a *(wr) host(ro,x)", 2, "'x'"),
         ("add v1 /a", 2, "at least one client"),
         ("add v1 /a host (rw)", 2, "every host"),
         ("add v1 /a * --dir ../a", 2, "'..'"),
