@@ -56,7 +56,8 @@ class WrittenExport:
     def read(self, words: Iterable[str]) -> None:
         """Takes the words that follow the path. Default options apply to the clients after them."""
         defaults: list[str] = []
-        unused, errors = None, []
+        errors: list[str] = []
+        unused = None
         for word in words:
             unused = word if word.startswith("-") else None
             if unused:
@@ -179,7 +180,8 @@ def _lines(text: str) -> Iterator[tuple[int, list[str]]]:
 def _read(text: str, top: str = "/") -> tuple[dict[str, WrittenExport], list[str], list[str]]:
     """Returns the exports at or below `top` and an NFSv4 root above it, then the other paths, and warnings."""
     found: dict[str, WrittenExport] = {}
-    skipped, warnings, errors, after_bare_path = [], [], [], False
+    skipped, warnings, errors = list[str](), list[str](), list[str]()
+    after_bare_path = False
     for number, (first, *words) in _lines(text):
         wrapped, after_bare_path, slips = after_bare_path, not words, list(_slips(first, words))
         try:
