@@ -16,7 +16,7 @@ LABS ?= 1
 LAB_TESTS ?= lab and not long
 LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 
-.PHONY: help drill test test-more test-all check reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak bench bench-fence setup setup-dev image down clean
+.PHONY: help drill test test-more more-sim more-lab-tests test-all check reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak bench bench-fence setup setup-dev image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
@@ -96,8 +96,14 @@ test: setup
 	@echo "make test, part 3 of 3: the main drills on a lab of real kernels."
 	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and main"
 
+# A lab leaves about a third of two cores idle. The simulation runs in virtual time, so it can wait for those gaps.
 test-more: setup
-	@$(MAKE) --no-print-directory sim SEEDS=300 FIRST_SEED=$(TEST_SEEDS)
+	@$(MAKE) --no-print-directory -j2 more-lab-tests more-sim
+
+more-sim:
+	@deploy/scripts/when-idle $(MAKE) --no-print-directory sim SEEDS=300 FIRST_SEED=$(TEST_SEEDS)
+
+more-lab-tests:
 	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and not long and not main"
 
 test-all: setup
