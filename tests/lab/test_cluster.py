@@ -30,10 +30,8 @@ DRILLS = (
     *(pytest.param(name, marks=pytest.mark.main) for name in ("kill-primary", "planned-move", "pause-primary")),
     "cut-primary",
     "cut-storage",
-    "cut-one-way",
     "hang-daemon",
     "kill-controller",
-    "double-failure",
     "power-cycle",
     "stale-read",
 )

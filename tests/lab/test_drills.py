@@ -18,6 +18,9 @@ NAMES = (
     "stop-controller",
     "cut-one-way-out",
     "cut-all",
+    # tests/golden/protocol has their decisions.
+    "cut-one-way",
+    "double-failure",
     # `stale-read` with wrong clocks.
     "drift",
     "flap",
@@ -33,6 +36,7 @@ NAMES = (
     "restart-all",
     "target-power-loss",
     "target-power-loss-volatile",
+    "volume-stays",
     "late-write",
     "late-write-socket",
     "path-return-new-isid",

@@ -23,10 +23,6 @@ def test_the_median_pause_of_three_runs_meets_the_goal(lab: Lab, name: str) -> N
     assert_valid(lab, name, runs=3)
 
 
-def test_the_volume_stays_when_no_failover_can_help(lab: Lab) -> None:
-    assert_valid(lab, "volume-stays")
-
-
 def test_a_mixed_load_survives_a_failover(lab: Lab) -> None:
     """The drill `kill-primary` judges the return of the killed node."""
     assert_valid(lab, "mixed-load", to_end=False)

@@ -1,4 +1,4 @@
-"""The protocol in ten situations: plays each file of tests/golden/protocol, and compares what the cluster decides.
+"""The protocol in twelve situations: plays each file of tests/golden/protocol, and compares what the cluster decides.
 
 A file begins with a description, whose last line says who leads and who serves at first. Then follow events, `----`,
 and what is decided until the next events. Times are milliseconds.
@@ -42,6 +42,13 @@ def cut_off(cluster: Cluster, names: str) -> None:
                 cluster.network.cut((other.number, host.number))
 
 
+def deafen(cluster: Cluster, names: str) -> None:
+    for host in hosts(cluster, names):
+        for other in cluster.hosts.values():
+            if other is not host:
+                cluster.network.cut((other.number, host.number))
+
+
 def each(action: Callable[[Host], object]) -> Callable[[Cluster, str], None]:
     def run(cluster: Cluster, names: str) -> None:
         for host in hosts(cluster, names):
@@ -68,6 +75,7 @@ EVENTS: dict[str, Callable[..., None]] = {
     "no disk answers (.+) any more": each(lose_storage),
     "no disk will answer the next primary once it has recorded its epoch": lose_storage_in_takeover,
     "the network cuts off (.+)": cut_off,
+    "no packet reaches (.+) any more": deafen,
     "the network is whole again": lambda cluster: cluster.network.cuts.clear(),
     "an administrator moves (.+) to (.+)": move,
     "an administrator removes (.+) from the cluster": remove,
