@@ -237,6 +237,7 @@ def test_a_change_is_chosen_by_a_majority_of_the_old_configuration_and_made_guar
 # --- under misfortune ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sim
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_promise_is_broken_while_nodes_come_and_go(seed: int) -> None:
     run_changing_seed(seed)

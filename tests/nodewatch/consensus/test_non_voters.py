@@ -20,6 +20,7 @@ from tests.sim.conftest import take_shortcuts  # noqa: F401
 SEEDS = int(os.environ.get("NODEWATCH_SEEDS", "4"))
 
 
+@pytest.mark.sim
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_promise_is_broken_and_the_cluster_recovers(seed: int) -> None:
     sim = Simulation(seed, nodes=6, voters=(2, 4, 5), links=1 + seed % 2)
@@ -27,6 +28,7 @@ def test_no_promise_is_broken_and_the_cluster_recovers(seed: int) -> None:
     run_misfortune(sim, storms=3)
 
 
+@pytest.mark.sim
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_promise_is_broken_while_both_kinds_come_and_go(seed: int) -> None:
     run_changes(ChangingSimulation(seed, voters=(1, 2, 3, 6)), storms=3)

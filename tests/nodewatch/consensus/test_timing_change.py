@@ -27,6 +27,7 @@ class RetimedSimulation(ChangingSimulation):
         return step(config, config.timing.after if bridged else self.random.choice(others))
 
 
+@pytest.mark.sim
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_two_nodes_serve_at_once(seed):
     sim = run_changes(RetimedSimulation(seed, hosts=3), storms=8)

@@ -119,6 +119,7 @@ class Watched(Simulation):
                         self.fail(f"n{number} had a lease since {first_shown}, but its last life is still {life}")
 
 
+@pytest.mark.sim
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize(("nodes", "witness"), [(3, 0), (5, 0), (2, 1)])
 def test_no_number_is_shown_again_after_a_lease_under_random_faults(seed, nodes, witness):

@@ -210,6 +210,7 @@ class Reloads:
         raise AssertionError("no bar was confirmed")
 
 
+@pytest.mark.sim
 @pytest.mark.parametrize("seed", range(30))
 def test_a_node_without_contact_is_reset_before_others_count_on_it(seed: int) -> None:
     """Clocks run as fast and as slow as they may; node watch dies at any time, and is started again."""
