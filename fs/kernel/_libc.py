@@ -52,10 +52,14 @@ def unshare(flags: int) -> None:
 
 
 def become_for_files(uid: int, gid: int, groups: tuple[int, ...]) -> None:
-    """Gives the calling *thread* this identity in permission checks. The C library's setgroups changes all threads."""
-    if (number := _SETGROUPS.get(os.uname().machine)) is None:
-        raise OSError(errno.ENOSYS, "the system call setgroups is not known for this architecture")
-    _check(_libc.syscall(ctypes.c_long(number), ctypes.c_long(len(groups)), (ctypes.c_uint * len(groups))(*groups)))
+    """Gives the calling *thread* this identity in permission checks. The C library's setgroups changes all threads.
+
+    If the number of that system call is unknown, the thread goes without the supplementary groups."""
+    if (number := _SETGROUPS.get(os.uname().machine)) is not None:
+        listed = (ctypes.c_uint * len(groups))(*groups)
+        _check(_libc.syscall(ctypes.c_long(number), ctypes.c_long(len(groups)), listed))
+    elif not set(os.getgroups()) <= {gid, *groups}:
+        raise PermissionError(errno.EPERM, "cannot leave the supplementary groups of hactld on this architecture")
     for change, wanted in ((_libc.setfsgid, gid), (_libc.setfsuid, uid)):
         change(ctypes.c_uint(wanted))
         if change(ctypes.c_uint(wanted)) % 2**32 != wanted:  # They report no errors, and return the previous value.

@@ -1,4 +1,4 @@
-"""Finds the directory that a MOUNT request names, with no more rights than the caller has over NFS."""
+"""Finds the directory or file that a MOUNT request names, with no more rights than the caller has over NFS."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from posixpath import join
+from typing import NamedTuple
 
 from fs.kernel import _libc
 from fs.kernel.words import quote
@@ -18,6 +19,13 @@ from fs.nfs.exports._exportd import Located
 from fs.rules.access import Credential
 
 _HANDLE_BYTES_MAX = 64
+
+
+class Reached(NamedTuple):
+    directory: int
+    """A descriptor that the receiver must close."""
+    name: str = "."
+    """A file is named through its directory, because it may have further links in other exports."""
 
 
 def look_up(files: Exportable, control: Path, located: Located, user: Credential) -> bytes | str:
@@ -43,30 +51,36 @@ def look_up(files: Exportable, control: Path, located: Located, user: Credential
             found = thread.submit(walk, same_in(volume, export), located.below, user).result()
         if isinstance(found, str):
             return join(located.node, found)
-        return _file_handle(control, located.domain, f"/proc/self/fd/{same_in(export, kept(found))}/.")
+        directory = same_in(export, kept(found.directory))
+        return _file_handle(control, located.domain, f"/proc/self/fd/{directory}/{found.name}")
 
 
-def walk(top: int, names: tuple[str, ...], user: Credential) -> int | str:
-    """Opens a directory below `top`. At a symbolic link, it returns the path with that link replaced instead.
+def walk(top: int, names: tuple[str, ...], user: Credential) -> Reached | str:
+    """Finds a path below `top`. At a symbolic link, it returns the path with that link replaced instead.
 
     It needs a thread that ends afterwards, because the thread keeps the user's identity."""
     _libc.become_for_files(*user)
     device = os.fstat(top).st_dev
-    fd = os.dup(top)
+    directory = os.dup(top)
     try:
-        for number, name in enumerate(names):
-            parent, fd = fd, os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=fd)
-            os.close(parent)
-            found = os.fstat(fd)
-            if stat.S_ISLNK(found.st_mode):
-                return join("", *names[:number], os.readlink("", dir_fd=fd), *names[number + 1 :])
-            if not stat.S_ISDIR(found.st_mode):
-                raise NotADirectoryError(errno.ENOTDIR, "only a directory can be mounted")
-            if found.st_dev != device:
-                raise PermissionError(errno.EACCES, "another file system is mounted there")
-        return os.dup(fd)
+        for number, name in enumerate(names, start=1):
+            with _libc.Descriptor(os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)) as fd:
+                found = os.fstat(fd)
+                if stat.S_ISLNK(found.st_mode):
+                    return join("", *names[: number - 1], os.readlink("", dir_fd=fd), *names[number:])
+                if found.st_dev != device:
+                    raise PermissionError(errno.EACCES, "another file system is mounted there")
+                if stat.S_ISDIR(found.st_mode):
+                    os.dup2(fd, directory, inheritable=False)
+                    continue
+            if number < len(names):
+                raise PermissionError(errno.EACCES, "the path leads through a file")
+            if not stat.S_ISREG(found.st_mode):
+                raise NotADirectoryError(errno.ENOTDIR, "only a directory or a regular file can be mounted")
+            return Reached(os.dup(directory), name)
+        return Reached(os.dup(directory))
     finally:
-        os.close(fd)
+        os.close(directory)
 
 
 def _file_handle(control: Path, domain: str, path: str) -> bytes:

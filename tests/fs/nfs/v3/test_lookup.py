@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from fs.kernel import _libc
 from fs.nfs.v3._lookup import walk
 from fs.nfs.v3.rpc import XdrReader, numbers, opaque, text
 from fs.rules.access import Access, Credential
@@ -22,7 +23,8 @@ def find(tmp_path):
         os.chown(tmp_path / name, 0, group)
     (tmp_path / "team/link").symlink_to("../secret")
     (tmp_path / "absolute").symlink_to("/etc")
-    (tmp_path / "file").touch()
+    (tmp_path / "team/file").touch()
+    os.mkfifo(tmp_path / "fifo")
     top = os.open(tmp_path, os.O_PATH)
 
     def find(path, user):
@@ -30,8 +32,8 @@ def find(tmp_path):
             found = thread.submit(walk, top, tuple(path.split("/")), user).result()
         if isinstance(found, str):
             return found
-        same = os.path.samestat(os.fstat(found), (tmp_path / path).stat())
-        os.close(found)
+        same = os.path.samestat(os.stat(found.name, dir_fd=found.directory), (tmp_path / path).stat())
+        os.close(found.directory)
         return same
 
     yield find
@@ -54,7 +56,28 @@ def test_a_symbolic_link_is_replaced_and_not_followed(find):
 
 
 @needs_root
-@pytest.mark.parametrize(("path", "error"), [("none", FileNotFoundError), ("file", NotADirectoryError)])
+def test_a_single_file_is_found_like_a_directory(find):
+    assert find("team/file", ANNA) is True
+    with pytest.raises(PermissionError):
+        find("team/file", NOBODY)
+
+
+@needs_root
+def test_an_unknown_architecture_costs_only_the_supplementary_groups(find, monkeypatch):
+    monkeypatch.setattr(_libc, "_SETGROUPS", {})
+    monkeypatch.setattr(os, "getgroups", list)
+    assert find("team/sub", Credential(1000, 50)) is True
+    with pytest.raises(PermissionError):
+        find("team/sub", ANNA)
+    monkeypatch.setattr(os, "getgroups", lambda: [50])
+    with pytest.raises(PermissionError, match="groups of hactld"):
+        find("team/sub", NOBODY)
+
+
+@needs_root
+@pytest.mark.parametrize(
+    ("path", "error"), [("none", FileNotFoundError), ("fifo", NotADirectoryError), ("team/file/x", PermissionError)]
+)
 def test_the_cause_of_a_failure_is_reported(find, path, error):
     with pytest.raises(error):
         find(path, ANNA)
