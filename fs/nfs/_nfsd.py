@@ -139,18 +139,16 @@ class Nfsd:
             if listening and error.errno == errno.EADDRINUSE:  # hactl 0.1.0 did not set SO_REUSEPORT.
                 return
             raise
-        if self.spec.nfs3:
-            with ThreadPoolExecutor(1) as thread:
-                thread.submit(self._add_confined, self._listener).result()
-        else:
-            self._write("portlist", str(self._listener.fileno()))
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(self._add_confined, self._listener).result()
 
     def _add_confined(self, listener: socket.socket) -> None:
         """Needs a thread that ends afterwards, because it changes the thread's root directory.
 
         With its first socket, nfsd chooses the port mapper for itself and for lockd. It looks for /var/run/rpcbind.sock
         under the caller's root, which would be the host's rpcbind. Without that file it uses the loopback interface of
-        its own namespace (`rpcb_create_local` in net/sunrpc/rpcb_clnt.c)."""
+        its own namespace (`rpcb_create_local` in net/sunrpc/rpcb_clnt.c). Without NFSv3, nothing listens there, and
+        NFSv4 starts although its registration is refused."""
         with open(self.control / "portlist", "wb", buffering=0) as file:
             _libc.unshare(_libc.CLONE_FS)
             os.chroot(self.run)
@@ -198,6 +196,8 @@ class Nfsd:
 
 
 def versions_line(wanted: tuple[str, ...]) -> str:
-    """The kernel reads from left to right, and `+4` enables every minor version if none is enabled."""
+    """The kernel reads from left to right, and `+4` enables every minor version if none is enabled.
+
+    A kernel that has NFSv2 enables it by default, which would start lockd. Other kernels ignore `-2`."""
     three, *minors = (f"{'+' if version in wanted else '-'}{version}" for version in NFS_VERSIONS)
-    return " ".join((three, "+4", *minors))
+    return " ".join(("-2", three, "+4", *minors))

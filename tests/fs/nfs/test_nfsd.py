@@ -1,5 +1,8 @@
+import os
 import socket
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -57,6 +60,18 @@ def test_a_closed_connection_discards_the_replies_that_it_could_not_send(spec, m
         with pytest.raises(ConnectionResetError):
             while client.recv(1 << 20):
                 pass
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its root directory")
+@pytest.mark.parametrize("versions", [("3", "4.2"), ("4.2",)])
+def test_nfsd_gets_its_socket_from_a_thread_that_cannot_see_the_hosts_rpcbind(spec, tmp_path, monkeypatch, versions):
+    monkeypatch.setattr(_nfsd, "RUN", tmp_path)
+    server = _nfsd.Nfsd(replace(spec, versions=versions))
+    server.control.mkdir(parents=True)
+    monkeypatch.setattr(server, "_new_listener", lambda: SimpleNamespace(fileno=lambda: os.path.exists("/var/run")))
+    server.listen()
+    assert (server.control / "portlist").read_text() == "False\n"
+    assert os.path.exists("/var/run")
 
 
 def test_nlm_locks_are_released_only_by_an_address_that_the_kernel_accepts(

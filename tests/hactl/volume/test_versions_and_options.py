@@ -48,8 +48,8 @@ def test_kerberos_cannot_be_added_to_a_volume_with_nfsv3():
 
 
 def test_nfsd_is_told_about_every_version():
-    assert versions_line(DEFAULT_VERSIONS) == "-3 +4 -4.0 +4.1 +4.2"
-    assert versions_line(("3", "4.0")) == "+3 +4 +4.0 -4.1 -4.2"
+    assert versions_line(DEFAULT_VERSIONS) == "-2 -3 +4 -4.0 +4.1 +4.2"
+    assert versions_line(("3", "4.0")) == "-2 +3 +4 +4.0 -4.1 -4.2"
 
 
 def test_options_are_split_into_flags_file_system_options_and_features():
