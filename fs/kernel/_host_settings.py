@@ -10,6 +10,7 @@ from fs.kernel import _libc
 from fs.kernel.host_settings import HostSetting
 
 _log = logging.getLogger(__name__)
+_BOOLEANS = {"N": "0", "Y": "1"}
 
 
 class HostSettings:
@@ -24,7 +25,13 @@ class HostSettings:
         self._failures: dict[HostSetting, str] = {}
 
     def read(self, setting: HostSetting) -> int:
-        return int(_libc.read_text(f"{self.root}/{setting.path}"))
+        try:
+            text = _libc.read_text(f"{self.root}/{setting.path}").strip()
+        except FileNotFoundError:
+            if setting.optional:
+                return _wanted(setting, None)
+            raise
+        return int(_BOOLEANS.get(text, text))
 
     def set(self, setting: HostSetting, value: int | None = None) -> None:
         """Writes `value`, or the table's value, unless the setting has it already. Raises OSError."""

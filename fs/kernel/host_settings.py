@@ -20,6 +20,8 @@ class HostSetting:
     """None if the value is computed when it is needed."""
     reason: str
     """Why hactl sets it, as a clause that can follow "because"."""
+    optional: bool = False
+    """Whether the kernel may lack it, which is then as good as the wanted value."""
 
 
 def _sysctl(name: str, value: int | None, reason: str) -> HostSetting:
@@ -34,6 +36,14 @@ CONNECTION_LIMIT = HostSetting(
     path="sys/module/sunrpc/parameters/svc_rpc_per_connection_limit",
     value=None,
     reason="one client could otherwise occupy all threads of an overloaded nfsd",
+)
+# The NFS client reads this before every READ, WRITE and COMMIT (`nfs_server_is_local` in fs/nfs/localio.c).
+LOCALIO = HostSetting(
+    name="nfs.localio_enabled",
+    path="sys/module/nfs/parameters/localio_enabled",
+    value=0,
+    reason="an NFS mount on this node could otherwise use a volume whose floating IP is blocked",
+    optional=True,
 )
 
 # lockd reads these only when nfsd starts, so they are set for that moment and need no watching.

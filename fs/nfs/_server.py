@@ -8,7 +8,7 @@ from dataclasses import replace
 from fs.errors import FsError, NotPossible
 from fs.kernel._background import BackgroundThread
 from fs.kernel._host_settings import HOST
-from fs.kernel.host_settings import LEASES
+from fs.kernel.host_settings import LEASES, LOCALIO
 from fs.kernel.record import split_room
 from fs.model import Exportable, GraceStatus, Mounted, Tracking, VolumeSpec
 from fs.nfs import _kerberos, _tls
@@ -148,6 +148,7 @@ class NfsServer:
         elif running < self._spec.threads:  # `Requests.finish` leaves one thread.
             self.governor.start_threads(running)
         HOST.watch(LEASES, name)
+        HOST.watch(LOCALIO, name)
         self.governor.start(max(running, self._spec.threads))
         self.nfs3.resume()
         self.nfsd.listen()
@@ -218,6 +219,7 @@ class NfsServer:
         self.nfs3 = self.nfs3.stopped()
         self._started = False
         HOST.release(LEASES, self._spec.name)
+        HOST.release(LOCALIO, self._spec.name)
         self.delegations.forget()
         self._groups.close()
         self._notices.close()

@@ -12,7 +12,7 @@ import pytest
 from fs._service import VolumeService
 from fs.kernel import host_settings
 from fs.kernel._host_settings import HOST
-from fs.kernel.host_settings import LEASES, HostSetting
+from fs.kernel.host_settings import LEASES, LOCALIO, HostSetting
 from fs.model import Mounted
 from fs.nfs import _server
 from fs.nfs._clients import ClientRoster
@@ -63,6 +63,21 @@ def test_a_setting_that_cannot_be_restored_is_reported_and_nfsd_keeps_running(ad
     leases.write_text("1\n")
     adopted.check(True)
     assert (adopted.trouble(), leases.read_text()) == ("", "0\n")
+
+
+def test_localio_is_switched_off_once_the_nfs_client_is_loaded_and_only_while_nfsd_runs(adopted, host):
+    localio = host / LOCALIO.path
+    localio.unlink()
+    adopted.start_nfsd()
+    assert (adopted.trouble(), localio.exists()) == ("", False)
+    for found, left in (("Y\n", "0\n"), ("N\n", "N\n")):
+        localio.write_text(found)
+        adopted.check(True)
+        assert localio.read_text() == left
+    adopted.nfs.stop_nfsd()
+    localio.write_text("Y\n")
+    adopted.check(True)
+    assert localio.read_text() == "Y\n"
 
 
 def test_a_setting_is_watched_until_its_last_user_releases_it(host):
