@@ -43,8 +43,12 @@ class Ext4Errors:
                 return False
         except (OSError, ValueError):
             return False
-        continues = CONTINUE in self._read("/proc/fs/ext4/{}/options").split()
+        continues = CONTINUE in self.options()
         return not (continues and int(self._read("/sys/fs/ext4/{}/last_error_errcode") or 0) in _CORRUPTION)
+
+    def options(self) -> list[str]:
+        """All options in effect. The mount table omits those that come from the superblock."""
+        return self._read("/proc/fs/ext4/{}/options").split()
 
     def _read(self, pattern: str) -> str:
         try:

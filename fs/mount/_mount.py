@@ -146,7 +146,7 @@ class MountPoint:
                 self._start_flusher()
                 self._journal.start()
                 self._make_directories()
-                return "was mounted"
+                return f"was mounted{self._report_unsafe_options()}"
             case Mounted.FOREIGN:
                 raise NotPossible(
                     self.spec.name, f"something else is mounted on {self.path}", f"umount {self.path} first"
@@ -160,7 +160,8 @@ class MountPoint:
         if self.spec.adopted:
             self.home.chmod(0o700)
         flags = self._flags | (_libc.MS_SYNCHRONOUS if self._protection.mount_sync else 0)
-        data = ",".join((kind.options, *mount_options.of_file_system(self.spec.mount_options)))
+        overrides = mount_options.overrides(found.stored_options)
+        data = ",".join((kind.options, *overrides, *mount_options.of_file_system(self.spec.mount_options)))
         if (replayed := self._journal.prepare(data, expect_clean=expect_clean)) is not None:
             found = replace(found, dirty=replayed)
         try:
@@ -175,7 +176,15 @@ class MountPoint:
         self._journal.start()
         note = found.describe(_io_stats.bytes_read(self.spec.device) - before)
         self._make_directories()
-        return note
+        return note + (self._report_unsafe_options() if found.stored_options else "")
+
+    def _report_unsafe_options(self) -> str:
+        """Reads the options back. A volume that an earlier hactl served with unsafe ones must stay in service."""
+        if not (unsafe := ",".join(mount_options.unsafe(self._errors.options()))):
+            return ""
+        advice = "move the volume; if that does not help, clear its superblock's options with `tune2fs -E mount_opts=`"
+        _log.warning("volume=%s is mounted with %s, so a crash can lose data: %s", self.spec.name, unsafe, advice)
+        return f"; UNSAFE with {unsafe}"
 
     def allow_options(self, wanted: tuple[str, ...]) -> None:
         """Raises NotPossible if the next mount would fail with these options, or would not enforce their quotas."""

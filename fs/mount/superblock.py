@@ -76,6 +76,8 @@ _EXT_64BIT = 0x0080
 _EXT_STATE_ERRORS = 0x0002
 _EXT_ORPHAN_PRESENT = 0x10000
 _EXT_QUOTAS = {"quota": 0x0100, "project": 0x2000}
+_EXT_DATA_MODE, _EXT_WRITEBACK, _EXT_NO_BARRIER = 0x0060, 0x0060, 0x0100
+"""EXT4_DEFM_... in fs/ext4/ext4.h."""
 _XFS_QUOTAS = {"uqnoenforce": 0x0001, "pqnoenforce": 0x0008, "gqnoenforce": 0x0040}
 _XFS_MAGIC = b"XFSB"
 
@@ -99,6 +101,8 @@ class SuperBlock:
     size_bytes: int = 0
     self_contained: bool = True
     """False if its journal or a real-time section is on another device."""
+    stored_options: tuple[str, ...] = ()
+    """The defaults for each mount of an ext4: the unsafe ones of `tune2fs -o`, and all of `tune2fs -E mount_opts`."""
 
     def describe(self, read_bytes: int) -> str:
         """What a mount did that read so much. hactl's forecast reads the amounts again."""
@@ -144,4 +148,13 @@ def parse(head: bytes) -> SuperBlock | None:
         uuid=head[1024 + 104 : 1024 + 120],
         size_bytes=blocks << (10 + min(log_block, 16)),
         self_contained=bool(journal_inode),
+        stored_options=_stored_options(head),
     )
+
+
+def _stored_options(head: bytes) -> tuple[str, ...]:
+    bits, text = struct.unpack_from("<I252x64s", head, 1024 + 256)
+    options = ["data=writeback"] * (bits & _EXT_DATA_MODE == _EXT_WRITEBACK)
+    options += ["nobarrier"] * bool(bits & _EXT_NO_BARRIER)
+    options += text.partition(b"\0")[0].decode(errors="replace").split(",")
+    return tuple(dict.fromkeys(filter(None, options)))

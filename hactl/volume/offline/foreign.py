@@ -19,7 +19,7 @@ from fencing.label import BLOCK_BYTES
 from fs.adoption import lvm_report
 from fs.adoption.layout import SECTOR_BYTES, DataLayout, LunPlace, MapSegment
 from fs.mount import superblock
-from fs.mount.durability import xfs_log
+from fs.mount.durability import mount_options, xfs_log
 from fs.mount.superblock import SuperBlock
 from hactl.volume.offline.disks import visible_disks
 from hactl.volume.settings import InvalidSetting
@@ -61,6 +61,9 @@ class ForeignData:
             why = "it has neither XFS nor ext4 with a journal; name the partition or logical volume itself"
         elif not found.self_contained:
             why = "its file system has a journal or real-time section on another device"
+        elif stored := mount_options.irreparable(found.stored_options):
+            clear = "run `tune2fs -E mount_opts=` on the old server"
+            why = f"its superblock has the mount option {stored[0]}, with which a failover could lose data; {clear}"
         elif found.size_bytes > self.layout.size_bytes or any(map(self._is_short, self.devices)):
             why = "its file system is larger than the device that this node sees; rescan the disks"
         else:

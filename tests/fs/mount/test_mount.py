@@ -1,4 +1,6 @@
 import errno
+import os
+import subprocess
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -72,3 +74,38 @@ def test_a_backup_node_has_the_mount_point_before_its_root_disk_can_be_full(spec
     for _ in range(2):
         files.prepare()
         assert files.path.is_dir()
+
+
+@pytest.fixture
+def loop_device(tmp_path):
+    if os.geteuid() or not os.path.exists("/dev/loop-control"):
+        pytest.skip("it needs root and loop devices")
+    subprocess.run(["mkfs.ext4", "-q", tmp_path / "disk", "16M"], check=True, capture_output=True)
+    device = subprocess.check_output(["losetup", "--find", "--show", tmp_path / "disk"], text=True).strip()
+    yield device
+    subprocess.run(["losetup", "--detach", device], check=True)
+
+
+@pytest.mark.parametrize(
+    ("tuning", "mode"),
+    [
+        ("-o journal_data_writeback,nobarrier", "data=ordered"),
+        ("-E mount_opts=data=writeback", "data=ordered"),
+        ("-o journal_data -E mount_opts=barrier=0", "data=journal"),
+        ("-o journal_data_writeback,nobarrier -E mount_opts=journal_async_commit", "data=writeback"),
+    ],
+)
+def test_unsafe_options_of_the_superblock_are_overridden_or_else_reported(
+    spec, loop_device, tmp_path, monkeypatch, tuning, mode
+):
+    subprocess.run(["tune2fs", *tuning.split(), loop_device], check=True, capture_output=True)
+    monkeypatch.setattr("fs.mount._mount.SRV", tmp_path / "srv")
+    point = MountPoint(replace(spec, device=loop_device), tmp_path)
+    try:
+        notes = point.mount(), point.mount()
+        point.drop_names()
+        options = Path("/proc/fs/ext4", Path(loop_device).name, "options").read_text().split()
+    finally:
+        point.unmount(force=False)
+    assert {"barrier", mode} <= set(options)
+    assert ["UNSAFE with data=writeback" in note for note in notes] == [mode == "data=writeback"] * 2
