@@ -74,14 +74,11 @@ def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:
         _check(min(result, 0))
         return result
 
-    context = call(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)
-    try:
+    with Descriptor(call(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)) as context:
         call(_FSCONFIG, context, _SET_STRING, b"source", os.fsencode(source), 0)
         for flag in flags:
             call(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
         call(_FSCONFIG, context, _CREATE, None, None, 0)
-    finally:
-        os.close(context)
 
 
 def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
@@ -101,11 +98,8 @@ def write_back(fd: int) -> None:
 
 def read_text(path: str | os.PathLike[str]) -> str:
     """A takeover reads dozens of the kernel's files: 4 system calls where `Path.read_text` makes 12."""
-    fd = os.open(path, os.O_RDONLY)
-    try:
+    with Descriptor(os.open(path, os.O_RDONLY)) as fd:
         return os.fsdecode(b"".join(iter(lambda: os.read(fd, _READ_BYTES), b"")))
-    finally:
-        os.close(fd)
 
 
 def try_read_text(path: str | os.PathLike[str]) -> str:
