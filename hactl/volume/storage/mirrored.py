@@ -188,6 +188,7 @@ class MirroredDisk(FencedDisk):
         self._lanes.close()
         for lun in self._luns.values():
             lun.close()
+        super().close()
 
     def states(self) -> dict[str, str]:
         keeper = self._keeper

@@ -77,6 +77,15 @@ def test_a_single_lun_becomes_a_mirror_when_it_moves() -> None:
     assert volume.storage.is_replaced_by(found(volume.label), volume.label)
 
 
+def test_closing_a_mirror_closes_the_luns_that_were_opened_to_list_their_keys() -> None:
+    disk = owned(MIRROR)[0].storage.disk
+    lun = Mock()
+    disk.find = lambda: (lun,)
+    disk.luns()
+    disk.close()
+    lun.close.assert_called_once_with()
+
+
 def test_a_leg_is_added_only_if_all_nodes_know_mirrors() -> None:
     with pytest.raises(RequestRefused, match="some nodes may run a release"):
         owned(SINGLE, ADD_LEG, all_read=False)
