@@ -23,8 +23,9 @@ ROUNDS = range(1, 2001)
 
 
 def test_a_seed_draws_the_same_rounds_again_and_another_one_others() -> None:
-    first, again, other = ([soak.draw(seed, number).title for number in ROUNDS[:100]] for seed in (7, 7, 8))
-    assert first == again != other
+    titles = [soak.draw(7, number).title for number in ROUNDS]
+    assert titles == [soak.draw(7, number).title for number in ROUNDS]
+    assert titles != [soak.draw(8, number).title for number in ROUNDS]
 
 
 def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
