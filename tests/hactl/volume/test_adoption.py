@@ -484,3 +484,13 @@ def test_the_luns_of_an_adopted_volume_cannot_change(site: Site, change: changes
     with pytest.raises(RequestRefused, match="was adopted"):
         asyncio.run(admin.change(served(site, False), change))
     site.assert_data_untouched()
+
+
+@pytest.mark.parametrize(
+    ("stored", "named"), [(("noload",), "noload"), (("data=writeback", "journal_async_commit"), "journal_async_commit")]
+)
+def test_a_superblock_option_that_no_mount_can_make_safe_is_refused(monkeypatch, stored, named):
+    monkeypatch.setattr(ForeignData, "_read", lambda *_: b"")
+    monkeypatch.setattr("fs.mount.superblock.parse", lambda _: replace(EXT4, stored_options=stored))
+    with pytest.raises(HaError, match=f"/dev/old: .* mount option {named},.*tune2fs"):
+        ForeignData(name="/dev/old", layout=LAYOUT, devices={}, neighbours=()).file_system()
