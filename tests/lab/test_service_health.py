@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import status, wait_until, wait_until_serving
+from hwlab.cluster.setup import start_statd, status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import WritingClient, assert_all_there, locks, server, shared_lab
@@ -123,3 +123,30 @@ def test_a_damaged_inode_causes_one_failover_and_is_reported_until_it_is_repaire
     client_can_write(lab)
     assert errors() == 0
     wait_until(lambda: volume(lab)["problems"] == [], "a status without problems", 30)
+
+
+@pytest.mark.long
+def test_a_volume_moves_while_the_hosts_rpcbind_hangs_and_erases_none_of_its_entries(lab):
+    old = server(lab)
+    new = next(node for node in lab.with_role(HostRole.NODE) if node is not old)
+    entries = {}
+    for node in (old, new):
+        start_statd(node)
+        node.sh("mountpoint -q /proc/fs/nfsd || mount -t nfsd nfsd /proc/fs/nfsd; rpc.nfsd 1", timeout_s=90)
+        entries[node.name] = node.sh("rpcinfo -p 127.0.0.1")
+        assert "100003" in entries[node.name]
+        node.sh("kill -STOP $(pidof rpcbind)")
+    try:
+        writer = WritingClient(lab.hosts["c1"])
+        for node in (new, old):
+            node.command.run(["hactl", "volume", "move", "v1", node.name], timeout_s=60)
+            settle(lab)
+            assert server(lab) is node
+            client_can_write(lab)
+        writer.end()
+    finally:
+        for node in (old, new):
+            node.sh("kill -CONT $(pidof rpcbind)")
+    assert {node.name: node.sh("rpcinfo -p 127.0.0.1") for node in (old, new)} == entries
+    for node in (old, new):
+        node.sh("rpc.nfsd 0; systemctl stop hwlab-statd")
