@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from hwlab.cluster import host_faults, service_faults
+from hwlab.cluster import host_faults, service_faults, users
 from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
 from hwlab.cluster.faults import DAEMON, NODEWATCH, without_lag
@@ -58,8 +58,12 @@ def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None
     nodes = start_cluster(lab, log, release)
     for name in lab.topology.witness:
         once(nodes, f"witness-{name}", ["hactl", "witness", "add", lab.disks[name].device], log)
+    if volume.user:
+        in_parallel(lambda host: users.create(host, volume.user), [*nodes, *lab.with_role(HostRole.CLIENT)])
     add_volume(lab, volume, nodes, log)
     wait_until_serving(volume, nodes, since_s=started)
+    if volume.user:
+        users.admit(lab.hosts[status(nodes)["volumes"][0]["server"]], f"/srv/{volume.name}/export")
     in_parallel(lambda client: mount(client, volume), lab.with_role(HostRole.CLIENT))
     log(f"cluster: volume {volume.name} is served and mounted [{time.monotonic() - started:.1f} s]")
 

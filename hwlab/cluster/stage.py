@@ -81,6 +81,7 @@ def _share(topology: Topology, client: str) -> Share:
         contender_address=contender,
         reader_address=reader,
         gateway=gateway,
+        user=volume.user,
         arp_watch_link=host.interfaces.get(near, near),
         arp_watch_address=_free_addresses(topology, near, volume)[2],
     )

@@ -43,7 +43,7 @@ for item in $cmdline; do
     hwlab.nopings) sed -i "/noop_out/s/= .*/= 0/" /etc/iscsi/iscsid.conf ;;
     hwlab.standby=*) sed -i "s/policy multibus/policy group_by_prio/; s/prio const/prio alua/" /etc/multipath.conf ;;
     hwlab.hostid=*) hostid=${item#*=} ;;
-    hwlab.modules=*) mount -t hostfs -o "ro,${item#*=}" none /lib/modules ;;
+    hwlab.modules=*) LIBMOUNT_FORCE_MOUNT2=always mount -t hostfs -o "ro,${item#*=}" none /lib/modules ;;
     hwlab.key=*) echo "ssh-ed25519 ${item#*=}" >/root/.ssh/authorized_keys ;;
     esac
 done

@@ -1,7 +1,8 @@
 """The disk images that lab hosts start from: built once, cached by a hash of all that goes into them.
 
-There is one that has all that drills need; and for each Debian release a bare one, of a host that hactl has yet to come
-to. They have two layers, since their inputs change at different speeds:
+There is one that has all that drills need; for each Debian release a bare one, of a host that hactl has yet to come
+to; and a stock one, which runs Debian 13's own kernel and every service that its packages enable. They have two layers,
+since their inputs change at different speeds:
 
 base    a Debian tree: packages (from the archive that this machine's apt uses) and UML's modules
 image   base + hactl's package (not on bare hosts) + files of hwlab/guest, as one ext4 file; every host runs on a
@@ -32,6 +33,7 @@ from hwlab.image.package import Package, ensure_package
 from hwlab.image.preconditions import needed_by_hactl, preconditions
 from hwlab.image.uml_kernel import ensure_uml_kernel
 from hwlab.machines import lab_record
+from hwlab.machines.topology import STOCK, UML_KERNELS
 from hwlab.paths import PACKAGE_DIR, LogFunction, cache_dir
 
 GUEST_DIR = PACKAGE_DIR / "guest"
@@ -44,6 +46,8 @@ PLACES: Mapping[str, tuple[str, int]] = {
     "iscsi-login.sh": ("usr/lib/hwlab/iscsi-login.sh", 0o755),
     "nvme-connect.sh": ("usr/lib/hwlab/nvme-connect.sh", 0o755),
     "nvmet.py": ("usr/lib/hwlab/nvmet.py", 0o644),
+    "stock.sh": ("usr/lib/hwlab/stock.sh", 0o755),
+    "stock.exports": ("etc/exports", 0o644),
     "target.py": ("usr/lib/hwlab/target.py", 0o755),
     "tgt.py": ("usr/lib/hwlab/tgt.py", 0o644),
     "multipath.conf": ("etc/multipath.conf", 0o644),
@@ -61,7 +65,15 @@ BARE = frozenset(
     )
 )
 """The files that a bare host has of them."""
-ENABLED = ("hwlab-boot", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-target", "multipathd", "ssh")
+STOCK_ONLY = frozenset(
+    ("hwlab-stock.service", "stock.exports", "stock.sh", "stock-masked-units.txt", "stock-packages.txt")
+)
+"""A stock host has these besides those of a bare host."""
+STOCK_KERNEL = "6.12"
+ENABLED = (
+    *("hwlab-boot", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-stock", "hwlab-target"),
+    *("multipathd", "ssh"),
+)
 
 # Parts of the keys: raise one when the code below builds something else from the same inputs.
 _BASE_RECIPE = 2
@@ -73,7 +85,7 @@ class Inputs:
     """Everything that decides what an image contains."""
 
     system: str
-    """The release of a bare host; "" = the image with all that drills need."""
+    """As in a topology."""
     suite: str
     kernel: Path
     """User-Mode Linux, as `ensure_uml_kernel` returns it."""
@@ -112,16 +124,20 @@ def entries(text: str) -> tuple[str, ...]:
 def gather_inputs(kernel: Path, hactl: Package | None, system: str) -> Inputs:
     """Read the inputs from the source tree. `hactl`: None for a bare `system`."""
     files = {path.name: path.read_bytes() for path in sorted(GUEST_DIR.iterdir()) if path.is_file()}
-    packages = entries(files["bare-packages.txt"].decode())
-    if not system:
+    packages, suite, names = entries(files["bare-packages.txt"].decode()), system, BARE
+    if system == STOCK:
+        packages = (*packages, *entries(files["stock-packages.txt"].decode()), *needed_by_hactl("Depends"))
+        suite, names = UML_KERNELS[STOCK_KERNEL], BARE | STOCK_ONLY
+    elif not system:
         packages = (*packages, *entries(files["packages.txt"].decode()), *needed_by_hactl("Depends"))
+        suite, names = host_suite(), frozenset(files) - STOCK_ONLY
     return Inputs(
         system=system,
-        suite=system or host_suite(),
+        suite=suite,
         kernel=kernel,
         packages=packages,
         hactl=hactl,
-        guest_files={name: data for name, data in files.items() if name in BARE or not system},
+        guest_files={name: data for name, data in files.items() if name in names},
     )
 
 
@@ -140,7 +156,8 @@ def ensure_image(log: LogFunction, system: str = "") -> Path:
     otherwise. LabError if a step fails, with the place of its full output.
     """
     preconditions()
-    inputs = gather_inputs(ensure_uml_kernel(log), None if system else ensure_package(log), system)
+    kernel = ensure_uml_kernel(log, STOCK_KERNEL if system == STOCK else "")
+    inputs = gather_inputs(kernel, ensure_package(log) if system in ("", STOCK) else None, system)
     directory = images_dir() / inputs.key
     if not directory.exists():
         with cache_locked(images_dir(), log) as lock:
@@ -227,27 +244,20 @@ class _Builder:
 
     def _configure(self, tree: Path) -> None:
         files = self._inputs.guest_files
-        for old in (tree / "etc/systemd/system").glob("*.wants/*"):
-            old.unlink()
+        if self._inputs.system == STOCK:
+            _mask(tree, entries(files["stock-masked-units.txt"].decode()))
+            self._run(["chroot", str(tree), "systemctl", "--quiet", "enable", "systemd-networkd"])
+        else:
+            self._trim(tree)
         for name, data in files.items():
             if name.endswith(".service"):
                 _install(tree / "etc/systemd/system" / name, data, 0o644)
             elif name in PLACES:
                 place, mode = PLACES[name]
                 _install(tree / place, data, mode)
-        for unit in entries(files["masked-units.txt"].decode()):
-            # On a bare host, what is installed later runs as its package makes it.
-            if not self._inputs.system or (tree / "lib/systemd/system" / unit).exists():
-                (tree / "etc/systemd/system" / unit).symlink_to("/dev/null")
-        generators = tree / "etc/systemd/system-generators"
-        generators.mkdir()
-        for generator in (tree / "lib/systemd/system-generators").iterdir():
-            (generators / generator.name).symlink_to("/dev/null")
         # It would run a program per interface to read iSCSI boot firmware, which guests do not have.
         (tree / "etc/udev/rules.d").mkdir(parents=True, exist_ok=True)
         (tree / "etc/udev/rules.d/70-iscsi-network-interface.rules").symlink_to("/dev/null")
-        # The boot unit names the interfaces; udev has nothing to add.
-        (tree / "etc/systemd/network/99-default.link").symlink_to("/dev/null")
         enabled = [unit for unit in ENABLED if f"{unit}.service" in files]
         self._run(["chroot", str(tree), "systemctl", "--quiet", "enable", *enabled])
         shutil.rmtree(tree / "etc/iscsi/nodes", ignore_errors=True)
@@ -258,6 +268,21 @@ class _Builder:
         # A library of the fence agents has this file, which makes every start of Python import further modules.
         for hook in tree.glob("usr/lib/python3/dist-packages/*-nspkg.pth"):
             hook.unlink()
+
+    def _trim(self, tree: Path) -> None:
+        """Switch off every service and generator that drills do not need."""
+        for old in (tree / "etc/systemd/system").glob("*.wants/*"):
+            old.unlink()
+        units = entries(self._inputs.guest_files["masked-units.txt"].decode())
+        # On a bare host, what is installed later runs as its package makes it.
+        installed = [unit for unit in units if (tree / "lib/systemd/system" / unit).exists()]
+        _mask(tree, installed if self._inputs.system else units)
+        generators = tree / "etc/systemd/system-generators"
+        generators.mkdir()
+        for generator in (tree / "lib/systemd/system-generators").iterdir():
+            (generators / generator.name).symlink_to("/dev/null")
+        # The boot unit names the interfaces; udev has nothing to add.
+        (tree / "etc/systemd/network/99-default.link").symlink_to("/dev/null")
 
     def _prune(self, base: Path, image: Path) -> None:
         """Remove what was superseded, except the newest few and the images below the disks of labs that exist."""
@@ -298,6 +323,11 @@ class _Builder:
 
     def _last_lines(self, count: int) -> str:
         return "\n".join(self._log.read_text(errors="replace").splitlines()[-count:])
+
+
+def _mask(tree: Path, units: Sequence[str]) -> None:
+    for unit in units:
+        (tree / "etc/systemd/system" / unit).symlink_to("/dev/null")
 
 
 def _install(path: Path, data: bytes, mode: int) -> None:

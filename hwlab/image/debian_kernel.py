@@ -55,9 +55,9 @@ def numbers(version: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"[0-9]+", version.partition("+")[0])))
 
 
-def choose(available: Sequence[str], wanted: str) -> str | None:
-    """The newest of the versions that begin with `wanted`; without it, the newest if it is not below MINIMUM."""
-    lowest = numbers(wanted or MINIMUM)
+def choose(available: Sequence[str], wanted: str, minimum: str = MINIMUM) -> str | None:
+    """The newest of the versions that begin with `wanted`; without it, the newest if it is not below `minimum`."""
+    lowest = numbers(wanted or minimum)
     if wanted:
         fitting = [version for version in available if numbers(version)[: len(lowest)] == lowest]
     else:

@@ -10,7 +10,7 @@ from pathlib import Path
 from hwlab.errors import LabError
 from hwlab.image.build import images_dir
 from hwlab.machines import lab_record
-from hwlab.machines.topology import CLIENTS, LAN, NVME, HostRole, HostSpec, LunSpec, Topology
+from hwlab.machines.topology import CLIENTS, LAN, NVME, STOCK, HostRole, HostSpec, LunSpec, Topology
 from hwlab.paths import state_dir
 
 IQN_PREFIX = "iqn.2026-11.org.hactl"
@@ -101,9 +101,10 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         f"hwlab.transport={topology.transport}",
         f"hwlab.nic={nic}",
         f"hwlab.net={';'.join(interfaces)}",
-        # With "nompath" the udev rules of multipath-tools leave every disk alone.
-        "hwlab.multipath" if topology.multipath and spec.role is HostRole.NODE else "nompath",
     ]
+    if spec.system != STOCK:
+        # With "nompath" the udev rules of multipath-tools leave every disk alone.
+        arguments.append("hwlab.multipath" if topology.multipath and spec.role is HostRole.NODE else "nompath")
     if spec.role is HostRole.NODE and CLIENTS in spec.addresses:
         arguments.append(f"hwlab.switched={CLIENTS}")
     if topology.vlan and LAN in spec.networks:

@@ -25,6 +25,7 @@ from hwlab.image.build import ensure_image
 from hwlab.image.debian_kernel import ensure_debian_kernel
 from hwlab.image.nvme_kernel import ensure_nvme_kernel
 from hwlab.image.preconditions import preconditions
+from hwlab.image.uml_kernel import ensure_uml_kernel
 from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml
 from hwlab.machines.guests import Guest, key_file, lun_file
 from hwlab.machines.protocols import Host, Lab, PowerState
@@ -88,12 +89,15 @@ class LocalLab(Lab):
                 nvme = ensure_nvme_kernel(log)
             if any(spec.driver == QEMU for spec in hosts):
                 kernel = ensure_debian_kernel(self.topology.kernel, log)
-            record = lab_record.Record(topology=self.topology, images=images, kernel=kernel, nvme_kernel=nvme)
+            chosen = {spec.kernel: ensure_uml_kernel(log, spec.kernel).name for spec in hosts if spec.kernel}
+            record = lab_record.Record(
+                topology=self.topology, images=images, kernel=kernel, nvme_kernel=nvme, uml_kernels=chosen
+            )
             lab_record.write(self.name, record)
             run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hwlab", "-f", str(key_file(self.name))])
         elif existing.topology != self.topology:
             raise LabError(
-                f"lab {self.name} exists with another topology: run `hwlab --lab {self.name} down` first, "
+                f"lab {self.name} exists with another topology or kernel: run `hwlab --lab {self.name} down` first, "
                 "or choose another --lab"
             )
 

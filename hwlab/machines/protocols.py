@@ -142,6 +142,8 @@ class Share:
     """WWIDs of the volume's LUNs."""
     arrays: tuple[str, ...] = ()
     """The targets with a mirror's legs. The one that is observed has its witness."""
+    user: str = ""
+    """The user of the client's load; "" = root."""
 
     @property
     def served(self) -> str:

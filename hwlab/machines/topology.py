@@ -6,6 +6,7 @@ An unknown key is an error: otherwise a typing mistake would show only as a dril
 from __future__ import annotations
 
 import ipaddress
+import itertools
 import re
 import uuid
 from collections.abc import Mapping, Sequence
@@ -31,6 +32,9 @@ NVME: Final = "nvme"
 UML = "uml"
 QEMU: Final = "qemu"
 SSH = "ssh"
+STOCK = "stock"
+UML_KERNELS = {"6.1": "bookworm", "6.12": "trixie"}
+"""The kernels that a User-Mode Linux host can choose, and the Debian release of each."""
 
 Subnet = ipaddress.IPv4Network | ipaddress.IPv6Network
 
@@ -61,7 +65,10 @@ class HostSpec:
     driver: str = ""
     """Where it differs from the topology's."""
     system: str = ""
-    """The Debian release of a host that has ssh, its login to the target and nothing else; "" = the lab's own image."""
+    """The Debian release of a host that has ssh, its login to the target and nothing else; "" = the lab's own image;
+    "stock" = Debian 13 with its own kernel, its default services and hactl."""
+    kernel: str = ""
+    """One of `UML_KERNELS`; "" = the kernel of its image."""
     memory_mb: int = 384
     routes: Mapping[str, str] = field(default_factory=dict)
     """The gateway for each destination, which is a subnet or `default`."""
@@ -133,6 +140,8 @@ class LabVolume:
     """The value of `--nfs-versions`."""
     mount_version: str = "4.2"
     """The NFS version with which clients mount."""
+    user: str = ""
+    """If it is set, the drills' clients act as this ordinary user instead of root (`hwlab.cluster.users`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -231,6 +240,32 @@ class Topology:
         nodes = [*self.with_role(HostRole.NODE), *self.with_role(HostRole.VOTER)]
         addresses = [host.addresses[LAN] for host in nodes if host.name != name and LAN in host.addresses]
         return (*addresses, *([self.volume.address.partition("/")[0]] if self.volume else []))
+
+
+def with_kernels(topology: Topology, kernels: Sequence[str]) -> Topology:
+    """The hosts of each role get these kernels in turn, except those that need QEMU or the kernel with NVMe."""
+    if not kernels:
+        return topology
+    turns = {role: itertools.cycle(kernels) for role in HostRole}
+    hosts = {
+        name: replace(host, kernel=next(turns[host.role]))
+        for name, host in topology.hosts.items()
+        if _chooses_kernel(topology, host)
+    }
+    if not hosts:
+        raise TopologyError(f"topology {topology.name} has no host that can choose its kernel")
+    for kernel in kernels:
+        _check_kernel(kernel, f"topology {topology.name}")
+    return replace(topology, hosts={**topology.hosts, **hosts})
+
+
+def _chooses_kernel(topology: Topology, host: HostSpec) -> bool:
+    return host.driver == UML and not topology.needs_nvme_kernel(host)
+
+
+def _check_kernel(kernel: str, where: str) -> None:
+    if kernel not in UML_KERNELS:
+        raise TopologyError(f"{where}: kernel {kernel!r} is not one of {', '.join(UML_KERNELS)}")
 
 
 CONVERTER.register_structure_hook(Subnet, lambda value, _: ipaddress.ip_network(value))
@@ -398,12 +433,16 @@ def _check_drivers(topology: Topology, where: str) -> None:
         raise TopologyError(f"{where}: kernel {topology.kernel!r} is not the beginning of a version such as 7.3")
     drivers = {topology.driver, *(host.driver for host in topology.hosts.values())}
     if topology.kernel and QEMU not in drivers:
-        raise TopologyError(f"{where}: `kernel` is for hosts with driver {QEMU!r}, and there are none")
+        raise TopologyError(f"{where}: `kernel` is for hosts with driver {QEMU!r}; set it for a single host")
     if len(drivers) > 1 and not drivers <= {UML, QEMU}:
         raise TopologyError(f"{where}: drivers {', '.join(sorted(drivers))}: only {UML} and {QEMU} can be mixed")
     for host in topology.hosts.values():
         if host.system and (host.driver != UML or host.role is not HostRole.NODE):
             raise TopologyError(f"{where}: host {host.name}: `system` is for nodes with driver {UML!r}")
+        if host.kernel:
+            _check_kernel(host.kernel, f"{where}: host {host.name}")
+            if not _chooses_kernel(topology, host):
+                raise TopologyError(f"{where}: host {host.name}: `kernel` is for driver {UML!r} without NVMe")
 
 
 def _check_wiring(topology: Topology, where: str) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from hwlab.errors import LabError
 from hwlab.image.nvme_kernel import nvme_kernel_dir
+from hwlab.image.uml_kernel import uml_kernels_dir
 from hwlab.machines import netns
 from hwlab.machines.guests import Guest, common_arguments, image_below, lun_file, mac_address, recorded
 from hwlab.machines.topology import HostRole
@@ -24,10 +25,14 @@ def command(guest: Guest) -> list[str]:
     image = image_below(guest)
     if guest.topology.needs_nvme_kernel(guest.spec):
         kernel = nvme_kernel_dir(recorded(guest.lab).nvme_kernel)
-        if not kernel.exists():
-            raise LabError(f"the NVMe kernel of lab {guest.lab} is gone: run `hwlab --lab {guest.lab} down`, then up")
-        return [str(kernel / "linux"), *kernel_arguments(guest, image), f"hwlab.modules={kernel / 'lib/modules'}"]
-    return [str((image / "linux").resolve()), *kernel_arguments(guest, image)]
+    elif guest.spec.kernel:
+        kernel = uml_kernels_dir() / recorded(guest.lab).uml_kernels[guest.spec.kernel]
+    else:
+        return [str((image / "linux").resolve()), *kernel_arguments(guest, image)]
+    if not kernel.exists():
+        raise LabError(f"a kernel of lab {guest.lab} is gone: run `hwlab --lab {guest.lab} down`, then up")
+    modules = (kernel / "lib/modules").resolve()
+    return [str(kernel / "linux"), *kernel_arguments(guest, image), f"hwlab.modules={modules}"]
 
 
 def pin(guest: Guest, pid: int) -> None:

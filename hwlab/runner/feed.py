@@ -100,6 +100,14 @@ class Feed:
         self.send(command)
         return self.next(kind, deadline_s, known)
 
+    def fate(self) -> str:
+        """What became of a command that did not answer, as the predicate of a sentence."""
+        try:
+            status = self._process.wait(1)
+        except subprocess.TimeoutExpired:
+            return "still runs, but does not answer"
+        return f"exited with status {status}: {self.complaint or 'no error message'}"
+
     def close(self, deadline_s: float = 5.0) -> None:
         """End the connection; the script ends with it."""
         assert self._process.stdin is not None

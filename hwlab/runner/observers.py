@@ -66,14 +66,15 @@ class Observers:
         stage, settings, share = self._stage, self._settings, self._stage.share
         self._watch_target(self.clocks[stage.target].before)
         self._on_client("arp_watch", link=share.arp_watch_link, address=share.arp_watch_address, served=share.served)
-        load = {"directory": share.mount_point, "run": self.run}
+        load = {"directory": share.mount_point, "run": self.run, "user": share.user}
         self._on_client("writer", **load, pause_ms=settings.record_pause_ms)
         self._on_client("names", **load, pause_ms=settings.names_pause_ms)
         if settings.mixed:
             self._on_client("mixed", **load, pause_ms=settings.mixed_pause_ms, nfs42="vers=4.2" in share.options)
         mount = {"source": share.source, "options": share.options, "run": self.run}
         mount |= {"link": share.client_link, "gateway": share.gateway}
-        self._on_client("lock_contender", **mount, address=share.contender_address, pause_ms=settings.lock_pause_ms)
+        contender = {"address": share.contender_address, "user": share.user}
+        self._on_client("lock_contender", **mount, **contender, pause_ms=settings.lock_pause_ms)
         if settings.reader:
             self._on_client("reader", **mount, address=share.reader_address)
 
@@ -311,6 +312,11 @@ class Observers:
         for feed in (*(feed for _, feed in self._stampers), self._feeds["arp_watch"], self._feeds["target_watch"]):
             if not feed.ended:
                 feed.ask("stop", "final", 10.0)
+
+    def target_watch_failure(self) -> str | None:
+        """After `stop_watching`, why the target's observer gave no last report."""
+        feed = self._feeds["target_watch"]
+        return None if feed.last("final") else f"the observer on {self._stage.target} {feed.fate()}"
 
     def close(self) -> None:
         """End every script, whatever state it is in."""

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from hwlab.checker import clocks, gather, history
 from hwlab.cluster import client as cluster
+from hwlab.cluster import users
 from hwlab.cluster.faults import DAEMON
 from hwlab.errors import LabError
 from hwlab.machines.protocols import Stage
@@ -85,7 +86,8 @@ class DrillRun:
         # What earlier runs left: the last run's stays for whoever wants to look at it.
         folder = shlex.quote(self._stage.share.mount_point)
         logs = shlex.quote(str(Path(self._observers.log("writer")).parent))
-        script = f"echo {self._marker()} > /dev/kmsg; rm -rf {folder}/drill-* {logs}/*.log"
+        script = f"echo {self._marker()} > /dev/kmsg; rm -f {logs}/*.log; install -d -m 1777 {logs}; "
+        script += f"{shlex.join(users.acting_as(self._stage.share.user))} rm -rf {folder}/drill-*"
         with contextlib.suppress(LabError):
             self._stage.exec(client, ["sh", "-c", script])
         for fault in self._drill.prepare:
@@ -288,6 +290,8 @@ class DrillRun:
         status_log = observers.status.end()
         observers.stop_load()
         observers.stop_watching()
+        if failure := observers.target_watch_failure():
+            self._lost.append(failure)
         ended_ms = clocks.now_ms()
         observers.read_clocks_again(self._rebooted_ms)
         clock = observers.clocks[stage.client].before

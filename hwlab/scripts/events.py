@@ -1,4 +1,4 @@
-"""How a script in the lab reports what it sees. Standard library only: inlined by `hwlab.runner.feed.program`.
+"""What all scripts in the lab need. Standard library only: inlined by `hwlab.runner.feed.program`.
 
 A script gets its settings as one JSON object, the arguments of its `main`; it prints events, and writes a log where
 there is too much for that. Fields have the names of `hwlab/checker/history.py`, but times (`..._ns`) are nanoseconds of
@@ -7,6 +7,7 @@ CLOCK_MONOTONIC. An event may have several things of one kind, in `rows`.
 
 import json
 import os
+import pwd
 import sys
 import threading
 import time
@@ -31,6 +32,17 @@ def open_log(path: str) -> Callable[..., object]:
     file = open(path, "w", buffering=1)  # noqa: SIM115 (open as long as the process lives)
     # In one piece: several threads write to it.
     return lambda **fields: file.write(json.dumps(fields) + "\n")
+
+
+def act_as(user: str) -> None:
+    """All threads access files as this user from now on; "" is root. The process can return to root."""
+    if user:
+        account = pwd.getpwnam(user)
+        os.initgroups(user, account.pw_gid)
+        os.setegid(account.pw_gid)
+        os.seteuid(account.pw_uid)
+    else:
+        os.seteuid(os.getuid())
 
 
 def stopped() -> threading.Event:

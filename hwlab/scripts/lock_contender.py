@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 
-from hwlab.scripts.events import open_log, report
+from hwlab.scripts.events import act_as, open_log, report
 from hwlab.scripts.netns_client import become_another_machine, start_statd
 from hwlab.scripts.records import record_number
 
@@ -67,13 +67,16 @@ def read_back(run: str, path: str) -> list[int]:
         return [record_number(run, line.removesuffix(b"\n")) for line in file]
 
 
-def main(source: str, options: str, link: str, gateway: str, address: str, run: str, log: str, pause_ms: float) -> None:
+def main(
+    source: str, options: str, link: str, gateway: str, address: str, run: str, log: str, pause_ms: float, user: str
+) -> None:
     os.makedirs(DIRECTORY, exist_ok=True)
     # One identity for all runs: for the server a client that was killed has rebooted, and is not one more dead one.
     become_another_machine(link, "contender0", address, "hactl-contender", gateway)
     if "vers=3" in options:
         start_statd()
     subprocess.run(["mount", "-t", "nfs", "-o", options, source, DIRECTORY], check=True, timeout=60)
+    act_as(user)
     base = os.path.join(DIRECTORY, f"drill-{run}")
     contender = LockContender(base, log, pause_ms / 1000)
     report("started")
@@ -87,9 +90,11 @@ def main(source: str, options: str, link: str, gateway: str, address: str, run: 
             contender.stop.set()
             worker.join(20)
             contender.close()
+            act_as("")
             subprocess.run(["umount", DIRECTORY], check=False, timeout=30)
             report("final")
             return
+    act_as("")
     subprocess.run(["umount", "-l", DIRECTORY], check=False, timeout=5)
     os._exit(1)
 

@@ -21,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from hwlab.scripts.events import open_log, report
+from hwlab.scripts.events import act_as, open_log, report
 
 FILES = 24
 FILE_BYTES = 96 << 10
@@ -172,7 +172,8 @@ class MixedLoad:
         return True
 
 
-def main(directory: str, run: str, log: str, pause_ms: float, nfs42: bool = True) -> None:
+def main(directory: str, run: str, log: str, pause_ms: float, nfs42: bool = True, user: str = "") -> None:
+    act_as(user)
     load = MixedLoad(os.path.join(directory, f"drill-{run}.mixed"), run, open_log(log), pause_ms / 1000, nfs42)
     worker = threading.Thread(target=load.work, daemon=True)
     report("started")

@@ -15,7 +15,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from hwlab.scripts.events import open_log, report
+from hwlab.scripts.events import act_as, open_log, report
 
 WORKERS = 3
 STUCK_AFTER_S = 20.0
@@ -118,7 +118,8 @@ class Worker:
         return (error, shown) == ("", "done")
 
 
-def main(directory: str, run: str, log: str, pause_ms: float) -> None:
+def main(directory: str, run: str, log: str, pause_ms: float, user: str = "") -> None:
+    act_as(user)
     base = os.path.join(directory, f"drill-{run}.names")
     os.mkdir(base)
     add_line = open_log(log)

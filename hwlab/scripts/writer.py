@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 
-from hwlab.scripts.events import open_log, report
+from hwlab.scripts.events import act_as, open_log, report
 from hwlab.scripts.records import record
 
 TOUCH_EVERY_S = 0.5
@@ -95,7 +95,8 @@ def await_command(command: str) -> None:
         os._exit(1)
 
 
-def main(directory: str, run: str, log: str, pause_ms: float) -> None:
+def main(directory: str, run: str, log: str, pause_ms: float, user: str = "") -> None:
+    act_as(user)
     base = os.path.join(directory, f"drill-{run}")
     owner = LockOwner(f"{base}.lock")
     writer = Writer(run, f"{base}.rec", log, pause_ms / 1000)

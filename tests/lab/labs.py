@@ -8,7 +8,7 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from itertools import takewhile
@@ -44,7 +44,7 @@ _handed_on: list[tuple[Lab, ExitStack]] = []
 
 
 @contextmanager
-def fresh_lab(name: str, topology: str = "default") -> Iterator[Lab]:
+def fresh_lab(name: str, topology: str = "default", kernels: Sequence[str] = ()) -> Iterator[Lab]:
     """A lab that is removed at the end. Its hosts are off yet. Skips the test on a machine that cannot have a lab."""
     try:
         preconditions()
@@ -52,7 +52,7 @@ def fresh_lab(name: str, topology: str = "default") -> Iterator[Lab]:
         pytest.skip(str(error))
     _remove_handed_on()
     remove_lab(name, print)
-    lab = open_lab(name, topology)
+    lab = open_lab(name, topology, kernels)
     try:
         yield lab
     except Exception:
@@ -72,9 +72,9 @@ def keep_consoles(lab: Lab) -> Path:
 
 
 @contextmanager
-def served_lab(name: str, topology: str = "default") -> Iterator[Lab]:
+def served_lab(name: str, topology: str = "default", kernels: Sequence[str] = ()) -> Iterator[Lab]:
     """A fresh lab whose volume is served, and mounted by the client."""
-    with fresh_lab(name, topology) as lab:
+    with fresh_lab(name, topology, kernels) as lab:
         serve(lab, print)
         yield lab
 

@@ -84,6 +84,7 @@ class SleepersRun:
             mounts={client.name: client.mount_point for client in clients},
             keep_open=self._groups[1],
             contender_mount=stage.share.mount_point,
+            user=stage.share.user,
         )
 
     def play(self, rounds: int, log: LogFunction) -> None:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from hwlab.scripts.events import report
+from hwlab.scripts.events import act_as, report
 
 RECORD_BYTES = 16
 WRITE_EVERY_S = 0.3
@@ -139,7 +139,8 @@ def contend(sleepers: "list[Sleeper]") -> None:
                 sleeper.contend(unreported="EAGAIN")
 
 
-def main(mounts: "dict[str, str]", keep_open: "list[str]", contender_mount: str) -> None:
+def main(mounts: "dict[str, str]", keep_open: "list[str]", contender_mount: str, user: str = "") -> None:
+    act_as(user)
     folder = f"{contender_mount}/sleepers"
     os.makedirs(folder, exist_ok=True)
     sleepers = {name: Sleeper(name, f"{mount}/sleepers", folder, name in keep_open) for name, mount in mounts.items()}

@@ -62,8 +62,18 @@ def test_a_bare_host_has_what_it_boots_with_and_nothing_that_hactl_or_drills_nee
     assert set(bare.packages).isdisjoint({"python3", *needed_by_hactl("Depends")} - {"iproute2", "kmod", "udev"})
 
 
+def test_only_a_stock_host_has_debian_13_with_its_own_export_and_multipath_daemon(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(build, "host_suite", lambda: "bookworm")
+    stock, full = (build.gather_inputs(INPUTS.kernel, INPUTS.hactl, system) for system in ("stock", ""))
+    assert stock.suite == "trixie" and {"nfs-kernel-server", "multipath-tools"} < set(stock.packages)
+    assert "stock.exports" in stock.guest_files.keys() - full.guest_files.keys()
+    assert "multipathd.service" in full.guest_files.keys() - stock.guest_files.keys()
+
+
 def test_every_file_of_the_guest_directory_has_a_place_in_the_image() -> None:
-    lists = {"bare-packages.txt", "packages.txt", "masked-units.txt"}
+    lists = {"bare-packages.txt", "packages.txt", "masked-units.txt", "stock-packages.txt", "stock-masked-units.txt"}
     for path in filter(Path.is_file, GUEST_DIR.iterdir()):
         assert path.suffix == ".service" or path.name in lists or path.name in build.PLACES, path.name
 
@@ -106,7 +116,7 @@ def test_an_interrupted_build_leaves_neither_an_entry_nor_its_own_directory(
 def test_what_a_killed_builder_left_is_removed_by_the_next_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr(build, "preconditions", lambda: None)
-    monkeypatch.setattr(build, "ensure_uml_kernel", lambda log: INPUTS.kernel)
+    monkeypatch.setattr(build, "ensure_uml_kernel", lambda log, wanted: INPUTS.kernel)
     monkeypatch.setattr(build, "gather_inputs", lambda kernel, hactl, system: INPUTS)
     monkeypatch.setattr(build, "ensure_package", lambda log: INPUTS.hactl)
     monkeypatch.setattr(build._Builder, "build", lambda self, directory: directory.mkdir())

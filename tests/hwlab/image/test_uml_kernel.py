@@ -4,20 +4,21 @@ from pathlib import Path
 
 import pytest
 
+from hwlab.errors import LabError
 from hwlab.image import uml_kernel
 from hwlab.image.uml_kernel import ensure_uml_kernel
 
 
-def test_a_kernel_is_fetched_once_and_an_old_one_is_not_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_each_kernel_is_fetched_once_from_its_own_suite(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    fetched: list[str] = []
+    archive = {"trixie": "6.12.57", "bookworm": "6.1.176", "testing": "7.2.7"}
+    monkeypatch.setattr(uml_kernel, "_fetch", lambda root, suite, log: (root / archive.pop(suite)).mkdir())
+    found = [ensure_uml_kernel(print, wanted).name for wanted in ("6.12", "6.1", "") * 2]
+    assert found == ["6.12.57", "6.1.176", "7.2.7"] * 2
 
-    def fetch(root: Path, log: object) -> str:
-        fetched.append("7.2.7")
-        (root / "7.2.7").mkdir()
-        return "7.2.7"
 
-    monkeypatch.setattr(uml_kernel, "_fetch", fetch)
-    (tmp_path / "hactl/uml-kernels/6.1.176").mkdir(parents=True)
-    assert [ensure_uml_kernel(print).name for _ in range(2)] == ["7.2.7", "7.2.7"]
-    assert fetched == ["7.2.7"]
+def test_another_version_than_the_chosen_one_is_not_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setattr(uml_kernel, "_fetch", lambda root, suite, log: (root / "6.12.57").mkdir())
+    with pytest.raises(LabError, match=r"no User-Mode Linux 6\.1$"):
+        ensure_uml_kernel(print, "6.1")

@@ -6,7 +6,8 @@ import pytest
 
 from hwlab.errors import TopologyError
 from hwlab.machines import lab_record
-from hwlab.machines.topology import HostRole, available, load, parse
+from hwlab.machines.open import open_lab
+from hwlab.machines.topology import HostRole, available, load, parse, with_kernels
 
 GOOD = """
 name = "t"
@@ -88,6 +89,23 @@ def test_an_nvme_topology_that_names_a_kernel_runs_in_qemu():
     assert {host.driver for host in topology.hosts.values()} == {topology.driver} == {"qemu"}
 
 
+def test_the_environment_deals_kernels_to_the_hosts_of_each_role(monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("HWLAB_KERNEL", "6.1,6.12")
+    chosen = {name: host.kernel for name, host in open_lab("l1").topology.hosts.items()}
+    assert chosen == {"san1": "6.1", "n1": "6.1", "n2": "6.12", "n3": "6.1", "c1": "6.1"}
+
+
+def test_hosts_that_need_nvme_keep_their_kernel():
+    assert [name for name, host in with_kernels(load("nvme"), ["6.1"]).hosts.items() if host.kernel] == ["c1"]
+
+
+@pytest.mark.parametrize(("name", "kernel", "complaint"), [("default", "6", "not one of"), ("rack", "6.1", "no host")])
+def test_a_kernel_that_no_host_could_boot_is_refused(name, kernel, complaint):
+    with pytest.raises(TopologyError, match=complaint):
+        with_kernels(load(name), [kernel])
+
+
 def test_hosts_of_one_topology_may_have_different_emulators() -> None:
     text = GOOD.replace("[hosts.n1]", '[hosts.n1]\ndriver = "qemu"')
     assert [host.driver for host in parse(text, "t").hosts.values()] == ["uml", "qemu"]
@@ -119,6 +137,8 @@ def test_hosts_of_one_topology_may_have_different_emulators() -> None:
         ('driver = "uml"', 'driver = "uml"\ntransport = "fc"', "transport: 'fc' is not one of iscsi, nvme"),
         ('driver = "uml"', 'driver = "qemu"\nkernel = "latest"', "kernel 'latest' is not the beginning of a version"),
         ('driver = "uml"', 'driver = "uml"\nkernel = "6.1"', "`kernel` is for hosts with driver 'qemu'"),
+        ('role = "node"', 'role = "node"\nkernel = "6.6"', "host n1: kernel '6.6' is not one of 6.1, 6.12"),
+        ('role = "node"', 'role = "node"\nkernel = "6.1"\ndriver = "qemu"', "host n1: `kernel` is for driver 'uml'"),
         ("[hosts.n1]", "[hosts.s1]", "Cannot declare"),
         ("[hosts.n1]", "[hosts.Node-1]", "name 'Node-1' must be"),
         ("10.0.0.11", "10.0.0.10", "address '10.0.0.10' is used twice"),

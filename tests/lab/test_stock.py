@@ -1,0 +1,51 @@
+"""hactl beside the default services of Debian 13, with clients that are ordinary users."""
+
+import pytest
+
+from hwlab.cluster.setup import wait_until
+from hwlab.machines.ssh import in_parallel
+from hwlab.machines.topology import HostRole
+from tests.lab.labs import WritingClient, assert_valid, served_lab, server
+
+pytestmark = pytest.mark.lab
+
+SERVICES = "rpcbind nfs-server nfs-mountd nfs-idmapd multipathd systemd-networkd systemd-sysctl"
+
+
+@pytest.fixture
+def lab():
+    with served_lab("stock", "stock") as made:
+        yield made
+
+
+def test_a_volume_fails_over_while_rpcbind_hangs_and_the_hosts_own_exports_keep_working(lab):
+    client, primary = lab.hosts["c1"], server(lab)
+    backups = [node for node in lab.with_role(HostRole.NODE) if node is not primary]
+    assert set(primary.sh(f"systemctl is-active {SERVICES}").split()) == {"active"}
+    assert client.sh("touch /mnt/v1/root; stat -c %u /mnt/v1/root") == "65534"
+
+    def mount(node):
+        script = 'mkdir -p /mnt/$1 && mount -t nfs -o "vers=$2" "$3:/srv/host" /mnt/$1'
+        client.sh(script, node.name, "4.2" if node is backups[0] else "3,nolock", node.addresses["lan"])
+
+    def registered():
+        return in_parallel(lambda node: sorted(node.sh("rpcinfo -p").splitlines()), backups)
+
+    def signal_rpcbind(name):
+        in_parallel(lambda node: node.sh(f"systemctl kill --signal={name} rpcbind.service"), backups)
+
+    before = registered()
+    assert all(any(line.endswith(" nfs") for line in lines) for lines in before)
+    in_parallel(mount, backups)
+    writers = [WritingClient(client, f"/mnt/{node.name}/records", "anna") for node in backups]
+    signal_rpcbind("STOP")
+
+    assert_valid(lab, "mixed-load", to_end=False)
+    # A move also stops the volume's nfsd beside the host's, and starts it on the other host.
+    first = server(lab)
+    first.sh("hactl volume move v1", timeout_s=120)
+    wait_until(lambda: server(lab) is not first, "the other node to serve")
+
+    assert all(writer.end()["acknowledged"] for writer in writers)
+    signal_rpcbind("CONT")
+    assert registered() == before
