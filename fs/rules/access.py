@@ -181,6 +181,21 @@ class Access:
         given = {found[1]: int(found[2]) for found in map(_ID.fullmatch, self.options) if found}
         return given.get("anonuid", NOBODY), given.get("anongid", NOBODY)
 
+    @property
+    def rights(self) -> tuple[object, ...]:
+        """The options that nfsd enforces, in a form that can be compared."""
+        return self.flags, self.anonymous, set(self.flavors) or {FLAVORS["sec=sys"]}, self.transports
+
+    def may_overlap(self, other: Access) -> bool:
+        """A name may stand for any address."""
+        return self.network is None or other.network is None or self.network.overlaps(other.network)
+
+    def contains(self, other: Access) -> bool:
+        """Whether this rule certainly matches every host that the other one matches."""
+        if self.network is None or other.network is None:
+            return self.kind is ClientKind.ANYONE or self.client == other.client
+        return self.may_overlap(other) and self.network.prefixlen <= other.network.prefixlen
+
     def squashed(self, claimed: Credential | None) -> Credential:
         """Returns the identity with which nfsd would serve the caller (`nfsd_setuser` in fs/nfsd/auth.c)."""
         uid, gid = self.anonymous

@@ -10,7 +10,7 @@ Rules with names depend on *facts*, which `_lookups.py` finds. The subject of a 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from posixpath import commonpath, dirname, join, normpath, relpath
@@ -66,10 +66,32 @@ class Export:
     inherit: bool = False
     """A client of the enclosing export stays in it when it enters this directory, as on a plain kernel server."""
 
+    @property
+    def ranked(self) -> list[Access]:
+        """The rules in the order in which they are tried."""
+        return sorted(self.access, key=lambda rule: rule.kind)
+
     def rule_for(self, address: ClientAddress, facts: Facts) -> Access | None:
         """Asks only for the facts that could change the result."""
-        ranked = sorted(self.access, key=lambda rule: rule.kind)
-        return next((rule for rule in ranked if _matches(rule, address, facts)), None)
+        return next((rule for rule in self.ranked if _matches(rule, address, facts)), None)
+
+
+def _may_differ(inner: Sequence[Access], outer: Sequence[Access]) -> bool:
+    """Whether a host that matches both lists of ranked rules could get different rights from them."""
+    decided: set[object] = set()
+    first: dict[object, Access] = {}
+    for other in outer:
+        first.setdefault(other.network or other.client, other)
+    for rule in inner:
+        for hosts, other in first.items():
+            if hosts in decided or not other.may_overlap(rule):
+                continue
+            if other.rights != rule.rights:
+                return True
+            if other.contains(rule):
+                break
+        decided.add(rule.network or rule.client)
+    return False
 
 
 class ExportTable:
@@ -86,6 +108,7 @@ class ExportTable:
         named = [rule for rule in self.access if rule.network is None and rule.kind is not ClientKind.ANYONE]
         self.has_names = bool(named)
         self.hosts = frozenset(rule.client for rule in named if rule.kind is ClientKind.HOST)
+        self._changes: dict[str, bool] = {}
         self._check()
 
     def _check(self) -> None:
@@ -118,13 +141,27 @@ class ExportTable:
         return moved(path, export.path, export.directory) if export and export.directory else None
 
     def is_mount(self, node: str) -> bool:
-        """nfsd looks for another export only at a mount point, or in a directory that the client merely passes."""
+        """nfsd looks for another export only at a mount point, or in a directory that the client merely passes.
+
+        Clients see a mount as another file system, so a nested export is one only if it has to be."""
         export = self.at(node)
         if node == "/" or (above := self.directory_of(dirname(node))) is None:
             return True
         if export is None or export.directory is None:
             return False
-        return not export.inherit or export.directory != moved(node, dirname(node), above)
+        if export.directory != moved(node, dirname(node), above):
+            return True
+        return not export.inherit and self._changes_rights(export)
+
+    def _changes_rights(self, export: Export) -> bool:
+        """A client arrives with the innermost enclosing rule that matches it, or with any of them below `inherit`."""
+        if export.path not in self._changes:
+            enclosing = list(self.around(dirname(export.path)))
+            arrivals = [outer.ranked for outer in enclosing]
+            if not any(outer.inherit for outer in enclosing):
+                arrivals = [[rule for rules in arrivals for rule in rules]]
+            self._changes[export.path] = any(_may_differ(export.ranked, rules) for rules in arrivals)
+        return self._changes[export.path]
 
     def is_nested(self, node: str) -> bool:
         """Returns whether the node is a mount inside another export."""

@@ -299,7 +299,7 @@ def _change_once(
     change = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=seen)
     steps = tuple(_differences(old, new)) or (f"the exports of volume {name} stay as they are",)
     _warn(_without(syntax.doubts(new), syntax.doubts(old)))
-    _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old.at(each.path), each))
+    _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old, new, each))
     label_format = SINCE["exports"] if exports else format_of(before.address, clients)
     if is_stopped(before):
         behind = [node.name for node in state.nodes if not node.votes_only and 0 < node.label_format < label_format]
@@ -325,8 +325,12 @@ def _differences(old: ExportTable, new: ExportTable) -> Iterable[str]:
             yield f"{'add' if earlier is None else 'set'} {syntax.line_of(each)}"
 
 
-def _other_handles(old: Export | None, new: Export) -> bool:
-    return old is not None and (old.directory, old.fsid) != (new.directory, new.fsid)
+def _other_handles(old: ExportTable, new: ExportTable, export: Export) -> bool:
+    """While an export is no mount, the clients of the enclosing export use it with the handles of that one."""
+    if (earlier := old.at(export.path)) is None:
+        return False
+    separated = not old.is_mount(export.path) and new.is_mount(export.path)
+    return separated or (earlier.directory, earlier.fsid) != (export.directory, export.fsid)
 
 
 def _await_change(before: VolumeStatus) -> None:

@@ -127,3 +127,11 @@ def test_nodes_of_an_older_release_are_not_left_behind(primary: Primary, formats
     primary.show(primary.label)
     result = run("export", "add", "v1", "/a", "*")
     assert result.exit_code == 1 and named in result.output and not primary.label.exports
+
+
+def test_clients_must_mount_again_when_a_nested_export_stops_sharing_the_enclosing_one(primary: Primary) -> None:
+    export("add", "v1", "/a", "10.1.0.0/16(rw,no_root_squash)")
+    assert "again" not in export("set", "v1", "/a", "10.1.2.0/24(rw,no_root_squash)")
+    assert "clients must mount /a again" in export("remove", "v1", "/", "--plan")
+    assert "clients must mount /a again" in export("set", "v1", "/a", "10.1.2.0/24(ro)")
+    assert "again" not in export("set", "v1", "/a", "10.1.2.0/24(rw)")

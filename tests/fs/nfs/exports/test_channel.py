@@ -189,6 +189,6 @@ def test_an_nfs3_client_enters_a_nested_export_that_has_a_rule_for_it():
 
 def test_a_client_keeps_the_enclosing_rule_on_its_way_to_a_deeper_export_but_gets_no_other_directory():
     entries = "/a 10.0.0.1(rw)", "/a/b/c 10.0.0.1(ro) 10.0.0.3(ro)"
-    same, other = tree(*entries, "/a/b 10.0.0.2(ro)"), tree(*entries, "/a/b 10.0.0.2(rw,dir=/secret)")
+    same, other = tree(*entries, "/a/b b.example(ro)"), tree(*entries, "/a/b 10.0.0.2(rw,dir=/secret)")
     assert flags(same, "10.0.0.1", "/a/b") == NOHIDE
     assert flags(same, "10.0.0.3", "/a/b") == flags(other, "10.0.0.1", "/a/b") == NOHIDE | READ_ONLY | V4ROOT
