@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from operator import methodcaller
 
 import pytest
 
@@ -11,7 +12,11 @@ from hwlab.cluster.extra_clients import extra_clients
 from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.cluster.stage import LabStage
 from hwlab.machines.protocols import Lab
+from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
+from tests.lab.differential.comparison import Comparison
+from tests.lab.differential.scenario import Scenario
+from tests.lab.differential.servers import both_servers
 from tests.lab.labs import HERE, WritingClient, fail_over, locks, server, shared_lab
 
 pytestmark = pytest.mark.lab
@@ -97,6 +102,17 @@ def test_a_stopped_volume_takes_changes_and_a_symbolic_link_exports_nothing(site
     site.export(f"set v1 /new {C1}")
     assert site.mounts("/new", "/mnt/new") and site.works("ls /mnt/new/restored; umount /mnt/new")
     site.export("remove v1 /new")
+
+
+@pytest.mark.parametrize("seeds", [range(200, 206), pytest.param(range(200), marks=pytest.mark.long)], ids=len)
+def test_clients_get_the_same_results_as_from_nfs_utils(site: Site, seeds: range) -> None:
+    comparison = Comparison()
+    with both_servers(site.lab) as servers:
+        for scenario in map(Scenario, seeds):
+            comparison.add(scenario, *in_parallel(methodcaller("play", scenario), servers))
+    print(comparison)
+    assert not comparison.differences, "\n\n".join(comparison.differences)
+    assert not comparison.gaps(thorough=len(seeds) >= 200)
 
 
 @pytest.mark.long
