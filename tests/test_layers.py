@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from collections import Counter
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -85,6 +87,16 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
     names = {path: ".".join(path.relative_to(TOP).with_suffix("").parts).removesuffix(".__init__") for path in paths}
     graph = {name: (imported(path) & set(names.values())) - {name} for path, name in names.items()}
     assert len(tuple(TopologicalSorter(graph).static_order())) == len(paths)  # CycleError names a circle
+
+
+def test_hactld_loads_all_its_modules_when_it_starts() -> None:
+    """An upgrade replaces the files before it restarts hactld, so a later import would mix two releases."""
+    argv = [sys.executable, "-c", "import sys, hactl.daemon; print(*sys.modules)"]
+    loaded = set(subprocess.run(argv, cwd=TOP, capture_output=True, text=True, check=True).stdout.split())
+    paths = [path for name in PACKAGES for path in (TOP / name).rglob("*.py")]
+    modules = {".".join(path.relative_to(TOP).with_suffix("").parts).removesuffix(".__init__"): path for path in paths}
+    needed = {name for module in loaded & modules.keys() for name in imported(modules[module])}
+    assert (needed & modules.keys()) - loaded == set()
 
 
 def test_a_class_name_has_one_meaning_in_the_product() -> None:

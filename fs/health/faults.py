@@ -15,7 +15,7 @@ class ServiceFault(StrEnum):
     LINK = "link"
     """The volume's link is missing or down."""
     TRACKER = "client-tracking"
-    """hactl-recorder or hactl-statd is not running."""
+    """hactl-recorder, hactl-statd or hactl-mountd is not running."""
     NFSD = "nfsd"
     ADDRESS = "floating-ip"
     ROUTE = "route"

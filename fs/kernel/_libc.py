@@ -17,6 +17,8 @@ _FSOPEN_CLOEXEC = 1
 _SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
 _SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s390x": 206, "i686": 206, "armv7l": 206}
 _READ_BYTES = 16 << 10
+_PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_CAPBSET_READ, _PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 1, 4, 23, 24, 38
+_CAPABILITY_VERSION = 0x20080522
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
@@ -25,6 +27,7 @@ _libc.setns.argtypes = [ctypes.c_int, ctypes.c_int]
 _libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
 _libc.open_by_handle_at.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_int]
 _libc.unshare.argtypes = [ctypes.c_int]
+_libc.prctl.argtypes = [ctypes.c_int, *[ctypes.c_ulong] * 4]
 
 
 def _check(result: int, path: str | None = None) -> None:
@@ -64,6 +67,26 @@ def become_for_files(uid: int, gid: int, groups: tuple[int, ...]) -> None:
         change(ctypes.c_uint(wanted))
         if change(ctypes.c_uint(wanted)) % 2**32 != wanted:  # They report no errors, and return the previous value.
             raise PermissionError(errno.EPERM, f"cannot take the identity {uid}:{gid}")
+
+
+def become_unprivileged(user: int) -> None:
+    """Gives a process with one thread this user ID and group ID, no capabilities, and no way to regain any."""
+    capability = 0
+    while _libc.prctl(_PR_CAPBSET_READ, capability, 0, 0, 0) >= 0:
+        _check(_libc.prctl(_PR_CAPBSET_DROP, capability, 0, 0, 0))
+        capability += 1
+    os.setgroups([])
+    os.setresgid(user, user, user)
+    os.setresuid(user, user, user)
+    # A change of the user keeps the inheritable set, and with some securebits also the others.
+    _check(_libc.capset((ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0), (ctypes.c_uint32 * 6)()))
+    _check(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+    _check(_libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0))
+
+
+def signal_at_parents_end(number: int) -> None:
+    """Asks for a signal when the *thread* that started this process ends. A change of the user cancels that."""
+    _check(_libc.prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0))
 
 
 def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:

@@ -25,6 +25,7 @@ from fs.nfs.load._requests import Requests
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.tracking.recorded import NOBODY, with_returned
 from fs.nfs.v3._absent import REPORT, NoNfs3
+from fs.nfs.v3._nfs3 import Nfs3
 from fs.peers import NfsClient, Seen
 from fs.rules.access import MANAGE_GIDS
 from fs.rules.syntax import table_of
@@ -62,8 +63,6 @@ class NfsServer:
         self.nfs3 = NoNfs3()
         # If NFSv3 was switched off just before hactld restarted, its services still run until nfsd stops.
         if spec.nfs3 or (run / REPORT).exists():
-            from fs.nfs.v3._nfs3 import Nfs3
-
             self.nfs3 = Nfs3(spec, self.nfsd, self.exports, background, files)
 
     def prepare(self) -> None:

@@ -7,6 +7,7 @@ ROOT = Path(__file__).parents[2]
 ON_THREADS = ("fs", "fencing", "hactl/volume", "hactl/storage_checks")
 CANNOT_FAIL = {
     "next((name for name in _names() if name not in present))",  # the names never end
+    "next(self._serials)",  # nor do these
     "next(iter(seen.values()))",  # only if there are some
     "next(iter(self.registrations))",  # the same
     "next((step.end_unix_ms for step in own_steps if step.name == 'address'))",  # runs on the event loop

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import subprocess
 import time
 from collections.abc import Iterator
@@ -69,6 +70,25 @@ def test_the_standard_tools_find_the_services_and_a_subdirectory_can_be_mounted(
     assert server(lab).sh("nsenter --net=/run/netns/hactl-v1 head -c1 /proc/fs/lockd/nlm_end_grace") == "Y"
 
 
+def test_only_unprivileged_processes_hold_the_sockets_and_a_killed_one_is_replaced(lab: Lab) -> None:
+    client, node = lab.hosts["c1"], server(lab)
+
+    def holders() -> dict[str, str]:
+        listed = node.sh("nsenter --net=/run/netns/hactl-v1 ss -Htuanp 'sport = 111 or sport = 662 or sport = 20048'")
+        return dict(re.findall(r'"([^"]+)",pid=(\d+)', listed))
+
+    before = holders()
+    assert before.keys() == {"hactl-rpc", "hactl-mountd"}
+    for pid in before.values():
+        found = node.sh(f"grep -E '^(Uid|CapPrm|CapBnd|NoNewPrivs):' /proc/{pid}/status | cut -f2")
+        assert found.split() == ["65533", "0" * 16, "0" * 16, "1"]
+    node.sh(f"kill -KILL {' '.join(before.values())}")
+    wait_until(lambda: len(holders().items() - before.items()) == 2, "the health check to replace both", 60)
+    assert holders().keys() == before.keys() and server(lab) is node
+    client.sh(f"showmount -e {ADDRESS}")
+    assert f"{ADDRESS}.78.80" in client.sh(f"rpcinfo -l {ADDRESS} mountd 3")
+
+
 def test_mounts_and_nested_exports_give_a_client_only_the_rights_of_its_rule(lab: Lab) -> None:
     client, node = lab.hosts["c1"], server(lab)
     node.sh(
@@ -110,6 +130,7 @@ def test_mounts_and_nested_exports_give_a_client_only_the_rights_of_its_rule(lab
     }
     try:
         assert {case: outcome(*case) for case in expected} == expected
+        assert f"refused the NFSv3 mount of '/pub/secret/sub' by {CLIENT}" in node.sh("journalctl -u hactld")
     finally:
         node.sh("hactl export list v1 | grep -v ^/pub >/run/nested && hactl export import v1 /run/nested --replace")
 

@@ -1,4 +1,4 @@
-"""What a volume's service needs of NFSv3. A volume without NFSv3 loads nothing else of this package."""
+"""What a volume's service needs of NFSv3."""
 
 from __future__ import annotations
 

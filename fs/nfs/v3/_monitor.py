@@ -1,6 +1,6 @@
-"""The status monitor (NSM) of a volume: it records the hosts that have locks, and passes on notices of restarts.
+"""The status monitor (NSM) of a volume: it records the hosts that have locks, and knows which must reclaim them.
 
-`monitored.py` has the rules. The protocol is in chapter 11 of X/Open's XNFS, and lockd's side in fs/lockd/mon.c.
+`monitored.py` has the rules, and `wire/_nsm.py` speaks the protocol.
 """
 
 from __future__ import annotations
@@ -10,21 +10,21 @@ import os
 import time
 from collections.abc import Callable
 
-from fs.nfs.v3 import _lockd, portmap, rpc
+from fs.nfs.v3 import _lockd
 from fs.nfs.v3._monitor_record import MonitorRecord
-from fs.nfs.v3._transport import RpcServer, start_task
-from fs.nfs.v3.monitored import COOKIE_BYTES, Monitored, StatdReport, host_address
-from fs.nfs.v3.portmap import NLM, NSM, is_local
-from fs.nfs.v3.rpc import RpcCall, RpcCaller, RpcProgram, XdrReader
+from fs.nfs.v3._parser import Answerers
+from fs.nfs.v3.monitored import Monitored, StatdReport
+from fs.nfs.v3.wire.questions import (
+    AwaitNotices,
+    FindCookie,
+    LockdStopped,
+    MonitorHost,
+    NoticeAcknowledged,
+    UnmonitorHost,
+)
 
-LOOPBACK = "127.0.0.1"
 FORGET_AFTER_S = 30.0
 """lockd also unmonitors every host when it stops, although they have locks. It unregisters its ports right after."""
-_STAT, _MON, _UNMON, _NOTIFY = 1, 2, 3, 6
-_NLM_VERSION, _NLM_HOST_RESTARTED = 3, 16
-_SUCCEEDED, _FAILED = 0, 1
-_RETRY_S, _RETRY_S_MAX = 0.25, 1.0
-_LOCKD_WITHIN_S = 10.0
 
 
 class StatusMonitor:
@@ -35,13 +35,20 @@ class StatusMonitor:
         self._publish = publish
         self._log = log
         self._monitored = record.read()
+        self.state = self._monitored.state
         self._writing = asyncio.Lock()
         self._silent = set(self._monitored.awaited)
         self._acknowledged_s = 0.0
-        self._notifying: set[asyncio.Task[None]] = set()
+        self._notices: asyncio.Queue[list[str]] = asyncio.Queue()
         self._forgetting: dict[str, asyncio.Task[None]] = {}
-        procedures = {_STAT: self._stat, _MON: self._monitor, _UNMON: self._unmonitor, _NOTIFY: self._host_restarted}
-        self.server = RpcServer(RpcProgram(NSM, {1: procedures}))
+        self.answerers: Answerers = {
+            MonitorHost: self._monitor,
+            UnmonitorHost: self._unmonitor,
+            LockdStopped: self._lockd_stopped,
+            FindCookie: self._cookie,
+            AwaitNotices: lambda question: self._notices.get(),
+            NoticeAcknowledged: self._acknowledged,
+        }
 
     def report(self) -> None:
         hosts, silent = tuple(sorted(self._monitored.cookies)), tuple(sorted(self._silent))
@@ -66,27 +73,15 @@ class StatusMonitor:
             self.report()
             return True
 
-    async def _stat(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
-        return rpc.numbers(_SUCCEEDED, self._monitored.state)
-
-    async def _monitor(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
-        name, _ = arguments.text(), arguments.text()
-        arguments.fixed(12)  # The program, version and procedure to call back are always those of lockd.
-        cookie = arguments.fixed(COOKIE_BYTES)
-        if not is_local(caller):
-            return rpc.numbers(_FAILED, 0)
-        if (host := host_address(name)) is None:
-            self._log(f"cannot monitor {name!r}, so its locks are refused; set fs.nfs.nsm_use_hostnames to 0")
-            return rpc.numbers(_FAILED, 0)
+    async def _monitor(self, question: MonitorHost) -> tuple[bool, int]:
+        host, cookie = question.host, bytes.fromhex(question.cookie)
         self._keep(host)
         recorded = await self._change(lambda monitored: monitored.with_host(host, cookie))
-        return rpc.numbers(_SUCCEEDED if recorded else _FAILED, _lockd.host_state())
+        return recorded, _lockd.host_state()
 
-    async def _unmonitor(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
-        host = host_address(arguments.text()) or ""
-        if is_local(caller) and host in self._monitored.cookies and host not in self._forgetting:
+    async def _unmonitor(self, question: UnmonitorHost) -> None:
+        if (host := question.host) in self._monitored.cookies and host not in self._forgetting:
             self._forgetting[host] = asyncio.create_task(self._forget(host))
-        return rpc.numbers(self._monitored.state)
 
     async def _forget(self, host: str) -> None:
         await asyncio.sleep(FORGET_AFTER_S)
@@ -97,53 +92,27 @@ class StatusMonitor:
         if (task := self._forgetting.pop(host, None)) is not None:
             task.cancel()
 
-    def lockd_stopped(self) -> None:
+    async def _lockd_stopped(self, question: LockdStopped) -> None:
         for host in list(self._forgetting):
             self._keep(host)
 
-    async def _host_restarted(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
-        """Makes lockd free the locks of the sender. The name in the call is ignored, so no host can free another's."""
-        _, state, host = arguments.text(), arguments.number(), caller.host
-        if (cookie := self._monitored.cookies.get(host)) is not None:
-            call = RpcCall(NLM, _NLM_VERSION, _NLM_HOST_RESTARTED, rpc.text(host) + rpc.numbers(state) + cookie)
-            if await self.server.datagrams[LOOPBACK].call(LOOPBACK, portmap.NLM_PORT, call, _LOCKD_WITHIN_S) is None:
-                raise TimeoutError("lockd does not reply")  # The client repeats its notice after an error.
-        return b""
+    async def _cookie(self, question: FindCookie) -> str:
+        return self._monitored.cookies.get(question.host, b"").hex()
 
-    def notify(self, addresses: list[str]) -> None:
-        """Tells the awaited hosts to reclaim, until they acknowledge it or the grace period ends."""
-        self._stop_notifying()
-        for host in self._silent:
-            if own := [address for address in addresses if (":" in address) == (":" in host)]:
-                start_task(self._notifying, self._notify_host(host, own))
+    def notify(self) -> None:
+        """Has the awaited hosts told to reclaim, until they acknowledge it or the grace period ends."""
+        self._notices.put_nowait(sorted(self._silent))
 
-    def _stop_notifying(self) -> None:
-        for task in self._notifying:
-            task.cancel()
-
-    async def _notify_host(self, host: str, addresses: list[str]) -> None:
-        """It is not known which of two floating IPs the client uses, so it gets a notice from each."""
-        await asyncio.gather(*(self._notify_from(own, host) for own in addresses))
-        self._silent.discard(host)
-        self._acknowledged_s = time.monotonic()
-        self.report()
-
-    async def _notify_from(self, own: str, host: str) -> None:
-        socket, within_s = self.server.datagrams[own], _RETRY_S
-        notice = RpcCall(NSM, 1, _NOTIFY, rpc.text(own) + rpc.numbers(self._monitored.state))
-        while True:
-            answer = await socket.call(host, portmap.PORTMAP_PORT, portmap.statd_question(host), within_s)
-            if answer is not None:
-                if (port := portmap.statd_port(host, answer)) is None:
-                    await asyncio.sleep(within_s)
-                elif await socket.call(host, port, notice, within_s) is not None:
-                    return
-            within_s = min(2 * within_s, _RETRY_S_MAX)
+    async def _acknowledged(self, question: NoticeAcknowledged) -> None:
+        if question.host in self._silent:
+            self._silent.remove(question.host)
+            self._acknowledged_s = time.monotonic()
+            self.report()
 
     async def end_grace(self) -> None:
         """The awaited hosts are forgotten first, so that none can reclaim a lock that another has taken since.
         If that cannot be recorded, the grace period continues, and hactld asks again."""
-        self._stop_notifying()
+        self._notices.put_nowait([])
         for host in sorted(self._silent):
             self._log(f"{host} did not acknowledge the failover, and has lost any NFSv3 locks that it did not reclaim")
         self._silent.clear()

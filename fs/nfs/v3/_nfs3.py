@@ -12,10 +12,11 @@ from fs.model import Exportable, LockRecovery, VolumeSpec
 from fs.nfs import grace
 from fs.nfs._nfsd import Nfsd
 from fs.nfs.exports._exportd import ExportResponder
-from fs.nfs.v3 import _lockd, _statd
+from fs.nfs.v3 import _lockd, _mountd_process, _statd
 from fs.nfs.v3._absent import REPORT, NoNfs3
 from fs.nfs.v3._monitor_record import MonitorRecord
-from fs.nfs.v3._mountd import Mountd, MountService
+from fs.nfs.v3._mountd import MountService
+from fs.nfs.v3._mountd_process import MountdProcess
 from fs.nfs.v3._process import StatdProcess
 from fs.nfs.v3.lock_grace import LockGrace
 
@@ -34,12 +35,24 @@ class Nfs3(NoNfs3):
         self._files = files
         self._addresses = [str(each.ip) for each in spec.interfaces]
         self._statd = StatdProcess(spec, server.run / REPORT)
-        self._mountd: Mountd | None = None
+        self._mountd: MountdProcess | None = None
+        self._mounts: MountService | None = None
+        """Exists while MOUNT is to be served."""
         self._grace: LockGrace | None = None
         self._count_again_s = 0.0
 
     def prepare(self) -> None:
         self._statd.prepare()
+        if self._mounts is None:
+            self._load_mountd()
+
+    def _load_mountd(self) -> MountdProcess:
+        if self._mountd is not None and self._mountd.works():
+            return self._mountd
+        if self._mountd is not None:
+            self._mountd.stop()
+        self._mountd = MountdProcess(self._spec.name, self._server.run, self._background)
+        return self._mountd
 
     @contextlib.contextmanager
     def starting(self) -> Iterator[None]:
@@ -57,9 +70,10 @@ class Nfs3(NoNfs3):
             _lockd.end_grace()
         elif self._grace is not None:  # The process was replaced during the grace period.
             self.opened()
-        if self._mountd is None:
-            service = MountService(self._exports, self._files, self._server.control)
-            self._mountd = Mountd(service, self._addresses, self._background)
+        mounts = self._mounts or MountService(self._spec.name, self._exports, self._files, self._server.control)
+        if not (mountd := self._load_mountd()).started:
+            mountd.start(self._addresses, mounts.answerers)
+        self._mounts = mounts
 
     def opened(self) -> None:
         if self._statd.report().in_grace:
@@ -84,11 +98,19 @@ class Nfs3(NoNfs3):
         return LockRecovery()
 
     def fault(self) -> str | None:
-        return None if self._statd.works() else f"{_statd.NAME}, which NFSv3 clients need, is not running"
+        mountd = self._mountd
+        if not self._statd.works():
+            name = _statd.NAME
+        elif self._mounts is not None and mountd is not None and not (mountd.started and mountd.works()):
+            name = _mountd_process.NAME
+        else:
+            return None
+        return f"{name}, which NFSv3 clients need, is not running"
 
     def stopping(self) -> None:
         """Linux 6.1 keeps NLM locks, and with them the file system busy, for as long as any namespace uses lockd."""
-        self._close_mountd(wait=True)
+        if self._mounts is not None:
+            self._close_mountd(wait=True)
         for address in self._addresses:
             self._server.release_nlm_locks(address)
 
@@ -98,9 +120,11 @@ class Nfs3(NoNfs3):
         return self if self._spec.nfs3 else NoNfs3()
 
     def _close_mountd(self, *, wait: bool) -> None:
-        mountd, self._mountd = self._mountd, None
+        mounts, mountd, self._mounts, self._mountd = self._mounts, self._mountd, None, None
         if mountd is not None:
-            mountd.close(wait=wait)
+            mountd.stop()
+        if mounts is not None:
+            mounts.close(wait=wait)
 
     def close(self) -> None:
         self._close_mountd(wait=False)

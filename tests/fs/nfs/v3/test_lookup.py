@@ -7,7 +7,7 @@ import pytest
 
 from fs.kernel import _libc
 from fs.nfs.v3._lookup import walk
-from fs.nfs.v3.rpc import XdrReader, numbers, opaque, text
+from fs.nfs.v3.wire.rpc import XdrReader, numbers, opaque, text
 from fs.rules.access import Access, Credential
 
 ROOT, ANNA, NOBODY = Credential(0, 0, (0, 4)), Credential(1000, 1000, (50,)), Credential(65534, 65534)

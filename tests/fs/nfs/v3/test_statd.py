@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import json
 import random
 import socket
 import struct
@@ -18,16 +19,19 @@ from fs.address._peer_file import PeerFile
 from fs.kernel._record import Record
 from fs.kernel.record import Room
 from fs.nfs.exports._exportd import Located
-from fs.nfs.v3 import _lockd, _monitor, _transport, portmap, rpc
+from fs.nfs.v3 import _lockd, _monitor
 from fs.nfs.v3._monitor import StatusMonitor
 from fs.nfs.v3._monitor_record import MonitorRecord
 from fs.nfs.v3._mountd import MountService
 from fs.nfs.v3._statd_files import read_statd_directory
-from fs.nfs.v3._transport import RpcServer, bind
 from fs.nfs.v3.lock_grace import RECLAIM_S, LockGrace
 from fs.nfs.v3.monitored import HOSTS_MAX, Monitored, StatdReport
-from fs.nfs.v3.portmap import MOUNT, NFS, NLM, NSM, PORTMAP, PortMapper
-from fs.nfs.v3.rpc import RpcCall, RpcCaller, RpcProgram, numbers, text
+from fs.nfs.v3.wire import _transport, portmap, questions, rpc
+from fs.nfs.v3.wire._mount import MountProtocol
+from fs.nfs.v3.wire._nsm import NsmProtocol
+from fs.nfs.v3.wire._transport import RpcServer, bind, start_task
+from fs.nfs.v3.wire.portmap import MOUNT, NFS, NLM, NSM, PORTMAP, PortMapper
+from fs.nfs.v3.wire.rpc import RpcCall, RpcCaller, RpcProgram, numbers, text
 from fs.rules.access import Access, Credential
 
 KERNEL = RpcCaller("127.0.0.1", 700, "127.0.0.1", "tcp")
@@ -44,8 +48,26 @@ def room(tmp_path, monkeypatch):
     return Room((str(tmp_path / "sda1"),), 0, 1920 << 10)
 
 
+class SameProcess:
+    """Carries a parser's questions without a socket. test_parsers.py has the real processes."""
+
+    def __init__(self, answerers):
+        self.answerers, self.told = answerers, set()
+
+    async def ask(self, question):
+        _, checked = questions.decode(questions.encode(0, question), self.answerers)
+        return json.loads(json.dumps(await self.answerers[type(checked)](checked)))
+
+    def tell(self, question):
+        start_task(self.told, self.ask(question))
+
+
 def monitor_on(room, reports=None):
-    return StatusMonitor(MonitorRecord(room), (reports if reports is not None else []).append, print)
+    """Returns the monitor, with its parser as `nsm` and the parser's `server`."""
+    monitor = StatusMonitor(MonitorRecord(room), (reports if reports is not None else []).append, print)
+    monitor.nsm = NsmProtocol(SameProcess(monitor.answerers), monitor.state)
+    monitor.server = monitor.nsm.server
+    return monitor
 
 
 def mon(host):
@@ -89,7 +111,8 @@ def mount_service(tmp_path, *, insecure=False):
         SimpleNamespace(path="/srv", directory=None, access=()),
         SimpleNamespace(path="/srv/a", directory="/a", access=[SimpleNamespace(client="192.0.2.0/24")]),
     ]
-    return MountService(SimpleNamespace(locate=locate, table=SimpleNamespace(exports=exports)), None, tmp_path)
+    responder = SimpleNamespace(locate=locate, table=SimpleNamespace(exports=exports))
+    return MountProtocol(SameProcess(MountService("v1", responder, None, tmp_path).answerers))
 
 
 @pytest.mark.parametrize(
@@ -104,6 +127,14 @@ def mount_service(tmp_path, *, insecure=False):
             CLIENT._replace(own="2001:db8::50"),
             numbers(0) + text("2001:db8::50.8.1"),
         ),
+        (
+            RpcCall(PORTMAP, 4, 11, numbers(MOUNT, 3) + text("udp6") + text("") + text("")),
+            CLIENT._replace(own="2001:db8::50"),
+            numbers(0, 1)
+            + (text("2001:db8::50.78.80") + text("tcp6") + numbers(3) + text("inet6") + text("tcp") + numbers(1))
+            + (text("2001:db8::50.78.80") + text("udp6") + numbers(1) + text("inet6") + text("udp") + numbers(0)),
+        ),
+        (RpcCall(PORTMAP, 4, 11, numbers(NFS, 2) + text("tcp") + text("") + text("")), CLIENT, numbers(0, 0)),
         (RpcCall(PORTMAP, 2, 1, numbers(NLM, 4, 6, 9)), KERNEL, numbers(0, 1)),
         (RpcCall(PORTMAP, 2, 1, numbers(NLM, 4, 6, 9)), CLIENT, numbers(0, 0)),
         (RpcCall(PORTMAP, 2, 5), CLIENT, numbers(rpc.PROCEDURE_UNAVAILABLE)),
@@ -146,6 +177,19 @@ def test_mount_uses_the_squashed_caller_and_follows_a_limited_number_of_links(tm
     assert users == {Credential(65534, 50)}
 
 
+def test_refused_mounts_are_logged_as_text_and_at_a_limited_rate(tmp_path, monkeypatch, caplog):
+    program, now_s = mount_service(tmp_path).program, [0.0]
+    monkeypatch.setattr("fs.nfs.v3._mountd.time", SimpleNamespace(monotonic=lambda: now_s[0]))
+    for _ in range(30):
+        asyncio.run(ask(program, RpcCall(MOUNT, 3, 1, text("/a\n\x1b[2J\udcff")), CLIENT._replace(host="192.0.2.8")))
+    refused = "volume=v1 refused the NFSv3 mount of "
+    assert caplog.messages[0] == refused + r"'/a\n\x1b[2J\udcff' by 192.0.2.8: no export admits the client to this path"
+    assert len(caplog.messages) == 10 and "further refusals are not logged" in caplog.messages[-1]
+    now_s[0] = 60.0
+    asyncio.run(ask(program, RpcCall(MOUNT, 3, 1, text("/a")), CLIENT._replace(port=4000)))
+    assert caplog.messages[10:] == [refused + "'/a' by 192.0.2.7: its port 4000 needs the export option insecure"]
+
+
 def mutated(rng, message):
     data = bytearray(message)
     for _ in range(rng.randrange(4)):
@@ -171,7 +215,7 @@ def test_fuzzed_messages_raise_nothing_and_a_client_cannot_change_the_record(roo
     async def fuzz():
         for _ in range(20_000):
             program = rng.choice(programs)
-            call = RpcCall(program.number, rng.choice([*program.versions]), rng.randrange(10), rng.choice(arguments))
+            call = RpcCall(program.number, rng.choice([*program.versions]), rng.randrange(12), rng.choice(arguments))
             message = mutated(rng, call.encode(9))
             if (answer := await rpc.answer(program, message, CLIENT)) is not None:
                 assert answer[:4] == message[:4] and len(answer) % 4 == 0
@@ -260,7 +304,7 @@ def test_grace_goes_on_until_the_hosts_that_did_not_reclaim_are_forgotten_on_the
 def test_a_host_that_lockd_unmonitors_is_forgotten_unless_lockd_is_stopping(room, monkeypatch):
     monkeypatch.setattr(_monitor, "FORGET_AFTER_S", 0)
     monitor = monitor_on(room)
-    nsm, mapper = monitor.server.program, PortMapper(("3",), monitor.lockd_stopped).program
+    nsm, mapper = monitor.server.program, PortMapper(("3",), monitor.nsm.lockd_stopped).program
 
     async def run():
         for call in (mon("192.0.2.7"), mon("192.0.2.8"), unmon("192.0.2.7")):
@@ -298,8 +342,10 @@ def test_a_notification_is_repeated_until_the_client_acknowledges_it(room, monke
             ports.extend(found)
             monkeypatch.setattr(portmap, "PORTMAP_PORT", port)
             async with listening(monitor.server, address):
-                monitor.notify([address])
+                notifying = asyncio.create_task(monitor.nsm.notify([address]))
+                monitor.notify()
                 await until(lambda: reports)
+                notifying.cancel()
 
     asyncio.run(run())
     assert len(notices) >= 2 and set(notices) == {(address, 5)}

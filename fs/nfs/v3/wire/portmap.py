@@ -12,14 +12,15 @@ from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
 from fs.kernel.host_settings import NLM_PORT as NLM_PORT
-from fs.nfs.v3 import rpc
-from fs.nfs.v3.rpc import MalformedXdr, RpcCall, RpcCaller, RpcProgram, XdrReader
+from fs.nfs.v3.wire import rpc
+from fs.nfs.v3.wire.rpc import MalformedXdr, RpcCall, RpcCaller, RpcProgram, XdrReader
 from fs.peers import NFS_PORT
 
 PORTMAP, NFS, MOUNT, NLM, NSM, NFS_ACL = 100000, 100003, 100005, 100021, 100024, 100227
 PORTMAP_PORT, NSM_PORT, MOUNT_PORT = 111, 662, 20048
 _PROTOCOLS = {"tcp": 6, "udp": 17}
-_SET, _UNSET, _GET, _DUMP, _GET_VERSION = 1, 2, 3, 4, 9
+_SET, _UNSET, _GET, _DUMP, _GET_VERSION, _GET_LIST = 1, 2, 3, 4, 9, 11
+_CONNECTIONLESS, _ORDERLY_RELEASE = 1, 3
 
 
 class PortMapping(NamedTuple):
@@ -58,7 +59,7 @@ class PortMapper:
             {
                 2: {**changes, _GET: self._port, _DUMP: self._ports},
                 3: by_address,
-                4: {**by_address, _GET_VERSION: self._address},
+                4: {**by_address, _GET_VERSION: self._address, _GET_LIST: self._address_list},
             },
         )
 
@@ -88,6 +89,19 @@ class PortMapper:
         program, _, netid = arguments.number(), arguments.number(), arguments.text()
         port = self._find(program, netid.removesuffix("6") or caller.protocol)
         return rpc.text(_universal(caller.own, port) if port else "")
+
+    async def _address_list(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
+        """Lists the transports of exactly this version in the caller's address family, as rpcbind does."""
+        wanted, suffix = (arguments.number(), arguments.number()), "6" if ":" in caller.own else ""
+        return rpc.linked_list(
+            rpc.text(_universal(caller.own, each.port))
+            + rpc.text(each.protocol + suffix)
+            + rpc.numbers(_ORDERLY_RELEASE if each.protocol == "tcp" else _CONNECTIONLESS)
+            + rpc.text(f"inet{suffix}")
+            + rpc.text(each.protocol)
+            for each in self._table
+            if (each.program, each.version) == wanted
+        )
 
     async def _addresses(self, arguments: XdrReader, caller: RpcCaller) -> bytes:
         suffix = "6" if ":" in caller.own else ""

@@ -9,9 +9,9 @@ import socket
 from collections.abc import Coroutine, Iterable
 from typing import Any
 
-from fs.nfs.v3 import rpc
-from fs.nfs.v3.portmap import is_local
-from fs.nfs.v3.rpc import RpcCall, RpcCaller, RpcProgram, XdrReader
+from fs.nfs.v3.wire import rpc
+from fs.nfs.v3.wire.portmap import is_local
+from fs.nfs.v3.wire.rpc import RpcCall, RpcCaller, RpcProgram, XdrReader
 
 CONNECTIONS_MAX = 512
 """One more connection closes the oldest. Clients need theirs for a few calls only."""

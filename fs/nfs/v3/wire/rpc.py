@@ -16,7 +16,8 @@ MESSAGE_BYTES_MAX = 4096
 TEXT_BYTES_MAX = 1024
 LAST_FRAGMENT = 0x80000000
 AUTH_SYS = 1
-_AUTH_BYTES_MAX, _MACHINE_NAME_BYTES_MAX, _GROUPS_MAX = 400, 255, 16
+GROUPS_MAX = 16
+_AUTH_BYTES_MAX, _MACHINE_NAME_BYTES_MAX = 400, 255
 _CALL, _REPLY = 0, 1
 _RPC_VERSION = 2
 _ACCEPTED = 0
@@ -61,7 +62,7 @@ class XdrReader:
             body.number()
             body.opaque(_MACHINE_NAME_BYTES_MAX)
             uid, gid, count = body.number(), body.number(), body.number()
-            groups = tuple(body.number() for _ in range(min(count, _GROUPS_MAX)))
+            groups = tuple(body.number() for _ in range(min(count, GROUPS_MAX)))
         except MalformedXdr:
             return None
         return Credential(uid, gid, groups) if flavor == AUTH_SYS else None

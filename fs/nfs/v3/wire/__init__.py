@@ -1,0 +1,1 @@
+"""The parsers of NFSv3's side protocols. They run without privileges, and reach the rest only by `questions.py`."""
