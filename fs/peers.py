@@ -12,6 +12,8 @@ import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from fs.names.subjects import about_host
+
 NFS_PORT = 2049
 
 
@@ -32,7 +34,7 @@ class NfsClient(NamedTuple):
 
 
 class Seen(NamedTuple):
-    """`clients`: those of NFS, by the name that they give themselves. `names`: see `fs/rules/table.py`."""
+    """`clients`: those of NFS, by the name that they give themselves. `names`: see `fs/names/subjects.py`."""
 
     peers: frozenset[TcpPeer] = frozenset()
     clients: Mapping[bytes, NfsClient] = {}
@@ -120,9 +122,13 @@ def encode(seen: Seen, reserved_bytes: int = 0) -> bytes:
 
 
 def _fitting_names(seen: Seen, left: int) -> dict[str, tuple[str, ...]]:
-    """The facts about connected hosts come first."""
+    """The facts about connected hosts come first, and those about users last."""
     hosts, kept = {peer.host for peer in seen.peers}, {}
-    for subject, fact in sorted(seen.names.items(), key=lambda item: hosts.isdisjoint((*item[0].split(), *item[1]))):
+
+    def rank(item: tuple[str, tuple[str, ...]]) -> tuple[bool, bool]:
+        return not about_host(item[0]), hosts.isdisjoint((*item[0].split(), *item[1]))
+
+    for subject, fact in sorted(seen.names.items(), key=rank):
         left -= len(json.dumps({subject: fact}))
         if left < 0:
             break

@@ -1,4 +1,4 @@
-"""Kerberos for the clients of a volume: gssproxy checks their tickets for the kernel, rpc.idmapd knows users by name.
+"""Kerberos for the clients of a volume: gssproxy checks their tickets for the kernel.
 
 The kernel's security contexts end with each server. Clients make new ones with the tickets that they have, since the
 keys of the volume's name are on every node.
@@ -12,7 +12,7 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 
-from fs.errors import NotPossible
+from fs.errors import FsError, NotPossible
 from fs.kernel import _tools
 from fs.rules.access import Access
 
@@ -68,9 +68,8 @@ class Kerberos:
         self._connected = True
         if needed and not self._started:
             _tools.load_modules(self._volume, ("rpcsec_gss_krb5",))
-            unit = f"hactl-idmapd@{self._volume}.service"
-            to_do = "run `rpc.idmapd -f -S` to see the error, and check /etc/idmapd.conf"
-            _tools.run(self._volume, "systemctl", "start", unit, next_action=to_do)
+            with contextlib.suppress(FsError):  # The rpc.idmapd of an earlier release would overwrite hactld's replies.
+                _tools.run(self._volume, "systemctl", "stop", "--no-block", f"hactl-idmapd@{self._volume}.service")
             self._started = True
 
     def trouble(self) -> str:

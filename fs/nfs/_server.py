@@ -11,14 +11,15 @@ from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import LEASES, LOCALIO
 from fs.kernel.record import split_room
 from fs.model import Exportable, GraceStatus, Mounted, Tracking, VolumeSpec
+from fs.names._resolver import Resolver
 from fs.nfs import _kerberos, _tls
 from fs.nfs._clients import ClientRoster
 from fs.nfs._delegations import Delegations
 from fs.nfs._nfsd import RUN, Nfsd
 from fs.nfs._notices import Notices
 from fs.nfs.clients import Client
-from fs.nfs.exports import _exportd
-from fs.nfs.exports._groups import GroupResponder
+from fs.nfs.exports import _exportd, identities
+from fs.nfs.exports._identities import IdentityResponder
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._requests import Requests
@@ -49,14 +50,16 @@ class NfsServer:
         self.requests = Requests(spec, self.nfsd)
         self.governor = Governor(self.nfsd, files.io_done)
         table, tree = table_of(spec.clients, spec.exports), ExportTree(name, files, run)
-        self.exports = _exportd.ExportResponder(name, background, table, tree)
+        self.names = Resolver(name, background)
+        self.exports = _exportd.ExportResponder(name, background, table, tree, self.names)
         self.tracker = Tracker(name, self.nfsd.pipefs, run, split_room(spec.room).clients, str(files.export))
         self.clients = ClientRoster(self.nfsd, self.tracker, spec.grace_s)
         self.delegations = Delegations(files)
         self.dormant: frozenset[bytes] = frozenset()
         """The clients that were dormant on the previous server."""
         self._notices = Notices(name, background, self.exports.admits)
-        self._groups = GroupResponder(name)
+        self._groups = IdentityResponder((identities.GROUPS,), background, self.names)
+        self._owners = IdentityResponder(identities.OWNERS, background, self.names)
         self._kerberos, self._tls = _kerberos.Kerberos(name, spec.rules), _tls.Tls(name, spec.rules)
         self._started = False
         """True from `start` to `stop_nfsd`, even without exports."""
@@ -66,7 +69,7 @@ class NfsServer:
             self.nfs3 = Nfs3(spec, self.nfsd, self.exports, background, files)
 
     def prepare(self) -> None:
-        for part in (self.nfsd, self.tracker, self.nfs3, self._kerberos, self._tls):
+        for part in (self.nfsd, self._owners, self.tracker, self.nfs3, self._kerberos, self._tls):
             part.prepare()
 
     def allow(self, rules: tuple[str, ...]) -> None:
@@ -88,7 +91,7 @@ class NfsServer:
         if self._started and not self.nfsd_runs():
             self.start(hosts)
         elif self._started and self._manages_groups:
-            self._groups.start()
+            self._groups.prepare()
             _exportd.flush(["auth.unix.gid"])
 
     @property
@@ -97,7 +100,9 @@ class NfsServer:
 
     def recall(self, seen: Seen) -> None:
         """Takes over what the previous server knew about its clients."""
-        self.exports.recall(seen.names)
+        if not self._started:
+            self.names.recall(seen.names)
+            self.names.forget_hosts(self.exports.table.may_need)
         self.clients.previous = seen.clients
         self.dormant = frozenset((self.tracker.read() or NOBODY).dormant)
 
@@ -139,8 +144,9 @@ class NfsServer:
             what = "client tracking is not running, so locks would be lost"
             raise NotPossible(name, what, "call start_tracking() first")
         self.exports.start(hosts, running=bool(running))
+        self._owners.prepare()  # A restarted hactld may not have prepared the volume.
         if self._manages_groups:
-            self._groups.start()
+            self._groups.prepare()
         if not running:
             with self.nfs3.starting():
                 self._start_threads()
@@ -183,7 +189,7 @@ class NfsServer:
         if earlier is not None:
             known |= earlier.clients
             self.clients.previous = self.clients.previous or earlier.clients  # hactld was restarted.
-        return Seen(clients=known, names=self.exports.facts)
+        return Seen(clients=known, names=self.names.answers())
 
     def grace_status(self) -> GraceStatus:
         in_grace = self.nfsd.in_grace()
@@ -202,7 +208,7 @@ class NfsServer:
             self.nfsd.end_grace()
 
     def trouble(self) -> str:
-        return self._kerberos.trouble() or self.exports.trouble()
+        return self._kerberos.trouble() or self.exports.trouble() or self.names.trouble()
 
     def recall_delegations(self, within_s: float) -> str:
         """Precedes a planned move, while clients are still served. Returns a note, or "" if there were none."""
@@ -232,7 +238,7 @@ class NfsServer:
         """Closes the descriptors of this process, while nfsd keeps serving. May be called by any thread."""
         self.tracker.allow_dormancy(False)  # The next hactld may be of a release that opens all barriers.
         self.governor.stop()
-        for part in (self.exports, self._groups, self._notices, self.nfs3):
+        for part in (self.exports, self._groups, self._owners, self._notices, self.nfs3):
             part.close()
         self.nfsd.close_listener()
         self.tracker.standby.dismiss()

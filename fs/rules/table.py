@@ -1,6 +1,6 @@
 """The exports of a volume, the tree in which clients see them, and the rule that applies to a client (pure).
 
-Rules with names depend on *facts*, which `_lookups.py` finds. The subject of a fact is one of these:
+Rules with names depend on *facts*, which `fs/names/` finds. The subject of a fact is one of these:
 
 - `NAME`: the addresses of this host.
 - `* ADDRESS`: the names of this address.
@@ -126,6 +126,9 @@ class ExportTable:
     def plain(self) -> bool:
         """Whether the volume's own directory is the NFSv4 root, and there is nothing else."""
         return all((each.path, each.directory, each.fsid) == ("/", "/", ROOT_FSID) for each in self.exports)
+
+    def may_need(self, subject: str) -> bool:
+        return subject in self.hosts or (self.has_names and " " in subject)
 
     def at(self, node: str) -> Export | None:
         return self._by_path.get(node)

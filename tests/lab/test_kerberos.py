@@ -35,6 +35,14 @@ REALM = """
     """
 USER = "groupadd --gid 2002 authors; useradd --uid 2001 --create-home --groups authors anna"
 DOMAIN = "sed --in-place 's/^# Domain.*/Domain = lab/' /etc/idmapd.conf"
+IN_VOLUME = "nsenter --net=/run/netns/hactl-v1"
+ALLOW_READING = """
+import os, struct, sys
+path, who = sys.argv[1], sys.argv[2].encode()
+allow, read_data = 0, 1
+entry = struct.pack("!4I", allow, 0, read_data, len(who)) + who + bytes(-len(who) % 4)
+os.setxattr(path, "system.nfs4_acl", struct.pack("!I", 1) + entry)
+"""
 LOGIN = f"""
     {USER}
     printf '10.77.1.50 files.lab\n10.77.1.21 c1.lab c1\n' >>/etc/hosts
@@ -118,7 +126,7 @@ def test_tickets_are_accepted_again_after_gssproxy_was_killed(lab: Lab) -> None:
     before = server.sh("systemctl show --property=MainPID gssproxy")
     server.sh("systemctl kill --signal=KILL gssproxy")
     contexts = "/proc/net/rpc/auth.rpcsec.context/flush"
-    server.sh(f"nsenter --net=/run/netns/hactl-v1 sh -c 'echo 4000000000 >{contexts}'")
+    server.sh(f"{IN_VOLUME} sh -c 'echo 4000000000 >{contexts}'")
     as_anna(client, "echo more >/mnt/v1/anna/book")
     assert server.sh("systemctl show --property=MainPID gssproxy") != before
 
@@ -134,6 +142,38 @@ def test_the_nodes_know_the_groups_of_users_where_somebody_chose_that(lab: Lab) 
         client.sh(MOUNT.format("sys"))
         assert client.command.run(read, check=False).status == expected
         client.sh("umount /mnt/v1")
+
+
+def test_a_client_without_kerberos_may_send_names(lab: Lab) -> None:
+    [client] = lab.with_role(HostRole.CLIENT)
+    serving(lab).sh("hactl volume set v1 --clients 10.77.1.0/24,no_root_squash,manage_gids", timeout_s=60)
+    client.sh(f"echo N >/sys/module/nfs/parameters/nfs4_disable_idmapping; {MOUNT.format('sys')}")
+    client.sh("cd /mnt/v1; touch named; chown anna:authors named; touch shared")
+    assert serving(lab).sh("stat --format=%u:%g /srv/v1/export/named") == "2001:2002"
+    assert "user anna@lab 2001" in serving(lab).sh(f"{IN_VOLUME} cat /proc/net/rpc/nfs4.nametoid/content")
+    client.command.run(["python3", "-c", ALLOW_READING, "/mnt/v1/shared", "anna@lab"])
+    assert client.command.run(["python3", "-c", ALLOW_READING, "/mnt/v1/named", "eve@lab"], check=False).status == 1
+    as_anna(client, "cat /mnt/v1/shared")
+
+
+def test_groups_and_names_survive_a_move_while_their_database_is_down(lab: Lab) -> None:
+    """Hesiod is a database in DNS, and the lab has no name server."""
+    [client], nodes = lab.with_role(HostRole.CLIENT), lab.with_role(HostRole.NODE)
+    read = ["setpriv", "--reuid=anna", "--regid=anna", "--clear-groups", "cat", "/mnt/v1/plan"]
+    client.command.run(read)
+    outage = """
+        echo rhs=.lab >/etc/hesiod.conf
+        sed --in-place=.good -E 's/^(passwd|group):.*/\\1: hesiod files/' /etc/nsswitch.conf
+        sed --in-place /^anna:/d /etc/passwd
+        """
+    in_parallel(lambda node: node.sh(outage), nodes)
+    serving(lab).sh("hactl volume move v1", timeout_s=60)
+    client.command.run(read)
+    client.sh("chown anna /mnt/v1/shared")
+    wait_until(lambda: "the source 'hesiod'" in nodes[0].sh("hactl status"), "the report", 20)
+    in_parallel(lambda node: node.sh("mv /etc/nsswitch.conf.good /etc/nsswitch.conf"), nodes)
+    wait_until(lambda: "cannot look up" not in nodes[0].sh("hactl status"), "the end of the report", 90)
+    wait_until(lambda: client.command.run(read, check=False).status == 1, "the deleted user to lose her groups", 90)
 
 
 def serving(lab: Lab) -> Host:

@@ -7,13 +7,12 @@ delays clients that are new at that moment: the kernel repeats their requests wh
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import logging
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
@@ -22,8 +21,9 @@ from posixpath import normpath
 from typing import NamedTuple
 
 from fs.kernel._background import BackgroundThread
+from fs.names._resolver import Resolver
+from fs.names.cache import REFRESH_S, RETRY_S, UNKNOWN_VALID_S
 from fs.nfs.exports import channel
-from fs.nfs.exports._lookups import NameLookups
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports.channel import CacheReply, ServedExports
 from fs.rules.access import Access
@@ -34,10 +34,6 @@ _log = logging.getLogger(__name__)
 # Not /proc/net: that is the namespace of the process's *main* thread.
 _RPC = "/proc/thread-self/net/rpc"
 _LINE_BYTES = 8192
-DENIED_S = 3
-"""How long a denial is valid if it depends on names. The kernel's next request has them looked up again."""
-REFRESH_S = 60.0
-"""How often the names behind the other entries are looked up again."""
 _GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 """The kernel has dropped the request, or a client has renamed the directory."""
 
@@ -57,18 +53,15 @@ class Located(NamedTuple):
 class ExportResponder:
     """The worker thread calls its methods, unless they say otherwise."""
 
-    def __init__(self, volume: str, background: BackgroundThread, table: ExportTable, tree: ExportTree) -> None:
+    def __init__(
+        self, volume: str, background: BackgroundThread, table: ExportTable, tree: ExportTree, names: Resolver
+    ) -> None:
         self._volume = volume
         self._background = background
         self._tree = tree
         self._served = ServedExports(table=table, nodes={})
         self._channels: dict[str, int] = {}
-        self._lookups = NameLookups(volume, background.soon, self._lookup_ended)
-        self._waiting: list[Callable[[], None]] = []
-        self._timer: asyncio.TimerHandle | None = None
-        self._relied_on: set[str] = set()
-        """The subjects of the facts on which entries without an expiry depend."""
-        self._refresher: asyncio.TimerHandle | None = None
+        self._names = names
         self._caches: int | None = None
         """The directory of the caches, for the background thread, which is not in the volume's namespace."""
 
@@ -77,18 +70,9 @@ class ExportResponder:
         """May be read by any thread."""
         return self._served.table
 
-    @property
-    def facts(self) -> Mapping[str, tuple[str, ...]]:
-        """What is known about names. The next server needs it if no name server answers then."""
-        return self._lookups.facts.copy()
-
-    def recall(self, facts: Mapping[str, tuple[str, ...]]) -> None:
-        if not self._channels:
-            self._lookups.facts = dict(facts) if self.table.has_names else {}
-
     def admits(self, address: str) -> bool:
         """Never waits for a lookup. May be called by any thread."""
-        return channel.host_reply(address, self.table, lambda subject: self._lookups.facts.get(subject, ())).admitted
+        return channel.host_reply(address, self.table, self._names.fact).admitted
 
     def trouble(self) -> str:
         """May be called by any thread."""
@@ -164,6 +148,7 @@ class ExportResponder:
         caches, self._caches = self._caches, None
         if channels:
             self._background.unwatch(*channels.values())
+            self._names.unwatch()
         for fd in channels.values():
             os.close(fd)
         if caches is not None:
@@ -182,40 +167,25 @@ class ExportResponder:
     # -- the background thread -----------------------------------------------------------------------------------------
 
     def _look_up_hosts(self) -> None:
-        self._lookups.assume_nothing(self.table.hosts)
-        self._lookups.refresh(self.table.hosts, 0)
+        self._names.request(self.table.hosts)
 
     def _switch(self, served: ServedExports, done: Future[None], *, first: bool = True) -> None:
         """Waits briefly for new host names, because a rule for a host may take away what its network is given."""
         try:
             if first:
-                self._lookups.refresh(served.table.hosts, 0)
-            if wait_s := self._lookups.wait_s(served.table.hosts):
-                self._wait(wait_s, partial(self._switch, served, done, first=False))
+                self._names.request(served.table.hosts)
+            if self._names.defer(served.table.hosts, partial(self._switch, served, done, first=False)):
                 return
             self._served = served
-            self._lookups.follow(served.table)
-            self._lookups.assume_nothing(served.table.hosts)
+            self._names.forget_hosts(served.table.may_need)
             self._flush_replies()
         except Exception as error:
             done.set_exception(error)
         else:
             done.set_result(None)
 
-    def _refresh(self) -> None:
-        self._refresher = None
-        if not self._channels:
-            self._relied_on.clear()
-        self._lookups.refresh(self._relied_on, 0)
-        self._rely_on(())
-
-    def _rely_on(self, subjects: Iterable[str]) -> None:
-        self._relied_on.update(subjects)
-        if self._relied_on and self._refresher is None:
-            self._refresher = asyncio.get_running_loop().call_later(REFRESH_S, self._refresh)
-
     def _flush_replies(self) -> None:
-        self._relied_on.clear()
+        self._names.unwatch()
         if (caches := self._caches) is not None:
             flush(channel.CACHES, f"/proc/self/fd/{caches}")
 
@@ -237,46 +207,24 @@ class ExportResponder:
         self, ask: Callable[[Facts], CacheReply], finish: Callable[[CacheReply, int], None], *, first: bool = True
     ) -> None:
         """A client waits for lookups only if it would be denied, or if its rule depends on a fact never looked up."""
-        lookups, subjects = self._lookups, set[str]()
+        names, subjects = self._names, set[str]()
 
         def facts(subject: str) -> tuple[str, ...]:
             subjects.add(subject)
-            return lookups.facts.get(subject, ())
+            return names.fact(subject)
 
         reply = ask(facts)
         if not subjects:
             finish(reply, channel.NEVER)
             return
-        unknown = subjects - lookups.facts.keys()
-        lookups.refresh(unknown, 0)
-        if first:
-            lookups.refresh(subjects, REFRESH_S if reply.admitted else DENIED_S / 3)
-        awaited = subjects if not reply.admitted else unknown if reply.rule else set()
-        if wait_s := lookups.wait_s(awaited):
-            self._wait(wait_s, partial(self._decide, ask, finish, first=False))
+        untried = names.untried(subjects)
+        names.request(subjects if first else untried, REFRESH_S if reply.admitted else RETRY_S)
+        awaited = subjects if not reply.admitted else untried if reply.rule else set()
+        if names.defer(awaited, partial(self._decide, ask, finish, first=False)):
             return
-        lookups.assume_nothing(awaited)
-        self._rely_on(subjects if reply.admitted else ())
-        finish(reply, channel.NEVER if reply.admitted else int(time.time()) + DENIED_S)
-
-    def _wait(self, wait_s: float, retry: Callable[[], None]) -> None:
-        """Calls `retry` when a lookup has ended, or after this time at the latest."""
-        loop = asyncio.get_running_loop()
-        self._waiting.append(retry)
-        if self._timer is None or self._timer.when() > loop.time() + wait_s:
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer = loop.call_later(wait_s, self._lookup_ended, False)
-
-    def _lookup_ended(self, changed: bool) -> None:
-        waiting, self._waiting = self._waiting, []
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        for retry in waiting:
-            self._background.soon(retry)
-        if changed:
-            self._flush_replies()
+        if reply.admitted and self._channels:
+            names.watch(subjects, self._flush_replies)
+        finish(reply, channel.NEVER if reply.admitted else int(time.time()) + UNKNOWN_VALID_S)
 
     def _write(self, cache: str, line: bytes) -> None:
         try:

@@ -7,9 +7,8 @@ each reply follows from the volume's exports and from the facts about names:
 - `auth.unix.ip`: "nfsd ADDRESS" -> which domain does this client belong to? (none: no access)
 - `nfsd.export`: "DOMAIN PATH" -> with which options is this path exported?
 
-Only the recorder may answer `nfsd.fh`, which maps a file system id to its path (`tracking/dormancy.py`). Without a
-listener for `auth.unix.gid`, the kernel uses the groups that the client sends, which is the NFS default; `_groups.py`
-answers where somebody chose otherwise. Sources: Linux Documentation/filesystems/nfs/rpc-cache.rst,
+Only the recorder may answer `nfsd.fh`, which maps a file system id to its path (`tracking/dormancy.py`).
+`identities.py` has the caches of users and groups. Sources: Linux Documentation/filesystems/nfs/rpc-cache.rst,
 net/sunrpc/svcauth_unix.c, fs/nfsd/export.c and fs/nfsd/nfsfh.h of 6.1.
 """
 

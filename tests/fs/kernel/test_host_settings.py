@@ -26,7 +26,7 @@ def adopted(spec, monkeypatch):
     service = VolumeService(replace(spec, clients=("10.77.1.0/24",)))
     kernel = MagicMock(**{"mounted.return_value": Mounted.OURS, "threads.return_value": 8})
     kernel.failed.return_value = kernel.trouble.return_value = ""
-    for name in ("_files", "nfsd", "exports", "governor", "_notices"):
+    for name in ("_files", "nfsd", "exports", "governor", "_notices", "_owners"):
         monkeypatch.setattr(service.nfs, name, kernel)
     for name in ("_inspector", "units"):
         monkeypatch.setattr(service, name, kernel)

@@ -13,7 +13,10 @@ import pytest
 from fs import peers
 from fs.kernel import words
 from fs.kernel._background import BackgroundThread
-from fs.nfs.exports import _exportd, _lookups, channel
+from fs.names import _lookups, cache
+from fs.names._resolver import Resolver
+from fs.names.subjects import LookupResult
+from fs.nfs.exports import _exportd, channel
 from fs.nfs.exports._exportd import ExportResponder, Located
 from fs.rules.syntax import table_of
 
@@ -28,29 +31,29 @@ class Server:
         self.results: dict[str, queue.Queue] = {}
         self.flushes: queue.Queue = queue.Queue()
         self.background = BackgroundThread("v1")
-        self.ends = {cache: socket.socketpair(type=socket.SOCK_SEQPACKET) for cache in channel.CACHES}
+        self.ends = {name: socket.socketpair(type=socket.SOCK_SEQPACKET) for name in channel.CACHES}
         fake_os = SimpleNamespace(**{**vars(os), "open": self._open})
         monkeypatch.setattr(_exportd, "os", fake_os)
         monkeypatch.setattr(_exportd, "flush", lambda *caches: self.flushes.put(caches))
         monkeypatch.setattr(_lookups, "look_up", self._look_up)
-        monkeypatch.setattr(_lookups, "_enter_host_network", lambda: None)
-        monkeypatch.setattr(_lookups, "WAIT_S", 10 * WITHIN_S)
+        monkeypatch.setattr(cache, "WAIT_S", 10 * WITHIN_S)
 
     def _open(self, path: str, flags: int) -> int:
         return os.dup(self.ends[path.split("/")[-2]][1].fileno()) if path.endswith("channel") else os.open("/", flags)
 
-    def _look_up(self, subject: str) -> tuple[str, ...]:
+    def _look_up(self, subject: str) -> LookupResult:
         result = self.results.setdefault(subject, queue.Queue()).get()
         if isinstance(result, Exception):
             raise result
-        return result
+        return LookupResult(result)
 
     def start(self, *entries: str, facts: dict[str, tuple[str, ...]] | None = None) -> None:
         tree = Mock(
             build=lambda table, **_: channel.ServedExports(table=table, nodes={f"/t{n}": n for n in table.nodes})
         )
-        self.exports = ExportResponder("v1", self.background, table_of((), entries), tree)
-        self.exports.recall(facts or {})
+        names = Resolver("v1", self.background)
+        names.recall(facts or {})
+        self.exports = ExportResponder("v1", self.background, table_of((), entries), tree, names)
         self.exports.start((), running=False)
 
     def resolve(self, subject: str, result: tuple[str, ...] | Exception) -> None:
@@ -85,13 +88,24 @@ def test_a_lookup_that_hangs_delays_only_the_client_that_needs_it(server: Server
 
 
 def test_a_client_that_a_hanging_lookup_kept_out_is_admitted_when_it_ends(server: Server, monkeypatch) -> None:
-    monkeypatch.setattr(_lookups, "WAIT_S", 0.01)
+    monkeypatch.setattr(cache, "WAIT_S", 0.01)
     server.start("/a *.example")
     server.ask("10.9.0.1")
     _, admitted, valid_s = server.reply()
-    assert not admitted and valid_s <= _exportd.DENIED_S
+    assert not admitted and valid_s <= cache.UNKNOWN_VALID_S
+    monkeypatch.setattr(cache, "WAIT_S", 10 * WITHIN_S)
     server.resolve("* 10.9.0.1", ("one.example",))
-    assert server.flushes.get(timeout=WITHIN_S) and server.exports.admits("10.9.0.1")
+    server.ask("10.9.0.1")
+    assert server.reply()[:2] == ("10.9.0.1", True)
+
+
+def test_a_host_rule_that_a_hanging_lookup_left_out_applies_when_it_ends(server: Server, monkeypatch) -> None:
+    monkeypatch.setattr(cache, "WAIT_S", 0.01)
+    server.start("/a 10.9.0.0/24(rw) host.example(ro)")
+    assert server.exports.locate("/a", "10.9.0.1").result(WITHIN_S).access.client == "10.9.0.0/24"
+    server.resolve("host.example", ("10.9.0.1",))
+    assert server.flushes.get(timeout=WITHIN_S)
+    assert server.exports.locate("/a", "10.9.0.1").result(WITHIN_S).access.client == "host.example"
 
 
 def test_the_next_server_admits_known_clients_without_a_name_server(server: Server) -> None:
@@ -105,6 +119,8 @@ def test_the_next_server_admits_known_clients_without_a_name_server(server: Serv
 @pytest.mark.parametrize(("result", "admitted"), [(DOWN, True), ((), False)], ids=["failure", "no such name"])
 def test_only_a_definite_answer_takes_access_away(server: Server, result, admitted: bool) -> None:
     server.start("/a host.example", facts={"host.example": ("10.9.0.1",)})
+    server.ask("10.9.0.1")
+    assert server.reply()[:2] == ("10.9.0.1", True)
     server.ask("10.9.0.2")  # It is denied once the lookup has ended.
     server.resolve("host.example", result)
     assert server.reply()[:2] == ("10.9.0.2", False)
@@ -112,7 +128,7 @@ def test_only_a_definite_answer_takes_access_away(server: Server, result, admitt
 
 
 def test_a_name_that_has_gone_is_noticed_without_a_request(server: Server, monkeypatch) -> None:
-    monkeypatch.setattr(_exportd, "REFRESH_S", 0.01)
+    monkeypatch.setattr(cache, "REFRESH_S", 0.01)
     server.start("/a *.example")
     server.ask("10.9.0.1")
     for result in (("one.example",), ()):
@@ -139,10 +155,3 @@ def test_a_mount_request_gets_the_innermost_export_that_admits_the_client(server
     assert inner and (*inner[:4], inner.access.client) == ("client@10.0.0.1", "/a/b", "/t/a/b", ("c",), "10.0.0.1")
     assert outer and (outer.path, outer.below, outer.access.client) == ("/t/a", ("b",), "10.0.0.0/24")
     assert locate("/a/..", "10.0.0.1") is locate("/ab", "10.0.0.1") is locate("/a", "10.9.0.1") is None
-
-
-def test_a_name_counts_only_if_it_leads_back_to_the_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_lookups, "_has_name", Mock())
-    monkeypatch.setattr(socket, "gethostbyaddr", lambda address: ("Own.example", ["claimed.example"], []))
-    monkeypatch.setattr(_lookups, "_addresses", lambda name: ("10.0.0.1" if name == "Own.example" else "10.0.0.2",))
-    assert _lookups.look_up("* 10.0.0.1") == ("own.example",)
