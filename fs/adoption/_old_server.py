@@ -11,6 +11,8 @@ from fs import peers
 from fs.address._peer_file import PeerFile
 from fs.adoption import _legacy_records
 from fs.kernel.record import Room, split_room
+from fs.names._resolver import look_up_all
+from fs.names.subjects import IdentityKind
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.v3._monitor_record import MonitorRecord
 from fs.nfs.v3._statd_files import read_statd_directory
@@ -19,6 +21,7 @@ from fs.peers import Seen, TcpPeer
 
 CONNECTIONS = "tcp"
 """The file with the old server's /proc/net/tcp and /proc/net/tcp6."""
+_LOOKUPS_WITHIN_S = 30.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,3 +61,10 @@ class OldClients:
         if nfs3 and (self.nfs3.state or self.nfs3.hosts):
             MonitorRecord(room).replace(self.nfs3)
         return len(self.nfs4) - Tracker(volume, Path(), Path(), split_room(room).clients).admit(self.nfs4)
+
+
+def groups_on_this_node(users: Collection[int]) -> dict[int, frozenset[int]]:
+    """Looks the users up as a primary would. One whose lookup fails has only the groups that were found."""
+    subjects = {user: f"{IdentityKind.GROUPS} {user}" for user in users}
+    results = look_up_all(subjects.values(), _LOOKUPS_WITHIN_S)
+    return {user: frozenset(map(int, results[subject].fact)) for user, subject in subjects.items()}

@@ -205,6 +205,11 @@ def say(line: str) -> None:
     click.echo(f"  {harmless(line)}")
 
 
+def warn(*warnings: str) -> None:
+    for warning in warnings:
+        click.echo(f"  warning: {harmless(warning)}", err=True)
+
+
 def confirm(question: str, *, yes: bool = False) -> None:
     """Ends the command unless the administrator agrees, or has given --yes."""
     if not (yes or click.confirm(question)):

@@ -25,6 +25,12 @@ EXPORTS = """\
 /srv/data/projects  10.77.1.0/24(rw,sync,no_subtree_check,no_root_squash,fsid=7)
 /srv/data/archive   *(ro,no_subtree_check)
 """
+BOUND = "/srv/bound 10.77.1.0/24(ro,no_subtree_check)\n"
+BIND = """set -e; mkdir -p /srv/data/team /srv/bound; cd /srv/data/team
+echo members >file; chgrp 2500 file; chmod 640 file; mount --bind /srv/data/team /srv/bound"""
+ADD_USER = "groupadd --gid 2500 team && useradd --uid 1500 --gid users --groups team anna"
+READ_AS_USER = "setpriv --reuid 1500 --regid 100 --clear-groups dd if=/mnt/bound/file iflag=direct bs=4k status=none"
+"""The client does not send the group that may read the file, so only the server can know it."""
 WRITTEN = ("/mnt/home", "/mnt/projects")
 VERSIONS = {"c1": "4.2", "c2": "3"}
 SERVER_UNITS = "rpcbind.socket rpcbind rpc-statd nfs-server nfs-mountd nfsdcld proc-fs-nfsd.mount run-rpc_pipefs.mount"
@@ -42,7 +48,7 @@ ip address add {ADDRESS}/24 dev lan
 # Each script gets two empty LUNs, makes a file system, and prints its device. The logical volume has a striped and a
 # linear segment, and the stripe unit of XFS pads every record of its log.
 LAYOUTS = {
-    "whole": 'mkfs.ext4 -q "$1" && echo "$1"',
+    "whole": 'mkfs.ext4 -q "$1" && tune2fs -o journal_data_writeback,nobarrier "$1" >&2 && echo "$1"',
     "partition": """echo 'start=4099, size=800000' | sfdisk --quiet "$1" && udevadm settle &&
         mkfs.xfs -q -l su=256k "$1-part1" >&2 && echo "$1-part1" """,
     "lvm": """{ vgcreate vg0 "$1" "$2" && lvcreate --stripes 2 --size 40m --name data vg0 &&
@@ -161,20 +167,31 @@ def test_clients_keep_their_mounts_locks_and_writes_through_the_migration_and_a_
     prepare, plan, adopt, hand_over, retire, give_back, resume = manual(lab, make_data(lab, "partition"))
     allow_ssh(lab, old, n1)
     allow_ssh(lab, n1, old)
-    old.command.put({"/etc/exports": EXPORTS.encode()})
+    old.sh(f"{BIND}; mkdir -p /etc/exports.d; {ADD_USER}")
+    old.command.put({"/etc/exports": EXPORTS.encode(), "/etc/exports.d/bound.exports": BOUND.encode()})
     old.sh(START_SERVER, timeout_s=120)
     clients = [MigratingClient(lab.hosts[name], rival) for name, rival in (("c1", "c2"), ("c2", "c1"))]
 
     def pauses(event: str) -> None:
         measured = in_parallel(lambda client: f"NFSv{client.version} {client.pause_s():.1f} s", clients)
         print(f"client pause, {event}: {', '.join(measured)}")
+        assert in_parallel(lambda client: client.host.sh(READ_AS_USER, timeout_s=120), clients) == ["members"] * 2
 
+    for client in clients:
+        mount = 'mkdir -p /mnt/bound && mount -t nfs -o "vers=$1,hard" "$2:/srv/bound" /mnt/bound'
+        client.host.sh(mount, client.version, ADDRESS, timeout_s=120)
     pauses("on the old server")
-    n1.sh(prepare)
+    n1.sh(prepare, timeout_s=120)
+    print(n1.sh("cat /root/survey"))
+    refused = n1.command.run(["sh", "-c", adopt], timeout_s=180, check=False)
+    assert refused.status == 1 and b"add --accept-change groups." in refused.stderr, (refused.text, refused.stderr)
+    assert "UID 1500" in refused.text
+    assert "NO registered reservation keys" in n1.sh('sg_persist --in --read-keys "$1"', lab.disks["label"].device)
+    in_parallel(lambda node: node.sh(ADD_USER, timeout_s=120), nodes_of(lab))
     planned = n1.command.run(["sh", "-c", plan], timeout_s=180, check=False)
     print(planned.text, planned.stderr.decode())
     assert planned.status == 1 and b"is mounted on some host" in planned.stderr
-    assert planned.text.count("it exports /srv/data/") == 3
+    assert planned.text.count("it exports /srv/data/") == 3 and "it exports /srv/bound -dir=/team " in planned.text
 
     command = n1.command.start(["sh", "-c", f"exec 2>&1\n{adopt}"])
     assert command.stdout is not None
@@ -204,6 +221,7 @@ def test_clients_keep_their_mounts_locks_and_writes_through_the_migration_and_a_
     written = {client.host.name: client.stop() for client in clients}
     for client in clients:
         client.end()
+        client.host.sh("umount /mnt/bound", timeout_s=120)
     n1.sh(give_back, timeout_s=120)
     old.sh(resume, timeout_s=120)
     for name, counts in written.items():
@@ -245,6 +263,9 @@ def test_the_data_is_fenced_and_comes_back_unchanged(lab: Lab, layout: str) -> N
     server = primary(lab)
     assert server.sh(describe, "/srv/v1/export") == before
     assert server.sh("stat -c %a /srv/v1; cat /srv/v1/export/home/file").split() == ["700", "first"]
+    if layout != "partition":
+        options = "cat /proc/fs/ext4/$(basename $(realpath $(findmnt -no SOURCE /srv/v1/export)))/options"
+        assert {"barrier", "data=ordered"} <= set(server.sh(options).split())
     for command in ("grow v1", "snapshot create v1"):
         assert "was adopted" in refused(f"hactl volume {command}")
     overwrite = f"hactl volume add v2 {disk} --address 10.77.1.51/24 --export none --format --force"

@@ -12,8 +12,10 @@ from collections.abc import Collection
 
 _NOSUID, _NODEV, _NOEXEC, _NOATIME, _RELATIME = 0x2, 0x4, 0x8, 0x400, 0x200000
 """MS_... of mount(2)."""
+DEFAULTS = ("noatime", "nosuid", "nodev", "acl", "user_xattr", "inode64")
+"""These are in effect without being set."""
 _GENERIC = ("relatime", "noexec", "noatime", "nosuid", "nodev")
-"""They are flags of the mount, and the last three are the default."""
+"""They are flags of the mount."""
 _COMMON = ("usrquota", "grpquota", "prjquota", "discard", "grpid")
 _OWN = {
     "ext4": (*_COMMON, "acl", "user_xattr"),
@@ -33,6 +35,10 @@ def problem(fstype: str, options: Collection[str]) -> str | None:
         if one in options and other in options:
             return f"the mount options {one} and {other} contradict each other"
     return None
+
+
+def has_effect(fstype: str, option: str) -> bool:
+    return option not in DEFAULTS and problem(fstype, [option]) is None
 
 
 def unsafe(options: Collection[str]) -> tuple[str, ...]:

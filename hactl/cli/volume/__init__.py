@@ -1,13 +1,14 @@
 """`hactl volume` and its commands."""
 
 from hactl.cli.client import CommandGroup
-from hactl.cli.volume import adopt, change, create, luns, mirror, snapshot, start_stop, stopped
+from hactl.cli.volume import adopt, change, create, luns, mirror, snapshot, start_stop, stopped, survey
 
 volume = CommandGroup(
     "volume",
     help="Create, move, change and remove volumes.",
     commands=[
         create.volume_add,
+        survey.volume_survey,
         adopt.volume_adopt,
         change.volume_list,
         change.volume_show,

@@ -8,9 +8,12 @@ from pathlib import Path
 from typing import Unpack
 
 import click
+from click.core import ParameterSource
 
 from fencing.errors import some
 from fencing.label import SINCE, Label, VolumeSettings
+from fs.adoption.difference import AccessChange
+from fs.mount.durability import mount_options
 from fs.nfs.grace import TIME_S_MAX, TIME_S_MIN
 from fs.rules import syntax
 from hactl.cli.changes import changing, unchanged
@@ -23,13 +26,14 @@ from hactl.cli.options import (
     probe_option,
     say,
     serving_options,
+    warn,
     whole_seconds,
 )
 from hactl.cli.volume.change import whereabouts
 from hactl.cli.volume.create import SettingOptions, checked_address, refuse_known, refuse_older_nodes
-from hactl.cli.volume.exports import FILE_BYTES_MAX
 from hactl.cli.volume.luns import refuse_unseen
 from hactl.cli.volume.plan import plan_option
+from hactl.cli.volume.survey import carry_over, completed, file_of, require_consent
 from hactl.config.settings import load
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import ChangeSettings
@@ -43,6 +47,10 @@ from hactl.volume.offline.create import require_security
 
 SERVED_S = 120.0
 _SCOPE = re.compile(r"[!-~]{1,64}")
+_UNSURVEYED = (
+    "without --survey, the old server's nfs.conf and mount table are not checked. If it has manage-gids=y, as Debian "
+    "does by default, users keep their groups only with the export option manage_gids"
+)
 
 
 @click.command("adopt")
@@ -50,12 +58,26 @@ _SCOPE = re.compile(r"[!-~]{1,64}")
 @click.argument("device")
 @click.option("--label-disk", required=True, type=DISK, help="Empty LUN of at least 6 MiB for hactl's label.")
 @click.option("--address", required=True, help="Address that clients have mounted, with prefix length.")
-@click.option("--scope", required=True, help="Server scope of the old server: the output of `uname -n` there.")
+@click.option(
+    "--survey",
+    "survey_file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="The old server's output of `hactl volume survey`. It supplies the exports, the NFS versions, the mount "
+    "options, --threads, --scope and --old-lease-s.",
+)
+@click.option(
+    "--accept-change",
+    "accepted",
+    type=click.Choice([change.value for change in AccessChange]),
+    multiple=True,
+    help="Accept this kind of change in what clients can access, which --survey has revealed; repeatable.",
+)
+@click.option("--scope", help="Server scope of the old server: the output of `uname -n` there.")
 @click.option(
     "--exports",
     "exports_file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Copy of the old server's /etc/exports.",
+    help="Copy of the old server's /etc/exports, if there is no survey.",
 )
 @click.option("--mount-point", metavar="PATH", help="Where the old server has the file system mounted.")
 @clients_option
@@ -95,7 +117,9 @@ def volume_adopt(
     name: str,
     device: str,
     label_disk: str,
-    scope: str,
+    survey_file: Path | None,
+    accepted: tuple[str, ...],
+    scope: str | None,
     exports_file: Path | None,
     mount_point: str | None,
     state: Path | None,
@@ -120,24 +144,36 @@ def volume_adopt(
 
     \b
     Example:
-      hactl volume adopt v1 /dev/sdb1 --label-disk /dev/sdc --address 192.0.2.50/24 --scope nfs1 --clients 192.0.2.0/24
+      hactl volume adopt v1 /dev/sdb1 --label-disk /dev/sdc --address 192.0.2.50/24 --survey nfs1.txt --plan
     """
     cluster = load(config)
     settings.check_name(name)
-    if not _SCOPE.fullmatch(scope):
-        fail(f"--scope {scope!r} is not a host name of 1 to 64 characters", Exit.USAGE)
-    if bool(exports_file) == bool(options["clients"]) or bool(exports_file) != bool(mount_point):
-        fail("give either --exports with --mount-point, or --clients to export the whole file system as /", Exit.USAGE)
+    sources = [source for source in (survey_file, exports_file, options["clients"]) if source]
+    if len(sources) != 1 or bool(exports_file) != bool(mount_point):
+        choices = "--survey, or --exports with --mount-point, or --clients to export the whole file system as /"
+        fail(f"give either {choices}", Exit.USAGE)
+    if scope is not None or survey_file is None:
+        _checked_scope(scope)
     exports = _imported(exports_file, mount_point) if exports_file else None
-    given = ChangeSettings(volume=name, lease_s=lease_s, wanted=Wanted.STARTED, exports=exports, **options)
-    given = settings.checked_settings(given, cluster.numbers, lease_s=lease_s, grace_s=lease_s)
+    typed = ChangeSettings(volume=name, lease_s=lease_s, wanted=Wanted.STARTED, exports=exports, **options)
+    given = settings.checked_settings(typed, cluster.numbers, lease_s=lease_s, grace_s=lease_s)
     device = DISK.convert(device, None, None)
     adoption = Adoption.find(name, device, label_disk, cluster, overwrite=force)
     if adoption.done:
         unchanged(f"{device} has already been adopted as volume {name}")
-    fstype = adoption.data.file_system().fstype
+    found = adoption.data.file_system()
+    for option in mount_options.unsafe(found.stored_options):
+        warn(f"hactl overrides the option {option} in the superblock, which can make writes slower")
+    if survey_file is None:
+        warn(_UNSURVEYED)
+    else:
+        is_default = click.get_current_context().get_parameter_source("old_lease_s") is ParameterSource.DEFAULT
+        cutover = carry_over(survey_file, found, typed, scope=scope, old_lease_s=None if is_default else old_lease_s)
+        require_consent(cutover, accepted)
+        scope, old_lease_s = cutover.new.scope, cutover.new.old_lease_s
+        given = settings.checked_settings(completed(typed, cutover), cluster.numbers, lease_s=lease_s, grace_s=lease_s)
     new = VolumeSettings(
-        volume=name, cluster_name=cluster.cluster.name, fstype=fstype, lease_s=lease_s, grace_s=lease_s
+        volume=name, cluster_name=cluster.cluster.name, fstype=found.fstype, lease_s=lease_s, grace_s=lease_s
     )
     new = settings.with_settings(new, given)
     if adoption.data.neighbours and not whole_luns:
@@ -148,9 +184,9 @@ def volume_adopt(
     new = _checked_in_cluster(new, adoption)
     tested = [*adoption.data.devices.values(), *([] if planning else [label_disk])]
     new = replace(new, risk=accepted_risk(tested, cluster, say, accept=accept_risk, overwrite=False))
-    label = adoption.label(new, scope=scope, old_lease_s=old_lease_s)
+    label = adoption.label(new, scope=_checked_scope(scope), old_lease_s=old_lease_s)
     if state is None:
-        click.echo("  warning: without --state, clients lose their locks", err=True)
+        warn("without --state, clients lose their locks")
     elif state.exists() and (why := adoption.data.user()):
         fail(f"{why}, so the list of clients in {state} is outdated: delete it. Nothing was changed", Exit.REFUSED)
     if planning:
@@ -180,22 +216,23 @@ def volume_adopt(
     click.echo(f"volume {name} is adopted, and served by {_wait_until_served(name)}")
 
 
+def _checked_scope(scope: str | None) -> str:
+    if scope is None:
+        fail("give --scope, or --survey", Exit.USAGE)
+    if not _SCOPE.fullmatch(scope):
+        fail(f"--scope {scope!r} is not a host name of 1 to 64 characters", Exit.USAGE)
+    return scope
+
+
 def _imported(path: Path, mount_point: str | None) -> tuple[str, ...]:
     """An export that is left out would be stale for its clients, so the administrator must drop it deliberately."""
-    with path.open("rb") as file:
-        data = file.read(FILE_BYTES_MAX + 1)
-    try:
-        if len(data) > FILE_BYTES_MAX:
-            raise ValueError(f"it is larger than {FILE_BYTES_MAX >> 20} MiB")
-        found = syntax.import_file(syntax.decoded(data), mount_point)
+    with file_of("--exports", path) as text:
+        found = syntax.import_file(text, mount_point)
         if found.skipped:
             raise ValueError(f"{some(found.skipped)} is not below {mount_point}; move its clients, and remove its line")
         if not found.exports:
             raise ValueError("it has no export")
-    except ValueError as error:
-        fail(f"--exports: {error}. Nothing was changed", Exit.USAGE)
-    for warning in found.warnings:
-        click.echo(f"  warning: {warning}", err=True)
+    warn(*found.warnings)
     return found.entries
 
 
@@ -224,7 +261,7 @@ def _old_clients(state: Path | None, label: Label) -> OldClients:
     clients = read_old_clients(state, label)
     unserved = ["NFSv3 clients have locks, but --nfs-versions lacks 3"] * ("3" not in label.nfs_versions)
     for warning in (*clients.warnings, *(unserved if clients.nfs3.hosts else ())):
-        click.echo(f"  warning: {state}: {warning}", err=True)
+        warn(f"{state}: {warning}")
     return clients
 
 

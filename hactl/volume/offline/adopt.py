@@ -22,7 +22,7 @@ from fencing.foreign import describe_key
 from fencing.label import ADOPTED, PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
 from fencing.port import Lun
 from fs.adoption._mapping import deactivate_unused
-from fs.adoption._old_server import OldClients
+from fs.adoption._old_server import OldClients, groups_on_this_node
 from fs.model import interfaces
 from fs.mount.durability import mount_options
 from fs.mount.superblock import SuperBlock
@@ -34,7 +34,7 @@ from hactl.volume.settings import LABEL_RESERVE_BYTES, InvalidSetting
 from hactl.volume.storage.interface import room_on
 from hactl.volume.storage.sets import adopted_luns
 
-__all__ = ["Adoption", "OldClients", "read_old_clients"]
+__all__ = ["Adoption", "OldClients", "groups_on_this_node", "read_old_clients"]
 
 _PARTITION_TABLE = ("gpt", "PMBR", "unknown data")
 _XFS_COUNTED = {"uqnoenforce": "usrquota", "gqnoenforce": "grpquota", "pqnoenforce": "prjquota"}

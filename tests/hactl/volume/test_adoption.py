@@ -48,6 +48,7 @@ from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.sets import gather
 from hactl.volume.wiring import make_volume
 from tests.fencing.conftest import CLUSTER, at_once, counting_clock, label_for
+from tests.fs.adoption.surveys import etab, survey
 from tests.hactl.cli.examples import run
 from tests.hactl.volume.test_lun_change import in_one_thread
 
@@ -416,8 +417,8 @@ def command(site: Site, monkeypatch: pytest.MonkeyPatch, *words: str) -> Result:
         monkeypatch.setattr(cli, name, lambda *_: None)
     monkeypatch.setattr(adopt, "in_use", lambda device: "")
     monkeypatch.setattr("hactl.volume.offline.disks.visible_disks", lambda: [("m", "m")])
-    fixed = ("v1", "vg/lv", "--label-disk", "m", "--address", "10.77.1.50/24", "--scope", "old", "--no-probe")
-    return CliRunner().invoke(cli.volume_adopt, [*fixed, *words])
+    fixed = ("v1", "vg/lv", "--label-disk", "m", "--address", "10.77.1.50/24", "--no-probe")
+    return CliRunner().invoke(cli.volume_adopt, [*fixed, *["--scope", "old"] * ("--survey" not in words), *words])
 
 
 @pytest.mark.parametrize(
@@ -430,15 +431,53 @@ def command(site: Site, monkeypatch: pytest.MonkeyPatch, *words: str) -> Result:
         ("--exports {tmp}/exports", False, "give either"),
         ("--exports {tmp}/exports --mount-point /srv/data", False, "/other is not below /srv/data"),
         ("--clients 10.77.1.0/24 --scope \x1b", False, "not a host name"),
+        ("--survey {tmp}/exports", False, "not the complete output"),
+        ("--survey {tmp}/survey --clients 10.77.1.0/24", False, "give either"),
+        ("--survey {tmp}/survey", False, "add --accept-change exports --accept-change transports."),
+        ("--survey {tmp}/survey --accept-change exports", False, "add --accept-change transports."),
+        ("--survey {tmp}/kerberos", False, "give --nfs-versions without 3"),
     ],
 )
 def test_a_refused_command_changes_nothing(
     site: Site, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, words: str, mounted: bool, why: str
 ) -> None:
     (tmp_path / "exports").write_text("/srv/data/a *(ro)\n/other *(ro)\n")
+    (tmp_path / "survey").write_text(survey(etab("/srv/data"), etab("/other"), portlist="udp 2049"))
+    (tmp_path / "kerberos").write_text(survey("/srv/data *(rw,sec=krb5)"))
     site.file_system = replace(EXT4, dirty=mounted)
     assert why in str(command(site, monkeypatch, *words.format(tmp=tmp_path).split()).exception)
     assert not any(unit.generation for unit in site.units.values())
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("", (("3", "4.0", "4.1", "4.2"), ("relatime",), 24, 45)),
+        ("--nfs-versions 4.1,4.2 --mount-options defaults --threads 9 --old-lease-s 90", ((), (), 9, 90)),
+    ],
+)
+def test_the_survey_supplies_what_the_command_leaves_open(site, monkeypatch, tmp_path, words, expected) -> None:
+    (tmp_path / "survey").write_text(survey(etab("/srv/data"), etab("/other\\040disk")))
+    given = "--survey", str(tmp_path / "survey"), "--accept-change", "exports", *words.split()
+    assert "changes access (exports): /other disk is left out" in command(site, monkeypatch, *given, "--plan").output
+    assert command(site, monkeypatch, *given).exit_code == 0
+    label = site.label
+    assert (label.nfs_versions, label.mount_options, label.threads, label.old_lease_s) == expected
+    assert (label.scope, len(label.exports), "manage_gids" in label.exports[0]) == ("old", 1, True)
+
+
+def test_what_is_not_checked_or_not_kept_is_not_passed_over_in_silence(site, monkeypatch) -> None:
+    site.file_system = replace(EXT4, stored_options=("nobarrier",))
+    done = command(site, monkeypatch, "--clients", "10.77.1.0/24")
+    assert (done.exit_code, "manage-gids=y" in done.output, "option nobarrier" in done.output) == (0, True, True)
+
+
+def test_a_superblock_whose_options_cannot_be_overridden_is_refused(monkeypatch) -> None:
+    stored = replace(EXT4, stored_options=("data=writeback", "journal_async_commit"))
+    monkeypatch.setattr(ForeignData, "_read", lambda *_: b"")
+    monkeypatch.setattr("fs.mount.superblock.parse", lambda head: stored)
+    with pytest.raises(HaError, match=r"journal_async_commit.*tune2fs"):
+        ForeignData(name="vg/lv", layout=LAYOUT, devices={}, neighbours=()).file_system()
 
 
 def test_other_data_on_the_luns_needs_consent(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
