@@ -59,6 +59,7 @@ from hactl.storage_checks.results import PreflightResults
 from hactl.volume.clients import LOOK_EVERY_S, Clients, agents
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes
+from hactl.volume.health.helper_check import CHECK_HELPERS_S, HelperCheck
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.health.upkeep import POLL_EVERY_S, PathWatch
 from hactl.volume.inventory import Inventory
@@ -161,6 +162,7 @@ class Hactld:
             background=background,
             records=records,
             state_check=StateCheck(records, changed, self._record_names),
+            helper_check=HelperCheck(changed),
             expected=ExpectedVolumes(records, self._files),
             gate=gate,
             volumes=Inventory(context, found=lambda name, runtime: self.node.on_volume_found(name, runtime)),
@@ -306,6 +308,7 @@ class Hactld:
             repeat("recording the boot of this node", self._record_reboot, EXCHANGE_S),
             repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),
             repeat("reading the timeouts of the disks", paths.follow_timeouts, POLL_EVERY_S),
+            repeat("checking the helper programs", node.helper_check.check, CHECK_HELPERS_S),
             repeat("checking the disk paths", paths.count, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
         ]

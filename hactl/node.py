@@ -34,6 +34,7 @@ from hactl.config.settings import Config
 from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes, outdated
+from hactl.volume.health.helper_check import HelperCheck
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
@@ -60,6 +61,7 @@ class Node:
     background: Background
     records: Records
     state_check: StateCheck
+    helper_check: HelperCheck
     expected: ExpectedVolumes
     gate: GateKeeper
     volumes: Inventory
@@ -240,6 +242,7 @@ class Node:
 
     def _report(self) -> Report:
         term, assign = self.view.term, self._assign
+        unfit = self.state_check.trouble or self.helper_check.trouble
         return Report(
             boot=self.boot,
             term=term,
@@ -247,9 +250,9 @@ class Node:
             # Without state, its node watch gives it no lease.
             standby=self.standby or self.config.me in self.orders().drained or self.view.waits_for is not None,
             without_state=self.view.waits_for is not None,
-            unfit=self.state_check.trouble,
+            unfit=unfit,
             state_full=self.state_check.full,
-            volumes=self.volumes.reports(self.state_check.trouble),
+            volumes=self.volumes.reports(unfit),
             version=__version__,
             label_format=label.FORMAT,
             history=self._history,

@@ -94,8 +94,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, node: n2}
             exp_annotations:
-              summary: "Node n2 cannot write to its state directory"
-              action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl status` shows the error."
+              summary: "Node n2 cannot write to its state directory or start its helper programs"
+              action: "`hactl status` shows the error. Free up space in /var/lib/hactl, repair that file system, or reinstall hactl."
 
   - name: a node that cannot vote, in clusters of two, three and five nodes
     interval: 5s

@@ -95,8 +95,8 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} cannot write to its state directory"
-          action: "Free up space in /var/lib/hactl on that node, or repair its file system. `hactl status` shows the error."
+          summary: "Node {{ $labels.node }} cannot write to its state directory or start its helper programs"
+          action: "`hactl status` shows the error. Free up space in /var/lib/hactl, repair that file system, or reinstall hactl."
       - alert: HactlNodeCannotVote
         # The value is the number of votes beyond a majority.
         expr: >

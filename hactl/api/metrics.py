@@ -85,7 +85,7 @@ def _nodes(nodes: Sequence[MemberStatus]) -> Iterator[Metric]:
     yield each("hactl_node_alive", "1 if the node is reachable", lambda node: node.state == NodeStanding.ALIVE)
     yield each("hactl_node_ready", "1 if the node could take any volume now", lambda node: node.ready)
     yield each("hactl_node_drained", "1 after `hactl node drain NODE`", lambda node: node.drained)
-    text = "1 if the node's state directory is full or not writable"
+    text = "1 if the node's state directory is full or not writable, or its helper programs cannot start"
     yield each("hactl_node_unfit", text, lambda node: bool(node.unfit) or node.state_full)
     text = "1 if the node is a reachable voter that cannot store its votes"
     yield each("hactl_node_cannot_vote", text, lambda node: node.cannot_vote)

@@ -389,6 +389,8 @@ def seams(world: World) -> Iterator[None]:
             "nodewatch.consensus._reserved_file.reserve": files.reserve,
             "hactl.config.files.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
+            "hactl.volume.health.helper_check.installation": lambda: process().host.python_error,
+            "hactl.volume.health.helper_check.trial": lambda: process().host.python_error,
             "hactl.volume.health.upkeep.retired": list,
             "hactl.volume.health.upkeep.path_states": lambda devices: {device: {device: ""} for device in devices},
             "hactl.volume.health.upkeep.queueing_s": lambda luns: dict.fromkeys(luns, process().host.cluster.queue_s),

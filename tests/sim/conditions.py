@@ -44,7 +44,8 @@ class Conditions(Observer):
             mount = host.kernel.mounts.get(volume)
             unreliable = path.cuts or path.lose_request or path.lose_reply or path.blind or path.late
             held = mount is not None and (mount.frozen or mount.overloaded)
-            faulty = unreliable or held or not host.kernel.connected or volume in self._cluster.damaged
+            unfit = host.python_error or not host.kernel.connected
+            faulty = unreliable or held or unfit or volume in self._cluster.damaged
             self._note((host, volume), bool(faulty), (path.logins, host.kernel.service_faults[volume]))
 
     def _note(self, part: Hashable, faulty: bool, counter: object = None) -> bool:

@@ -212,6 +212,10 @@ class Faults:
         needs_vote = self._cluster.witness is not None and refusal is not Refusal.FULL
         self._end_after(min(lasts, STORM_MS) if needs_vote else lasts, host.files.accept, [host])
 
+    def _break_python(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.python_error = "No module named 'fs'"
+        self._after(lasts * SERVICE_FACTOR, lambda: setattr(host, "python_error", ""))
+
     def _cut(self, ways: list[tuple[int, ...]], lasts: float, dice: random.Random) -> None:
         """Not all ways of a fault fail and heal in the same moment."""
         network = self._cluster.network
@@ -455,6 +459,7 @@ class Faults:
             for mount in host.kernel.mounts.values():
                 mount.frozen = mount.overloaded = False
             host.files.slow = False
+            host.python_error = ""
             if host.name not in self.excused:
                 host.files.accept()
             for path in host.paths.values():

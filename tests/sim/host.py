@@ -49,6 +49,8 @@ class Host:
         self.frozen = False
         self.boots = 0
         self.files = Files(world)
+        self.python_error = ""
+        """Why no helper program can start."""
         self.outdated_until = 0.0
         """True time. After its clocks were stopped, it may use its old lease until then."""
         self._stopped_at: float | None = None

@@ -325,6 +325,8 @@ class SimVolumeService(FakeService):
     def start_tracking(self) -> None:
         self._must_be_mounted()
         self._work(1, 10)
+        if self._host.python_error and self._name not in self._kernel.tracked:
+            raise NotPossible(self._name, "the recorder exited immediately", "see its log")
         self._kernel.tracked.add(self._name)
 
     def start_nfsd(self) -> bool:

@@ -80,6 +80,7 @@ FAULTS = {
     "overload": 2,
     "damage": 2,
     "unmount": 1,
+    "break-python": 2,
     "cut-lun": 4,
     "restart-hactlds": 1,
     "failing-agents": 1,

@@ -17,6 +17,8 @@ from hactl.cluster.messages import VolumeReport
 from .cluster import Cluster, seams
 from .files import Refusal
 from .host import FOREIGN_DEVICE, Host
+from .outages import complaints
+from .scenario import scenario
 from .world import World
 
 SETTLED_MS = 4000.0
@@ -153,3 +155,15 @@ def test_a_state_directory_that_hangs_takes_no_volume_from_its_node() -> None:
         cluster.command("move", volume="v2", node=target.name)
         assert served_by(cluster, 20_000) == [server.name]
         assert cluster.server("v2") is target
+
+
+def test_a_node_whose_helper_programs_cannot_start_is_not_ready_and_not_sent_in():
+    with scenario() as cluster:
+        primary, (broken, other) = cluster.serve()
+        broken.python_error = "No module named 'fs'"
+        cluster.until(lambda: any("helper programs cannot start" in line for line in complaints(other)))
+        primary.crash()
+        cluster.until(lambda: cluster.server("v1") is other)
+        assert cluster.reports(broken)["v1"].epoch_meant == 0
+        broken.python_error = ""
+        cluster.until(lambda: cluster.is_ready(broken))
