@@ -243,6 +243,7 @@ class Node:
     def _report(self) -> Report:
         term, assign = self.view.term, self._assign
         unfit = self.state_check.trouble or self.helper_check.trouble
+        unseen = self.expected.unseen(self.volumes.seen)
         return Report(
             boot=self.boot,
             term=term,
@@ -257,7 +258,8 @@ class Node:
             label_format=label.FORMAT,
             history=self._history,
             deltas=True,
-            unseen=self.expected.unseen(self.volumes.seen),
+            unseen=unseen,
+            scanning=self.volumes.is_scanning(misses_volumes=bool(unseen)),
             directives=self.directives.known,
             directives_stored=self.directives.are_stored,
         )

@@ -345,6 +345,8 @@ def node_reasons(node: MemberFacts) -> list[str]:
         reasons.append(ON_STANDBY)
     if node.report.unfit:
         reasons.append(node.report.unfit)
+    if node.report.scanning:
+        reasons.append("its hactld has not read all its disks yet")
     for volume, report in sorted(node.report.volumes.items()):
         # A node cannot take a volume back while it hangs with it, although it is not revoked for that (P5).
         hangs = not report.may_serve and report.phase != VolumePhase.LEAVING

@@ -197,6 +197,8 @@ class Report(FromAnyRelease):
     """Its release reads an `Update`, and knows non-voters."""
     unseen: tuple[str, ...] | None = None
     """The UUIDs of started volumes whose disks it does not see (`volume/health/expected.py`). None: not known."""
+    scanning: bool = False
+    """It has not read all its disks yet, so `volumes` may be incomplete."""
     directives: dict[str, Directive] | None = None
     """None if its release has no directives."""
     directives_stored: bool = False
@@ -469,6 +471,7 @@ _ADDED = {
     "nfs_versions",
     "removed",
     "replaces",
+    "scanning",
     "sites",
     "witness",
     "without_state",

@@ -48,6 +48,7 @@ class Inventory:
     unusable: dict[str, str] = field(default_factory=dict)
     """Device (or "volume NAME") -> why it is not used."""
     _disks: Disks = field(init=False)
+    _scanned: bool = False
     _removed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -125,6 +126,13 @@ class Inventory:
                 self.node.changed()
             else:
                 self._refresh(volume, ours.get(volume.label.volume_uuid), named.get(name, []))
+        if not self._scanned:
+            self._scanned = True
+            self.node.changed()
+
+    def is_scanning(self, *, misses_volumes: bool) -> bool:
+        """Returns whether this node may have volumes that it does not report yet."""
+        return not self._scanned or (misses_volumes and self._disks.unread)
 
     def _note_devices(self, listed: Iterable[Disk]) -> None:
         self.node.devices = {disk.wwid: disk.device for disk in listed if disk.wwid}

@@ -12,18 +12,6 @@ SILENT_MS = 2000.0
 StatusTest = Callable[[ClusterStatus], bool]
 
 
-def _twice(test: StatusTest) -> StatusTest:
-    """Needs two answers in a row, because a hactld that has just started is shown as ready until it finds its disks."""
-    first: ClusterStatus | None = None
-
-    def shows(status: ClusterStatus) -> bool:
-        nonlocal first
-        first = (first or status) if test(status) else None
-        return first is not None and first is not status
-
-    return shows
-
-
 def in_status(step: ExpectStep, hosts: tuple[str, ...]) -> tuple[str, StatusTest] | None:
     """Returns the condition if `hactl status` decides it. `hosts` play the role in `step.on`."""
     who, named = " and ".join(hosts), set(hosts)
@@ -32,7 +20,7 @@ def in_status(step: ExpectStep, hosts: tuple[str, ...]) -> tuple[str, StatusTest
         return named.isdisjoint((*status.ready, status.server))
 
     conditions: dict[str, tuple[str, StatusTest]] = {
-        "ready": (f"{who} ready", _twice(lambda status: named <= {*status.ready, status.server})),
+        "ready": (f"{who} ready", lambda status: named <= {*status.ready, status.server}),
         "settled": ("all daemons run and have a leader", lambda status: bool(status.leader) and not status.absent),
         "drained": (f"{who} drained", lambda status: named <= set(status.drained) and excluded(status)),
         "fenced": (f"{who} fenced", lambda status: named <= set(status.revoked) and excluded(status)),

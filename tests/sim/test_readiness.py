@@ -17,7 +17,7 @@ from hactl.cluster.messages import VolumeReport
 from .cluster import Cluster, seams
 from .files import Refusal
 from .host import FOREIGN_DEVICE, Host
-from .outages import complaints
+from .outages import complaints, status_on
 from .scenario import scenario
 from .world import World
 
@@ -167,3 +167,29 @@ def test_a_node_whose_helper_programs_cannot_start_is_not_ready_and_not_sent_in(
         assert cluster.reports(broken)["v1"].epoch_meant == 0
         broken.python_error = ""
         cluster.until(lambda: cluster.is_ready(broken))
+
+
+@pytest.mark.parametrize("silent_ms", [500, 2500], ids=["within the first scan", "after it"])
+def test_a_restarted_node_is_not_shown_as_ready_before_it_has_found_its_volume(silent_ms):
+    with scenario() as cluster:
+        primary, (restarted, _) = cluster.serve()
+        path = cluster.path_to(restarted, "v1")
+
+        def shown_as_ready():
+            return next(node.ready for node in status_on(primary).nodes if node.name == restarted.name)
+
+        path.cut("slow", None)
+        restarted.daemon.kill()
+        cluster.until(lambda: not shown_as_ready())
+        restarted.daemon.start()
+        cluster.world.after(silent_ms, lambda: path.heal("slow"))
+        cluster.until(shown_as_ready)
+        assert cluster.is_ready(restarted)
+
+
+def test_a_silent_disk_that_is_no_volume_does_not_keep_a_restarted_node_from_being_ready():
+    with scenario() as cluster:
+        primary, (restarted, _) = cluster.serve()
+        restarted.paths[FOREIGN_DEVICE].cut("silent", None)
+        cluster.restart_hactld(restarted)
+        cluster.until(lambda: all(node.ready for node in status_on(primary).nodes) and cluster.is_ready(restarted))

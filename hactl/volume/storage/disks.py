@@ -28,6 +28,8 @@ class Disks:
     """Runs on the event loop. `late` is called when a new disk answered after the scan that read it."""
 
     late: Callable[[], None]
+    unread: bool = False
+    """The last scan listed a disk that has never answered."""
     _answers: dict[str, Disk] = field(default_factory=dict)
     _reading: set[str] = field(default_factory=set)
     _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(SILENT_MAX + 1, "disks"))
@@ -47,6 +49,7 @@ class Disks:
         self._answers = {each.device: self._answers[each.device] for each in listed if each.device in self._answers}
         idle = [each.device for each in listed if each.device not in self._reading]
         await asyncio.gather(*map(self._read, idle[: max(0, SILENT_MAX - len(self._reading))]))
+        self.unread = any(each.device in self._reading and each.device not in self._answers for each in listed)
         known = self._answers.keys() | self._reading
         return one_of_each(self._known(each) for each in listed if each.device in known)
 

@@ -29,9 +29,3 @@ def test_a_condition_about_a_node(condition, node, server, met):
     }
     _, shows = in_status(ExpectStep(expect=condition), ("n2",))
     assert shows(parse_status(table, "v1")) is met
-
-
-def test_a_node_is_ready_only_if_two_answers_in_a_row_say_so():
-    _, shows = in_status(ExpectStep(expect="ready"), ("n2",))
-    answers = [parse_status({"nodes": [{"name": "n2", "ready": bool(ready)}]}, "v1") for ready in (1, 0, 1, 1)]
-    assert [shows(answer) for answer in (*answers, answers[-1])] == [False, False, False, True, True]
