@@ -193,3 +193,5 @@ class GraceStatus:
     all_done: bool = False
     delaying: tuple[str, ...] = ()
     locks: LockRecovery = LockRecovery()
+    cloned: tuple[str, ...] = ()
+    """Names each identity that several hosts use, with their addresses."""

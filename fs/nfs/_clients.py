@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 
 from fs.kernel._host_settings import HOST
 from fs.model import GraceStatus
@@ -12,10 +13,13 @@ from fs.nfs._nfsd import Nfsd
 from fs.nfs.clients import Client, ClientRow
 from fs.nfs.grace import QUIET_S
 from fs.nfs.tracking._tracker import Tracker
+from fs.nfs.tracking.clones import CloneWatch
 from fs.peers import NfsClient
 
 _REST_FACTOR = 20
 """A count is reused for this multiple of the time that it took."""
+_CLONE_LEASES = 6
+"""Clones are looked for over this many grace periods, each of which lasts at least one NFS lease."""
 
 
 class ClientRoster:
@@ -32,10 +36,12 @@ class ClientRoster:
         self._count_again_s = 0.0
         self._grace_since_s = 0.0
         self._evicted_in_grace: set[bytes] = set()
+        self._clones = CloneWatch(_CLONE_LEASES * grace_s)
 
     def begin_grace(self) -> None:
         """Must be called when nfsd starts."""
         self._evicted_in_grace, self._count_again_s, self._grace_since_s = set(), 0.0, time.monotonic()
+        self._clones = CloneWatch(_CLONE_LEASES * self._grace_s)
 
     def count(self, in_grace: bool | None) -> tuple[Client, ...]:
         """Returns nfsd's clients, possibly from an earlier count.
@@ -49,6 +55,7 @@ class ClientRoster:
         if now_s >= self._count_again_s or self._evicted_in_grace or conditions != self._counted_under:
             self._counted, self._counted_under = self._server.clients(), conditions
             rest_s = (time.monotonic() - now_s) * _REST_FACTOR
+            self._clones.observe({each.name: each.address for each in self._counted if each.confirmed}, now_s)
             if in_grace:
                 left_s = self._grace_since_s + self._grace_s - now_s
                 rest_s = min(rest_s, max(left_s - 2 * QUIET_S, min(left_s - 1, 1), 0))
@@ -57,14 +64,15 @@ class ClientRoster:
 
     def status(self, in_grace: bool | None, counted: tuple[Client, ...]) -> GraceStatus:
         recorded = self._tracker.read() if in_grace else None
-        return clients.status(in_grace, recorded, counted, self.previous, self._evicted_in_grace)
+        status = clients.status(in_grace, recorded, counted, self.previous, self._evicted_in_grace)
+        return replace(status, cloned=clients.describe_clones(self._clones.cloned()))
 
     def rows(self) -> list[ClientRow]:
         """Lists the clients that nfsd has now, and those that it awaits after a failover."""
         in_grace = bool(self._server.in_grace())
         recorded = self._tracker.read() if in_grace else None
         dormant = self._tracker.idle_clients().dormant
-        return clients.rows(in_grace, recorded, self.count(in_grace), self.previous, dormant)
+        return clients.rows(in_grace, recorded, self.count(in_grace), self.previous, dormant, self._clones.cloned())
 
     def delaying(self, clerks: Collection[str]) -> tuple[str, ...]:
         """Describes the clients of the last count for which the next grace period would wait."""

@@ -104,6 +104,10 @@ def delaying(idle: IdleClients, clients: Iterable[Client], clerks: Collection[st
     return (*broken, *strays, *sorted(found))
 
 
+def describe_clones(cloned: Mapping[bytes, tuple[str, ...]]) -> tuple[str, ...]:
+    return tuple(sorted(f"{short_name(name)} ({', '.join(addresses)})" for name, addresses in cloned.items()))
+
+
 def _called(name: bytes, before: Mapping[bytes, NfsClient]) -> str:
     return f"{short_name(name)} ({before[name].address})" if name in before else short_name(name)
 
@@ -134,6 +138,8 @@ class ClientRow:
     state: str
     dormant: bool = False
     """The next failover will not wait for it."""
+    clones: tuple[str, ...] = ()
+    """The addresses of the hosts that use its identity, if there are several."""
 
 
 def rows(
@@ -142,6 +148,7 @@ def rows(
     clients: Iterable[Client],
     before: Mapping[bytes, NfsClient],
     dormant: Collection[bytes] = (),
+    cloned: Mapping[bytes, tuple[str, ...]] = {},
 ) -> list[ClientRow]:
     """By name. Those that are awaited as the previous server knew them."""
     present = [each for each in clients if each.status != "unconfirmed"]
@@ -157,6 +164,7 @@ def rows(
             silent_s=each.silent_s,
             state=_state(each, in_grace and each.name in recorded.may_reclaim and each.name not in recorded.done),
             dormant=each.name in dormant,
+            clones=cloned.get(each.name, ()),
         )
         for each in present
     ]

@@ -18,6 +18,7 @@ from hactl.config.settings import Config
 from hactl.protocol.codec import convert
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import (
+    CLONES_REMEDY,
     ClusterStatus,
     ConfigProgress,
     CopyStatus,
@@ -29,6 +30,7 @@ from hactl.protocol.status import (
     VolumeState,
     VolumeStatus,
     Wanted,
+    clones_problem,
     votes_problem,
 )
 from nodewatch.ipc.view import NodeView, View
@@ -255,6 +257,8 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
         problems.append(f"its failover or move is not complete: it is in the phase {held.phase} on {server}")
     if server and facts.nodes[server].daemon != "ok":
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
+    if held is not None and held.nfs is not None:
+        problems += [f"{clones_problem(client)}; {CLONES_REMEDY}" for client in held.nfs.cloned]
     if held is not None and held.lost_the_disk(held.order) and not others:
         problems.append(
             "no node reaches its storage, so it stays where it is and resumes when the storage returns; "

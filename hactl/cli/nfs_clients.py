@@ -14,7 +14,7 @@ from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, confirm, json_option, timeout_option, yes_option
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
-from hactl.protocol.status import GetStatus
+from hactl.protocol.status import CLONES_REMEDY, GetStatus, clones_problem
 from hactl.protocol.volumes import EvictClient, GetClients, VolumeClient
 
 ROUNDED_S = 3.0
@@ -40,6 +40,10 @@ def client_list(volume: str | None, json_wanted: bool) -> None:
     rows = [row for name in names for row in _clients(name)]
     shown = [encode(row) | {"client": row.name, "silent": _seconds(row.silent_s)} for row in rows]
     text = render.table("volume client address nfs opens locks silent state", shown) if rows else "no clients"
+    for row in rows:
+        if row.clones:
+            cloned = f"{row.name} ({', '.join(row.clones)})"
+            text += f"\nvolume {row.volume}: {clones_problem(cloned)}; {CLONES_REMEDY}"
     render.show(rows, text, json_wanted)
 
 

@@ -63,6 +63,8 @@ class ClientCounts(FromAnyRelease):
     """How long nobody may take new locks yet, because NFSv3 clients may reclaim theirs."""
     unnotified: tuple[str, ...] = ()
     """The first of the NFSv3 hosts that have not acknowledged that they must reclaim."""
+    cloned: tuple[str, ...] = ()
+    """The first of the client identities that several hosts use, each with their addresses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

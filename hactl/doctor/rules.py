@@ -12,7 +12,7 @@ from functools import partial
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fs.model import interfaces
 from hactl.doctor import packages
-from hactl.protocol.status import VolumeStatus
+from hactl.protocol.status import CLONES_REMEDY, VolumeStatus, clones_problem
 from hactl.volume.storage.io_timeouts import MARGIN_S
 from nodewatch.config.cluster import STORAGE_PAUSE_S
 
@@ -110,6 +110,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "older than 5.7. Safety is not affected",
         "nfs-server": "run `systemctl disable --now nfs-server`, unless you need these exports",
         "iscsi-timeouts": "shorten the timeouts of multipath LUNs and mirror legs: docs/manual/storage.md#timeouts",
+        "cloned-client": CLONES_REMEDY,
         "nvme-policy": "choose round-robin or queue-depth: docs/manual/storage.md",
         "versions": "finish the upgrade, one node at a time",
         "disk-not-seen": "check zoning, masking (ACLs) and sessions, then rescan; its volume cannot move here",
@@ -147,6 +148,7 @@ def findings(
     found += _links(hosts)
     found += _addresses(hosts, volumes)
     found += _idle_clients(volumes)
+    found += _cloned_clients(volumes)
     found += _short_timeouts(volumes)
     found += _disks(hosts)
     found += _busy_volumes(blockers or {})
@@ -250,6 +252,13 @@ def _idle_clients(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
         for reason in volume.nfs.delaying if volume.nfs else ():
             says = f"after a failover of {volume.name}, all clients may wait several seconds, because {reason}"
             yield _finding(Weight.NOTE, "idle-client", [volume.server or ""], says)
+
+
+def _cloned_clients(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
+    for volume in volumes:
+        for client in volume.nfs.cloned if volume.nfs else ():
+            says = f"on volume {volume.name}, {clones_problem(client)}"
+            yield _finding(Weight.WARNING, "cloned-client", [volume.server or ""], says)
 
 
 def _short_timeouts(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:

@@ -11,6 +11,7 @@ from hactl.protocol.codec import DaemonRequest, Payload
 
 ON_STANDBY = "on standby"
 """The reason that is shown for a node on standby. Decisions use `MemberStatus.standby`."""
+CLONES_REMEDY = "give each of them its own host name or nfs4_unique_id: docs/manual/clients.md#cloned-clients"
 
 
 class NodeStanding(StrEnum):
@@ -83,6 +84,7 @@ class NfsStatus(Payload):
     delaying: tuple[str, ...] = ()
     lock_grace_left_s: int = 0
     unnotified: tuple[str, ...] = ()
+    cloned: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -251,6 +253,11 @@ class LogLine(Payload):
 class WatchedStatus(ClusterStatus):
     events: tuple[LogLine, ...]
     """The last lines of hactld's log."""
+
+
+def clones_problem(client: str) -> str:
+    """`client` is a name with its addresses."""
+    return f"several hosts use the NFS client identity of {client}, and destroy each other's open files and locks"
 
 
 def votes_problem(state: ClusterStatus) -> str | None:

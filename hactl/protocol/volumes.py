@@ -154,6 +154,7 @@ class VolumeClient(Payload):
     silent_s: int | None
     state: str
     dormant: bool = False
+    clones: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

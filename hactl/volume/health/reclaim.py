@@ -69,4 +69,5 @@ def _counts_after_grace(status: GraceStatus) -> ClientCounts:
         delaying=status.delaying[:AWAITED_NAMED],
         lock_grace_left_s=status.locks.left_s,
         unnotified=status.locks.silent[:AWAITED_NAMED],
+        cloned=status.cloned[:AWAITED_NAMED],
     )
