@@ -26,7 +26,7 @@ from hactl import __version__
 from hactl.config.installation import WheelInstallation
 from hactl.config.settings import Paths, read_cluster
 from hactl.doctor import packages
-from hactl.doctor.rules import DiskFacts, HostFacts
+from hactl.doctor.rules import MOVE_MODULES, DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
@@ -37,6 +37,7 @@ from nodewatch.config.cluster import IPVLAN
 from nodewatch.lease import _filter
 
 STATE = Path("/var/lib/hactl")
+NSM_USE_HOSTNAMES = Path("/proc/sys/fs/nfs/nsm_use_hostnames")
 DISK_S = 5.0
 PING = ("ping", "-c", "1", "-W", "1")
 SILENCE_MS = 3000
@@ -48,7 +49,7 @@ def collect() -> HostFacts:
     return HostFacts(
         version=__version__,
         kernel=os.uname().release,
-        missing_modules=tuple(name for name in (_link_kind(), "nfsd") if not _has_module(name)),
+        missing_modules=tuple(name for name in (_link_kind(), "nfsd", *MOVE_MODULES) if not _has_module(name)),
         missing_programs=tuple(_missing_software()),
         networks=_networks(),
         clock=_text("/sys/devices/system/clocksource/clocksource0/current_clocksource"),
@@ -67,6 +68,7 @@ def collect() -> HostFacts:
         silent_links=tuple((node, address) for node, address in _unheard() if _output(*PING, address)),
         disks=_disks(read),
         gate_refusal=_filter.refused(),
+        nsm_use_hostnames=_text(NSM_USE_HOSTNAMES) not in ("", "0"),
     )
 
 
@@ -231,8 +233,16 @@ def _foreign(device: str) -> str:
     return f"{kind} {pairs['LABEL']!r}" if kind and "LABEL" in pairs else kind
 
 
+def encode(facts: HostFacts) -> str:
+    """An older `hactl doctor` rejects facts that it does not know, so a newer one is sent only if it shows a fault."""
+    plain = asdict(facts)
+    if not facts.nsm_use_hostnames:
+        del plain["nsm_use_hostnames"]
+    return json.dumps(plain)
+
+
 def main() -> None:
-    print(json.dumps(asdict(collect())), flush=True)
+    print(encode(collect()), flush=True)
     os._exit(0)  # a thread may wait for a disk for ever
 
 

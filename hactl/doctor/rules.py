@@ -19,6 +19,10 @@ from nodewatch.config.cluster import STORAGE_PAUSE_S
 STATE_MB_LOW = 64
 STALL_S_MAX = 30
 SLOW_CLOCKS = ("acpi_pm", "hpet", "jiffies", "pit", "refined-jiffies")
+MOVE_MODULES = ("sch_ingress", "cls_bpf", "tcp_diag")
+"""A node serves volumes without these, but cannot finish running requests before a planned move."""
+_INSTALL_MODULE = "install the kernel's full set of modules, or unblock the module in /etc/modprobe.d"
+_RESET_NSM = "set fs.nfs.nsm_use_hostnames to 0, also in /etc/sysctl.d and /etc/modprobe.d"
 
 
 class Weight(StrEnum):
@@ -82,6 +86,7 @@ class HostFacts:
     disks: tuple[DiskFacts, ...] = ()
     gate_refusal: str = ""
     """Why its kernel refuses the filter that shuts a served address at a deadline (nodewatch/lease/_filter.py)."""
+    nsm_use_hostnames: bool = False
 
 
 Hosts = Mapping[str, HostFacts]
@@ -90,8 +95,8 @@ Blockers = dict[str, tuple[str, ...]]
 _TO_DO: Mapping[Weight, Mapping[str, str]] = {
     Weight.ERROR: {
         "answers": "run `systemctl status hactl-nodewatch hactld` and `hactl doctor --local` on that node",
-        "module": "install the full set of kernel modules (on Debian linux-image-amd64, not -cloud-), or unblock the "
-        "module in /etc/modprobe.d",
+        "module": _INSTALL_MODULE,
+        "nsm-hostnames": _RESET_NSM,
         "program": "{what}",
         "state-directory": "free up space there, or repair the file system; until then this node cannot take a volume",
         "multipath-queue": "set `no_path_retry 24` (for a mirror, `fail`) in the section `overrides` of "
@@ -103,6 +108,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "address": "connect the host to that network, or remove it from the volume's list of nodes",
     },
     Weight.WARNING: {
+        "module": _INSTALL_MODULE,
         "state-directory": "free up space there",
         "clock": "find out why the kernel does not use the TSC (`journalctl -k | grep -i clocksource`); on a virtual "
         "machine, use kvm-clock or the hypervisor's clock source",
@@ -119,6 +125,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "hactl-volume@{what}.target UNIT`",
     },
     Weight.NOTE: {
+        "nsm-hostnames": f"before you enable NFSv3, {_RESET_NSM}",
         "idle-client": "install hactl-clerk on that client, or evict it if it is switched off: docs/manual/clients.md",
         "storage-pause": "if the array pauses for a controller failover, let I/O wait: docs/manual/storage.md#timeouts",
         "disk-in-use": "nothing, if this is intended; `hactl volume add` refuses the disk",
@@ -147,6 +154,7 @@ def findings(
     found += _twins(hosts)
     found += _links(hosts)
     found += _addresses(hosts, volumes)
+    found += _lock_monitoring(hosts, volumes)
     found += _idle_clients(volumes)
     found += _cloned_clients(volumes)
     found += _short_timeouts(volumes)
@@ -163,7 +171,11 @@ def _host(name: str, host: HostFacts) -> Iterator[HostFinding]:
     """What is wrong with one host by itself."""
     error, warning = partial(_finding, Weight.ERROR), partial(_finding, Weight.WARNING)
     for module in host.missing_modules:
-        yield error("module", [name], f"its kernel {host.kernel} has no module {module}")
+        says = f"its kernel {host.kernel} has no module {module}"
+        if module in MOVE_MODULES:
+            yield warning("module", [name], f"{says}, so clients can get false errors in planned moves")
+        else:
+            yield error("module", [name], says)
     for program, to_do in map(packages.remedy, host.missing_programs):
         yield error("program", [name], f"{program} is not installed", to_do)
     if host.state_problem:
@@ -245,6 +257,12 @@ def _addresses(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[HostFi
         if lacking:
             says = f"no interface is in the network of {volume.address}, the floating IP of volume {volume.name}"
             yield _finding(Weight.ERROR, "address", lacking, says)
+
+
+def _lock_monitoring(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
+    if names := [name for name, host in hosts.items() if host.nsm_use_hostnames]:
+        weight = Weight.ERROR if any("3" in volume.nfs_versions for volume in volumes) else Weight.NOTE
+        yield _finding(weight, "nsm-hostnames", names, "fs.nfs.nsm_use_hostnames is set, so NFSv3 locks are refused")
 
 
 def _idle_clients(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:

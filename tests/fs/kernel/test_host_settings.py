@@ -114,8 +114,9 @@ def test_the_manual_lists_exactly_the_settings_that_are_set():
 
 
 def test_no_other_module_names_a_host_wide_setting():
-    """Network settings belong to hactl's own namespaces and links. The other exceptions are not settings."""
-    allowed = ("/proc/sys/net", "random/boot_id", "nsm_local_state", "md_mod/parameters/new_array")
+    """Network settings belong to hactl's own namespaces and links. `hactl doctor` only reads `nsm_use_hostnames`.
+    The other exceptions are not settings."""
+    allowed = ("/proc/sys/net", "nsm_use_hostnames", "random/boot_id", "nsm_local_state", "md_mod/parameters/new_array")
     found = [
         f"{path.relative_to(TOP)}: {name}"
         for package in ("fencing", "fs", "hactl", "nodewatch")

@@ -7,7 +7,7 @@ import pytest
 
 from hactl.doctor.rules import DiskFacts, HostFacts, Weight, findings
 from hactl.protocol.codec import decode
-from hactl.protocol.status import VolumeStatus
+from hactl.protocol.status import NfsStatus, VolumeStatus
 from tests.hactl.cli.examples import STATE
 
 DISK = DiskFacts(device="/dev/sda", wwid="naa.6001", size_bytes=1 << 30, contents="volume v1")
@@ -39,6 +39,8 @@ def test_nothing_is_found_on_healthy_hosts() -> None:
     ("check", "weight", "nodes", "fault"),
     [
         ("module", Weight.ERROR, ("n1",), {"missing_modules": ("nfsd",)}),
+        ("module", Weight.WARNING, ("n1",), {"missing_modules": ("tcp_diag",)}),
+        ("nsm-hostnames", Weight.NOTE, ("n1",), {"nsm_use_hostnames": True}),
         ("program", Weight.ERROR, ("n1",), {"missing_programs": ("modprobe",)}),
         ("heartbeats", Weight.ERROR, ("n1", "n3"), {"silent_links": (("n3", "192.0.2.13"),)}),
         ("twins", Weight.ERROR, ("n1", "n2"), {"names": {"iSCSI initiator name": ("iqn.n2",)}}),
@@ -97,3 +99,14 @@ def test_a_node_that_gives_no_facts_is_the_first_finding() -> None:
 def test_timeouts_that_are_too_short_for_a_pause_of_the_storage_are_noted(changes: dict, noted: bool) -> None:
     found = findings(hosts(), {}, [replace(VOLUME, **changes)])
     assert [(each.check, each.weight) for each in found] == [("storage-pause", Weight.NOTE)] * noted
+
+
+def test_monitoring_by_host_name_is_an_error_with_nfs3():
+    [found] = findings(hosts(nsm_use_hostnames=True), {}, [replace(VOLUME, nfs_versions=("3", "4.2"))])
+    assert (found.check, found.weight) == ("nsm-hostnames", Weight.ERROR)
+
+
+def test_cloned_clients_are_named():
+    nfs = NfsStatus(known=1, back=1, awaited=(), states=0, states_before=0, grace_left_s=0, cloned=("c1 (a, b)",))
+    [found] = findings(hosts(), {}, [replace(VOLUME, nfs=nfs)])
+    assert (found.check, found.weight) == ("cloned-client", Weight.WARNING) and "c1 (a, b)" in found.says
