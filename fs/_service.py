@@ -17,6 +17,7 @@ from fs._units import Units
 from fs.address._floating_ip import FloatingAddress, Namespace
 from fs.adoption._legacy_import import LegacyImport
 from fs.health._inspector import Inspector
+from fs.health._space import SpaceWatch
 from fs.health.faults import ServiceCheck
 from fs.kernel._background import BackgroundThread
 from fs.kernel._host_settings import HOST
@@ -39,6 +40,7 @@ class VolumeService:
         self.units = Units(spec.name)
         self.legacy_records = LegacyImport(self.file_system, self.nfs, self.address)
         self._inspector = Inspector(spec, self.file_system, self.nfs, self.address)
+        self._space = SpaceWatch((*self.file_system.stack.members, *spec.room.partitions))
         self._prepared_until_s = 0.0
 
     def prepare(self) -> None:
@@ -124,6 +126,10 @@ class VolumeService:
         A changed host setting is restored at once. It is not a fault, because a repair or a move would only do harm."""
         HOST.restore()
         return self._inspector.check(served=served)
+
+    def since_no_space_s(self) -> float:
+        """Returns the time since the storage last refused a write for lack of space, or infinity. Never waits."""
+        return self._space.since_refusal_s()
 
     def trouble(self) -> str:
         """Describes what clients or services lack, and what puts their locks at risk, or returns ""."""

@@ -20,6 +20,8 @@ class ServiceFault(StrEnum):
     ADDRESS = "floating-ip"
     ROUTE = "route"
     MOUNT = "mount"
+    SPACE = "no-space"
+    """The storage has just refused a write for lack of space."""
     FROZEN = "frozen"
     """A request for write access to the file system is waiting."""
     NO_REPLY = "no-reply"

@@ -48,6 +48,10 @@ RECALL_S = 5.0
 UNITS_S = 30.0
 """How long the administrator's services may take to stop before a planned move, until they are killed. The address
 serves clients meanwhile."""
+NO_SPACE_S = 15.0
+"""How long a write that was refused for lack of space counts. The kernel logs only some refusals in each 5 s."""
+NO_SPACE = "the storage is out of space and refuses writes; enlarge the array's thin pool, or free space in it"
+_WRITING_STEPS = (VolumeStep.ACQUIRE, VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT)
 
 
 def repair_advice(volume: str) -> str:
@@ -96,6 +100,7 @@ class Executor:
         self._grace_look: asyncio.Future[bool] | None = None
         self._long_calls: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
+        self._taken_s, self._acquiring = self._now_s(), False
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
@@ -112,10 +117,17 @@ class Executor:
             settled = await self._run(run)
         except Exception as failed:
             lost, damaged = isinstance(failed, HandleLost), isinstance(failed, FileSystemDamaged)
+            if (damaged or (run.step in _WRITING_STEPS and not lost)) and self._lacked_space(self._taken_s):
+                return StepFailed(step=run.step, text=NO_SPACE, no_space=True)
             text = str(failed) if lost or damaged else f"{type(failed).__name__}: {failed}"
             away = self.disk.is_unreachable(failed)
             return StepFailed(step=run.step, text=text, lost=lost, damaged=damaged, unreachable=away)
         return StepDone(step=run.step, settled=settled)
+
+    def _lacked_space(self, since_s: float) -> bool:
+        """Returns whether the storage refused a write since then, or shortly before. An idle file system notices a
+        failed write only at its next change."""
+        return self._service is not None and self._service.since_no_space_s() < self._now_s() - since_s + NO_SPACE_S
 
     async def _run(self, run: RunStep) -> bool:
         """`StepDone.settled`"""
@@ -126,7 +138,11 @@ class Executor:
                 async with self._gate_turn:
                     await self._gate.close(self._volume)
             case VolumeStep.ACQUIRE:
-                self.timeline.add_acquisition(await self.on_disk(self.disk.acquire))
+                self._taken_s, self._acquiring = self._now_s(), True
+                try:
+                    self.timeline.add_acquisition(await self.on_disk(self.disk.acquire))
+                finally:
+                    self._acquiring = False
             case VolumeStep.VERIFY | VolumeStep.WATCH_GRACE:
                 return await self._insist(run)
             case VolumeStep.MOUNT:
@@ -240,6 +256,9 @@ class Executor:
                 raise
             # New settings replaced the service, which closed the sockets that the check was using.
             return await self.check_service(served)
+        # An acquisition writes nothing while it waits for earlier writes, so no refusal is repeated meanwhile.
+        if self._lacked_space(self._taken_s if self._acquiring else self._now_s()):
+            check = replace(check, faults={**check.faults, ServiceFault.SPACE: NO_SPACE})
         if not served or (was_open and self._gate.is_open(self._volume)):
             return check
         # Without BPF, node watch closes the gate by removing the floating IP.

@@ -21,6 +21,7 @@ from hactl.volume.health.backoff import Backoff
 from hactl.volume.health.verdict import REPORT_MS
 from hactl.volume.state_machine import (
     DOUBT_MS,
+    SPACE_RETRY_MS,
     Assigned,
     RunStep,
     StepDone,
@@ -172,6 +173,8 @@ class VolumeRuntime:
         self.background.start(self._run(run))
 
     async def _run(self, run: RunStep) -> None:
+        if run.delayed:
+            await asyncio.sleep(SPACE_RETRY_MS / 1000)
         try:
             why = await self.forbid(self.name, run.step)
         except Exception as failed:

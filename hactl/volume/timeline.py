@@ -88,6 +88,8 @@ class Timeline:
         if before is VolumePhase.LEAVING and after is VolumePhase.STANDBY:
             self.note_leaving()
         if self.assignment is None:
+            if after is VolumePhase.ACQUIRING:  # A node can take a volume again and again under one assignment.
+                self.steps.clear()
             return
         now_s = self.clock.monotonic_s()
         if after is VolumePhase.WAITING and self._waiting_s is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import subprocess
 from collections.abc import Iterator
@@ -122,6 +123,39 @@ def test_a_client_that_died_keeps_neither_its_locks_nor_the_others_waiting(lab: 
     assert many.lock(0, "1.0").startswith("refused")
     old.power.on()
     many.end(lab)
+
+
+CLONES = f"""
+set -e
+link=$(ip -o route get {ADDRESS} | cut -d' ' -f3)
+for host in 41 42; do
+    ip netns add clone$host
+    ip link add link $link name lan netns clone$host type macvlan mode bridge
+    ip netns exec clone$host sh -ec "printf clone >/sys/fs/nfs/net/nfs_client/identifier
+        ip address add 10.77.1.$host/24 dev lan; ip link set lan up"
+    mkdir -p /run/clone$host
+    nsenter --net=/run/netns/clone$host mount -t nfs4 -o vers=4.2,noac {ADDRESS}:/ /run/clone$host
+done
+"""
+
+
+def test_cloned_clients_are_named(lab):
+    client, primary = lab.hosts["c1"], server(lab)
+    client.sh(CLONES, timeout_s=60)
+    try:
+        turns = itertools.cycle((41, 42))
+
+        def cloned():
+            client.sh(f"stat -f /run/clone{next(turns)}")
+            return [row["clones"] for row in clients(lab) if row["clones"]]
+
+        wait_until(lambda: cloned() == [["10.77.1.41", "10.77.1.42"]], "the clones in the list", 60)
+        wait_until(lambda: status([primary])["volumes"][0]["nfs"]["cloned"], "the clones in the status", 30)
+        for command in ("status --check", "doctor"):
+            assert "identity of c1 (10.77.1.41, 10.77.1.42)" in primary.sh(f"! hactl {command}", timeout_s=60)
+    finally:
+        client.sh("for name in clone41 clone42; do umount /run/$name; ip netns delete $name; done", timeout_s=60)
+    primary.sh("hactl volume move v1", timeout_s=60)
 
 
 def test_two_hundred_clients_keep_their_locks_and_are_back_when_the_forecast_says(lab: Lab) -> None:

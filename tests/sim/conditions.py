@@ -42,7 +42,7 @@ class Conditions(Observer):
         self._note(CLUSTER, disturbed)
         for (host, volume), path in self._paths.items():
             mount = host.kernel.mounts.get(volume)
-            unreliable = path.cuts or path.lose_request or path.lose_reply or path.blind or path.late
+            unreliable = path.cuts or path.lose_request or path.lose_reply or path.blind or path.late or path.unit.full
             held = mount is not None and (mount.frozen or mount.overloaded)
             unfit = host.python_error or not host.kernel.connected
             faulty = unreliable or held or unfit or volume in self._cluster.damaged

@@ -53,6 +53,8 @@ class Unit(FakeLogicalUnit):
         self.world = world
         self.checker = checker
         self.opened = False
+        self.full = ""
+        """Which writes it refuses for lack of space: "data", or "all" including the labels."""
 
     def lose_power(self) -> None:
         self.power_loss()
@@ -174,6 +176,10 @@ class Write(Command):
         if write.state is WriteState.REFUSED:
             self.reply(self.error(NotDelivered, "reservation conflict"))
             return
+        if unit.full:
+            write.abort()
+            self.reply(path.refuse_for_space("write"))
+            return
 
         def finish() -> None:
             if write.state is WriteState.IN_FLIGHT:
@@ -218,6 +224,7 @@ class Path:
         """The login that has a late command: until it is executed, the path accepts no other change (rule 7 of
         `fencing/devices/multipath.py`)."""
         self.logins = 0
+        self.no_space_at = float("-inf")
         self._orphans: list[FakeWrite] = []
         """The writes that were in flight when the host last crashed."""
         self.nexus = f"{host.name}".encode()
@@ -237,6 +244,10 @@ class Path:
         self.session += 1
         self.hung.clear()
         self._orphans = [write for write in self.unit.in_flight if write.nexus == self.nexus]
+
+    def refuse_for_space(self, operation: str) -> PortError:
+        self.no_space_at = self.world.now
+        return OutcomeUnknown("no space left on device", device=self.unit.name, operation=operation)
 
     def delay_ms(self) -> float:
         draw = self.world.random
@@ -357,6 +368,8 @@ class SimLabels:
 
     def write(self, label: Label, slot: int) -> None:
         def execute() -> None:
+            if self._path.unit.full == "all":
+                raise self._path.refuse_for_space("write label")
             self._labels().write(label, slot)
             self._path.unit.checker.label_written(self._path.unit, label)
 

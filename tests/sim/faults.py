@@ -444,6 +444,11 @@ class Faults:
         self._cluster.damaged.add(volume)
         self._after(lasts * SERVICE_FACTOR, lambda: self._cluster.damaged.discard(volume))
 
+    def _full_pool(self, host: Host, lasts: float, dice: random.Random) -> None:
+        [unit] = self._cluster.units_of(self._volume_on(host, dice))
+        unit.full = dice.choice(("data", "all"))
+        self._after(lasts * SERVICE_FACTOR, lambda: setattr(unit, "full", ""))
+
     def heal(self) -> None:
         """Ends all faults but those without end. Orders stay in force."""
         self._healed = True
@@ -454,6 +459,8 @@ class Faults:
         self._cluster.checker.forget_moments()
         self._calm()
         self._cluster.damaged.clear()
+        for unit in self._cluster.units.values():
+            unit.full = ""
         for host in self._cluster.hosts.values():
             host.kernel.connected = True
             for mount in host.kernel.mounts.values():

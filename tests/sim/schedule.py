@@ -81,6 +81,7 @@ FAULTS = {
     "damage": 2,
     "unmount": 1,
     "break-python": 2,
+    "full-pool": 2,
     "cut-lun": 4,
     "restart-hactlds": 1,
     "failing-agents": 1,

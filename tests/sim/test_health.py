@@ -175,6 +175,36 @@ def test_lasting_damage_backs_off_and_the_status_names_the_repair(cluster: Clust
     assert takeovers[2] - takeovers[1] <= 3 < takeovers[1] - takeovers[0] <= 9
 
 
+@pytest.mark.parametrize(("refused", "attempt_ms"), [("data", 3500), ("all", 20_000)])
+def test_a_full_thin_pool_is_named_moves_nothing_and_is_survived(cluster, refused, attempt_ms):
+    """An attempt that could not write the label leaves the disk free, so the next one waits for writes in flight."""
+    primary, [unit] = server(cluster), cluster.units_of("v1")
+    unit.full = refused
+    run(cluster, 3000)
+    for _ in range(20):
+        run(cluster, 1000)
+        assert reported_everywhere(cluster, "thin pool")
+        assert not any(word in " ".join(complaints(primary)) for word in ("repair", "shut itself down", "failed here"))
+    unit.full = ""
+    run(cluster, attempt_ms)
+    assert clients_are_served(cluster) and server(cluster) is primary
+    others = [host for host in cluster.hosts.values() if host is not primary]
+    assert [host.daemon.node.volumes.seen["v1"].storage.disk.epoch_meant for host in others] == [0, 0]
+
+
+def test_a_volume_whose_pool_is_full_can_be_moved_and_stopped(cluster):
+    primary, [unit] = server(cluster), cluster.units_of("v1")
+    unit.full = "data"
+    run(cluster, 3000)
+    cluster.command("move", volume="v1", node="")
+    run(cluster, 5000)
+    assert cluster.leader().daemon.node.facts().holder("v1") not in ("", primary.name)
+    cluster.outages.may_be_stopped = lambda volume: True
+    cluster.command("stop", volume="v1")
+    run(cluster, 5000)
+    assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
 def test_a_blind_health_check_breaks_the_invariant(cluster: Cluster) -> None:
     server(cluster).kernel.exported.discard("v1")
     with health_check_blind(), pytest.raises(Violation, match="does not name it: nothing is wrong"):

@@ -65,8 +65,9 @@ class HealthMonitor:
         after = self.runtime.machine
         if served and (not after.takes_requests or after.progress != before.progress):
             # The state machine took the service apart meanwhile.
-            network = check.faults.get(ServiceFault.NETWORK)
-            check, served = ServiceCheck(faults={ServiceFault.NETWORK: network} if network else {}), False
+            outside = (ServiceFault.NETWORK, ServiceFault.SPACE)
+            faults = {fault: text for fault, text in check.faults.items() if fault in outside}
+            check, served = ServiceCheck(faults=faults), False
         self._judge(check, served=served, restarting=restarting)
 
     def _judge(self, check: ServiceCheck, *, served: bool = False, restarting: bool = False) -> None:

@@ -13,6 +13,8 @@ Rules
       is only reported. After `STALLED_MS` without a reply and without I/O, the node asks for a handover.
   H6  While the storage pauses, requests that wait are no fault of the service. But if nfsd has no free thread for
       `REGRACE_MS`, NFS leases may expire, so the clients must reclaim their state afterwards.
+  H7  Storage that is out of space refuses the writes of every node. That is only reported, and it explains a server
+      that does not reply and a recorder that exits.
 """
 
 from __future__ import annotations
@@ -63,6 +65,7 @@ POLICIES = {
     ServiceFault.ADDRESS: FaultPolicy(CHECK_EVERY_MS, Remedy.REPAIR),
     ServiceFault.ROUTE: FaultPolicy(CHECK_EVERY_MS, Remedy.REPAIR),
     ServiceFault.MOUNT: FaultPolicy(CHECK_EVERY_MS, Remedy.HAND_OVER_OR_REPAIR),
+    ServiceFault.SPACE: FaultPolicy(0, Remedy.REPORT),
     ServiceFault.FROZEN: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.NO_REPLY: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.DISK_WAIT: FaultPolicy(REPORT_MS, Remedy.REPORT),
@@ -129,6 +132,8 @@ class Health:
         if restarting and verdict.fault is ServiceFault.TRACKER:  # On a busy node, one restart outlasts many checks.
             stalled = now_ms - health.since_ms[verdict.fault] >= STALLED_MS
             verdict = HealthVerdict(fault=verdict.fault, text=faults[verdict.fault], hand_over=stalled)
+        if verdict.fault is ServiceFault.TRACKER and ServiceFault.SPACE in faults and not verdict.repair:
+            verdict = health._verdict_on(ServiceFault.SPACE)
         if verdict.repair:  # The fault must be confirmed again before the next repair.
             health = replace(health, repairs=(*health.repairs, (now_ms, verdict.text)), since_ms={})
         return replace(health, verdict=verdict)

@@ -16,7 +16,16 @@ from hactl.volume.state_machine.events import (
     VolumeEvent,
     VolumeStep,
 )
-from hactl.volume.state_machine.machine import DOUBT_MS, GIVE_UP_MS, LISTEN_MS, OPEN_TRIES, Volume, adopting, check
+from hactl.volume.state_machine.machine import (
+    DOUBT_MS,
+    GIVE_UP_MS,
+    LISTEN_MS,
+    OPEN_TRIES,
+    SPACE_RETRY_MS,
+    Volume,
+    adopting,
+    check,
+)
 from hactl.volume.state_machine.state import HOLDING, SERVED
 
 __all__ = [
@@ -26,6 +35,7 @@ __all__ = [
     "LISTEN_MS",
     "OPEN_TRIES",
     "SERVED",
+    "SPACE_RETRY_MS",
     "Assigned",
     "GateExpired",
     "LeaseChanged",

@@ -65,18 +65,20 @@ class StepDone:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepFailed:
     """`lost`: the disk itself reported that the handle is gone. `damaged`: the file system shut itself down.
-    `unreachable`: the disk gave no answer, and nothing else is wrong."""
+    `unreachable`: the disk gave no answer, and nothing else is wrong. `no_space`: the storage refused writes for lack
+    of space."""
 
     step: VolumeStep
     text: str
     lost: bool = False
     damaged: bool = False
     unreachable: bool = False
+    no_space: bool = False
 
     @property
     def silent(self) -> bool:
         """Nothing was learned."""
-        return not (self.lost or self.damaged)
+        return not (self.lost or self.damaged or self.no_space)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,3 +157,5 @@ class RunStep:
     """For UNMOUNT: the next primary does not wait for it."""
     drained: bool = False
     """For FORGET: the volume was left without force and without an error."""
+    delayed: bool = False
+    """For ACQUIRE: it begins only after `SPACE_RETRY_MS`."""

@@ -39,6 +39,8 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
  11. Rule 6 blocks the address only to spare clients I/O errors. As long as the kernel lets I/O wait for the disk, there
      are none, so the volume is only `paused`: its clients stay connected, renew their NFS leases and keep their state.
      The doubt is reported all the same. Another node can take over only after this node's lease has ended.
+ 12. Storage that is out of space would fail on any node, so that is not reported as a failure. The node leaves the
+     volume, keeps the assignment, and takes the volume again after `SPACE_RETRY_MS`, until that succeeds.
 """
 
 from __future__ import annotations
@@ -99,6 +101,8 @@ GIVE_UP_MS = 4000
 STALL_MS = 2500
 """Longer than the wait for running requests, and short enough to report the closed gate within the leader's
 `PROGRESS_MS`."""
+SPACE_RETRY_MS = 2000
+"""Each attempt counts as progress, and must do so within the leader's `PROGRESS_MS`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -297,7 +301,7 @@ class Volume(MachineState):
     def _begin(self) -> tuple[Volume, Runs]:
         if self.now_ms < self.wait_until_ms:
             return self.start(Listening(), VolumeStep.LISTEN)
-        return self.start(Acquiring(), VolumeStep.ACQUIRE)
+        return replace(self, no_space=None).start(Acquiring(), VolumeStep.ACQUIRE, delayed=self.no_space == self.order)
 
     def _verify(self, state: PhaseState) -> tuple[Volume, Runs]:
         unchecked = self.tenure.writes_unchecked
@@ -384,6 +388,11 @@ class Volume(MachineState):
                 return retry_leaving(failed, state, event.step)
             case Listening():
                 return failed.enter(Listening(again_ms=self.now_ms + LISTEN_EVERY_MS)), ()
+            case _ if event.no_space:
+                again = replace(failed, no_space=self.order, progress=self.progress + 1)
+                if isinstance(state, Acquiring):
+                    return again.enter(Standby())._proceed()
+                return leave(again, LeaveReason.FAILED)
             case Acquiring():
                 # Nothing is mounted, and the acquisition cleaned up: no handle is held.
                 return replace(failed, state=Standby(), failed=self.order), ()

@@ -102,6 +102,8 @@ class MachineState:
     patience_ms: int = 0
     fence_early_ms: int = 0
     """So long before the end of the old lease a primary that runs has shut its address (`Timing.fence_early_ms`)."""
+    no_space: OrderNumber | None = None
+    """The assignment under which the last attempt failed because the storage is out of space."""
 
     # Results for the leader.
     progress: int = 0

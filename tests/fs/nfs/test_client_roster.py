@@ -12,6 +12,7 @@ from fs.model import GraceStatus
 from fs.nfs import _clients
 from fs.nfs._clients import ClientRoster
 from fs.nfs.clients import Client, parse_client
+from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import Recorded
 
 
@@ -74,3 +75,17 @@ def test_a_slow_count_is_frequent_only_when_the_end_of_grace_depends_on_it(monke
     assert max(after - before for before, after in pairwise(last)) < 0.8
     assert len(count_times(monkeypatch, 0.5, in_grace=False)) < 5
     assert len(count_times(monkeypatch, 0.001, in_grace=False)) > 100
+
+
+def test_an_identity_that_alternates_between_addresses_is_reported_until_nfsd_restarts(monkeypatch):
+    monkeypatch.setattr(_clients, "_REST_FACTOR", 0)
+    server = Mock(in_grace=lambda: False)
+    roster = ClientRoster(server, Mock(idle_clients=IdleClients), grace_s=10)
+    for entry, host in enumerate((21, 22, 21, 22)):
+        info = f'name: "c"\naddress: "10.0.0.{host}:700"\nstatus: confirmed\n'
+        server.clients.return_value = (parse_client(str(entry), info, ""),)
+        [row] = roster.rows()
+    assert row.clones == ("10.0.0.21", "10.0.0.22")
+    assert roster.status(False, ()).cloned == ("c (10.0.0.21, 10.0.0.22)",)
+    roster.begin_grace()
+    assert roster.status(False, ()).cloned == ()

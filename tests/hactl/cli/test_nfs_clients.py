@@ -82,3 +82,12 @@ def test_control_characters_from_an_older_primary_do_not_reach_the_terminal(daem
     daemon["clients"] = {"ok": True, "result": [{**ROW, "name": "c1\a\r"}]}
     for args in (("list",), ("evict", "v1", "c9")):
         assert r"c1\x07\r" in run("client", *args).output
+
+
+def test_the_list_and_the_status_name_cloned_clients(daemon):
+    answers(daemon)
+    daemon["clients"] = {"ok": True, "result": [{**ROW, "clones": ["10.77.1.21", "10.77.1.22"]}]}
+    named = "several hosts use the NFS client identity of c1 (10.77.1.21, 10.77.1.22)"
+    assert named in run("client", "list").output
+    [problem] = states("serving", ClientCounts(cloned=("c1 (10.77.1.21, 10.77.1.22)",))).volumes[0].problems
+    assert named in problem

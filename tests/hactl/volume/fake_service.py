@@ -10,3 +10,6 @@ class FakeService(SimpleNamespace):
 
     def enter(self):
         pass
+
+    def since_no_space_s(self):
+        return float("inf")

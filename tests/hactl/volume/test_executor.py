@@ -1,6 +1,7 @@
 """The executor's threads: what may wait for the disk keeps nothing else waiting."""
 
 import asyncio
+import math
 import threading
 from types import SimpleNamespace
 from typing import Any
@@ -51,7 +52,7 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
 
 
 def test_failed_writes_are_looked_for_on_request_when_the_disk_answers():
-    disk, service = Mock(volume="v1"), Mock()
+    disk, service = Mock(volume="v1"), Mock(since_no_space_s=lambda: math.inf)
     disk.verify.side_effect = [None, OSError("away"), None, None, None]
     service.file_system.damaged = lambda: service.file_system.check_writes.call_count == 2
     executor = Executor(
@@ -104,7 +105,7 @@ def test_a_health_check_is_repeated_if_new_settings_close_its_service() -> None:
 
     services: dict[str, Any] = {
         "old": SimpleNamespace(prepare=lambda: None, check=check_until_closed, close=closed.set),
-        "new": SimpleNamespace(prepare=lambda: None, check=lambda served: of_the_new),
+        "new": FakeService(prepare=lambda: None, check=lambda served: of_the_new),
     }
     disk: Any = SimpleNamespace(volume="v1")
     gate: Any = SimpleNamespace(is_open=lambda volume: False)

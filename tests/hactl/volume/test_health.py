@@ -45,7 +45,11 @@ def test_every_fault_has_a_policy():
     assert verdict.POLICIES.keys() == set(ServiceFault)
 
 
-@pytest.mark.parametrize("fault", sorted(set(ServiceFault) - {ServiceFault.UNCHECKED}))
+CERTAIN = {ServiceFault.UNCHECKED, ServiceFault.SPACE, ServiceFault.UNREACHABLE}
+"""A check reports these only after a timeout, a refusal by the storage, or several rounds of the link test."""
+
+
+@pytest.mark.parametrize("fault", sorted(set(ServiceFault) - CERTAIN))
 def test_a_fault_that_only_one_check_finds_changes_nothing(fault):
     health, first = checked(healthy(), fault)
     _, later = checked(health, for_ms=5000)

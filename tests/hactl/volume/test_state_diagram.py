@@ -64,6 +64,7 @@ def possible_events(volume: Volume) -> Iterator[VolumeEvent]:
         yield StepDone(step=step, settled=False)
         yield StepFailed(step=step, text="")
         yield StepFailed(step=step, text="", lost=True)
+        yield StepFailed(step=step, text="", no_space=True)
 
 
 def situation(volume: Volume) -> tuple[object, ...]:

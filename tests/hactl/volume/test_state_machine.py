@@ -782,3 +782,20 @@ def test_an_open_that_hung_may_not_open_the_gate_after_it_was_closed():
     assert runs == [CLOSE] and not volume.may_open
     volume, _ = feed(volume, StepDone(step=Step.CLOSE))
     assert not volume.may_serve and not volume.may_open
+
+
+def test_without_space_the_node_keeps_its_assignment_and_tries_again_after_a_delay():
+    no_space = {step: StepFailed(step=step, text="full", no_space=True) for step in (Step.VERIFY, Step.ACQUIRE)}
+    volume, runs = feed(serving(), TimePassed(now_ms=9000), no_space[Step.VERIFY])
+    assert runs[-1] == RunStep(step=Step.SHUT, forced=True)
+    leaving = (Step.SHUT, Step.UNEXPORT, Step.UNTRACK, Step.UNMOUNT, Step.FORGET)
+    volume, runs = feed(volume, *(StepDone(step=step) for step in leaving))
+    again, more = feed(volume, no_space[Step.ACQUIRE])
+    assert [runs[-1]] == more == [RunStep(step=Step.ACQUIRE, delayed=True)]
+    assert again.failed != again.order and again.progress > volume.progress
+
+
+def test_a_lack_of_space_does_not_delay_a_later_failover():
+    volume, _ = feed(serving(), TimePassed(now_ms=9000), StepFailed(step=Step.VERIFY, text="full", no_space=True))
+    volume, _ = run_all(feed(volume, others(2))[0])
+    assert feed(volume, mine(3))[1] == [RunStep(step=Step.ACQUIRE)]

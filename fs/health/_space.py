@@ -1,0 +1,83 @@
+"""Notices that the storage refuses writes for lack of space, as an array does when its thin pool is full.
+
+The kernel turns the SCSI sense DATA PROTECT 27h/07h and the NVMe status Capacity Exceeded into BLK_STS_NOSPC. A file
+system whose journal fails that way reports only EIO, and a test write would not show it either, because blocks that
+were written before still have their space. The block layer's message in the kernel log is the only record of the cause
+(`blk_print_req_error` in block/blk-mq.c).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import re
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from fs.kernel._device import kernel_name
+
+SYS_BLOCK = Path("/sys/class/block")
+_REFUSAL = re.compile(rb"critical space allocation error, dev ([\w-]+),")
+_NVME_PATH = re.compile(r"(?<=\d)c\d+(?=n\d+$)")
+_RECORD_BYTES = 8192
+
+
+class RefusalLog:
+    """Follows the kernel log from the first call on. May be used by any thread, and never waits."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._fd: int | None = None
+        self._lock = threading.Lock()
+        self._refused_s: dict[str, float] = {}
+
+    def read(self) -> dict[str, float]:
+        """Returns when the newest refusal of each disk was read, by the kernel's name of the disk."""
+        with self._lock:
+            with contextlib.suppress(OSError):  # The log is read to its end, or this node cannot read it.
+                for record in self._records():
+                    for found in _REFUSAL.finditer(record):
+                        self._refused_s[_NVME_PATH.sub("", found[1].decode())] = time.monotonic()
+            return dict(self._refused_s)
+
+    def _records(self) -> Iterator[bytes]:
+        if self._fd is None:
+            self._fd = os.open(self._path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            os.lseek(self._fd, 0, os.SEEK_END)
+        while True:
+            with contextlib.suppress(BrokenPipeError):  # Unread records were overwritten.
+                if not (record := os.read(self._fd, _RECORD_BYTES)):
+                    return
+                yield record
+
+
+LOG = RefusalLog("/dev/kmsg")
+
+
+class SpaceWatch:
+    """Watches the disks below the devices of one volume."""
+
+    def __init__(self, devices: Iterable[str]) -> None:
+        self._devices = tuple(devices)
+        self._known = LOG.read()
+        self._refused_s = -math.inf
+
+    def since_refusal_s(self) -> float:
+        """Returns the time since one of the disks last refused a write, or infinity. No disk I/O."""
+        if (refused := LOG.read()) != self._known:
+            disks = {disk for device in self._devices for disk in _disks(SYS_BLOCK / kernel_name(device))}
+            times = [at_s for disk, at_s in refused.items() - self._known.items() if disk in disks]
+            self._known, self._refused_s = refused, max([self._refused_s, *times])
+        return time.monotonic() - self._refused_s
+
+
+def _disks(device: Path) -> Iterator[str]:
+    """Yields the whole disk of the device, and those of all devices below it."""
+    with contextlib.suppress(OSError):  # The device was removed meanwhile.
+        device = device.resolve()
+        yield device.parent.name if (device / "partition").exists() else device.name
+        for lower in (device / "slaves").glob("*"):
+            yield from _disks(lower)
