@@ -36,7 +36,7 @@ LABEL_BYTES_MAX = 16384
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
-FORMAT = 8
+FORMAT = 9
 
 # magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
@@ -72,6 +72,8 @@ SINCE = {
     "scope": 8,
     "old_lease_s": 8,
     "drained": 8,
+    "interfaces": 9,
+    "keep_dormancy": 9,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
@@ -108,6 +110,8 @@ class VolumeSettings:
     `stack` is what joins several LUNs (`fs/stack.py`), "" for one. `risk` lists the promises that the storage was known
     to break when somebody accepted that. `weight` is the volume's share of a node's load, for its placement alone.
     `threads` is the minimum size of its nfsd thread pool. Empty `nfs_versions` means 4.1 and 4.2.
+    `interfaces` may carry the floating IP, each written as NAME or NODE=NAME; empty means any. With `keep_dormancy`,
+    idle clients become dormant despite the export option `insecure`.
     """
 
     cluster_name: str
@@ -126,6 +130,8 @@ class VolumeSettings:
     exports: tuple[str, ...] = ()
     nfs_versions: tuple[str, ...] = ()
     mount_options: tuple[str, ...] = ()
+    interfaces: tuple[str, ...] = ()
+    keep_dormancy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,8 +209,8 @@ class Label(VolumeSettings):
     @property
     def format(self) -> int:
         """The lowest version that can hold all of this."""
-        if any(getattr(self, name) != default for name, default in _DEFAULTS_OF_8.items()):
-            return 8
+        if used := [SINCE[name] for name, default in _DEFAULTS_FROM_8.items() if getattr(self, name) != default]:
+            return max(used)
         least = format_of(self.address, self.clients)
         if self.stack == MIRROR or least > 6:
             return max(least, 6)
@@ -235,7 +241,7 @@ class Label(VolumeSettings):
         return self if self.format == 1 else replace(self, member=member)
 
 
-_DEFAULTS_OF_8 = {each.name: each.default for each in fields(Label) if SINCE.get(each.name) == 8}
+_DEFAULTS_FROM_8 = {each.name: each.default for each in fields(Label) if SINCE.get(each.name, 1) >= 8}
 _RULE_OF_7 = re.compile(
     r"([0-9.]+|[0-9a-fA-F.]*:[^,]*)(/[0-9.]+)?"
     r"(,(ro|root_squash|sec=(sys|krb5[ip]?)|xprtsec=tls|manage_gids|async_holes|no_dormancy))*"

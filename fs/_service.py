@@ -33,7 +33,7 @@ class VolumeService:
     def __init__(self, spec: VolumeSpec) -> None:
         self.spec = spec
         self._background = BackgroundThread(spec.name)
-        self.namespace = Namespace(spec.name, spec.first_name, spec.link, spec.scope)
+        self.namespace = Namespace(spec.name, spec.first_name, spec.link, spec.scope, spec.parents)
         self.address = FloatingAddress(spec, self.namespace, self._background)
         self.file_system = FileSystem(spec, RUN / spec.name)
         self.nfs = NfsServer(spec, self.file_system, self._background)
@@ -52,6 +52,9 @@ class VolumeService:
         idle = self.address.prepare()
         if idle and self.nfs.requests.rehearse(self.address.refuse_requests):
             self.address.admit_requests()
+        # Where the volume is mounted, the link has served clients, and a repair must not fail for the host's address.
+        if (error := self.address.network.no_parent) and self.file_system.mounted() is not Mounted.OURS:
+            raise error.with_traceback(None)
         self.nfs.prepare()
         self._prepared_until_s = time.monotonic() + _PREPARED_S if idle else 0.0
 
@@ -59,10 +62,10 @@ class VolumeService:
         if time.monotonic() >= self._prepared_until_s:
             self.prepare()
 
-    def allow(self, clients: tuple[str, ...], served: Collection[Interface]) -> None:
-        """Raises NotPossible if this node could not serve these clients at these addresses."""
+    def allow(self, clients: tuple[str, ...], served: Collection[Interface], parents: Collection[str] = ()) -> None:
+        """Raises NotPossible if this node could not serve these clients at these addresses, on one of `parents`."""
         for interface in served:
-            self.namespace.parent(interface)
+            self.namespace.parent(interface, parents)
         self.nfs.allow(clients)
 
     def change_exports(self, clients: tuple[str, ...], exports: tuple[str, ...]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from enum import Enum
@@ -10,7 +11,7 @@ from pathlib import Path
 from typing import Protocol
 
 from fs.kernel.record import NO_ROOM, Room
-from fs.rules.access import Access
+from fs.rules.access import NO_DORMANCY, Access
 from fs.rules.syntax import rules_of
 from fs.stack import Stack
 
@@ -48,6 +49,10 @@ class VolumeSpec:
     gate_lifetime_s: int = 1
     link: str = "macvlan"
     """The kind of link that carries the floating IP on this node: macvlan or ipvlan."""
+    parents: tuple[str, ...] = ()
+    """The interfaces of this node that may carry the floating IP. Empty means any."""
+    keep_dormancy: bool = False
+    """Idle clients become dormant despite the export option `insecure`."""
     stack: Stack | None = None
     first_name: str = ""
     """Of a renamed volume: the NFS server's scope is made of it."""
@@ -88,6 +93,12 @@ class VolumeSpec:
     @property
     def access(self) -> tuple[Access, ...]:
         return tuple(map(Access.parse, self.rules))
+
+    @property
+    def allows_dormancy(self) -> bool:
+        if self.keep_dormancy:
+            return not self.nfs3 and not any(NO_DORMANCY in rule.options for rule in self.access)
+        return not self.nfs3 and all(rule.allows_dormancy for rule in self.access)
 
 
 class Mounted(Enum):
@@ -159,6 +170,17 @@ class GateMessages:
     admit: bytes
     attach: bytes
     stay: bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LinkAnswers:
+    """One round of questions from the link of a `floating` IP. The host has the address `host` on the link's parent
+    `interface`. `macs` has the MAC address that answered for each IP address that was asked, or ""."""
+
+    floating: str
+    interface: str
+    host: str
+    macs: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -152,6 +152,8 @@ class Hactld:
             finished=lambda takeover: replica.record(TAKEOVER, takeover.as_json()),
             forbid=lambda volume, step: self.node.veto_reason(volume, step),
             all_read_labels=lambda label_format: self.node.all_read_labels(label_format),
+            other_links=lambda volume: self.node.other_links(volume),
+            link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
         )
         return Node(

@@ -317,6 +317,15 @@ class Node:
     def all_read_labels(self, format: int) -> bool | None:
         return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)
 
+    def other_links(self, volume: str) -> dict[str, messages.ClientLinkReport]:
+        """Returns what the other nodes report of their links for this volume, without any that may be outdated."""
+        now_ms = self.clock.now_ms()
+        if not self.freshness.view_is_current(now_ms):
+            return {}
+        outdated = self.freshness.catching_up(now_ms) | self.updates.behind
+        reports = ((name, each.volumes.get(volume)) for name, each in self.members.of_working_nodes(self.view.nodes))
+        return {name: each.link for name, each in reports if each and each.link and name not in outdated}
+
     async def veto_reason(self, volume: str, step: VolumeStep) -> str:
         """Why this node must not begin to write the volume now; "" = it may.
 

@@ -23,10 +23,11 @@ from fs.address import frames
 from fs.address._defence import Defence
 from fs.address._filters import admission, deadline_filters, hook, refusal, remove_deadline
 from fs.address._link_events import watch_links
-from fs.address._namespace import IFF_UP, Link, Namespace, change_link
+from fs.address._namespace import Link, Namespace, change_link
 from fs.address._peer_file import PeerFile, connected
-from fs.address._probe import host_addresses, who_has
+from fs.address._probe import host_interfaces, who_has
 from fs.address.links._follower import HostFollower
+from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import HOST_NAMESPACE, visiting
 from fs.errors import Tolerated
 from fs.kernel._background import BackgroundThread
@@ -34,7 +35,7 @@ from fs.kernel._netlink import NetlinkSocket, encode, open_socket
 from fs.model import GateMessages, Interface, VolumeSpec
 from fs.peers import NfsClient, Seen, TcpPeer, waves
 
-__all__ = ["FloatingAddress", "Namespace", "host_addresses", "watch_links", "who_has"]
+__all__ = ["FloatingAddress", "Namespace", "host_interfaces", "watch_links", "who_has"]
 
 # A lost frame costs the client seconds of TCP backoff, and a repeated one costs nothing.
 _ANNOUNCE_AGAIN_MS = (100, 400)
@@ -53,6 +54,7 @@ class FloatingAddress:
         self.spec = spec
         self.namespace = namespace
         self.network = HostFollower(spec, namespace, self.announce)
+        self.neighbours = self.network.neighbours
         self.peer_file = PeerFile(spec.room, nfs3=spec.nfs3)
         self._peers: frozenset[TcpPeer] = frozenset()
         self._peers_before: frozenset[TcpPeer] = frozenset()

@@ -9,9 +9,10 @@ from __future__ import annotations
 import contextlib
 import errno
 import ipaddress
+import logging
 import socket
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
@@ -21,15 +22,18 @@ from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from fs.address.links import _kinds
+from fs.address.links import _interfaces, _kinds
+from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import LINK
+from fs.address.links.parents import ambiguity, best_parents
 from fs.errors import NotPossible
 from fs.kernel import _libc
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import Interface
 
+_log = logging.getLogger(__name__)
+
 _RUN_NETNS = Path("/run/netns")
-IFF_UP = 1
 _REMEDIES = {
     errno.EBUSY: "it is part of a bridge or bond, or has links of the other kind; see docs/manual/networks.md",
     errno.EOPNOTSUPP: "install the kernel module of that name",
@@ -55,8 +59,13 @@ class Namespace:
     host_netlink: NetlinkSocket
     """Opened before the thread moves: it shows and changes the host's own links."""
 
-    def __init__(self, volume: str, first_name: str = "", kind: str = "macvlan", scope: str = "") -> None:
+    def __init__(
+        self, volume: str, first_name: str = "", kind: str = "macvlan", scope: str = "", parents: Collection[str] = ()
+    ) -> None:
+        """`parents` names the host's interfaces that may carry the links. Empty means any."""
         self.volume = volume
+        self._parents = parents
+        self._ambiguities: set[str] = set()
         self._wanted_kind = kind
         self.name = f"hactl-{volume}"
         self._scope = scope or f"hactl-{first_name or volume}"
@@ -113,15 +122,16 @@ class Namespace:
         for each in self.links:
             self.set_up(each.name)
 
-    def find_parents(self, interfaces: Iterable[Interface]) -> None:
-        """Creates the links again if the host's addresses have moved to other interfaces."""
+    def find_parents(self, interfaces: Iterable[Interface]) -> NotPossible | None:
+        """Creates the links again if other interfaces suit better now. If none suits, it keeps them and returns why."""
         try:
             moved = any(self.parent(link.interfaces[0]) != link.parent for link in self.links)
-        except NotPossible:  # The host has lost its address, which the links do not need.
-            return
+        except NotPossible as error:
+            return error
         if moved:
             self.links = ()
             self.make_links(interfaces)
+        return None
 
     def follow_parents(self) -> None:
         """Gives each link the MTU of its parent, and reads its MAC address again, which ipvlan takes from the parent.
@@ -137,21 +147,21 @@ class Namespace:
         self.links = tuple(links)
 
     def _made_links(self, interfaces: Iterable[Interface]) -> tuple[Link, ...]:
-        """Uses those that are there. One on another interface, from before the addresses changed, is removed, unless it
-        has an address: then it is in use."""
+        """Uses those that are there. A link that has a floating IP is in use, and keeps it whatever its parent is. An
+        idle link on an interface that is no longer chosen is removed."""
         kind = self.kind
+        links = [link for link in self.netlink.dump(ifinfmsg(), rtnl.RTM_GETLINK) if _name(link).startswith(LINK)]
+        parents = {link["index"]: link.get_attr("IFLA_LINK") for link in links}
+        used = _interfaces.with_addresses(self.netlink).values()
+        in_use = {own.ip: parents[link.number] for link in used if link.number in parents for own in link.addresses}
         wanted: dict[int, tuple[Interface, ...]] = {}
         for interface in interfaces:
-            parent = self.parent(interface)
+            parent = in_use.get(interface.ip) or self.parent(interface)
             wanted[parent] = (*wanted.get(parent, ()), interface)
-        used = {found["index"] for found in self.netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR)}
         present: dict[str, int] = {}
-        for link in self.netlink.dump(ifinfmsg(), rtnl.RTM_GETLINK):
-            name, parent = str(link.get_attr("IFLA_IFNAME")), link.get_attr("IFLA_LINK")
-            if not name.startswith(LINK):
-                continue
-            if parent in wanted or link["index"] in used:
-                present[name] = parent
+        for link in links:
+            if (parent := parents[link["index"]]) in wanted or parent in in_use.values():
+                present[_name(link)] = parent
             else:
                 _kinds.delete_link(self.netlink, link["index"])
         for parent in wanted.keys() - set(present.values()):
@@ -193,16 +203,23 @@ class Namespace:
         for found in self.host_netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
             yield found["index"], ipaddress.ip_address(found.get_attr("IFA_LOCAL") or found.get_attr("IFA_ADDRESS"))
 
-    def parent(self, interface: Interface) -> int:
-        """Index of the host's interface in the served address's network. NotPossible if it has none."""
-        for index, address in self.host_addresses():
-            if address in interface.network and address != interface.ip:
-                return index
-        raise NotPossible(
-            self.volume,
-            f"no interface of this node has an address in {interface.network}, the network of the floating IP",
-            "give this node an address in that network, or give the volume another floating IP",
-        )
+    def parent(self, interface: Interface, names: Collection[str] | None = None) -> int:
+        """Returns the index of the host's interface for a floating IP, or raises NotPossible. `names` replaces the
+        volume's own `parents`."""
+        names = self._parents if names is None else names
+        found = _interfaces.with_addresses(self.host_netlink)
+        best = best_parents(interface, {name: each.addresses for name, each in found.items() if each.usable}, names)
+        if not best:
+            which = f"interface named {' or '.join(names)}" if names else "Ethernet interface"
+            raise NotPossible(
+                self.volume,
+                f"no {which} of this node has an address in {interface.network}, the network of the floating IP",
+                "give this node an address in that network, or change the volume's --address or --interface",
+            )
+        if len(best) > 1 and (text := ambiguity(interface, best)) not in self._ambiguities:
+            self._ambiguities.add(text)
+            _log.warning("volume=%s %s; choose one with `hactl volume set --interface`", self.volume, text)
+        return found[best[0]].number
 
 
 def get_link(netlink: NetlinkSocket, name_or_index: str | int) -> Any | None:
@@ -225,6 +242,10 @@ def _names() -> Iterator[str]:
     yield LINK
     for number in count(2):
         yield f"{LINK}{number}"
+
+
+def _name(link: Any) -> str:
+    return str(link.get_attr("IFLA_IFNAME"))
 
 
 def _mac(link: Any) -> bytes:

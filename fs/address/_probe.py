@@ -12,29 +12,18 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 
-from pyroute2.netlink import rtnl
-from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
-
 from fs.address import frames
+from fs.address.links._interfaces import ARPHRD_ETHER, HostInterface, with_addresses
 from fs.kernel._netlink import NetlinkSocket
-from fs.model import Interface
 
 PROBES = 3
 PROBE_S = 0.2
-_ARPHRD_ETHER = 1
 _PACKET_BYTES = 1500
 
 
-def host_addresses() -> list[tuple[str, Interface]]:
-    """The name of the network interface and the address, in the order in which `Namespace.parent` searches them."""
+def host_interfaces() -> dict[str, HostInterface]:
     with closing(NetlinkSocket()) as netlink:
-        found = netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR)
-    names = dict(socket.if_nameindex())
-    return [
-        (names[each["index"]], ipaddress.ip_interface((text, each["prefixlen"])))
-        for each in found
-        if each["index"] in names and (text := each.get_attr("IFA_LOCAL") or each.get_attr("IFA_ADDRESS"))
-    ]
+        return with_addresses(netlink)
 
 
 def who_has(
@@ -53,7 +42,7 @@ def who_has(
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0) as packets:
         packets.bind((link, protocol))
         *_, hardware, mac = packets.getsockname()
-        if hardware != _ARPHRD_ETHER:
+        if hardware != ARPHRD_ETHER:
             raise OSError(f"{link} is not an Ethernet interface")
         if isinstance(address, ipaddress.IPv4Address):
             probe = frames.arp_probe(mac, address)

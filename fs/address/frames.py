@@ -21,6 +21,9 @@ _DO_NOT_FRAGMENT = 0x4000
 _REQUEST, _REPLY = 1, 2
 _ACK = 0x10
 
+ANSWERED_AT = {4: slice(28, 32), 6: slice(62, 78)}
+"""Where an ARP reply and a neighbour advertisement have the address for which they answer."""
+
 IpAddress = IPv4Address | IPv6Address
 
 
@@ -58,6 +61,30 @@ def neighbour_solicitation(mac: bytes, address: IPv6Address, source: IPv6Address
     group = IPv6Address(_SOLICITED_NODES + address.packed[13:])
     message = bytes([_SOLICITATION]) + bytes(7) + address.packed + (_SOURCE_MAC_OPTION + mac if source else b"")
     return b"\x33\x33" + group.packed[12:] + mac + icmp(source or IPv6Address(0), group, message)
+
+
+def neighbour_query(link_mac: bytes, sender: tuple[bytes, IpAddress], target: tuple[bytes | None, IpAddress]) -> bytes:
+    """An ordinary ARP request or neighbour solicitation in a frame from `link_mac`. `sender` and `target` are each a
+    MAC address and an IP address. The answer goes to the sender. Without a target MAC, all hosts are asked."""
+    (own_mac, own), (target_mac, address) = sender, target
+    if isinstance(address, IPv4Address):
+        request = _arp(_REQUEST, own_mac, own.packed, bytes(6), address.packed)
+        return (target_mac or _BROADCAST) + link_mac + request[12:]
+    group = IPv6Address(_SOLICITED_NODES + address.packed[13:])
+    message = bytes([_SOLICITATION]) + bytes(7) + address.packed + _SOURCE_MAC_OPTION + own_mac
+    if target_mac:
+        return target_mac + link_mac + icmp(own, address, message)
+    return b"\x33\x33" + group.packed[12:] + link_mac + icmp(own, group, message)
+
+
+def neighbour_answer(frame: bytes, own_mac: bytes) -> tuple[IpAddress, bytes] | None:
+    """Returns the IP and MAC address of the sender, if this frame is an ARP reply or advertisement for `own_mac`."""
+    kind = int.from_bytes(frame[12:14]) if frame[:6] == own_mac else 0
+    if kind == ETH_ARP and len(frame) >= 42 and frame[20:22] == _REPLY.to_bytes(2):
+        return IPv4Address(frame[ANSWERED_AT[4]]), frame[22:28]
+    if kind == ETH_IPV6 and len(frame) >= 78 and (frame[20], frame[54]) == (ICMPV6, ADVERTISEMENT):
+        return IPv6Address(frame[ANSWERED_AT[6]]), frame[6:12]
+    return None
 
 
 def neighbour_advertisement(mac: bytes, address: IPv6Address) -> bytes:

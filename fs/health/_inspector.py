@@ -24,7 +24,7 @@ class Inspector:
         self.exported = spec.exported
         self._files, self._server, self._address = files, server, address
         self._pending: set[tuple[str, int]] = set()
-        self._namespace = Namespace(spec.name, spec.first_name)
+        self._namespace = Namespace(spec.name, spec.first_name, parents=spec.parents)
         self._nfs = NfsProbe(spec.interface.version, int(spec.versions[-1][0]))
         self._write = WriteProbe(files.path)
         self._file_system_due = 0

@@ -7,20 +7,15 @@ No packet is sent.
 from __future__ import annotations
 
 import errno
-import fcntl
 import socket
-import struct
 from collections.abc import Iterable, Iterator, Mapping
 
 from fs.address._namespace import Link, Namespace
-from fs.errors import NotPossible, Tolerated
+from fs.address.links._interfaces import IFF_RUNNING, IFF_UP, name_and_flags
+from fs.errors import NotPossible
 from fs.health.faults import ServiceFault
 from fs.model import Interface
 
-_SIOCGIFNAME, _SIOCGIFFLAGS = 0x8910, 0x8913
-_IFF_UP, _IFF_RUNNING = 0x1, 0x40
-_BY_INDEX, _FLAGS = struct.Struct("=16si20x"), struct.Struct("=16sH22x")
-"""Two views of `struct ifreq`."""
 _DISCARD_PORT = 9
 
 Finding = tuple[ServiceFault, str]
@@ -29,25 +24,25 @@ Finding = tuple[ServiceFault, str]
 def host_faults(namespace: Namespace, links: Iterable[Link]) -> Iterator[Finding]:
     """Checks the host's interfaces that carry these links."""
     for link in links:
-        network, found = link.interfaces[0].network, _interface(namespace.host_netlink.socket, link.parent)
+        network, found = link.interfaces[0].network, name_and_flags(namespace.host_netlink.socket, link.parent)
         if found is None:  # A VLAN or bond that was created again has another index.
             try:
-                found = _interface(namespace.host_netlink.socket, namespace.parent(link.interfaces[0]))
+                found = name_and_flags(namespace.host_netlink.socket, namespace.parent(link.interfaces[0]))
             except NotPossible:
                 pass
         if found is None:
             yield ServiceFault.NETWORK, f"no interface is in the client network {network}"
-        elif not found[1] & _IFF_UP:
+        elif not found[1] & IFF_UP:
             yield ServiceFault.NETWORK, f"interface {found[0]} to the client network {network} is down"
-        elif not found[1] & _IFF_RUNNING:
+        elif not found[1] & IFF_RUNNING:
             yield ServiceFault.NETWORK, f"interface {found[0]} to the client network {network} has no carrier"
 
 
 def link_faults(namespace: Namespace, links: Iterable[Link], routed: Mapping[str, Iterable[str]]) -> Iterator[Finding]:
     """Checks these links from inside the namespace. `routed` has addresses to which each must have a route."""
     for link in links:
-        found = _interface(namespace.netlink.socket, link.index)
-        if found is None or not found[1] & _IFF_UP:
+        found = name_and_flags(namespace.netlink.socket, link.index)
+        if found is None or not found[1] & IFF_UP:
             yield ServiceFault.LINK, f"link {link.name} in namespace {namespace.name} is missing or down"
             continue
         for interface in link.interfaces:
@@ -71,12 +66,3 @@ def _address_faults(interface: Interface, remote: Iterable[str]) -> Iterator[Fin
                 yield ServiceFault.ROUTE, f"a route from the floating IP {interface.ip} to clients is missing"
             else:
                 raise
-
-
-def _interface(in_namespace: socket.socket, index: int) -> tuple[str, int] | None:
-    """Returns the name and flags of an interface in the socket's namespace, or None if it does not exist."""
-    with Tolerated(errno.ENODEV):
-        name, _ = _BY_INDEX.unpack(fcntl.ioctl(in_namespace, _SIOCGIFNAME, _BY_INDEX.pack(b"", index)))
-        _, flags = _FLAGS.unpack(fcntl.ioctl(in_namespace, _SIOCGIFFLAGS, _FLAGS.pack(name, 0)))
-        return name.partition(b"\0")[0].decode(errors="backslashreplace"), flags
-    return None

@@ -22,6 +22,8 @@ class ServiceFault(StrEnum):
     MOUNT = "mount"
     SPACE = "no-space"
     """The storage has just refused a write for lack of space."""
+    UNREACHABLE = "unreachable"
+    """The volume's link gets no answers from the client network, while that of another node does."""
     FROZEN = "frozen"
     """A request for write access to the file system is waiting."""
     NO_REPLY = "no-reply"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import socket
 import struct
 
 CLONE_FS, CLONE_NEWUTS, CLONE_NEWNET = 0x00000200, 0x04000000, 0x40000000
@@ -19,6 +20,7 @@ _SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s39
 _READ_BYTES = 16 << 10
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_CAPBSET_READ, _PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 1, 4, 23, 24, 38
 _CAPABILITY_VERSION = 0x20080522
+_SO_ATTACH_FILTER = 26
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
@@ -131,6 +133,12 @@ def try_read_text(path: str | os.PathLike[str]) -> str:
         return read_text(path)
     except OSError:
         return ""
+
+
+def attach_filter(receiver: socket.socket, program: list[tuple[int, int, int, int]]) -> None:
+    """Replaces the socket's filter by these instructions of classic BPF."""
+    code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
+    receiver.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))
 
 
 class Descriptor:

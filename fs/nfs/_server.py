@@ -112,7 +112,7 @@ class NfsServer:
             return
         if self.tracker.outdated():
             self.tracker.stop()
-        self.tracker.allow_dormancy(not self._spec.nfs3 and all(rule.allows_dormancy for rule in self._spec.access))
+        self.tracker.allow_dormancy(self._spec.allows_dormancy)
         self.tracker.start()
         if self.nfsd_runs():
             self.tracker.wait_ready(Tracking.ATTACHED)

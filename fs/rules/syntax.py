@@ -239,7 +239,10 @@ def import_file(text: str, mount_point: str | None = None, present: Iterable[Exp
 def doubts(table: ExportTable) -> Iterator[str]:
     """Describes what is valid, but probably not intended."""
     if any(rule.insecure for rule in table.access):
-        yield "with the option 'insecure', idle clients of the whole volume can delay a failover by several seconds"
+        yield (
+            "with the option 'insecure', idle clients of the whole volume can delay a failover by several seconds, "
+            "unless the volume has --keep-dormancy. With that, a client behind a NAT pool can lose a lock"
+        )
     for export in table.exports:
         for rule in export.access:
             if re.fullmatch(r"[0-9]+(\.[0-9]+){3}-[0-9.]+", rule.client):

@@ -8,10 +8,11 @@ import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from fs.address._floating_ip import host_addresses, who_has
+from fs.address._floating_ip import host_interfaces, who_has
 from hactl.errors import HaError
 from hactl.protocol.volumes import RECORD_STOP_S, NodeNetworks
 
@@ -50,12 +51,16 @@ def _probe(address: str) -> NodeNetworks:
         wanted = ipaddress.ip_interface(address)
     except ValueError as error:
         raise HaError(str(error)) from error
-    own = host_addresses()
-    near = (link for link, each in own if link != "lo" and (wanted.ip in each.network or each.ip in wanted.network))
+    own = host_interfaces()
+    usable = {name: each.addresses for name, each in own.items() if each.usable}
     answered_by, probed = None, False
-    for link in dict.fromkeys(near):
-        try:
-            answered_by, probed = answered_by or who_has(wanted.ip, link), True
-        except OSError:
-            continue  # The interface is down. The command reports it if no node could probe.
-    return NodeNetworks(addresses=tuple(str(each) for _, each in own), probed=probed, answered_by=answered_by)
+    for link, addresses in usable.items():
+        if any(wanted.ip in each.network or each.ip in wanted.network for each in addresses):
+            with suppress(OSError):  # The interface is down. The command reports it if no node could probe.
+                answered_by, probed = answered_by or who_has(wanted.ip, link), True
+    return NodeNetworks(
+        addresses=tuple(str(address) for each in own.values() for address in each.addresses),
+        usable={name: tuple(map(str, addresses)) for name, addresses in usable.items()},
+        probed=probed,
+        answered_by=answered_by,
+    )

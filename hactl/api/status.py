@@ -277,6 +277,8 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
             problems.append(f"{name}: {report.why or report.phase}")
         if report.recurring and (report.ready or report.holding):  # During its back-off, `why` has the cause.
             problems.append(f"{name}: {report.recurring}")
+        if report.link and report.link.doubt:
+            problems.append(f"{name}: {report.link.doubt}")
         if report.degraded:
             problems.append(f"{name}: {report.degraded}" + (f" ({report.copy})" if report.copy else ""))
     return problems

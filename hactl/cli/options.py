@@ -147,6 +147,27 @@ _mount_options_option = click.option(
     callback=_words,
     help="Mount options of the file system, such as usrquota,prjquota. Use defaults for none.",
 )
+
+
+def _repeated_words(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...] | None:
+    return _words(context, option, ",".join(values) if values else None)
+
+
+_interface_option = click.option(
+    "--interface",
+    "interfaces",
+    metavar="[NODE=]NAME",
+    multiple=True,
+    callback=_repeated_words,
+    help="Network interface for the floating IP, on all nodes or on one; repeatable. Use defaults to let each node "
+    "choose by its addresses, as it does initially.",
+)
+_dormancy_option = click.option(
+    "--keep-dormancy/--no-keep-dormancy",
+    default=None,
+    help="Do not wait for idle clients in a failover, despite the export option insecure. A client behind a NAT pool "
+    "can then lose a lock. Initially off.",
+)
 snapshot_space_option = click.option(
     "--snapshot-space",
     "snapshot_percent",
@@ -161,7 +182,7 @@ def load_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def serving_options(command: Callable[..., None]) -> Callable[..., None]:
-    return _versions_option(_mount_options_option(command))
+    return _versions_option(_mount_options_option(_interface_option(_dormancy_option(command))))
 
 
 class DiskName(click.ParamType):  # type: ignore[type-arg]

@@ -1,4 +1,4 @@
-"""Decides what this node knows too uncertainly to call it healthy. Only the status asks. Pure."""
+"""Decides what this node knows too uncertainly to rely on it. No failover depends on that. Pure."""
 
 from __future__ import annotations
 

@@ -222,6 +222,13 @@ class MemberReports:
             return False
         return True if len(known) == len(nodes) else None
 
+    def of_working_nodes(self, nodes: Mapping[str, NodeView]) -> Iterator[tuple[str, Report]]:
+        """Yields the reports of the other nodes, as far as a newer one would have arrived by now."""
+        for name, node in nodes.items():
+            works = (node.state, node.daemon) == ("alive", "ok") and not (node.messages_delayed or hears_nothing(node))
+            if works and name != self.me and name in self._reports and self._of_this_life(name, node):
+                yield name, self._reports[name][1]
+
     def facts(
         self, nodes: Mapping[str, NodeView], *, term: int, seen_ms: int, now_ms: int, now_unix_ms: int, base: int = 0
     ) -> ClusterFacts:

@@ -68,6 +68,24 @@ class ClientCounts(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ClientLinkReport(FromAnyRelease):
+    """What answered the link of a `floating` IP in the last round (`volume/health/reach.py`)."""
+
+    floating: str
+    host: str
+    """The node's own address in that network."""
+    serves: bool = False
+    hears_primary: bool = False
+    reference: str = ""
+    """A router or client that answered, from the MAC address `reference_mac`."""
+    reference_mac: str = ""
+    clients: tuple[str, ...] = ()
+    """Routers or clients that do not answer the primary, for the other nodes to ask."""
+    doubt: str = ""
+    """Why this node or another one may be cut off, while nothing shows which."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LabelReport(FromAnyRelease):
     """What a volume's label said when the reporting node last read it."""
 
@@ -85,6 +103,8 @@ class LabelReport(FromAnyRelease):
     exports: tuple[str, ...] = ()
     nfs_versions: tuple[str, ...] = ()
     mount_options: tuple[str, ...] = ()
+    interfaces: tuple[str, ...] = ()
+    keep_dormancy: bool = False
     lease_s: int = 0
     grace_s: int = 0
     threads: int = 8
@@ -123,7 +143,8 @@ class PlacementReport(LabelReport):
     sealed: bool = False
     """It sealed the file system when it last left the volume."""
     shut_ms: int = 0
-    """How long this node took, when it last left the volume, from shutting the address to the end: for the history."""
+    """How long this node took, when it last left the volume, from shutting the address to the end: for the history.
+    If it had lost the client network before, the time counts from then."""
     left: str = ""
     """How long each of its steps took then: that is half of a planned move."""
 
@@ -163,6 +184,8 @@ class VolumeReport(PlacementReport):
     """For how long a pause of the storage it would keep its clients connected. None: not known yet."""
     move_due: bool = False
     """Its label has settings that take effect only when a node next takes the volume."""
+    link: ClientLinkReport | None = None
+    """None without a recent result."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -465,7 +488,9 @@ _ADDED = {
     "exports",
     "grow",
     "history",
+    "interfaces",
     "joins",
+    "keep_dormancy",
     "label_format",
     "lease_s",
     "leaves",

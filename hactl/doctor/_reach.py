@@ -6,13 +6,11 @@ sockets. It changes no link, address or route, so it may be killed at any time.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import ipaddress
 import json
 import os
 import socket
-import struct
 import subprocess
 import sys
 import time
@@ -23,6 +21,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, TypeVar
 
 from fs.address.frames import ETH_IPV4, ETH_IPV6, ICMP, ICMPV6, IpAddress
+from fs.address.links.parents import best_parents
 from fs.kernel import _libc
 from hactl.doctor.packets import EchoQuery, NeighbourQuery
 from hactl.doctor.reach import LINKS_AT_ONCE, LinkFacts, LinkTest, NeighbourFacts
@@ -34,7 +33,6 @@ SMALL_BYTES = 100
 COMMON_MTUS = (1280, 1400, 1450, 1500, 4000, 8950, 9000)
 """The sizes that are tried if a packet of the link's MTU is lost."""
 _FRAME_BYTES = 1 << 17
-_SO_ATTACH_FILTER = 26
 _ICMP_AT = {ETH_IPV4: (23, ICMP), ETH_IPV6: (20, ICMPV6)}
 """Where a frame has the number of its IP protocol, and the number of ICMP."""
 
@@ -71,9 +69,8 @@ class _Port:
 
 def _receive_only(packets: socket.socket, offset: int, value: int) -> None:
     """Without this filter, the traffic of NFS clients would crowd out the answers."""
-    program = ((0x30, 0, 0, offset), (0x15, 0, 1, value), (0x06, 0, 0, _FRAME_BYTES), (0x06, 0, 0, 0))
-    code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
-    packets.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))
+    program = [(0x30, 0, 0, offset), (0x15, 0, 1, value), (0x06, 0, 0, _FRAME_BYTES), (0x06, 0, 0, 0)]
+    _libc.attach_filter(packets, program)
 
 
 def _exchange(out: _Port, back: _Port, queries: Collection[Query]) -> dict[Query, bytes]:
@@ -136,6 +133,17 @@ def _gateways(parent: _Port, version: int) -> set[IpAddress]:
     return {ipaddress.ip_address(hop["gateway"]) for hop in here if "gateway" in hop}
 
 
+def _suitable(test: LinkTest, host: Collection[Mapping[str, Any]]) -> list[str]:
+    usable = {
+        shown["ifname"]: [
+            ipaddress.ip_interface((each["local"], each["prefixlen"])) for each in shown["addr_info"] if "local" in each
+        ]
+        for shown in host
+        if shown.get("addr_info") and shown.get("link_type") == "ether" and "NOARP" not in shown["flags"]
+    }
+    return best_parents(ipaddress.ip_interface(test.address), usable, test.parents)
+
+
 def examine(test: LinkTest, host: Collection[Mapping[str, Any]]) -> LinkFacts:
     """`host` lists the host's interfaces with their addresses."""
     floating, namespace = ipaddress.ip_interface(test.address), f"hactl-{test.volume}"
@@ -165,6 +173,7 @@ def examine(test: LinkTest, host: Collection[Mapping[str, Any]]) -> LinkFacts:
         interface=parent.shown["ifname"],
         mac="" if back is parent else link.shown["address"],
         mtu=link.shown["mtu"],
+        suitable=tuple(_suitable(test, host)),
         neighbours=tuple(
             NeighbourFacts(
                 address=str(target),

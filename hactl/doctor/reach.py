@@ -13,6 +13,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
+from fs.address.frames import IpAddress
+from fs.address.links.parents import ambiguity, names_on
 from fs.model import interfaces
 from hactl.doctor.rules import HostFinding, Hosts, Weight
 from hactl.protocol.codec import convert
@@ -32,6 +34,8 @@ class LinkTest(FromAnyRelease):
     volume: str
     address: str
     neighbours: tuple[str, ...]
+    parents: tuple[str, ...] = ()
+    """The interfaces that the volume names for this node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +58,8 @@ class LinkFacts(FromAnyRelease):
     mac: str = ""
     """The link's MAC address, unless it shares that of the host."""
     mtu: int = 0
+    suitable: tuple[str, ...] = ()
+    """The interfaces that suit the floating IP equally well."""
     neighbours: tuple[NeighbourFacts, ...] = ()
 
 
@@ -84,7 +90,7 @@ class _Doubt:
 def link_tests(node: str, hosts: Hosts, volumes: Iterable[VolumeStatus]) -> list[LinkTest]:
     """One test for each floating IP that the node may serve. `rules.py` reports a node that lacks the network."""
     names = sorted(hosts, key=lambda name: (name <= node, name))
-    addresses = {name: [ipaddress.ip_interface(each).ip for each in hosts[name].networks] for name in names}
+    addresses = {name: _own_addresses(hosts[name].networks) for name in names}
     tests = []
     for volume in volumes:
         for floating in interfaces(volume.address) if node in (volume.nodes or hosts) else ():
@@ -93,10 +99,15 @@ def link_tests(node: str, hosts: Hosts, volumes: Iterable[VolumeStatus]) -> list
                 neighbours = [ips[0] for ips in near.values() if ips][:NODES_ASKED]
                 # Linux answers ARP for a node's address on any interface, and so perhaps in the wrong VLAN.
                 neighbours += [floating.ip] if volume.is_served and volume.server != node else []
-                tests.append(
-                    LinkTest(volume=volume.name, address=str(floating), neighbours=tuple(map(str, neighbours)))
-                )
+                asked, parents = tuple(map(str, neighbours)), names_on(node, volume.interfaces)
+                tests.append(LinkTest(volume=volume.name, address=str(floating), neighbours=asked, parents=parents))
     return tests
+
+
+def _own_addresses(networks: Iterable[str]) -> list[IpAddress]:
+    """An address with a host prefix comes last, because several nodes may have it on their loopback interfaces."""
+    found = sorted(map(ipaddress.ip_interface, networks), key=lambda each: each.network.num_addresses == 1)
+    return [each.ip for each in found]
 
 
 def moved_volumes(before: Iterable[VolumeStatus], after: Iterable[VolumeStatus]) -> set[str]:
@@ -137,6 +148,9 @@ def _doubts(test: LinkTest, facts: LinkFacts, others: Collection[LinkFacts]) -> 
     if facts.obstacle:
         yield _unknown(facts.obstacle, "run `hactl doctor` again when the volume is started and all nodes are upgraded")
         return
+    if len(facts.suitable) > 1:
+        says = ambiguity(ipaddress.ip_interface(test.address), facts.suitable)
+        yield _Doubt("link-ambiguous", Weight.WARNING, says, f"run `hactl volume set {test.volume} --interface NAME`")
     silent = [each for each in facts.neighbours if not each.answers_host]
     if len(silent) == len(facts.neighbours):
         if all(each.gateway for each in silent):

@@ -31,19 +31,22 @@ class ChangeSettings:
     exports: tuple[str, ...] | None = None
     nfs_versions: tuple[str, ...] | None = None
     mount_options: tuple[str, ...] | None = None
+    interfaces: tuple[str, ...] | None = None
+    keep_dormancy: bool | None = None
     replaces: str | None = None
     """The `exports_digest` from which the new `clients` and `exports` were derived. They then take effect at once."""
 
     def settings(self) -> dict[str, object]:
         """Returns the settings that change, under their names in the label."""
         names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
-        added = ("exports", "nfs_versions", "mount_options")
+        added = ("exports", "nfs_versions", "mount_options", "interfaces", "keep_dormancy")
         named = {name: getattr(self, name) for name in (*names, *added)} | {"volume": self.name}
         return {name: value for name, value in named.items() if value is not None}
 
     @property
     def needs_move(self) -> bool:
-        return bool(self.settings().keys() - {"nodes", "weight", "wanted"})
+        """New `interfaces` must not need one, because the old ones may be the reason why no other node is ready."""
+        return bool(self.settings().keys() - {"nodes", "weight", "wanted", "interfaces"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,6 +153,8 @@ class VolumeChange(FromAnyRelease):
     exports: tuple[str, ...] | None = None
     nfs_versions: tuple[str, ...] | None = None
     mount_options: tuple[str, ...] | None = None
+    interfaces: tuple[str, ...] | None = None
+    keep_dormancy: bool | None = None
     replaces: str | None = None
 
     def request(self) -> ChangeRequest:

@@ -127,6 +127,8 @@ class VolumeStatus(Payload):
     exports: tuple[str, ...] = ()
     nfs_versions: tuple[str, ...] = ("4.1", "4.2")
     mount_options: tuple[str, ...] = ()
+    interfaces: tuple[str, ...] = ()
+    keep_dormancy: bool = False
     grace_s_max: int = 0
     owner: str | None
     snapshot_age_s: int | None = None

@@ -96,6 +96,8 @@ class NodeNetworks(Payload):
 
     addresses: tuple[str, ...] = ()
     """The addresses of its interfaces, with their prefixes."""
+    usable: Mapping[str, tuple[str, ...]] | None = None
+    """The same by interface, for those that can carry a floating IP. An older release does not send it."""
     heartbeat_addresses: tuple[str, ...] = ()
     """From hactl.toml, so they are also known for a node that does not answer."""
     answered: bool = True

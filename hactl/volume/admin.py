@@ -12,6 +12,7 @@ from typing import assert_never
 
 from fencing.errors import FencingError, some
 from fencing.label import ADOPTED, SINCE
+from fs.address.links.parents import names_on
 from fs.errors import FsError
 from fs.model import interfaces
 from fs.mount import snapshots
@@ -74,13 +75,14 @@ def _as_ha_error(name: str, failures: tuple[type[Exception], ...]) -> Iterator[N
 async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings) -> None:
     """The settings take effect when a node next takes the volume, since that node makes its service from the label."""
     executor = volume.runtime.executor
-    with_settings(volume.label, request)  # A refusal must not happen while the label is written.
+    new = with_settings(volume.label, request)  # A refusal must not happen while the label is written.
     if request.mount_options:
         await executor.on_service(lambda service: service.file_system.allow_options(request.mount_options or ()))
     await _refuse_cut_off(volume, request)
     await _refuse_short_grace(volume, request)
     addresses = interfaces(request.address) if request.address is not None else ()
-    await executor.on_service(lambda service: service.allow(request.clients or (), addresses))
+    parents = names_on(volume.node.config.me, new.interfaces)
+    await executor.on_service(lambda service: service.allow(request.clients or (), addresses, parents))
     changed = partial(changed_label, request)
     volume.relabel(await executor.on_disk(lambda: volume.storage.disk.update(changed, copies=1)))
     if request.needs_move:

@@ -18,6 +18,7 @@ from fencing.errors import is_shortage
 from fencing.label import Label
 from fs._service import VolumeService
 from fs._units import Units
+from fs.address._floating_ip import FloatingAddress
 from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import Usage
 from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
@@ -110,6 +111,12 @@ class Executor:
     def clients(self) -> ClientCounts | None:
         """While the volume is served."""
         return self._reclaim.clients
+
+    @property
+    def address(self) -> FloatingAddress | None:
+        """For the calls that need no thread. It is None until the volume is first prepared."""
+        service = self._service
+        return service.address if service is not None else None
 
     async def run(self, run: RunStep) -> StepDone | StepFailed:
         """Every exception becomes a StepFailed."""

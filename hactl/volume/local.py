@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from fencing.label import Label, MemberState
@@ -11,7 +11,7 @@ from fs.model import Usage
 from hactl.background import Background
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.cluster.history.store import Takeover
-from hactl.cluster.messages import DELAYED, ORDER_NONE, VolumeReport
+from hactl.cluster.messages import DELAYED, ORDER_NONE, ClientLinkReport, VolumeReport
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.protocol.codec import convert
@@ -52,6 +52,10 @@ class NodeContext:
     """Called just before each step of a volume. Returns why the step must not be done now, or "" if it may."""
     all_read_labels: Callable[[int], bool | None]
     """Returns whether every node can read labels of this format, or None if that is not known."""
+    other_links: Callable[[str], Mapping[str, ClientLinkReport]]
+    """Returns the current reports of the other nodes about their links for a volume."""
+    link_count: Callable[[], int]
+    """Returns the number of links in the whole cluster."""
     devices: dict[str, str] = field(default_factory=dict)
     """The device of every disk that the last scan listed, by WWID."""
     scan_due: asyncio.Event = field(default_factory=asyncio.Event)
@@ -206,6 +210,7 @@ class LocalVolume:
             patience_s=machine.patience_ms // 1000 if self.timeouts_due_s else None,
             move_due=self.move_due_epoch == self.epoch,
             waiting=idle and self.waiting,
+            link=self.monitor.links.report,
         )
 
     def _fault(self) -> tuple[str, str]:

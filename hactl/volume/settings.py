@@ -5,15 +5,17 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain
 from typing import Any, TypeVar
 
 from fencing.label import FORMAT, PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
+from fs.address.links.parents import ambiguity, best_parents, names_on
 from fs.model import DEFAULT_VERSIONS, NFS_VERSIONS, Interface, interfaces
 from fs.mount.durability import mount_options
 from fs.nfs import grace
-from fs.rules.access import chosen
+from fs.rules.access import NO_DORMANCY, chosen
 from fs.rules.syntax import table_of
 from fs.rules.table import ExportTable
 from hactl.errors import HaError, RefusalCode, RequestRefused
@@ -23,6 +25,7 @@ from hactl.protocol.volumes import NodeNetworks
 
 S = TypeVar("S", bound=VolumeSettings)
 NAME = re.compile(r"[a-z][a-z0-9-]{0,14}")
+_INTERFACE = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,14}")
 LABEL_RESERVE_BYTES = 1024
 """Exports must leave this much of the label free, because every failover writes the node's name and larger numbers."""
 _EXAMPLES = "write networks like 192.0.2.0/24, and the address like 192.0.2.50/24"
@@ -43,7 +46,11 @@ def checked_settings(
     given: ChangeSettings, known_nodes: Collection[str], *, lease_s: int, grace_s: int
 ) -> ChangeSettings:
     """The settings that were given, in the form that the label stores. The times are the volume's present ones."""
-    if unknown := [node for node in given.nodes or () if node not in known_nodes]:
+    named = [entry.rpartition("=") for entry in given.interfaces or ()]
+    if wrong := [name for _, _, name in named if not _INTERFACE.fullmatch(name)]:
+        raise InvalidSetting(f"{wrong[0]!r} is not the name of an interface; write eth1 or NODE=eth1")
+    nodes = *(given.nodes or ()), *(node for node, separator, _ in named if separator)
+    if unknown := [node for node in nodes if node not in known_nodes]:
         raise InvalidSetting(f"no node {unknown[0]!r}; the nodes are {', '.join(sorted(known_nodes))}")
     try:
         networks = tuple(chosen(each) for each in given.clients or ())
@@ -100,6 +107,18 @@ def with_settings(old: S, change: ChangeSettings) -> S:
     return new
 
 
+def dormancy_notes(clients: Collection[str], exports: Collection[str], keep_dormancy: bool) -> Iterator[str]:
+    """Tells an administrator what the choice between dormancy and the option `insecure` costs."""
+    rules = table_of(tuple(clients), tuple(exports)).access
+    if any(NO_DORMANCY in rule.options for rule in rules):
+        if keep_dormancy:
+            yield f"--keep-dormancy has no effect while a rule has the option {NO_DORMANCY}"
+    elif any(rule.insecure for rule in rules):
+        risk = "a client that changes to another client's address, as behind a NAT pool, can lose a lock in a failover"
+        delay = "with the option 'insecure', idle clients of the whole volume can delay a failover by several seconds"
+        yield f"with --keep-dormancy, {risk}" if keep_dormancy else f"{delay}. --keep-dormancy avoids that, but {risk}"
+
+
 def changed_label(change: ChangeSettings, label: Label) -> Label:
     """As `with_settings`. A volume that is renamed keeps the name by which NFS clients know its server."""
     return replace(with_settings(label, change), first_name=label.server_name if change.name else label.first_name)
@@ -149,24 +168,31 @@ def _refuse_special(address: Interface) -> None:
 
 
 def place_address(
-    address: str, volumes: Mapping[str, str], nodes: Mapping[str, NodeNetworks], servers: Collection[str]
+    address: str,
+    volumes: Mapping[str, str],
+    nodes: Mapping[str, NodeNetworks],
+    servers: Collection[str],
+    named: Collection[str] = (),
 ) -> tuple[str, list[str]]:
     """Returns the floating IP as the label is to store it, and warnings. Raises HaError if it cannot be used.
 
-    `volumes` has the addresses of all other volumes. `servers` are the nodes that may serve this one."""
+    `volumes` has the addresses of all other volumes. `servers` are the nodes that may serve this one, and
+    `named` is its setting `interfaces`."""
     wanted = ipaddress.ip_interface(address)
     _refuse_taken(wanted, volumes, nodes)
-    own = {name: _usable(nodes[name]) for name in sorted(servers) if name in nodes and nodes[name].answered}
+    answering = [name for name in sorted(servers) if name in nodes and nodes[name].answered]
+    own = {name: _usable(nodes[name], names_on(name, named)) for name in answering}
     if wanted.network.num_addresses == 1:
         wanted = _with_prefix_of_nodes(wanted, own)
     for each in (each for found in own.values() for each in found if wanted.ip in each.network):
         _refuse_special(ipaddress.ip_interface((wanted.ip, each.network.prefixlen)))
+    warnings = check_interfaces(str(wanted), named, nodes, servers)
     blockers = {name: _cannot_serve(wanted, found) for name, found in own.items()}
     silent = sorted(set(servers) - own.keys())
     if all(blockers.values()):
         reasons = [f"{name} {why}" for name, why in blockers.items()] + [f"{name} did not answer" for name in silent]
         raise RequestRefused(f"no node could serve the floating IP {wanted}: {'; '.join(reasons)}. Nothing was changed")
-    warnings = [f"{name} cannot serve the volume: it {why}" for name, why in blockers.items() if why]
+    warnings += [f"{name} cannot serve the volume: it {why}" for name, why in blockers.items() if why]
     return str(wanted), warnings + [f"{name} did not answer, so its networks were not checked" for name in silent]
 
 
@@ -192,9 +218,33 @@ def refuse_answered(address: str, nodes: Mapping[str, NodeNetworks]) -> list[str
     return [f"no node could probe {ip}; make sure that no other host uses it"]
 
 
-def _usable(node: NodeNetworks) -> list[Interface]:
-    found = map(ipaddress.ip_interface, node.addresses)
-    return [each for each in found if not each.ip.is_loopback and not (each.version == 6 and each.ip.is_link_local)]
+def check_interfaces(
+    address: str, named: Collection[str], nodes: Mapping[str, NodeNetworks], servers: Collection[str]
+) -> list[str]:
+    """Raises RequestRefused if the `named` interfaces would keep a node from serving the volume. Returns warnings."""
+    warnings = []
+    for name, node in sorted(nodes.items()):
+        if name not in servers or not node.answered or node.usable is None:
+            continue
+        usable = {link: [ipaddress.ip_interface(each) for each in own] for link, own in node.usable.items()}
+        for floating in interfaces(address):
+            best = best_parents(floating, usable, names := names_on(name, named))
+            if not best and (others := best_parents(floating, usable, ())):
+                raise RequestRefused(
+                    f"{name} has no address in {floating.network} on {' or '.join(names)}; its interface in that "
+                    f"network is {others[0]}, so add --interface {name}={others[0]}. Nothing was changed"
+                )
+            if len(best) > 1:
+                warnings.append(f"on {name}, {ambiguity(floating, best)}; choose one with --interface")
+    return warnings
+
+
+def _usable(node: NodeNetworks, names: Collection[str]) -> list[Interface]:
+    """Addresses with a host prefix come last, as in `best_parents`."""
+    allowed = (own for link, own in (node.usable or {}).items() if link in names or not names)
+    found = map(ipaddress.ip_interface, node.addresses if node.usable is None else chain.from_iterable(allowed))
+    real = [each for each in found if not each.ip.is_loopback and not (each.version == 6 and each.ip.is_link_local)]
+    return sorted(real, key=lambda each: each.network.num_addresses == 1)
 
 
 def _with_prefix_of_nodes(wanted: Interface, own: Mapping[str, list[Interface]]) -> Interface:
@@ -204,7 +254,7 @@ def _with_prefix_of_nodes(wanted: Interface, own: Mapping[str, list[Interface]])
 
 
 def _cannot_serve(wanted: Interface, own: list[Interface]) -> str | None:
-    """A node puts the floating IP on its first interface with an address in that network (`Namespace.parent`)."""
+    """A node of an older release puts the floating IP on its first interface with an address in that network."""
     parent = next((each for each in own if each.ip in wanted.network), None)
     if parent is None:
         networks = ", ".join(dict.fromkeys(str(each.network) for each in own if each.version == wanted.version))

@@ -40,6 +40,11 @@ class Timeline:
     sealed: bool = False
     left: str = ""
     """As in `messages.VolumeReport`."""
+    cut_off_ms: int | None = None
+    """Since when the client network has not reached this node, by the monotonic clock."""
+    _unserved_ms: int = 0
+    """When clients lost the server before this node, by the same clock."""
+    _nobody_back: bool = False
     _boot_unix_ms: float = 0.0
     """The wall clock's time at which the monotonic one was 0, as seen when the takeover began: should somebody set the
     wall clock meanwhile, every step keeps its duration and its place."""
@@ -50,6 +55,7 @@ class Timeline:
     def begin(self, assignment: Assignment) -> None:
         """A takeover begins."""
         self.assignment, self._waiting_s, self._opened_s = assignment, None, None
+        self._unserved_ms, self._nobody_back = self.clock.now_ms() - (assignment.outage_ms or 0), False
         self.steps.clear()
         self._boot_unix_ms = self.clock.unix_ms() - self.clock.monotonic_s() * 1000
         self.add("assigned", self.clock.monotonic_s())
@@ -100,12 +106,18 @@ class Timeline:
             self._opened_s = now_s
         if after is VolumePhase.SERVING and self._opened_s is not None:
             self.add("reclaim", self._opened_s, reclaimed(clients) if clients else "")
+            self._nobody_back = clients is not None and bool(clients.awaited) and not clients.back
 
     def note_leaving(self) -> None:
         """Sums up the steps of leaving so far, for the report on which the next node is chosen."""
         steps = self.steps[self._leaving_from :]
         shut = [step for step in steps if step.name in ("requests", "shut")]
         self.shut_ms = round(steps[-1].end_unix_ms - shut[0].start_unix_ms) if shut else 0
+        if self.cut_off_ms is not None:
+            # If the network failed before the address was opened, clients have waited since the previous server.
+            reached = self._opened_s is None or self.cut_off_ms > self._opened_s * 1000
+            since_ms = max(self.cut_off_ms, self._unserved_ms) if reached else self._unserved_ms
+            self.shut_ms = max(self.shut_ms, self.clock.now_ms() - since_ms)
         self.sealed = any(step.name == VolumeStep.SEAL for step in steps)
         self.left = ", ".join(
             f"{step.name} {step.end_unix_ms - step.start_unix_ms:.0f} ms" + (f" ({step.detail})" if step.detail else "")
@@ -119,7 +131,8 @@ class Timeline:
         own_steps = sorted(self.steps, key=lambda step: step.start_unix_ms)
         (begun_ms,) = (step.start_unix_ms for step in own_steps if step.name == "assigned")
         stall_ms = None
-        if verdict == VolumePhase.SERVING and assignment.outage_ms is not None:
+        # If none of the awaited clients came back, nothing shows that the open address ended their wait.
+        if verdict == VolumePhase.SERVING and assignment.outage_ms is not None and not self._nobody_back:
             # What the leader knows of the time before it decided, and what this node took: each by one clock.
             opened_ms = next(step.end_unix_ms for step in own_steps if step.name == "address")
             stall_ms = assignment.outage_ms + round(opened_ms - begun_ms)

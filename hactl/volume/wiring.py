@@ -11,8 +11,10 @@ from fencing.devices._disk import open_lun
 from fencing.label import ADOPTED, MIRROR, Label
 from fencing.port import Lun
 from fs._service import VolumeService
+from fs.address.links.parents import names_on
 from hactl.cluster.messages import OrderNumber
 from hactl.volume.executor import Executor
+from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
@@ -49,13 +51,19 @@ def make_volume(
         handle=lambda: volume.key_and_epoch(),
         forbid=lambda _, step: node.forbid(volume.label.volume, step),
     )
+    links = LinkWatch(
+        runtime=runtime,
+        others=lambda: node.other_links(volume.label.volume),
+        link_count=node.link_count,
+        started=lambda: volume.label.wanted == "started",
+    )
     volume: LocalVolume = LocalVolume(
         node=node,
         label=label,
         storage=storage,
         changes=changes,
         runtime=runtime,
-        monitor=HealthMonitor(runtime),
+        monitor=HealthMonitor(runtime, links),
         renamed=renamed,
         claims={label.volume_uuid: luns.identify()},
         checked_s=node.clock.monotonic_s(),
@@ -96,7 +104,8 @@ def _make_storage(
     def make_service() -> VolumeService:
         label = replace(newest(), volume=name)
         spec = storage.service_spec(label, node.config.cluster.timing.gate_lifetime_s)
-        return VolumeService(replace(spec, link=node.config.cluster.floating_ip_link))
+        parents = names_on(node.config.me, label.interfaces)
+        return VolumeService(replace(spec, link=node.config.cluster.floating_ip_link, parents=parents))
 
     executor = Executor(
         disk=disk,
@@ -113,7 +122,8 @@ def _make_storage(
 def _service_settings(label: Label) -> tuple[object, ...]:
     """Returns the fields of the label that need a new service when they change."""
     nfs = label.clients, label.exports, label.nfs_versions, label.lease_s, label.grace_s, label.threads
-    return *nfs, label.address, label.mount_options, label.joining, label.leaving, label.old_lease_s, label.scope
+    storage = label.mount_options, label.joining, label.leaving
+    return *nfs, *storage, label.address, label.interfaces, label.keep_dormancy, label.old_lease_s, label.scope
 
 
 def _open(devices: Mapping[str, str], unlabelled: Collection[str] = ()) -> tuple[Lun, ...]:

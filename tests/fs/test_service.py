@@ -62,7 +62,7 @@ def test_the_clients_of_the_previous_server_stay_on_record_until_the_grace_perio
 def test_a_failover_trusts_only_a_recent_preparation_that_nothing_undid(spec, monkeypatch, after_s, closed, again):
     service, clock = VolumeService(spec), Mock(**{"monotonic.return_value": 100})
     for name in ("namespace", "file_system", "address", "nfs"):
-        monkeypatch.setattr(service, name, Mock())
+        monkeypatch.setattr(service, name, Mock(**{"network.no_parent": None}))
     monkeypatch.setattr(_service, "time", clock)
     service.prepare()
     if closed:
@@ -75,7 +75,7 @@ def test_a_failover_trusts_only_a_recent_preparation_that_nothing_undid(spec, mo
 def test_a_preparation_that_found_the_floating_ip_still_there_is_repeated(spec, monkeypatch):
     service = VolumeService(spec)
     for name in ("namespace", "file_system", "address", "nfs"):
-        monkeypatch.setattr(service, name, Mock())
+        monkeypatch.setattr(service, name, Mock(**{"network.no_parent": None}))
     service.address.prepare.return_value = False
     service.prepare()
     service.ensure_prepared()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import shutil
@@ -172,7 +173,8 @@ def fail_over(lab: Lab, *, wait_for_return: bool = True) -> Failover:
     if wait_for_return:
         wait_until_serving(lab.topology.volume, nodes)
     steps = {step["name"]: step for step in taken["steps"]}
-    return Failover(steps, taken["stall_ms"] + steps["reclaim"]["end_unix_ms"] - steps["address"]["end_unix_ms"])
+    stall_ms = math.inf if taken["stall_ms"] is None else taken["stall_ms"]  # No awaited client came back.
+    return Failover(steps, stall_ms + steps["reclaim"]["end_unix_ms"] - steps["address"]["end_unix_ms"])
 
 
 def locks(node: Host, volume: str = "v1") -> int:

@@ -7,12 +7,13 @@ from itertools import takewhile
 
 import pytest
 
-from hwlab.cluster.setup import CONFIG, install, serve, wait_until, wait_until_serving
+from hactl.volume.health.reach import PRIMARY_ROUNDS, ROUND_MS
+from hwlab.cluster.setup import CONFIG, install, serve, status, wait_until, wait_until_serving
 from hwlab.image.package import ensure_oldest
 from hwlab.machines import netns
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import CLIENTS, LAN, HostRole
-from tests.lab.labs import TRIES, WritingClient, assert_valid, fresh_lab, served_lab, server, shared_lab
+from tests.lab.labs import TRIES, WritingClient, assert_valid, fresh_lab, history, served_lab, server, shared_lab
 
 pytestmark = pytest.mark.lab
 
@@ -50,7 +51,15 @@ def switch(lab: Lab, node: Host, kind: str) -> None:
     node.sh(f"""sed -i 's/^floating_ip_link.*/floating_ip_link = "{kind}"/' {CONFIG} && systemctl restart hactld""")
     show = f"ip -n hactl-v1 -oneline link show up type {kind}"
     wait_until(lambda: "service" in node.sh(show, check=False), f"{node.name} to have a link of the kind {kind}")
-    wait_until_ready(lab)
+    if kind == "ipvlan":
+        wait_until_ready(lab)
+
+
+def wait_until_cut_off(lab: Lab, node: Host) -> None:
+    def reasons() -> str:
+        return str([row["reasons"] for row in status([server(lab)])["nodes"] if row["name"] == node.name])
+
+    wait_until(lambda: "does not reach" in reasons(), f"{node.name} to find that its link is cut off")
 
 
 def client_connects(lab: Lab) -> bool:
@@ -69,6 +78,7 @@ class TestOneMacAddress:
         node = backup(lab)
         switch(lab, node, "macvlan")
         try:
+            wait_until_cut_off(lab, node)
             assert doctor(lab) == ALL_OK | {node.name: "failed link-dropped"}
         finally:
             switch(lab, node, "ipvlan")
@@ -88,13 +98,12 @@ class TestOneMacAddress:
         assert not arrives(node, client, far, other) and not arrives(client, node, other, far)
 
     @pytest.mark.long
-    def test_a_node_with_macvlan_cannot_serve(self, lab: Lab) -> None:
+    def test_a_node_with_macvlan_gets_no_volume(self, lab: Lab) -> None:
         primary, node = server(lab), backup(lab)
         switch(lab, node, "macvlan")
-        primary.sh(f"hactl volume move v1 {node.name}", timeout_s=120)
-        assert not client_connects(lab)
-        primary.sh(f"hactl volume move v1 {primary.name}", timeout_s=120)
-        wait_until(lambda: client_connects(lab), "the client to reach the node with ipvlan")
+        wait_until_cut_off(lab, node)
+        assert "does not reach" in primary.sh(f"hactl volume move v1 {node.name} 2>&1", timeout_s=120, check=False)
+        assert server(lab) is primary and client_connects(lab)
         switch(lab, node, "ipvlan")
 
     @pytest.mark.long
@@ -231,10 +240,40 @@ class TestDoctorOnAClientNetwork:
             f"ip address add {address} dev wrong && systemctl restart hactld"
         )
         try:
-            wait_until_ready(lab)
+            wait_until_cut_off(lab, node)
             assert doctor(lab) == ALL_OK | {node.name: "failed link-network"}
         finally:
             node.sh(f"ip link delete wrong && ip address add {address} dev clients && systemctl restart hactld")
+            wait_until_ready(lab)
+
+    def test_a_primary_that_no_client_reaches_hands_the_volume_over(self, lab: Lab) -> None:
+        old, writer = server(lab), WritingClient(lab.hosts["c1"])
+        old.links[CLIENTS].cut()
+        try:
+            wait_until(lambda: status([old])["volumes"][0]["server"] not in (None, old.name), "the handover")
+            wait_until(lambda: client_connects(lab), "the client to reach the new primary")
+            wait_until_cut_off(lab, old)
+        finally:
+            old.links[CLIENTS].heal()
+        wait_until_ready(lab)
+        assert writer.end()["acknowledged"]
+        last = [entry for entry in history(old) if entry["kind"] == "takeover"][-1]
+        assert "does not reach" in last["cause"] and last["stall_ms"] >= (PRIMARY_ROUNDS - 1) * ROUND_MS
+
+    def test_a_named_interface_replaces_an_ambiguous_choice(self, lab: Lab) -> None:
+        """The interface `lan` comes before `clients`, and so does `lo`."""
+        node = backup(lab)
+        node.sh("ip address add 10.77.4.60/32 dev lo && ip address add 10.77.4.112/24 dev lan metric 500")
+        try:
+            wait_until_cut_off(lab, node)
+            assert "link-ambiguous" in doctor(lab)[node.name]
+            node.sh("hactl volume set v1 --interface clients", timeout_s=120)
+            wait_until_ready(lab)
+            node.sh(f"hactl volume move v1 {node.name}", timeout_s=120)
+            assert client_connects(lab)
+        finally:
+            node.sh("ip address delete 10.77.4.60/32 dev lo; ip address delete 10.77.4.112/24 dev lan")
+            node.sh("hactl volume set v1 --interface defaults", timeout_s=120)
             wait_until_ready(lab)
 
     def test_the_result_of_a_node_with_the_oldest_release_is_unknown(self, lab: Lab) -> None:

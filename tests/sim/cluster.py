@@ -221,6 +221,10 @@ class Cluster:
         process, work = leader.daemon, leader.daemon.command(verb, args)
         process.when_running(lambda: process.spawn(work))
 
+    def is_astray(self, volume: str) -> bool:
+        """Whether a host has the floating IP in the wrong VLAN."""
+        return any(host.kernel.vlan and host.kernel.gate_open(volume) for host in self.hosts.values())
+
     def unsettled(self, since: float, excused: Container[str] = ()) -> str | None:
         """None if all nodes but the excused follow one leader, none of them is revoked, and every client was served
         since then; else what is missing. `excused` may also name volumes."""

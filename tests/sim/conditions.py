@@ -44,7 +44,7 @@ class Conditions(Observer):
             mount = host.kernel.mounts.get(volume)
             unreliable = path.cuts or path.lose_request or path.lose_reply or path.blind or path.late or path.unit.full
             held = mount is not None and (mount.frozen or mount.overloaded)
-            unfit = host.python_error or not host.kernel.connected
+            unfit = host.python_error or not host.kernel.connected or host.kernel.vlan
             faulty = unreliable or held or unfit or volume in self._cluster.damaged
             self._note((host, volume), bool(faulty), (path.logins, host.kernel.service_faults[volume]))
 
@@ -69,6 +69,9 @@ class Conditions(Observer):
     def able_ms(self, host: Host, volume: str) -> float:
         """For how long the host has been reachable, with a working disk and service for the volume."""
         return self._sound_ms(NETWORK, host, (host, volume))
+
+    def undisturbed_ms(self, host: Host, volume: str) -> float:
+        return min(self.calm_ms(), self.able_ms(host, volume))
 
     def healthy_ms(self, host: Host, volume: str) -> float:
         """For how long the host has had all that it needs to serve the volume, including a majority of voting nodes."""

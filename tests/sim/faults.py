@@ -52,6 +52,7 @@ class Faults:
         self._cluster = cluster
         self._world = cluster.world
         self.conditions = Conditions(cluster)
+        cluster.outages.undisturbed_ms = self.conditions.undisturbed_ms
         self.orders = Orders(cluster, self.conditions)
         self.administrator = Administrator(cluster, self.orders)
         self._healed = False
@@ -406,6 +407,11 @@ class Faults:
         for each in self._cluster.hosts.values():
             self._client_network_down(each, lasts, dice)
 
+    def _wrong_vlan(self, host: Host, lasts: float, dice: random.Random) -> None:
+        """Its interface keeps its carrier. Another node may be in the same wrong VLAN."""
+        host.kernel.vlan = dice.choice((1, 2))
+        self._end_after(lasts * SERVICE_FACTOR, lambda: setattr(host.kernel, "vlan", 0), [host])
+
     def _volume_on(self, host: Host, dice: random.Random) -> str:
         """Chooses the volume whose service a fault strikes."""
         volume = dice.choice(sorted(host.kernel.mounts) or self._cluster.volumes)
@@ -469,6 +475,7 @@ class Faults:
             host.python_error = ""
             if host.name not in self.excused:
                 host.files.accept()
+                host.kernel.vlan = 0
             for path in host.paths.values():
                 path.steady()
                 for why in sorted(path.cuts - {LASTING_CUT}):

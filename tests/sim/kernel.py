@@ -14,7 +14,7 @@ from fencing.errors import PortError
 from fencing.testing.fake import FakeLabels
 from fs.errors import Busy, NotPossible
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.model import GateMessages, GraceStatus, VolumeSpec
+from fs.model import GateMessages, GraceStatus, LinkAnswers, VolumeSpec
 from tests.hactl.volume.fake_service import FakeService
 
 from .disk import SUPERBLOCK, Path, Write, pack, unpack
@@ -93,6 +93,8 @@ class Kernel:
         """Their requests are answered, and no new ones accepted."""
         self.connected = True
         """The interface to the client network has a carrier. A reboot does not change that."""
+        self.vlan = 0
+        """The VLAN of that interface. The clients are in VLAN 0."""
         self.without_link: set[str] = set()
         self.without_address: set[str] = set()
         self.service_faults: Counter[str] = Counter()
@@ -160,7 +162,10 @@ class Kernel:
 
     def reachable(self, volume: str) -> bool:
         """Whether packets pass between the clients and the floating IP."""
-        return self.connected and volume not in self.without_address and self.gate_open(volume)
+        return self.answers_in(0, volume)
+
+    def answers_in(self, vlan: int, volume: str) -> bool:
+        return self.connected and self.vlan == vlan and volume not in self.without_address and self.gate_open(volume)
 
     def _replies(self, volume: str) -> bool:
         return self.admits(volume) and self.reachable(volume) and not self.mounts[volume].overloaded
@@ -212,6 +217,34 @@ class NoClients:
         return []
 
 
+class SimNeighbours:
+    """Stands in for `fs.address.links._neighbours.Neighbours`."""
+
+    CLIENT = "10.9.0.200"
+
+    def __init__(self, host: Host, volume: str, floating: str) -> None:
+        self._host, self._volume, self._floating = host, volume, floating
+        self._answers: LinkAnswers | None = None
+
+    def candidates(self, clients: object) -> list[str]:
+        return [self.CLIENT]
+
+    def ask(self, addresses: list[str]) -> None:
+        kernel = self._host.kernel
+        macs = {self.CLIENT: "client"} if kernel.connected and not kernel.vlan else {}
+        for other in self._host.cluster.hosts.values():
+            if kernel.connected and not other.frozen and other.kernel.answers_in(kernel.vlan, self._volume):
+                macs[self._floating] = other.name
+        found = {address: macs.get(address, "") for address in addresses}
+        if self._volume not in kernel.without_link:
+            own = f"10.9.0.{100 + self._host.number}"
+            self._answers = LinkAnswers(floating=self._floating, interface="eth0", host=own, macs=found)
+
+    def answers(self) -> LinkAnswers | None:
+        answers, self._answers = self._answers, None
+        return answers
+
+
 class SimVolumeService(FakeService):
     """Stands in for `fs._service.VolumeService`."""
 
@@ -224,6 +257,7 @@ class SimVolumeService(FakeService):
         self.spec = spec
         self.snapshots = NoSnapshots()
         self.clients = NoClients()
+        self.neighbours, self.client_hosts = SimNeighbours(host, self._name, str(spec.interface.ip)), []
 
     def _work(self, low_ms: float, high_ms: float) -> None:
         draw = self._host.world.random
@@ -236,7 +270,7 @@ class SimVolumeService(FakeService):
 
     ensure_prepared = prepare
 
-    def allow(self, clients: tuple[str, ...], served: object) -> None:
+    def allow(self, clients: tuple[str, ...], served: object, parents: object = ()) -> None:
         pass
 
     def mount(self, *, expect_clean: bool) -> str:
@@ -357,13 +391,13 @@ class SimVolumeService(FakeService):
         self.prepare()
         pause(self._host.world.current, 80)
         return self._kernel.connected and any(
-            other.kernel.reachable(self._name) and not other.frozen
+            other.kernel.answers_in(self._kernel.vlan, self._name) and not other.frozen
             for other in self._host.cluster.hosts.values()
             if other is not self._host
         )
 
     def wake_clients(self) -> None:
-        if self._kernel.connected:
+        if self._kernel.connected and not self._kernel.vlan:
             self._host.cluster.clients.announced(self._host, self._name)
             if self._lock is not None:
                 self._host.world.after(1, self._lock.send_requests)

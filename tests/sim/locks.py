@@ -9,7 +9,8 @@ The server follows knfsd (fs/nfsd/nfs4state.c):
 - A client whose NFS lease has expired keeps its lock until another client asks for it (a courtesy client).
 
 The clients follow Linux. One holds the lock, and the other polls for it, as with F_SETLK. When both are waiting for the
-server, the contender's request arrives first.
+server, the contender's request arrives first. The owner may lose the lock in one case only, as on any NFS server: its
+NFS lease or the grace period runs out on a server from which a wrong VLAN has cut it off.
 """
 
 from __future__ import annotations
@@ -55,6 +56,8 @@ class Nfsd:
         self._in_grace = bool(self._may_reclaim)
         self._renewed_ms: dict[LockClient, int] = {}
         self._owner: LockClient | None = None
+        self.was_astray = False
+        """It has been in the wrong VLAN since it last heard the lock's owner."""
 
     @property
     def in_grace(self) -> bool:
@@ -65,6 +68,8 @@ class Nfsd:
     def end_grace(self) -> None:
         if self._in_grace:
             self._in_grace = False
+            if self._lock.owner not in self._renewed_ms:
+                self._lock.forfeit(self)
             self._lock.record(self, set(self._renewed_ms))
 
     def status(self) -> GraceStatus:
@@ -85,6 +90,7 @@ class Nfsd:
                 self._lock.reclaims += 1
             self._lock.record(self, self._lock.recorded | {client})
         self._renewed_ms[client] = self.host.clock_ms()
+        self.was_astray = self.was_astray and client is not self._owner
         if self._in_grace and self._may_reclaim <= self._renewed_ms.keys():
             self.end_grace()
         return True
@@ -97,6 +103,7 @@ class Nfsd:
             if silent_ms <= LEASE_MS:
                 return None
             del self._renewed_ms[owner]
+            self._lock.forfeit(self)
             self._lock.record(self, self._lock.recorded - {owner})
             reason = f"nfsd has not heard its owner for {silent_ms} ms, and began no grace period"
         self._owner = client
@@ -113,7 +120,7 @@ class ContendedLock:
         self.volume = volume
         self.clients = [LockClient(f"l1@{volume}"), LockClient(f"l2@{volume}")]
         self.recorded: set[LockClient] = set()
-        self.grants = self.reclaims = 0
+        self.grants = self.reclaims = self.forfeits = 0
         self._servers: dict[Host, Nfsd] = {}
         self._newest: Nfsd | None = None
         self._decided_at = 0.0
@@ -149,8 +156,17 @@ class ContendedLock:
             self.clients.remove(owner)
             self.clients.append(LockClient(f"l{self.grants + 2}@{self.volume}"))
 
+    def forfeit(self, server: Nfsd) -> None:
+        """The server gives up on the owner. One that was cut off gets an error, and knows that its lock is lost."""
+        if server.was_astray and server is self._newest and (owner := self.owner) is not None:
+            self._world.note(server.host.name, f"{owner.name} was cut off for too long, and loses the lock")
+            owner.holds = False
+            self.forfeits += 1
+
     def _turn(self) -> None:
         self._world.after(POLL_MS, self._turn)
+        for host, nfsd in self._servers.items():
+            nfsd.was_astray = nfsd.was_astray or bool(host.kernel.vlan and host.kernel.gate_open(self.volume))
         for client in self.clients:
             client.waits = client.waits or not client.holds or self._dice.random() < self._busy or self._timer(client)
         self.send_requests()

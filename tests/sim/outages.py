@@ -3,7 +3,8 @@
 Whenever clients cannot use a volume for more than `SILENT_MS`, `hactl status --check` must fail and name the volume, on
 every node whose hactld can answer. A volume that an administrator stopped is exempt. A reinstalled node that has not
 rejoined the cluster must fail the check too, but it may never have heard the name. The status is computed only during
-such an outage.
+such an outage. For a primary in the wrong VLAN, the outage counts once the link test has had `LINK_TEST_MS` in which
+the daemons worked and another node reached the clients.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from .host import Host
 
 SILENT_MS = 5000
+LINK_TEST_MS = 5000
 LOOK_EVERY_MS = 100
 REINSTALLED = "has no record of its votes and promises"
 
@@ -47,6 +49,9 @@ class Outages:
         self._world = cluster.world
         self.may_be_stopped: Callable[[str], bool] = lambda volume: False
         """Tells of an order that the label may not show yet."""
+        self.undisturbed_ms: Callable[[Host, str], float] = lambda host, volume: self._world.now
+        """For how long the daemons of all hosts have worked, and this host has been able to serve the volume."""
+        self._in_place_at = dict.fromkeys(cluster.volumes, 0.0)
         self._usable_at = dict.fromkeys(cluster.volumes, 0.0)
         self._clients = {
             volume: [client for client in cluster.clients.all if client.volume == volume] for volume in cluster.volumes
@@ -60,12 +65,20 @@ class Outages:
         self._world.after(LOOK_EVERY_MS, self._look)
         for volume, clients in self._clients.items():
             served_at = min(client.served_at for client in clients)
+            astray = self._cluster.is_astray(volume)
+            if not astray:
+                self._in_place_at[volume] = now
             if now - served_at < LOOK_EVERY_MS:
                 continue
-            if self._usable(volume):
+            if self._usable(volume) or (astray and self._tested_ms(volume) < LINK_TEST_MS):
                 self._usable_at[volume] = now
             elif (outage_ms := now - max(served_at, self._usable_at[volume])) > SILENT_MS:
                 self._must_be_reported(volume, outage_ms)
+
+    def _tested_ms(self, volume: str) -> float:
+        others = [host for host in self._cluster.hosts.values() if not host.kernel.vlan]
+        compared_ms = max((self.undisturbed_ms(host, volume) for host in others), default=0)
+        return min(self._world.now - self._in_place_at[volume], compared_ms)
 
     def _usable(self, volume: str) -> bool:
         """Whether any request would succeed now. A client that has yet to repeat its request is not in an outage."""

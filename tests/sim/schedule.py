@@ -72,6 +72,7 @@ FAULTS = {
     "late-commands": 3,
     "client-network-down": 3,
     "client-switch-down": 2,
+    "wrong-vlan": 3,
     "stop-nfsd": 2,
     "delete-link": 2,
     "remove-address": 2,
@@ -106,7 +107,7 @@ COMMON_OUTAGES = ("lose-hactlds", "cut-heartbeats", "pause-storage", "client-swi
 KINDS = {**FAULTS, **ORDERS, **{kind: 0 for kind in (*LONG_OUTAGES, *COMMON_OUTAGES) if kind not in FAULTS}}
 PLOTS = ("two-lost", "outage", "one-volume")
 """The openings that a schedule may have before its storms."""
-LASTING = frozenset({"silent-storage", "refuse-state", "foreign-disk", "cut-lun"})
+LASTING = frozenset({"silent-storage", "refuse-state", "foreign-disk", "cut-lun", "wrong-vlan"})
 """Faults that may be without end. An order without end stays until all faults are repaired."""
 
 ROLES = ("server", "server", "server", "leader", "any", "any")

@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterable
 from fs.address._namespace import Link, Namespace
 from fs.address.links import _kinds
 from fs.address.links._host_path import HostPath
+from fs.address.links._neighbours import Neighbours
 from fs.address.links._routes import RouteCopies
-from fs.errors import Tolerated
+from fs.errors import NotPossible, Tolerated
 from fs.model import VolumeSpec
 
 _log = logging.getLogger(__name__)
@@ -31,6 +32,10 @@ class HostFollower:
         self._namespace = namespace
         self._announce = announce
         self.routes = RouteCopies(namespace, socket.AF_INET if spec.interface.version == 4 else socket.AF_INET6)
+        self.neighbours = Neighbours(namespace)
+        self.no_parent: NotPossible | None = None
+        """Why no interface suited when the links were last idle. They then stay where they were."""
+        self._choice_due = True
         self._path = HostPath(namespace, spec.interfaces)
         self._events: socket.socket | None = None
         self._read_for: tuple[Link, ...] = ()
@@ -42,14 +47,15 @@ class HostFollower:
         """Reads the host in advance, since a failover has no time for it. `idle`: the floating IP is not here."""
         if idle:
             self._path.close()
-        if not self._host_changed() and self._read_for == self._namespace.links:
+        if not self._host_changed() and self._read_for == self._namespace.links and not (idle and self._choice_due):
             return
-        self._read_for, self._applied = (), False
+        self._read_for, self._applied, self._choice_due = (), False, not idle
         if idle:
-            self._namespace.find_parents(self._spec.interfaces)
+            self.no_parent = self._namespace.find_parents(self._spec.interfaces)
         followed = self._attempt(self._namespace.follow_parents, "cannot follow the MTU of its interface")
         self.routes.read_host()
-        if self._attempt(self._path.prepare) and followed:
+        attached = self._attempt(lambda: self.neighbours.attach(self.routes.gateways), "cannot test its link")
+        if self._attempt(self._path.prepare) and followed and attached:
             self._read_for = self._namespace.links
 
     def open(self, clients: Iterable[str]) -> None:
@@ -81,6 +87,7 @@ class HostFollower:
         self._path.close()
 
     def close(self) -> None:
+        self.neighbours.close()
         if self._events is not None:
             self._events.close()
 

@@ -19,15 +19,15 @@ from typing import Any
 from pyroute2.netlink import NLM_F_CREATE, NLM_F_REPLACE, rtnl
 from pyroute2.netlink.rtnl.ndmsg import ndmsg
 
-from fs.address._namespace import IFF_UP, Link, Namespace, change_link, get_link
+from fs.address._namespace import Link, Namespace, change_link, get_link
 from fs.address.links import _kinds
+from fs.address.links._interfaces import IFF_NOARP, IFF_UP
 from fs.address.links._routes import delete_route, route_message
 from fs.address.links.routes import MAIN_TABLE, IpRoute, NextHop
 from fs.model import Interface
 
 PROTOCOL = 77
 """Marks the routes, so that node watch can ignore them (`nodewatch/liveness/_links.py`)."""
-_IFF_NOARP = 0x80
 _PERMANENT = 0x80
 _LOOSE = 2
 _SET = NLM_F_CREATE | NLM_F_REPLACE
@@ -78,9 +78,9 @@ class HostPath:
             _kinds.set_option(f"ipv6/conf/{name}/mtu", mtu)
             _kinds.quiet_ipv6(name)
             _kinds.set_option(f"ipv4/conf/{name}/rp_filter", _LOOSE)  # This drops the link's copies of broadcasts.
-        if ~found["flags"] & (IFF_UP | _IFF_NOARP):
+        if ~found["flags"] & (IFF_UP | IFF_NOARP):
             for _ in range(2):  # An ipvlan link clears IFF_NOARP when it goes up.
-                change_link(host, found["index"], set_flags=IFF_UP | _IFF_NOARP)
+                change_link(host, found["index"], set_flags=IFF_UP | IFF_NOARP)
         return found
 
     def is_used_by(self, clients: frozenset[str]) -> bool:

@@ -13,6 +13,7 @@ from pyroute2.netlink.rtnl.fibmsg import FR_ACT_TO_TBL, fibmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from fs.address._namespace import Link, Namespace
+from fs.address.frames import IpAddress
 from fs.address.links.routes import MAIN_TABLE, IpRoute, Network, NextHop, for_link
 from fs.kernel._netlink import NetlinkSocket
 
@@ -49,6 +50,11 @@ class RouteCopies:
             )
             for link, table in zip(self._namespace.links, (MAIN_TABLE, _SECOND_TABLE), strict=False)
         }
+
+    @property
+    def gateways(self) -> list[IpAddress]:
+        routes = (route for of_link in self._wanted.values() for route in of_link)
+        return [hop.gateway for route in routes for hop in route.hops if hop.gateway]
 
     def install(self) -> list[str]:
         """Adds or replaces every route. Returns the kernel's refusals, since one route must not hold up the others."""

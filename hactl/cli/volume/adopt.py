@@ -30,7 +30,7 @@ from hactl.cli.options import (
     whole_seconds,
 )
 from hactl.cli.volume.change import whereabouts
-from hactl.cli.volume.create import SettingOptions, checked_address, refuse_known, refuse_older_nodes
+from hactl.cli.volume.create import SettingOptions, checked_in_cluster, refuse_known, refuse_older_nodes
 from hactl.cli.volume.luns import refuse_unseen
 from hactl.cli.volume.plan import plan_option
 from hactl.cli.volume.survey import carry_over, completed, file_of, require_consent
@@ -243,7 +243,7 @@ def _checked_in_cluster(new: VolumeSettings, adoption: Adoption) -> VolumeSettin
     status = call(GetStatus())
     servers = new.nodes or [node.name for node in status.nodes if not node.votes_only]
     refuse_unseen([adoption.label_disk, *adoption.data.devices.values()], servers)
-    return replace(new, address=checked_address(new.volume, new.address, new.nodes, status, probe=False))
+    return checked_in_cluster(new, status, probe=False)
 
 
 def _handover_blocker(label: Label, state: Path | None, *, probe: bool) -> str | None:

@@ -24,9 +24,10 @@ from hactl.cli.options import (
     probe_option,
     serving_options,
     timeout_option,
+    warn,
     whole_seconds,
 )
-from hactl.cli.volume.create import SettingOptions, checked_address
+from hactl.cli.volume.create import SettingOptions, checked_address, servers_of
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
 from hactl.cli.volume.show import describe
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
@@ -36,14 +37,16 @@ from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
 from hactl.protocol.placement import MoveVolume
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeState, VolumeStatus, Wanted
-from hactl.protocol.volumes import RescanDisks, SetVolume
+from hactl.protocol.volumes import ProbeAddress, RescanDisks, SetVolume
 from hactl.volume.offline.create import require_same_services
 from hactl.volume.offline.rules import require_stopped
 from hactl.volume.settings import (
+    check_interfaces,
     check_name,
     check_second_address,
     checked_settings,
     differences,
+    dormancy_notes,
     has_address,
     without_address,
 )
@@ -144,8 +147,9 @@ def volume_set(
 ) -> None:
     """Change the settings of a volume.
 
-    Each option replaces the previous value. If the volume is being served, every change except --node and --weight
-    takes effect through a planned move, which this command performs.
+    Each option replaces the previous value. If the volume is being served, every change except --node, --weight
+    and --interface takes effect through a planned move, which this command performs. The primary keeps its interface
+    until the volume leaves it.
 
     Example: hactl volume set v1 --clients 192.0.2.0/24 --threads 32
     """
@@ -164,10 +168,12 @@ def volume_set(
             drop_address = None
         if not _changed(change) and drop_address is None:
             unchanged(f"volume {name} already has these settings")
+    _check_choices(change, before, state)
     if change.address:
         if not stopped:
             check_second_address(name, before.address, change.address)
-        address = checked_address(name, change.address, change.nodes or before.nodes, state, probe=not no_probe)
+        nodes, links = change.nodes or before.nodes, _interfaces_after(change, before)
+        address = checked_address(name, change.address, nodes, state, probe=not no_probe, named=links)
         change = replace(change, address=address if stopped else f"{address},{before.address}")
     if drop_address is not None:
         change = replace(change, address=without_address(name, before.address, drop_address))
@@ -181,12 +187,32 @@ def volume_set(
     else:
         _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
     click.echo(f"volume {name} is changed")
+    if change.interfaces is not None and not stopped and not change.needs_move:
+        click.echo(f"{before.server} keeps its present interface until the volume leaves it")
     new, _, old = (change.address or "").partition(",")
     if old:
         click.echo(
             f"clients can use {new} and {old} now. On each of them, unmount the volume, then mount the new address."
         )
         click.echo(f"When all clients have remounted, run: hactl volume set {name} --drop-address {old}")
+
+
+def _interfaces_after(change: ChangeSettings, before: VolumeStatus) -> tuple[str, ...]:
+    return before.interfaces if change.interfaces is None else change.interfaces
+
+
+def _check_choices(change: ChangeSettings, before: VolumeStatus, state: ClusterStatus) -> None:
+    """Checks --interface and --keep-dormancy. Unlike for a new volume, a node may be unreachable."""
+    servers = servers_of(change.nodes or before.nodes, state)
+    behind = [each.name for each in state.nodes if each.name in servers and 0 < each.label_format < SINCE["interfaces"]]
+    if behind and (change.interfaces or change.keep_dormancy):
+        fail(f"{', '.join(behind)}: too old to support this setting. Nothing was changed", Exit.REFUSED)
+    if change.interfaces is not None and not change.address:
+        networks = call(ProbeAddress(address=before.address.partition(",")[0]))
+        warn(*check_interfaces(before.address, change.interfaces, networks, servers))
+    if change.clients or change.keep_dormancy is not None:
+        keep = before.keep_dormancy if change.keep_dormancy is None else change.keep_dormancy
+        warn(*dormancy_notes(change.clients or before.clients, before.exports, keep))
 
 
 @click.command("rename")

@@ -23,6 +23,7 @@ from hactl.cli.options import (
     say,
     serving_options,
     snapshot_space_option,
+    warn,
     whole_seconds,
 )
 from hactl.config.settings import load
@@ -53,6 +54,8 @@ class SettingOptions(TypedDict):
     threads: int | None
     nfs_versions: tuple[str, ...] | None
     mount_options: tuple[str, ...] | None
+    interfaces: tuple[str, ...] | None
+    keep_dormancy: bool | None
 
 
 @click.command("add")
@@ -128,7 +131,7 @@ def volume_add(
     )
     new = replace(settings.with_settings(new, given), stack=stack or "")
     if fstype == "xfs":
-        click.echo(f"  warning: {XFS_WARNING}", err=True)
+        warn(XFS_WARNING)
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
     require_stack(new, devices)
@@ -142,7 +145,7 @@ def volume_add(
     require_security(new)
     _end_if_created(new, devices)
     refuse_known(name, reuse_name)
-    new = replace(new, address=checked_address(name, new.address, new.nodes, call(GetStatus()), probe=not no_probe))
+    new = checked_in_cluster(new, call(GetStatus()), probe=not no_probe)
     new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
     label = create_volume(
         devices, new, cluster, witness=witness or "", snapshot_percent=snapshot_percent or 0, overwrite=force, say=say
@@ -167,17 +170,30 @@ def _end_if_created(new: VolumeSettings, devices: Collection[str]) -> None:
     unchanged(f"volume {new.volume} already exists on {', '.join(devices)}")
 
 
-def checked_address(name: str, address: str, nodes: Collection[str], state: ClusterStatus, *, probe: bool) -> str:
+def checked_in_cluster(new: VolumeSettings, state: ClusterStatus, *, probe: bool) -> VolumeSettings:
+    """Returns the settings of a new volume as its label is to store them. Fails if the nodes could not serve it."""
+    if new.interfaces or new.keep_dormancy:
+        refuse_older_nodes(SINCE["interfaces"], "--interface and --keep-dormancy")
+    warn(*settings.dormancy_notes(new.clients, new.exports, new.keep_dormancy))
+    address = checked_address(new.volume, new.address, new.nodes, state, probe=probe, named=new.interfaces)
+    return replace(new, address=address)
+
+
+def checked_address(
+    name: str, address: str, nodes: Collection[str], state: ClusterStatus, *, probe: bool, named: Collection[str] = ()
+) -> str:
     """The floating IP as the label is to store it. Fails if it is in use, or if none of `nodes` could serve it."""
     networks = call(ProbeAddress(address=address))
     volumes = {each.name: each.address for each in state.volumes if each.name != name}
-    servers = nodes or [node.name for node in state.nodes if not node.votes_only]
-    placed, warnings = settings.place_address(address, volumes, networks, servers)
-    for warning in warnings + (settings.refuse_answered(placed, networks) if probe else []):
-        click.echo(f"  warning: {warning}", err=True)
+    placed, warnings = settings.place_address(address, volumes, networks, servers_of(nodes, state), named)
+    warn(*warnings, *(settings.refuse_answered(placed, networks) if probe else []))
     if placed != address:
         say(f"using {placed}, with the prefix of the nodes' network")
     return placed
+
+
+def servers_of(nodes: Collection[str], state: ClusterStatus) -> Collection[str]:
+    return nodes or [node.name for node in state.nodes if not node.votes_only]
 
 
 def refuse_older_nodes(label_format: int = SINCE["states"], feature: str = "mirrors") -> None:

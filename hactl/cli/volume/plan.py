@@ -10,6 +10,7 @@ import click
 
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.blockers import move_warning
+from hactl.cluster.messages import HANDED_OVER
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
@@ -83,7 +84,7 @@ def stall_of_move(volume: str) -> str:
     except HaError as unknown:
         return f"the client pause is unknown: {unknown}"
     moves = [takeover for takeover in takeovers if any(step.name == "leave" for step in takeover.steps)]
-    known = [each.stall_ms for each in moves if each.stall_ms is not None][-COUNTED:]
+    known = [each.stall_ms for each in moves if each.stall_ms is not None and HANDED_OVER not in each.cause][-COUNTED:]
     if not known:
         return "the client pause is unknown: the history has no planned move of this volume"
     return f"clients wait for up to {max(known) / 1000:.1f} s (planned moves on record: {len(known)})"

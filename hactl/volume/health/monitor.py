@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from fs.health.faults import ServiceCheck, ServiceFault
+from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.health.verdict import REPORT_MS, Health, HealthVerdict
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
@@ -21,6 +22,7 @@ class HealthMonitor:
     """All methods run on the event loop."""
 
     runtime: VolumeRuntime
+    links: LinkWatch
     health: Health = field(default_factory=Health)
     repairs: Counter[ServiceFault] = field(default_factory=Counter)
     """Since hactld started."""
@@ -68,7 +70,8 @@ class HealthMonitor:
             outside = (ServiceFault.NETWORK, ServiceFault.SPACE)
             faults = {fault: text for fault, text in check.faults.items() if fault in outside}
             check, served = ServiceCheck(faults=faults), False
-        self._judge(check, served=served, restarting=restarting)
+        unreachable = self.links.look(connected=ServiceFault.NETWORK not in check.faults)
+        self._judge(replace(check, faults={**check.faults, **unreachable}), served=served, restarting=restarting)
 
     def _judge(self, check: ServiceCheck, *, served: bool = False, restarting: bool = False) -> None:
         runtime, before = self.runtime, self.health.verdict
@@ -91,7 +94,9 @@ class HealthMonitor:
             self._repair(health.verdict)
         own_fault = health.verdict.hand_over and health.connected
         runtime.handover_cause = health.verdict.text if own_fault else None
-        shown = (health.verdict, health.blocker, runtime.overdue, runtime.just_resumed, self.checked)
+        silent_ms = self.links.link.reached_ms if ServiceFault.UNREACHABLE in health.faults else None
+        runtime.executor.timeline.cut_off_ms = health.since_ms.get(ServiceFault.NETWORK, silent_ms)
+        shown = (health.verdict, health.blocker, runtime.overdue, runtime.just_resumed, self.checked, self.links.report)
         if shown != self._shown:
             self._shown = shown
             runtime.changed()

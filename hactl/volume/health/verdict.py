@@ -66,6 +66,7 @@ POLICIES = {
     ServiceFault.ROUTE: FaultPolicy(CHECK_EVERY_MS, Remedy.REPAIR),
     ServiceFault.MOUNT: FaultPolicy(CHECK_EVERY_MS, Remedy.HAND_OVER_OR_REPAIR),
     ServiceFault.SPACE: FaultPolicy(0, Remedy.REPORT),
+    ServiceFault.UNREACHABLE: FaultPolicy(0, Remedy.HAND_OVER),  # `reach.py` has confirmed it.
     ServiceFault.FROZEN: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.NO_REPLY: FaultPolicy(REPORT_MS, Remedy.REPORT),
     ServiceFault.DISK_WAIT: FaultPolicy(REPORT_MS, Remedy.REPORT),
@@ -161,8 +162,9 @@ class Health:
     @property
     def blocker(self) -> str | None:
         """Why this node must not be given the volume (H3)."""
-        if text := self.faults.get(ServiceFault.NETWORK) or self.faults.get(ServiceFault.UNCHECKED):
-            return text
+        for fault in (ServiceFault.NETWORK, ServiceFault.UNREACHABLE, ServiceFault.UNCHECKED):
+            if fault in self.faults:
+                return self.faults[fault]
         if self.network_down_ms is not None and self.now_ms - self.network_down_ms < self._settle_ms:
             return "its client network has just come back"
         return None

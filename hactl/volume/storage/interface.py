@@ -93,6 +93,7 @@ class VolumeStorage:
             exports=label.exports,
             versions=label.nfs_versions or DEFAULT_VERSIONS,
             mount_options=label.mount_options,
+            keep_dormancy=label.keep_dormancy,
             gate_lifetime_s=gate_lifetime_s,
             stack=stack,
             first_name=label.first_name,

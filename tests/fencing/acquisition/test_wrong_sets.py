@@ -7,7 +7,7 @@ import pytest
 
 from fencing.acquisition.spread import in_turn, worst
 from fencing.errors import FencingError, ForeignOwner, InvalidResponse, LabelError, LabelProblem
-from fencing.label import BLOCK_BYTES, encode
+from fencing.label import BLOCK_BYTES, FORMAT, encode
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_label
 
 SIZE = 1 << 30
@@ -40,7 +40,7 @@ def blocks(unit: FakeLogicalUnit, block: bytes) -> None:
 
 def newer(unit: FakeLogicalUnit) -> None:
     block = bytearray(unit.blocks[FakeLabels.FIRST_BLOCK])
-    block[16] = 9
+    block[16] = FORMAT + 1
     blocks(unit, bytes(block))
 
 
@@ -54,7 +54,7 @@ def two_clusters(unit: FakeLogicalUnit) -> None:
 
 
 WRONG: dict[str, tuple[Callable[[FakeLogicalUnit], object], str]] = {
-    "a newer format": (newer, "format 9"),
+    "a newer format": (newer, f"format {FORMAT + 1}"),
     "it shrank": (shrink, "shrank"),
     "another cluster's": (lambda unit: rewrite(unit, cluster_uuid="another", cluster_name="theirs"), "theirs"),
     "two clusters": (two_clusters, "belong to different volumes"),

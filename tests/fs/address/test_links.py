@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import multiprocessing
 import os
+import select
 import socket
 import subprocess
 import textwrap
@@ -56,14 +57,14 @@ def gateways(destination: str) -> list[str]:
 
 
 class Volume:
-    def __init__(self, kind: str, address: str = "192.0.2.50/24", name: str = "v1") -> None:
+    def __init__(self, kind: str, address: str = "192.0.2.50/24", name: str = "v1", parents=(), idle=True) -> None:
         self.spec = VolumeSpec(name=name, device="", fstype="ext4", address_cidr=address, clients=(), link=kind)
         self.announced = 0
-        self.namespace = Namespace(name, kind=kind)
+        self.namespace = Namespace(name, kind=kind, parents=parents)
         self.follower = HostFollower(self.spec, self.namespace, self._announce)
         self.namespace.enter()
         self.namespace.make_links(self.spec.interfaces)
-        self.follower.prepare(idle=True)
+        self.follower.prepare(idle=idle)
 
     def _announce(self) -> None:
         self.announced += 1
@@ -199,9 +200,70 @@ def an_idle_link_follows_the_address_to_another_parent(kind: str) -> None:
     assert ip("link show service")[0]["link_index"] == volume.namespace.links[0].parent != before
     on_host("address flush dev eth1", "link add br0 type bridge", "link add eth2 master br0 type veth peer name eth3")
     volume.follower.prepare(idle=True)
+    assert "no Ethernet interface" in str(volume.follower.no_parent)
     on_host("address add 192.0.2.11/24 dev eth2")
     with pytest.raises(NotPossible, match="eth2"):
         volume.follower.prepare(idle=True)
+
+
+def parent_of_link() -> str:
+    [link] = [each for each in ip("link show") if each["ifname"].startswith("service")]
+    with _kinds.visiting(_kinds.HOST_NAMESPACE):
+        return socket.if_indextoname(link["link_index"])
+
+
+def the_address_of_another_service_does_not_choose_the_parent(kind: str) -> None:
+    on_host("address add 203.0.113.60/32 dev lo", "address add 203.0.113.61/32 dev eth0")
+    on_host("link add first index 900 type veth peer name second", "link set first arp off")
+    on_host("address add 198.51.100.11/24 dev first", "address add 198.51.100.60/24 dev lo")
+    Volume(kind, "203.0.113.50/24")
+    assert parent_of_link() == "eth1"
+    with pytest.raises(NotPossible, match="no Ethernet interface"):
+        Volume(kind, "198.51.100.50/24", "v2")
+
+
+def a_link_in_use_keeps_its_parent_until_it_is_idle(kind: str) -> None:
+    on_host("address add 192.0.2.12/24 dev eth1")
+    Volume(kind, parents=("eth0",)).serve()
+    with ThreadPoolExecutor(1) as thread:  # The next hactld adopts the volume, which has another setting by now.
+        volume = thread.submit(Volume, kind, parents=("eth1",), idle=False).result()
+        assert parent_of_link() == "eth0"
+        ip("address flush dev service")
+        thread.submit(volume.follower.prepare, idle=True).result()
+    assert parent_of_link() == "eth1"
+    with pytest.raises(NotPossible, match="no interface named eth7"):
+        Volume(kind, name="v2", parents=("eth7",))
+
+
+def a_link_tells_which_neighbours_answer(kind: str) -> None:
+    far = _namespace._RUN_NETNS / "hactl-far"
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(Namespace("far").enter).result()
+    on_host(f"link set eth1 netns {far}", "route add default via 192.0.2.1", "route add ::/0 via fe80::1 dev eth0")
+    with _kinds.visiting(far):
+        ip("link set eth1 up")
+        ip("address add 192.0.2.21/24 dev eth1")
+        ip("address add 2001:db8::21/64 dev eth1 nodad")
+        mac = ip("link show eth1")[0]["address"]
+    for name, prefix, length, gateways in (("v4", "192.0.2.", 24, ["192.0.2.1"]), ("v6", "2001:db8::", 64, [])):
+        neighbours = Volume(kind, f"{prefix}50/{length}", name).follower.neighbours
+        client, absent = f"{prefix}21", f"{prefix}22"
+        assert neighbours.candidates([client, f"{prefix}11", "198.51.100.7"]) == [*gateways, client]
+
+        def ask(neighbours=neighbours, addresses=(client, absent)):
+            neighbours.ask(addresses)
+            select.select([neighbours._sockets[1]], [], [], 1)
+            answers = neighbours.answers()
+            return answers and answers.macs
+
+        assert any(ask()[client] for _ in range(10))  # The kernel starts a new link a moment later.
+        assert ask() == {client: mac, absent: ""}  # This question is a unicast frame.
+        ip("link set service down")
+        assert ask(addresses=[client]) is None
+    with _kinds.visiting(far):
+        learned = {entry["dst"]: entry["lladdr"] for entry in ip("neighbour show") if "fe80" not in entry["dst"]}
+    with _kinds.visiting(_kinds.HOST_NAMESPACE):
+        assert learned == dict.fromkeys(("192.0.2.11", "2001:db8::11"), ip("link show eth0")[0]["address"])
 
 
 def the_kind_changes_only_when_no_volume_is_served(kind: str) -> None:
@@ -252,6 +314,9 @@ def a_busy_parent_is_named(kind: str) -> None:
         the_link_follows_the_mtu_and_the_mac_address,
         the_host_path_follows_the_address_of_the_host,
         an_idle_link_follows_the_address_to_another_parent,
+        the_address_of_another_service_does_not_choose_the_parent,
+        a_link_in_use_keeps_its_parent_until_it_is_idle,
+        a_link_tells_which_neighbours_answer,
         the_kind_changes_only_when_no_volume_is_served,
         the_rules_of_the_manual_filter_the_volume,
         a_busy_parent_is_named,

@@ -123,6 +123,22 @@ def test_an_address_that_another_host_answers_for_is_refused(daemon: dict[str, A
     assert run(*words, "--no-probe").exit_code == 0
 
 
+def test_an_interface_can_be_named_while_no_backup_node_is_ready(daemon):
+    newest = [{**node, "label_format": 9} for node in STATE["nodes"]]
+    answer(daemon, {**STATE, "nodes": newest, "volumes": [{**VOLUME, "ready": [], "next": None}]})
+    daemon["probe-address"]["result"]["n1"]["usable"] = {"eth1": ["192.0.2.11/24"]}
+    planned = run("volume", "set", "v1", "--interface", "eth1", "--interface", "n2=ens4", "--plan")
+    assert planned.exit_code == 0 and "n2=ens4" in planned.output and "no client waits" in planned.output
+    assert "add --interface n1=eth1" in run("volume", "set", "v1", "--interface", "eth7").output
+
+
+@pytest.mark.parametrize("option", ["--interface=eth1", "--keep-dormancy"])
+def test_a_setting_that_an_older_node_could_not_read_is_refused(daemon, option):
+    answer(daemon)
+    refused = run("volume", "set", "v1", option)
+    assert refused.exit_code == 1 and "too old" in refused.output
+
+
 def test_a_command_whose_outcome_is_unknown_has_an_exit_code_of_its_own(daemon: dict[str, Any]) -> None:
     daemon["status"] = {"ok": True, "result": STATE}
     kind = NoAnswer.__name__

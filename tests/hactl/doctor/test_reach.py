@@ -58,6 +58,17 @@ def test_a_node_asks_the_other_nodes_and_the_floating_ip_unless_it_serves_that()
     assert [test.neighbours for test in link_tests("n2", HOSTS, [SERVED])] == [(NODES["n3"], NODES["n1"], FLOATING)]
 
 
+def test_a_shared_address_on_a_loopback_interface_is_not_asked():
+    hosts = {name: replace(host, networks=("192.0.2.60/32", *host.networks)) for name, host in HOSTS.items()}
+    assert link_tests("n1", hosts, [SERVED]) == link_tests("n1", HOSTS, [SERVED])
+
+
+def test_an_ambiguous_interface_is_a_finding():
+    facts = {f"{FLOATING}/24": LinkFacts(suitable=("eth0", "eth1"))}
+    _, found = judge_links({"n1": link_tests("n1", HOSTS, [SERVED])}, {"n1": facts})
+    assert (found[0].check, "eth0 and eth1" in found[0].says) == ("link-ambiguous", True)
+
+
 def test_each_floating_ip_is_tested_on_the_nodes_that_may_serve_it() -> None:
     volume = replace(SERVED, address="192.0.2.60/24,192.0.2.50/24,198.51.100.50/24", nodes=("n1", "n2"))
     assert [test.address for test in link_tests("n2", HOSTS, [volume])] == ["192.0.2.60/24", "192.0.2.50/24"]
