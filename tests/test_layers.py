@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 from collections import Counter
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -43,9 +44,19 @@ def pure_modules() -> list[Path]:
     return siblings + [path for core in cores for path in sorted(core.glob("*.py")) or [core.with_suffix(".py")]]
 
 
+@cache
+def statements(path: Path) -> list[ast.AST]:
+    """The module and all its statements. Expressions make up most of a tree, and no test looks at them."""
+    found: list[ast.AST] = [ast.parse(path.read_text())]
+    for node in found:
+        for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+            found += getattr(node, field, ())
+    return found
+
+
 def imported(path: Path) -> set[str]:
     names: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in statements(path):
         if isinstance(node, ast.Import):
             names.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -107,7 +118,7 @@ def test_a_class_name_has_one_meaning_in_the_product() -> None:
         for package in ("fencing", "fs", "hactl", "nodewatch")
         for path in (TOP / package).rglob("*.py")
         if "testing" not in path.parts
-        for node in ast.walk(ast.parse(path.read_text()))
+        for node in statements(path)
         if isinstance(node, ast.ClassDef)
     ]
     assert {name for name, count in Counter(names).items() if count > 1} <= same_meaning
@@ -116,7 +127,7 @@ def test_a_class_name_has_one_meaning_in_the_product() -> None:
 def test_a_rule_number_has_one_meaning() -> None:
     """Comments and documents cite rules such as R5 without naming the module whose docstring defines them."""
     paths = [path for package in PACKAGES for path in (TOP / package).rglob("*.py")]
-    docstrings = [ast.get_docstring(ast.parse(path.read_text())) or "" for path in paths]
+    docstrings = [ast.get_docstring(statements(path)[0]) or "" for path in paths]
     rules = Counter(rule for text in docstrings for rule in re.findall(r"^ +([A-Z]\d+) +[A-Z]", text, re.MULTILINE))
     assert "R5" in rules
     assert [rule for rule, count in rules.items() if count > 1] == []
