@@ -109,8 +109,11 @@ class ClusterFacts:
         }
 
     def latest(self, volume: str) -> VolumeReport:
-        """The report with the newest label. Of several that of the node whose name sorts first: they agree then."""
-        return max(sorted(self.reports_of(volume).items()), key=lambda item: (item[1].epoch, item[1].seq))[1]
+        """Returns the report with the newest label. If several volumes have the name, the served one counts."""
+        reports = self.reports_of(volume)
+        if volume in self.contested and (holder := self.holder(volume)):
+            reports = {name: each for name, each in reports.items() if each.uuid == reports[holder].uuid}
+        return max(sorted(reports.items()), key=lambda item: (item[1].epoch, item[1].seq))[1]
 
     def uuid(self, volume: str) -> str:
         """Of several volumes that have the name, that of the one that is served."""

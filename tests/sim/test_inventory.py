@@ -11,7 +11,9 @@ from fencing.acquisition.spread import in_turn
 from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET
 from fencing.model import Key
 from fencing.testing.fake import own, seed_label
+from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings, to_json
+from hactl.protocol.placement import StartVolume, StopVolume
 from hactl.protocol.volumes import RescanDisks, SetVolume
 from hactl.volume import wiring
 from hactl.volume.storage.disks import ANSWER_S
@@ -274,3 +276,19 @@ def test_a_quorum_witness_that_is_attached_after_the_start_is_found():
         assert not status_on(cluster.n1).witness.luns[0].reachable
         cluster.n1.paths[WITNESS_DEVICE] = path
         cluster.until(lambda: status_on(cluster.n1).witness.luns[0].reachable)
+
+
+def test_an_order_never_goes_to_another_volume_of_the_same_name():
+    with scenario() as cluster:
+        primary, (confused, _) = cluster.serve()
+        cluster.outages.may_be_stopped = lambda volume: True
+        cluster.label_foreign("v1")
+        cluster.restart_hactld(confused)
+        cluster.until(lambda: {each.uuid for each in cluster.reports(confused).values()} == {"of another volume"})
+        cluster.run(SCAN_MS)
+        cluster.call(primary, StopVolume(volume="v1"))
+        cluster.until(lambda: not any(host.kernel.mounts for host in cluster.hosts.values()))
+        assert cluster.label(cluster.unit).wanted == "stopped"
+        cluster.run(1000)
+        with pytest.raises(HaError, match="2 volumes have this name"):
+            cluster.call(primary, StartVolume(volume="v1"))

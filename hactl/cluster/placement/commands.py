@@ -60,6 +60,9 @@ def placement_order(request: PlacementRequest, plan: PlacementPlan, facts: Clust
     volume = request.volume
     if volume not in facts.volumes():
         raise RequestRefused(f"no node knows a volume {volume!r}; see `hactl volume list`")
+    meant = {each.uuid for each in facts.reports_of(volume).values()}
+    if volume in facts.contested and len(meant) > 1 and not facts.holder(volume):
+        raise RequestRefused(f"volume {volume}: {facts.contested[volume]}. Nothing was changed")
     label, wanted = facts.latest(volume), "stopped" if isinstance(request, StopVolume) else "started"
     directive = Directive(on=True, by=request.by, wanted=wanted, label_seq=label.seq)
     if not isinstance(request, StartVolume | StopVolume):
