@@ -132,7 +132,8 @@ class VolumeRuntime:
         now_ms, holding = self.now_ms(), self.machine.holding
         if assignment.order > self.machine.order and mine and not holding:
             self.executor.timeline.begin(assignment)
-            self._delayed_ms = now_ms - (assignment.outage_ms or 0)
+            # An outage of unknown length may have been long.
+            self._delayed_ms = now_ms - (REPORT_MS if assignment.outage_ms is None else assignment.outage_ms)
         if assignment.stop:  # The administrator has the chance to remove the cause, so the next start does not wait.
             self.backoff = Backoff()
         if assignment.order > self.machine.order and not mine and holding:

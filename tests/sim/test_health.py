@@ -11,6 +11,7 @@ from fencing.label import Label
 from fs.errors import FsError
 from fs.health.faults import ServiceFault
 from hactl.cluster.history.events import events_of
+from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import DOUBT_MS
 from nodewatch.transport.streams import Inbox
 
@@ -203,6 +204,20 @@ def test_a_volume_whose_pool_is_full_can_be_moved_and_stopped(cluster):
     cluster.command("stop", volume="v1")
     run(cluster, 5000)
     assert [complaints(host) for host in cluster.hosts.values()] == [[], [], []]
+
+
+@pytest.mark.parametrize("known", [True, False])
+def test_a_volume_stays_named_after_an_outage_of_unknown_length(cluster, monkeypatch, known):
+    assigned, old = VolumeRuntime.assigned, server(cluster)
+
+    def without_length(runtime, assignment, *arguments, **options):
+        assigned(runtime, replace(assignment, outage_ms=None), *arguments, **options)
+
+    monkeypatch.setattr(VolumeRuntime, "assigned", assigned if known else without_length)
+    old.crash()
+    run(cluster, 2000)
+    assert server(cluster) is not old
+    assert any("only just resumed" in line for line in complaints(server(cluster))) != known
 
 
 def test_a_blind_health_check_breaks_the_invariant(cluster: Cluster) -> None:
