@@ -135,9 +135,10 @@ class VolumeService:
         return self._space.since_refusal_s()
 
     def trouble(self) -> str:
-        """Describes what clients or services lack, and what puts their locks at risk, or returns ""."""
+        """Describes what clients or services lack, and what puts their locks or data at risk, or returns ""."""
         lacking = self.units.failed() or self.nfs.trouble()
-        return "; ".join(filter(None, (lacking, HOST.trouble(self.spec.name), self.nfs.delegations.risk)))
+        risks = HOST.trouble(self.spec.name), self.nfs.delegations.risk, self.file_system.risk
+        return "; ".join(filter(None, (lacking, *risks)))
 
     def reset(self) -> bool:
         """Begins a repair, after the gate was closed. Returns whether nfsd still runs; if not, it must be started.

@@ -54,6 +54,8 @@ class MountPoint:
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
         self._journal = (XfsLog if spec.fstype == "xfs" else Ext4Journal)(spec.name, spec.device, self.path)
         self._writes_failed = False
+        self.risk = ""
+        """Why a crash of this node could lose acknowledged writes of the present mount."""
 
     def mounted(self) -> Mounted:
         found = self._find()
@@ -182,8 +184,11 @@ class MountPoint:
         """Reads the options back. A volume that an earlier hactl served with unsafe ones must stay in service."""
         if not (unsafe := ",".join(mount_options.unsafe(self._errors.options()))):
             return ""
-        advice = "move the volume; if that does not help, clear its superblock's options with `tune2fs -E mount_opts=`"
-        _log.warning("volume=%s is mounted with %s, so a crash can lose data: %s", self.spec.name, unsafe, advice)
+        self.risk = (
+            f"it is mounted with {unsafe}, so a crash can lose data; move the volume, and if that does not help, run "
+            f"`tune2fs -E mount_opts= {self.spec.device}` on its primary and move it again"
+        )
+        _log.warning("volume=%s %s", self.spec.name, self.risk)
         return f"; UNSAFE with {unsafe}"
 
     def allow_options(self, wanted: tuple[str, ...]) -> None:
@@ -315,6 +320,7 @@ class MountPoint:
             self._shut_down()
         _flusher.stop(self.spec.name)
         self._journal.stop()
+        self.risk = ""
         while self.mounted() is not Mounted.NO:
             users = self._unmount_once(force) or users
         self._prove_free(force, users)

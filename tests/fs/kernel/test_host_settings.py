@@ -113,6 +113,11 @@ def test_the_manual_lists_exactly_the_settings_that_are_set():
     }
 
 
+def test_an_unsafe_mount_is_among_the_troubles_of_a_volume(adopted):
+    adopted.file_system.risk = "a crash can lose data"
+    assert adopted.trouble() == "a crash can lose data"
+
+
 def test_no_other_module_names_a_host_wide_setting():
     """Network settings belong to hactl's own namespaces and links. `hactl doctor` only reads `nsm_use_hostnames`.
     The other exceptions are not settings."""

@@ -103,9 +103,10 @@ def test_unsafe_options_of_the_superblock_are_overridden_or_else_reported(
     point = MountPoint(replace(spec, device=loop_device), tmp_path)
     try:
         notes = point.mount(), point.mount()
+        assert (f"mount_opts= {loop_device}`" in point.risk) == (mode == "data=writeback")
         point.drop_names()
         options = Path("/proc/fs/ext4", Path(loop_device).name, "options").read_text().split()
     finally:
         point.unmount(force=False)
-    assert {"barrier", mode} <= set(options)
+    assert {"barrier", mode} <= set(options) and not point.risk
     assert ["UNSAFE with data=writeback" in note for note in notes] == [mode == "data=writeback"] * 2
