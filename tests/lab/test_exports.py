@@ -104,8 +104,9 @@ def test_a_stopped_volume_takes_changes_and_a_symbolic_link_exports_nothing(site
     site.export("remove v1 /new")
 
 
-@pytest.mark.parametrize("seeds", [range(200, 206), pytest.param(range(200), marks=pytest.mark.long)], ids=len)
-def test_clients_get_the_same_results_as_from_nfs_utils(site: Site, seeds: range) -> None:
+# The seeds 107 and 173 have found faults.
+@pytest.mark.parametrize("seeds", [(0, 1, 2, 3, 107, 173), pytest.param(range(200), marks=pytest.mark.long)], ids=len)
+def test_clients_get_the_same_results_as_from_nfs_utils(site, seeds):
     comparison = Comparison()
     with both_servers(site.lab) as servers:
         for scenario in map(Scenario, seeds):

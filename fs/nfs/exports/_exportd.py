@@ -135,6 +135,7 @@ class ExportResponder:
                     self._write("nfsd.export", reply.line(expiry))
                     node = self._served.nodes[reply.key[1]]
                     below = tuple(filter(None, wanted.removeprefix(node).split("/")))
+                    below += (".",) * (bool(below) and path.endswith(("/", "/.")))  # It must be a directory.
                     result = Located(name, node, reply.key[1], below, reply.rule)
             finally:
                 located.set_result(result)

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from fs.kernel.words import quote, split
-from fs.rules.access import FLAVORS, INSECURE, READ_ONLY, ROOT_SQUASH, Access
+from fs.rules.access import FLAVORS, INSECURE, READ_ONLY, Access
 from fs.rules.table import ExportTable, Facts, client_address, fsid_number
 
 # When entries expire, in seconds since 1970. A change of the exports flushes the caches, and a request while hactld is
@@ -137,7 +137,8 @@ def export_reply(name: str, path: str, served: ServedExports, facts: Facts) -> C
     if rule := rule or table.enclosing_rule(node, address, facts):
         return CacheReply((name, path), _export_words(rule, served.identity(node), entered), admitted=True, rule=rule)
     used = {flavor for rule in table.access for flavor in rule.flavors} | {FLAVORS["sec=sys"]}
-    passage = Access.of("*", (READ_ONLY, INSECURE, ROOT_SQUASH, *(word for word in FLAVORS if FLAVORS[word] in used)))
+    # As with nfs-utils, root is not squashed there, so that the directory's mode does not keep it from its export.
+    passage = Access.of("*", (READ_ONLY, INSECURE, *(word for word in FLAVORS if FLAVORS[word] in used)))
     words = _export_words(passage, served.identity(node), _V4ROOT | entered)
     return CacheReply((name, path), words, admitted=export is None or export.directory is None)
 

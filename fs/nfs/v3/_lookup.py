@@ -64,6 +64,8 @@ def walk(top: int, names: tuple[str, ...], user: Credential) -> Reached | str:
     directory = os.dup(top)
     try:
         for number, name in enumerate(names, start=1):
+            if name == ".":
+                continue
             with _libc.Descriptor(os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)) as fd:
                 found = os.fstat(fd)
                 if stat.S_ISLNK(found.st_mode):

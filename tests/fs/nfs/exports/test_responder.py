@@ -153,5 +153,5 @@ def test_a_mount_request_gets_the_innermost_export_that_admits_the_client(server
 
     inner, outer = locate("/a/b/c", "10.0.0.1"), locate("/a/b/", "10.0.0.2")
     assert inner and (*inner[:4], inner.access.client) == ("client@10.0.0.1", "/a/b", "/t/a/b", ("c",), "10.0.0.1")
-    assert outer and (outer.path, outer.below, outer.access.client) == ("/t/a", ("b",), "10.0.0.0/24")
+    assert outer and (outer.path, outer.below, outer.access.client) == ("/t/a", ("b", "."), "10.0.0.0/24")
     assert locate("/a/..", "10.0.0.1") is locate("/ab", "10.0.0.1") is locate("/a", "10.9.0.1") is None
