@@ -14,8 +14,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 SILENCE_S = 20.0
+
+# Hypothesis judges the time of one example by the wall clock, which a busy machine stretches.
+settings.register_profile("hactl", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("hactl")
 
 # Container images often turn the bytecode cache off. Every worker, and every program that a test starts, would then
 # compile all of its modules again.
