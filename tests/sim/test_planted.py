@@ -22,7 +22,7 @@ CAUGHT_BY = {
     "failover_ignores_maintenance": ("in maintenance mode, v",),
 }
 SEEDS = 60
-LIKELY_SEED = {"lease_too_long": 1, "gate_left_open": 1, "health_check_blind": 2, "node_revoked_for_one_lun": 1}
+LIKELY_SEED = {"lease_too_long": 1, "gate_left_open": 3, "health_check_blind": 2, "node_revoked_for_one_lun": 1}
 """The search begins with a seed that has caught the fault before. It goes on if a change has altered that seed."""
 
 
