@@ -56,8 +56,11 @@ def switch(lab: Lab, node: Host, kind: str) -> None:
 
 
 def wait_until_cut_off(lab: Lab, node: Host) -> None:
+    """Asks the other nodes, because a hactld that has just started knows no primary yet."""
+    others = [other for other in lab.with_role(HostRole.NODE) if other is not node]
+
     def reasons() -> str:
-        return str([row["reasons"] for row in status([server(lab)])["nodes"] if row["name"] == node.name])
+        return str([row["reasons"] for row in status(others)["nodes"] if row["name"] == node.name])
 
     wait_until(lambda: "does not reach" in reasons(), f"{node.name} to find that its link is cut off")
 
@@ -75,13 +78,15 @@ class TestOneMacAddress:
             yield made
 
     def test_doctor_passes_with_ipvlan_and_finds_the_node_with_macvlan(self, lab: Lab) -> None:
-        node = backup(lab)
+        primary, node = server(lab), backup(lab)
+        epoch = status([primary])["volumes"][0]["epoch"]
         switch(lab, node, "macvlan")
         try:
             wait_until_cut_off(lab, node)
             assert doctor(lab) == ALL_OK | {node.name: "failed link-dropped"}
         finally:
             switch(lab, node, "ipvlan")
+        assert status([primary])["volumes"][0]["epoch"] == epoch
 
     @pytest.mark.long
     def test_the_port_drops_other_mac_addresses_in_both_directions(self, lab: Lab) -> None:
