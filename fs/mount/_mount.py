@@ -320,9 +320,9 @@ class MountPoint:
             self._shut_down()
         _flusher.stop(self.spec.name)
         self._journal.stop()
-        self.risk = ""
         while self.mounted() is not Mounted.NO:
             users = self._unmount_once(force) or users
+        self.risk = ""
         self._prove_free(force, users)
 
     def _unmount_once(self, force: bool) -> tuple[str, ...]:
