@@ -40,7 +40,7 @@ class VolumeService:
         self.units = Units(spec.name)
         self.legacy_records = LegacyImport(self.file_system, self.nfs, self.address)
         self._inspector = Inspector(spec, self.file_system, self.nfs, self.address)
-        self._space = SpaceWatch((*self.file_system.stack.members, *spec.room.partitions))
+        self.space = SpaceWatch((*self.file_system.stack.members, *spec.room.partitions))
         self._prepared_until_s = 0.0
 
     def prepare(self) -> None:
@@ -129,10 +129,6 @@ class VolumeService:
         A changed host setting is restored at once. It is not a fault, because a repair or a move would only do harm."""
         HOST.restore()
         return self._inspector.check(served=served)
-
-    def since_no_space_s(self) -> float:
-        """Returns the time since the storage last refused a write for lack of space, or infinity. Never waits."""
-        return self._space.since_refusal_s()
 
     def trouble(self) -> str:
         """Describes what clients or services lack, and what puts their locks or data at risk, or returns ""."""

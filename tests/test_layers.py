@@ -26,8 +26,8 @@ PURE_HACTL = (
     "api/node_status", "api/status", "cluster/explain", "cluster/freshness",
     "cluster/leader", "cluster/levels",
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
-    "storage_checks/preflight", "volume/health/backoff", "volume/health/reach",
-    "volume/health/verdict", "volume/storage/sets",
+    "storage_checks/preflight", "volume/health/backoff", "volume/health/full_pool",
+    "volume/health/reach", "volume/health/verdict", "volume/storage/sets",
     "storage_checks/keys", "volume/offline/rules", "volume/settings", "volume/state_machine",
 )  # fmt: skip
 

@@ -8,6 +8,7 @@ an unmount that hangs, and a repair never waits for a resize.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -26,6 +27,7 @@ from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
 from hactl.volume.gate import GateKeeper
+from hactl.volume.health.full_pool import NO_SPACE, Refusals
 from hactl.volume.health.reclaim import ReclaimWatch
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
@@ -49,9 +51,6 @@ RECALL_S = 5.0
 UNITS_S = 30.0
 """How long the administrator's services may take to stop before a planned move, until they are killed. The address
 serves clients meanwhile."""
-NO_SPACE_S = 15.0
-"""How long a write that was refused for lack of space counts. The kernel logs only some refusals in each 5 s."""
-NO_SPACE = "the storage is out of space and refuses writes; enlarge the array's thin pool, or free space in it"
 _WRITING_STEPS = (VolumeStep.ACQUIRE, VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT)
 
 
@@ -101,7 +100,7 @@ class Executor:
         self._grace_look: asyncio.Future[bool] | None = None
         self._long_calls: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
-        self._taken_s, self._acquiring = self._now_s(), False
+        self._sound_s, self._acquiring = self._now_s(), False
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
@@ -124,17 +123,16 @@ class Executor:
             settled = await self._run(run)
         except Exception as failed:
             lost, damaged = isinstance(failed, HandleLost), isinstance(failed, FileSystemDamaged)
-            if (damaged or (run.step in _WRITING_STEPS and not lost)) and self._lacked_space(self._taken_s):
+            if (damaged or (run.step in _WRITING_STEPS and not lost)) and self._refusals().explain_failure:
                 return StepFailed(step=run.step, text=NO_SPACE, no_space=True)
             text = str(failed) if lost or damaged else f"{type(failed).__name__}: {failed}"
             away = self.disk.is_unreachable(failed)
             return StepFailed(step=run.step, text=text, lost=lost, damaged=damaged, unreachable=away)
         return StepDone(step=run.step, settled=settled)
 
-    def _lacked_space(self, since_s: float) -> bool:
-        """Returns whether the storage refused a write since then, or shortly before. An idle file system notices a
-        failed write only at its next change."""
-        return self._service is not None and self._service.since_no_space_s() < self._now_s() - since_s + NO_SPACE_S
+    def _refusals(self) -> Refusals:
+        service = self._service
+        return Refusals(self._now_s() - service.space.since_refusal_s() if service else -math.inf, self._sound_s)
 
     async def _run(self, run: RunStep) -> bool:
         """`StepDone.settled`"""
@@ -145,7 +143,7 @@ class Executor:
                 async with self._gate_turn:
                     await self._gate.close(self._volume)
             case VolumeStep.ACQUIRE:
-                self._taken_s, self._acquiring = self._now_s(), True
+                self._sound_s, self._acquiring = self._now_s(), True
                 try:
                     self.timeline.add_acquisition(await self.on_disk(self.disk.acquire))
                 finally:
@@ -263,8 +261,7 @@ class Executor:
                 raise
             # New settings replaced the service, which closed the sockets that the check was using.
             return await self.check_service(served)
-        # An acquisition writes nothing while it waits for earlier writes, so no refusal is repeated meanwhile.
-        if self._lacked_space(self._taken_s if self._acquiring else self._now_s()):
+        if self._refusals().is_full(self._now_s(), acquiring=self._acquiring):
             check = replace(check, faults={**check.faults, ServiceFault.SPACE: NO_SPACE})
         if not served or (was_open and self._gate.is_open(self._volume)):
             return check
@@ -386,11 +383,15 @@ class Executor:
         """The mount is checked on the disk's thread, too. That takes disk I/O only after a doubt, while the service's
         thread may be waiting for a path with a write (the list of peers)."""
         self.disk.verify()
-        if check_writes:
+        began_s = self._now_s()
+        after_refusal = self._refusals().write_check_is_due(began_s)
+        if check_writes or after_refusal:
             self._made().file_system.check_writes()
         if self._made().file_system.damaged():
             what = f"volume {self._volume}: its file system shut itself down after an error"
             raise FileSystemDamaged(f"{what}; if this recurs, {repair_advice(self._volume)}")
+        if after_refusal:
+            self._sound_s = began_s
 
     def _out_of_grace(self, service: VolumeService) -> bool:
         """Clients cannot reclaim behind a closed gate, so no grace period may be ended there."""

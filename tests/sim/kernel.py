@@ -335,7 +335,7 @@ class SimVolumeService(FakeService):
         waits = ServiceFault.NO_REPLY in faults
         return ServiceCheck(faults=faults, io_done=self.io_done() if waits else 0, no_free_thread=waits)
 
-    def since_no_space_s(self) -> float:
+    def since_refusal_s(self) -> float:
         return (self._host.world.now - self._path.no_space_at) / 1000
 
     def reset(self) -> bool:

@@ -193,6 +193,16 @@ def test_a_full_thin_pool_is_named_moves_nothing_and_is_survived(cluster, refuse
     assert [host.daemon.node.volumes.seen["v1"].storage.disk.epoch_meant for host in others] == [0, 0]
 
 
+def test_damage_long_after_a_refused_write_is_not_blamed_on_the_pool(cluster):
+    primary = server(cluster)
+    for path in primary.paths.values():
+        path.no_space_at = cluster.world.now
+    run(cluster, 20_000)
+    primary.kernel.mounts["v1"].broken = True
+    run(cluster, 3000)
+    assert clients_are_served(cluster) and server(cluster) is not primary
+
+
 def test_a_volume_whose_pool_is_full_can_be_moved_and_stopped(cluster):
     primary, [unit] = server(cluster), cluster.units_of("v1")
     unit.full = "data"

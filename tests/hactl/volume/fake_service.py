@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 
 class FakeService(SimpleNamespace):
-    namespace = address = file_system = units = legacy_records = property(lambda self: self)
+    namespace = address = file_system = units = space = legacy_records = property(lambda self: self)
     nfs = nfsd = tracker = governor = property(lambda self: self)
     __eq__, __hash__, __repr__ = object.__eq__, object.__hash__, object.__repr__
 
     def enter(self):
         pass
 
-    def since_no_space_s(self):
+    def since_refusal_s(self):
         return float("inf")

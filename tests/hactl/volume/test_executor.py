@@ -52,7 +52,7 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
 
 
 def test_failed_writes_are_looked_for_on_request_when_the_disk_answers():
-    disk, service = Mock(volume="v1"), Mock(since_no_space_s=lambda: math.inf)
+    disk, service = Mock(volume="v1"), Mock(space=Mock(since_refusal_s=lambda: math.inf))
     disk.verify.side_effect = [None, OSError("away"), None, None, None]
     service.file_system.damaged = lambda: service.file_system.check_writes.call_count == 2
     executor = Executor(
