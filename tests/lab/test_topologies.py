@@ -66,7 +66,7 @@ def wait_until_cut_off(lab: Lab, node: Host) -> None:
 
 
 def client_connects(lab: Lab) -> bool:
-    connect = "timeout 5 bash -c ': </dev/tcp/10.77.1.50/2049'"
+    connect = f"timeout 5 bash -c ': </dev/tcp/{lab.topology.volume.address.partition('/')[0]}/2049'"
     return lab.hosts["c1"].command.run(["sh", "-c", connect], check=False).status == 0
 
 
