@@ -31,6 +31,8 @@ ROUND_MS = 1000
 ROUND_MS_PER_LINK = 125
 """Rounds are longer in a large cluster, because switches limit the rate of ARP, often to 15 packets a second."""
 BACKUP_ROUNDS, PRIMARY_ROUNDS = 4, 6
+UNREPORTED_ROUNDS = 2
+"""A message that arrives out of order makes a node's reports count as outdated for a second."""
 FRAMES_MAX = 4
 """A node with a suspicion sends so many questions in a round, so that packet loss does not confirm it."""
 CLIENTS_NAMED = 2
@@ -55,10 +57,12 @@ class ClientLink:
     """The number of consecutive rounds without an answer from a reference."""
     worse_rounds: int = 0
     """The same for N2."""
+    unreported_rounds: int = 0
+    """The same for rounds without a report of any other node. A few of them do not interrupt N4."""
     lonely_rounds: int = 0
     """The same for N5."""
     clients: tuple[str, ...] = ()
-    """The possible references that this node knows by itself, while none answers."""
+    """The possible references that this node knows itself, while none answers."""
     reached_ms: int = 0
     """When the link was last known to work."""
 
@@ -77,9 +81,12 @@ class ClientLink:
         )
         in_company = any(link._shares_network(other, serving) for other in others.values())
         works = heard or (in_company and not any(other.reference for other in others.values()))
+        unreported_rounds = 0 if others else self.unreported_rounds + 1
+        kept_rounds = self.worse_rounds if 0 < unreported_rounds <= UNREPORTED_ROUNDS else 0
         return replace(
             link,
-            worse_rounds=self.worse_rounds + 1 if link._proof(others, serving) else 0,
+            unreported_rounds=unreported_rounds,
+            worse_rounds=self.worse_rounds + 1 if link._proof(others, serving) else kept_rounds,
             lonely_rounds=self.lonely_rounds + 1 if link._suspicion(others, serving) else 0,
             reached_ms=now_ms if works or self.answers is None else self.reached_ms,
         )

@@ -90,3 +90,13 @@ def test_a_healthy_cluster_of_any_size_sends_few_questions():
     asked = [link.questions(FLOATING, nodes.others(name), serving=name == "n1") for name, link in nodes.links.items()]
     assert asked == [[CLIENT], [FLOATING, CLIENT], [FLOATING, CLIENT]]
     assert all(volumes * FRAMES_MAX * 1000 / round_ms(3 * volumes) < 15 for volumes in (1, 10, 200))
+
+
+@pytest.mark.parametrize(("rounds", "verdict"), [(2, "cut off"), (3, "ok")])
+def test_only_a_longer_gap_in_the_reports_restarts_the_count(rounds, verdict):
+    nodes = Nodes({"n1": GOOD, "n2": {}})
+    assert nodes.run() == ["ok", "cut off"]
+    del nodes.heard["n1"]
+    assert nodes.run(rounds) == ["ok"]
+    nodes.heard["n1"] = GOOD
+    assert nodes.run(1)[0] == verdict
