@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from greenlet import getcurrent, greenlet
+from greenlet import GreenletExit, getcurrent, greenlet
 
 if TYPE_CHECKING:
     from .process import Process
@@ -225,12 +225,15 @@ def resume(thread: greenlet, value: object = None) -> object:
 
 def block(process: Process, begin: Callable[[Callable[[Any], None]], None]) -> Any:
     """In a worker: waits for an answer. `begin` gets the function to call with it, once. An exception is raised. The
-    worker continues only when its process runs."""
-    thread = getcurrent()
+    worker continues only when its process runs. A killed process does no more I/O, not even in a `finally`."""
+    thread, life = getcurrent(), process.life
     assert thread.parent is not None, "only workers may block"
+    if not process.alive:
+        raise GreenletExit
 
     def answer(value: Any) -> None:
-        process.when_running(lambda: resume(thread, value))
+        if process.life == life:
+            process.when_running(lambda: resume(thread, value))
 
     begin(answer)
     value = thread.parent.switch()
