@@ -1,7 +1,8 @@
 """Runs the recorder's real core against a model of nfsd, with random clients, failing writes, restarts and failovers.
 
 The model goes on working during every call that the core makes, and requests stay in flight for any time. After each
-step it checks that a failover at that moment would lose no lock. `python -m tests.sim.dormancy SEEDS` runs it.
+step it checks that a failover at that moment would lose no lock, except that of a client that was off for minutes and
+has not used the volume since. `python -m tests.sim.dormancy SEEDS` runs it.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from .parallel import print_counts
 
 ROUNDS = 400
 LEASE_S = 10
+LONG_OFF_S = 120
+FAULTS = ("recorder", "hactld", "off", "off for minutes", "reboot", "new address", "reused address", "failover")
 
 
 def question(command: Question, name: bytes = b"") -> bytes:
@@ -52,6 +55,8 @@ class Host:
     off: bool = False
     stamp_s: float = 0.0
     courtesy: bool = False
+    long_off: bool = False
+    """It was off for minutes, and no request of it has passed a barrier since."""
     running: list[Request] = field(default_factory=list)
 
     @property
@@ -60,7 +65,7 @@ class Host:
 
     @property
     def must_be_recorded(self) -> bool:
-        return self.locked or (self.opened and not self.linux)
+        return (self.locked or (self.opened and not self.linux)) and not self.long_off
 
 
 class World:
@@ -166,6 +171,8 @@ class World:
         elif self.time_s > host.stamp_s + 3 and not host.running:
             host.stamp_s, host.courtesy = self.time_s, False
         for each in self.hosts:
+            each.long_off |= each.off and self.time_s > each.stamp_s + LONG_OFF_S
+            each.long_off &= not any(request.passed for request in each.running) or each.off
             lost = each.must_be_recorded and any(each.name not in record.may_reclaim for record in self.disk)
             assert not lost, f"a failover at {self.time_s:.3f} s would lose the state of {each}"
 
@@ -221,7 +228,7 @@ class World:
 
     def strike(self) -> None:
         host = self.dice.choice(self.hosts)
-        kind = self.dice.choice(("recorder", "hactld", "off", "reboot", "new address", "reused address", "failover"))
+        kind = self.dice.choice(FAULTS)
         alone = [each.address for each in self.hosts].count(host.address) == 1
         if kind == "recorder":
             self.restart_recorder()
@@ -229,6 +236,9 @@ class World:
             self.allowed = not self.allowed
         elif kind == "off":
             host.off = True
+        elif kind == "off for minutes":
+            self.switch_off_for(host, self.dice.uniform(100, 200))
+            host.off = False
         elif kind == "reboot" and host not in self.creating:
             self.hosts[self.hosts.index(host)] = Host(host.name, host.address)
         elif kind == "new address" and not host.running:
@@ -242,12 +252,21 @@ class World:
             self.fail_over()
         self.counts[kind] += 1
 
+    def switch_off_for(self, host: Host, seconds: float) -> None:
+        host.off, until_s = True, self.time_s + seconds
+        while self.time_s < until_s:
+            self.time_s += 4
+            self.round()
+        self.counts["gone with a lock"] += host.locked and host.name not in self.disk[0].may_reclaim
+
     def _is_open(self, address: str) -> bool:
         return channel.domain(address).encode() in self.open_barriers
 
     def fail_over(self) -> None:
         """Clients that must reclaim do so at once, and the others come back later."""
-        self.hosts = [Host(host.name, host.address, opened=host.locked, locked=host.locked) for host in self.hosts]
+        keep = [host.locked and host.name in self.disk[0].may_reclaim for host in self.hosts]
+        pairs = zip(self.hosts, keep, strict=True)
+        self.hosts = [Host(host.name, host.address, opened=kept, locked=kept) for host, kept in pairs]
         self.creating, self.allowed, faults, self.faults = [], True, self.faults, False
         self.restart_recorder()
         self.keeper.answer([question(Question.GRACE_START)])

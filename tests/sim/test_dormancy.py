@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from fs.nfs.tracking import dormancy
+from fs.nfs.tracking import absentees, dormancy
 from fs.nfs.tracking.dormancy import Dormancy
 from fs.nfs.tracking.entries import ClientInfo, Holding
 from fs.nfs.tracking.keeper import Keeper
@@ -16,6 +16,47 @@ from .dormancy import World, run_seed
 def test_no_lock_is_lost_while_clients_fall_dormant_and_wake_up():
     total = sum(map(run_seed, range(5)), Counter())
     assert min(total["fell dormant"], total["woke up"], total["locks"]) > 50
+
+
+def idle_holder():
+    world = World(1, faults=False)
+    while not (holder := next((host for host in world.hosts[:2] if host.locked and not host.running), None)):
+        world.round()
+    world.activity = 0
+    return world, holder
+
+
+def recorded(world, host):
+    return host.name in world.disk[0].may_reclaim
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_holder_that_is_off_for_minutes_leaves_the_record_until_it_renews_its_lease(restart):
+    world, holder = idle_holder()
+    world.switch_off_for(holder, 100)
+    assert recorded(world, holder) and holder.name in world.keeper.idle_clients.pinned
+    world.switch_off_for(holder, 100)
+    assert not recorded(world, holder) and holder.name not in world.keeper.idle_clients.pinned
+    holder.off = False
+    while holder.courtesy:
+        world.step(0.001)
+    if restart:
+        world.restart_recorder()
+    for _ in range(8):
+        world.round()
+    assert recorded(world, holder)
+
+
+def test_a_holder_stays_on_the_record_while_no_client_is_heard():
+    world, holder = idle_holder()
+    for host in world.hosts:
+        host.off = True
+    world.switch_off_for(holder, 600)
+    assert holder.courtesy and recorded(world, holder)
+
+
+def give_holders_up_early(patch):
+    patch.setattr(absentees, "GONE_S", 30)
 
 
 def answer_before_the_write(patch):
@@ -65,6 +106,7 @@ def trust_the_first_address(patch):
         ask_for_no_proof,
         take_every_client_for_linux,
         trust_the_first_address,
+        give_holders_up_early,
     ],
 )
 def test_a_planted_bug_loses_a_lock(plant, monkeypatch):

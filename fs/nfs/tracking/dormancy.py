@@ -6,7 +6,8 @@ that it uses. Together they are its *barrier*, which is closed only while all of
 no file handle and passes a closed barrier.
 
 Invariant: a client holds a lock, or can get one without the recorder's answer, only while the record on the disk
-lets it reclaim. These rules keep it:
+lets it reclaim. The one exception is a client that has been switched off for minutes (`absentees.py`). These rules keep
+the invariant:
 
   Z1  Only the recorder opens barriers, and only after every dormant client that may be behind one is on the disk again.
   Z2  A client becomes dormant only while its barriers are closed, and if its state was read after they were closed.
@@ -39,7 +40,7 @@ _PATIENCE_S, _PATIENCE_MAX_S = 0.5, 4.0
 request running looks silent."""
 _ROUNDING_S = 1.1
 """nfsd counts silence in whole seconds of a coarse clock."""
-_EXPIRED = ("courtesy", "expirable")
+EXPIRED = ("courtesy", "expirable")
 
 
 class NfsdPort(Protocol):
@@ -201,7 +202,7 @@ class Dormancy:
         info = self._nfsd.info(client.entry)
         if info is None:
             return False
-        return info.status in _EXPIRED or (info.silent_s is not None and now_s - info.silent_s - _ROUNDING_S > closed_s)
+        return info.status in EXPIRED or (info.silent_s is not None and now_s - info.silent_s - _ROUNDING_S > closed_s)
 
     def _close_silent(self, clients: Iterable[ClientInfo], now_s: float) -> None:
         due = [

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
 from fs.nfs.tracking import recorded as clients
+from fs.nfs.tracking.absentees import RETURN_LOOK_S, Absentees
 from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, Dormancy
 from fs.nfs.tracking.finishers import Finishers
 from fs.nfs.tracking.registry import Registry
@@ -76,6 +77,7 @@ class Keeper:
         self._reachable = reachable
         nfsd.close_all_barriers()
         self._dormancy = Dormancy(nfsd)
+        self._absentees = Absentees(nfsd)
         self._finishers = Finishers()
         self._sessionless = Sessionless(nfsd)
         self._may_return: Mapping[bytes, bytes] = {}
@@ -109,7 +111,7 @@ class Keeper:
         if any(map(clients.begins_grace, questions)):
             self._nfsd.forget_clients()
             self._dormancy.forget_clients()
-            self._surveyed, self._finishers = IdleClients(), Finishers()
+            self._surveyed, self._finishers, self._absentees = IdleClients(), Finishers(), Absentees(self._nfsd)
             self._sessionless, self._may_return = Sessionless(self._nfsd), {}
         if questions:
             self._look_soon()
@@ -178,25 +180,30 @@ class Keeper:
         if returned := self._returned():
             self._registry.answer([], self._nfsd.now_s(), returned)
         began_s, recorded, self._may_return = self._nfsd.now_s(), self._registry.recorded, {}
-        idle, again_s = frozenset[bytes](), AUDIT_S
+        idle, gone, again_s = frozenset[bytes](), frozenset[bytes](), AUDIT_S
         if self._held:  # Closing a barrier would release the request that waits at it.
             self._look_s = began_s + LOOK_S
             return
         lapsed_before = self._sessionless.lapsed
         lease_look_s = self._sessionless.look(recorded.done.keys() | recorded.dormant.keys(), recorded.dormant)
         if self._allowed and recorded.before is None:
-            survey = self._dormancy.look(recorded.dormant.keys() - lapsed_before - self._sessionless.lapsed)
+            lockless = self._absentees.without_locks(recorded.dormant) - lapsed_before - self._sessionless.lapsed
+            survey = self._dormancy.look(lockless)
             idle, again_s = survey.idle, survey.again_s
             broken = self._dormancy.broken_by is not None
             if broken and not self._surveyed.broken:
                 self._warn(f"client {self._dormancy.broken_by!r} took a lock while it was dormant; dormancy is off")
-            self._surveyed = IdleClients(frozenset(), survey.pinned, survey.strays, broken)
+            gone = self._absentees.look(() if broken else survey.pinned, recorded.dormant)
+            pinned = {name: since_s for name, since_s in survey.pinned.items() if name not in gone}
+            self._surveyed = IdleClients(frozenset(), pinned, survey.strays, broken)
         now_s = self._nfsd.now_s()
         self._rested_s = now_s + min((now_s - began_s) * _REST_FACTOR, AUDIT_S)
         if (affordable := self._costs.affordable(idle, recorded.dormant, now_s)) != idle:
             idle, again_s = affordable, LOOK_S
         if recorded.dormant:  # A starting nfsd has no clients yet, and must not await those of the previous server.
             idle |= recorded.dormant.keys() - {client.name for client in self._nfsd.clients()}
-        if not self._registry.set_dormant(idle | self._sessionless.lapsed):
+        if not self._registry.set_dormant(idle | gone | self._sessionless.lapsed):
             again_s = RETRY_S
+        elif gone:
+            again_s = min(again_s, RETURN_LOOK_S)
         self._look_s = min(max(now_s + again_s, self._rested_s), now_s + lease_look_s)
