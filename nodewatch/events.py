@@ -84,6 +84,14 @@ class GateGiven(Timed):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class GateLimited(Timed):
+    """The gate is to expire at `until_ms` on this node's clock, even if hactld has ended by then."""
+
+    volume: str
+    until_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class GateTaken(Timed):
     """hactld wanted the gate closed and forgotten; the edge did both. `closed`: the kernel said so."""
 
@@ -220,6 +228,7 @@ Event = (
     | DaemonBeat
     | DaemonGone
     | GateGiven
+    | GateLimited
     | GateTaken
     | GatesRenewed
     | GatesClosed

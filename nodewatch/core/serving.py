@@ -70,6 +70,8 @@ def serve(state: State) -> None:
 def deadline_ms(state: State) -> int:
     """When `serve` has to close something."""
     at_ms = FAR_MS if state.serving.gates.closes_ms is None else state.serving.gates.closes_ms
+    for until_ms in state.serving.gates.limits.values():
+        at_ms = min(at_ms, until_ms if state.now_ms < until_ms else FAR_MS)
     if state.serving.has_lease:
         shut_by_ms = _shut_by_ms(state)
         steps = shut_by_ms - pace.answer_ms(state), shut_by_ms, state.serving.lease.end_ms

@@ -51,6 +51,7 @@ def show(state: State, *, quorum: bool) -> View:
             for node in ordered
         },
         gates=state.serving.gates.states(now),
+        gates_limited=tuple(state.serving.gates.limits),
         gates_expired=tuple(volume for volume, closure in closures.items() if closure.expired(now)),
         gates_closed_ms={volume: closure.closed_ms(now) for volume, closure in closures.items()},
         drops=dict(state.admission.drops),

@@ -223,6 +223,9 @@ class NodeWatch:
                     nfsd_started_ms=event.nfsd_started_ms,
                 )
                 state.changed = state.unsettled = True
+            case ev.GateLimited():
+                state.serving.gates.limit(event.volume, event.until_ms)
+                state.changed = state.unsettled = True
             case ev.GateTaken():
                 state.serving.gates.forget(event.volume, now_ms=now, closed=event.closed)
                 state.changed = state.unsettled = True

@@ -109,6 +109,10 @@ class NodeWatchClient:
         encoded = {name: base64.b64encode(message).decode() for name, message in messages.items()}
         self._put({"t": "gate", "volume": volume, "nfsd_started_ms": nfsd_started_ms, **encoded}, os.dup(fd))
 
+    def limit_gate(self, volume: str, until_ms: int) -> None:
+        """Lets that gate expire at this time. The view's `gates_limited` confirms it."""
+        self._put({"t": "limit", "volume": volume, "until_ms": until_ms})
+
     def ungate(self, volume: str) -> None:
         """Close that gate and forget it."""
         self._put({"t": "ungate", "volume": volume})

@@ -22,6 +22,7 @@ OWNER_MAX = 4095
 _EVENTS: Mapping[str, type[ev.Event]] = {
     "beat": ev.DaemonBeat,
     "refresh": ev.ViewWanted,
+    "limit": ev.GateLimited,
     "off": ev.NodesOff,
     "revoke": ev.RevokeRequested,
     "restore": ev.RestoreRequested,

@@ -184,6 +184,8 @@ class View(FromAnyRelease):
     gates_expired: tuple[str, ...] | None = None
     """The volumes whose gates stay closed until they are registered with a newer nfsd, including gates that hactld has
     taken back. None means a node watch of an older release."""
+    gates_limited: tuple[str, ...] = ()
+    """The volumes whose gates will expire at a time that hactld has named."""
     gates_closed_ms: Mapping[str, int] = field(default_factory=dict)
     """For how long the clients of each volume have been cut off, as `lease/closures.py` counts it."""
     drops: Mapping[str, int] = field(default_factory=dict)

@@ -6,6 +6,7 @@
     open --closed by us | its kernel lifetime ran out--> closed
 Latched: stays shut whatever the lease says, until hactld registers it anew after this node was restored.
 Expired: stays shut whatever the lease says, until hactld registers it with a newer nfsd (`closures.py`).
+Limited: expires at a time that hactld has named.
 Exact: a renewal names the deadline at which the kernel shuts it, and replaces the one before.
 """
 
@@ -47,6 +48,7 @@ class Gates:
         self.held: dict[str, _Gate] = {}
         self.closures: dict[str, Closure] = {}
         """These outlive the registration of a gate, as nfsd does."""
+        self.limits: dict[str, int] = {}
         self._forgotten: dict[str, int] = {}
         """For each gate that could not be closed when hactld took it back, when the kernel will have shut it."""
         self._batch_ms = 0
@@ -71,10 +73,16 @@ class Gates:
             until_ms = now_ms + self.timing.gate_ms
         self.held[volume] = _Gate(kernel_until_ms=until_ms, latched=latched, exact=exact)
 
+    def limit(self, volume: str, until_ms: int) -> None:
+        """The limit also binds a new registration, and ends when hactld takes the gate back."""
+        if volume in self.held:
+            self.limits[volume] = min(until_ms, self.limits.get(volume, until_ms))
+
     def forget(self, volume: str, *, now_ms: int, closed: bool) -> None:
         """hactld took it back. A gate that could not be closed stays open in the kernel for its lifetime."""
         self._cut((volume,), now_ms)
         gate = self.held.pop(volume, None)
+        self.limits.pop(volume, None)
         if gate is not None and not closed and not gate.closed:
             self._forgotten[volume] = max(self._forgotten.get(volume, 0), gate.kernel_until_ms)
 
@@ -89,8 +97,11 @@ class Gates:
 
     def expire(self, now_ms: int) -> tuple[str, ...]:
         """Returns the gates that have expired since the last call. They must be closed, and are not renewed."""
+        ended = [volume for volume, until_ms in self.limits.items() if now_ms >= until_ms]
         found = tuple(
-            volume for volume, gate in self.held.items() if not gate.expired and self.closures[volume].expired(now_ms)
+            volume
+            for volume, gate in self.held.items()
+            if not gate.expired and (volume in ended or self.closures[volume].expired(now_ms))
         )
         for volume in found:
             self.held[volume].expired = True
