@@ -13,6 +13,7 @@ from fs.kernel._device import busy, device_number, ensure_partition, is_free, ke
 from fs.kernel._io_stats import io_done
 from fs.kernel._tools import installed, load_modules, run
 from fs.mount import lvm_metadata, snapshots
+from fs.mount.lvm._activate import activate
 from fs.mount.snapshots import Group
 from fs.stack import KINDS, Stack
 
@@ -74,11 +75,10 @@ class Assembly:
             ensure_partition(member)
         if used := self._used_member():  # whoever assembled it may have written to it, or will
             raise Busy(self.stack.volume, used, "find out what assembled it (see lsblk), and deactivate that device")
-        try:
-            self._assemble()
-        except FsError:
-            if not self.stack.lvm or not self.rename_group():
-                raise
+        detour = ""
+        if self.stack.lvm:
+            detour = self._activate_group()
+        else:
             self._assemble()
         if not self.assembled():
             raise FsError(
@@ -86,8 +86,24 @@ class Assembly:
                 f"{self.stack.device} did not appear after its disks were assembled",
                 "see the kernel log (dmesg), and `lvm pvs` or `mdadm --examine` of its partitions",
             )
-        note = f"{KINDS[self.stack.kind].about} assembled"
+        note = f"{KINDS[self.stack.kind].about} assembled{detour}"
         return note + self._rejoin() if KINDS[self.stack.kind].copies else note
+
+    def _activate_group(self) -> str:
+        """Returns a note if that needed LVM's own tools, as it does after a rename or during a move of data."""
+        try:
+            activate(self.stack)
+            return ""
+        except (OSError, ValueError) as error:
+            detour = f" by LVM's tools ({error})"
+        self._disassemble()
+        try:
+            self._assemble()
+        except FsError:
+            if not self.rename_group():
+                raise
+            self._assemble()
+        return detour
 
     def _assemble(self) -> None:
         """The kernel reads the whole exception table of each LVM snapshot, which can take many minutes."""

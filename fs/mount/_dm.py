@@ -1,5 +1,5 @@
 """Device-mapper by its ioctls (linux/dm-ioctl.h). A mirror has nine devices, and two are looked at ten times a second:
-too much for a process of dmsetup each. Without a cookie, udev's rules leave these devices alone."""
+too much for a process of dmsetup each. Without a cookie, udev's rules start no program for them."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
 _TARGET = struct.Struct("=QQiI16s")
 _BUFFER_BYTES = 2048
 _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS = 3, 4, 6, 9, 12
-_SUSPENDED, _SKIP_LOCKFS, _NO_FLUSH = 1 << 1, 1 << 10, 1 << 11
+_READ_ONLY, _SUSPENDED, _SKIP_LOCKFS, _NO_FLUSH = 1, 1 << 1, 1 << 10, 1 << 11
 
 
-def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = ()) -> bytearray:
+def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = (), uuid: str = "") -> bytearray:
     size = _BUFFER_BYTES + sum(map(len, targets))
-    header = _HEADER.pack(4, 0, 0, size, _HEADER.size, len(targets), 0, flags, 0, 0, 0, name.encode(), b"")
+    header = _HEADER.pack(4, 0, 0, size, _HEADER.size, len(targets), 0, flags, 0, 0, 0, name.encode(), uuid.encode())
     buffer = bytearray(b"".join((header, *targets)).ljust(size, b"\0"))
     with open("/dev/mapper/control", "r+b", buffering=0) as control:
         try:
@@ -30,18 +30,18 @@ def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = ()
     return buffer
 
 
-def create(name: str, *targets: tuple[int, str]) -> str:
+def create(name: str, *targets: tuple[int, str], uuid: str = "", read_only: bool = False) -> str:
     """Each target is given by its sectors and its table, as in `linear /dev/sda 0`. Returns the device's path."""
     if status(name) is None:  # else a process was killed here
-        _call(_CREATE, name)
+        _call(_CREATE, name, uuid=uuid)
     try:
-        return load(name, *targets)
+        return load(name, *targets, read_only=read_only)
     except OSError:
         remove(name)
         raise
 
 
-def load(name: str, *targets: tuple[int, str]) -> str:
+def load(name: str, *targets: tuple[int, str], read_only: bool = False) -> str:
     """Replaces the table, and resumes the device."""
     start, packed = 0, []
     for sectors, table in targets:
@@ -49,7 +49,7 @@ def load(name: str, *targets: tuple[int, str]) -> str:
         arguments += bytes(8 - len(arguments) % 8)  # The text ends with a zero, and the next target is aligned.
         packed.append(_TARGET.pack(start, sectors, 0, _TARGET.size + len(arguments), kind) + arguments)
         start += sectors
-    _call(_LOAD, name, targets=packed)
+    _call(_LOAD, name, _READ_ONLY if read_only else 0, packed)
     return _path(_call(_SUSPEND, name))
 
 
