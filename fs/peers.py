@@ -15,6 +15,8 @@ from typing import NamedTuple
 from fs.names.subjects import about_host
 
 NFS_PORT = 2049
+RENEWAL_REPLY_BYTES = 84
+"""The size of the reply to a lone SEQUENCE without a tag and without Kerberos, including its record marker."""
 
 
 class TcpPeer(NamedTuple):

@@ -65,6 +65,7 @@ from hactl.volume.health.upkeep import POLL_EVERY_S, PathWatch
 from hactl.volume.inventory import Inventory
 from hactl.volume.local import NodeContext
 from hactl.volume.record import Records
+from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
 from nodewatch._host import NOTICE, notify_systemd, start_logging
@@ -75,6 +76,8 @@ _log = logging.getLogger("hactl.daemon")  # `__name__` is "__main__" here
 BEAT_S = 0.5
 WATCHDOG_S = 30
 """systemd kills a hactld that is silent for so long. Until its modules are imported, the unit's longer limit holds."""
+REACT_REST_FACTOR = 10
+"""While volumes start, reports and decisions rest for this multiple of the time that they take."""
 BEATS_PER_NOTICE = 6
 """To systemd, which waits ten times as long (WATCHDOG_S)."""
 CHECK_AGENTS_S = 600.0
@@ -155,6 +158,7 @@ class Hactld:
             other_links=lambda volume: self.node.other_links(volume),
             link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
+            turns=make_turns(),
         )
         return Node(
             config=config,
@@ -333,16 +337,26 @@ class Hactld:
             await asyncio.sleep(BEAT_S)
 
     async def _react(self) -> None:
-        """One pass for a burst of changes."""
+        """One pass for a burst of changes. A pass reports all volumes, so with many of them it must leave time for
+        their steps."""
+        now_s = self.node.clock.monotonic_s
         while True:
             await self.node.dirty.wait()
             self.node.dirty.clear()
+            began_s = now_s()
             self.node.react()
+            if self.node.volumes.node.turns.busy and (took_s := now_s() - began_s):
+                await asyncio.sleep(min(took_s * REACT_REST_FACTOR, BEAT_S))
 
     async def _repeat(self) -> None:
         while True:
             await asyncio.sleep(REPEAT_S)
             self.node.repeat()
+
+
+def make_turns() -> Turns:
+    """One volume more than there are CPUs, because a start also waits for its disk."""
+    return Turns(1 + len(os.sched_getaffinity(0)), time.process_time)
 
 
 def boot_id() -> str:

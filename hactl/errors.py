@@ -1,6 +1,6 @@
 """What hactl raises on purpose. Each text says what happened, to what, and what to do next.
 
-The packages below have families of their own (`fencing.errors`, `fs.errors`); `volume/executor.py` turns those into
+The packages below have families of their own (`fencing.errors`, `fs.errors`); the executor of a volume turns those into
 `StepFailed` values, so that the cores never see an exception.
 """
 

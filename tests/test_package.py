@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hactl.volume.executor import FINISH_S, UNITS_S
+from hactl.volume.steps.departure import FINISH_S, UNITS_S
 from hwlab.image.package import ensure_package
 from nodewatch.config.parser import parse_config
 

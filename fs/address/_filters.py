@@ -1,8 +1,8 @@
 """What the kernel drops on a volume's link: netlink messages for its traffic control.
 
-Two filters, in any order: one holds requests back (`fs/nfs/load/requests.py`), and one drops everything, in both
-directions, once the gate's deadline has passed. Node watch has the program of the second, and the only way to its
-deadline.
+One filter holds requests back (`fs/nfs/load/requests.py`). One drops everything, in both directions, once the gate's
+deadline has passed; node watch has its program, and the only way to its deadline. The last one withholds the replies to
+lease renewals (`fs/nfs/load/renewals.py`).
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ from pyroute2.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, nla, nlmsg,
 from pyroute2.netlink.rtnl.tcmsg import tcmsg
 
 from fs.kernel._netlink import NetlinkSocket, encode
+from fs.peers import NFS_PORT, RENEWAL_REPLY_BYTES
 
 _CLSACT_HANDLE = 0xFFFF0000
 INGRESS, EGRESS = 0xFFFFFFF2, 0xFFFFFFF3
 _ALL_PROTOCOLS = 0x0300  # ETH_P_ALL in network byte order
-REQUESTS, DEADLINE = 1 << 16, 2 << 16
+REQUESTS, DEADLINE, RENEWALS = 1 << 16, 2 << 16, 3 << 16
 _HANDLE = 1
 """Named, so that the kernel replaces the deadline's filter by a new one without a gap."""
 _DIRECT_ACTION = 1
@@ -60,6 +61,48 @@ _PROGRAM = (
 PROGRAM = b"".join(_INSTRUCTION.pack(*instruction) for instruction in _PROGRAM)
 """Drops TCP segments with data. It is classic BPF, which needs neither a compiler nor bpf(2)."""
 
+_LD_W_X, _LD_H_X, _LD_LENGTH, _LDX, _SUB_X = 0x40, 0x48, 0x80, 0x01, 0x1C
+_IP_AT = 14
+"""The payload lies in pages, which only offsets from the Ethernet header can reach."""
+_ELSE_PASS = -1
+_RENEWAL_WORDS = {0: 0x80000000 | RENEWAL_REPLY_BYTES - 4, 8: 1, 20: 0, 28: 0, 32: 0, 36: 1, 40: 53}
+"""By offset: the record marker, REPLY, an empty verifier, NFS4_OK, an empty tag, one operation, and SEQUENCE."""
+_RENEWAL_PROGRAM = (
+    (_LD_H, 0, 0, _PROTOCOL),
+    (_IF_EQUAL, 0, 3, 0x0800),
+    # A = the protocol, X = the length of the IP header
+    (_LD_B, 0, 0, _IP_AT + 9),
+    (_LDX_IHL, 0, 0, _IP_AT),
+    (_GOTO, 0, 0, 3),
+    (_IF_EQUAL, 0, _ELSE_PASS, 0x86DD),
+    (_LD_B, 0, 0, _IP_AT + 6),
+    (_LDX, 0, 0, 40),
+    (_IF_EQUAL, 0, _ELSE_PASS, 6),
+    (_LD_H_X, 0, 0, _IP_AT),
+    (_IF_EQUAL, 0, _ELSE_PASS, NFS_PORT),
+    # X = the length of both headers
+    (_LD_B_X, 0, 0, _IP_AT + 12),
+    (_AND, 0, 0, 0xF0),
+    (_SHIFT, 0, 0, 2),
+    (_ADD_X, 0, 0, 0),
+    (_TO_X, 0, 0, 0),
+    (_LD_LENGTH, 0, 0, 0),
+    (_SUB_X, 0, 0, 0),
+    (_IF_EQUAL, 0, _ELSE_PASS, _IP_AT + RENEWAL_REPLY_BYTES),
+    *(
+        instruction
+        for at, word in _RENEWAL_WORDS.items()
+        for instruction in ((_LD_W_X, 0, 0, _IP_AT + at), (_IF_EQUAL, 0, _ELSE_PASS, word))
+    ),
+    (_RETURN, 0, 0, _DROP),
+    (_RETURN, 0, 0, _PASS),
+)
+RENEWAL_PROGRAM = b"".join(
+    _INSTRUCTION.pack(code, true, len(_RENEWAL_PROGRAM) - at - 2 if false == _ELSE_PASS else false, value)
+    for at, (code, true, false, value) in enumerate(_RENEWAL_PROGRAM)
+)
+"""Drops a TCP segment that contains nothing but the reply to a lease renewal."""
+
 
 class _Filter(nlmsg):  # type: ignore[misc]
     """A `tcmsg` for one kind of filter: pyroute2's own does not take a program in classic BPF. (It cannot be a
@@ -93,13 +136,22 @@ def hook(link: int | None) -> tcmsg:
 def refusal(link: int | None) -> nlmsg:
     """For RTM_NEWTFILTER: from then on the kernel drops data from clients, and lets replies and acknowledgements
     pass."""
+    return _classic(link, INGRESS, REQUESTS, "no-requests", PROGRAM)
+
+
+def withholding(link: int) -> nlmsg:
+    """For RTM_NEWTFILTER. It runs after the deadline's filter, so that no result of it can let a late packet pass."""
+    return _classic(link, EGRESS, RENEWALS, "no-renewals", RENEWAL_PROGRAM)
+
+
+def _classic(link: int | None, direction: int, priority: int, name: str, program: bytes) -> nlmsg:
     message = _Filter()
     message["index"] = link
-    message["parent"], message["info"] = INGRESS, REQUESTS | _ALL_PROTOCOLS
+    message["parent"], message["info"] = direction, priority | _ALL_PROTOCOLS
     options = [
-        ("TCA_BPF_OPS_LEN", len(_PROGRAM)),
-        ("TCA_BPF_OPS", PROGRAM),
-        ("TCA_BPF_NAME", "no-requests"),
+        ("TCA_BPF_OPS_LEN", len(program) // _INSTRUCTION.size),
+        ("TCA_BPF_OPS", program),
+        ("TCA_BPF_NAME", name),
         ("TCA_BPF_FLAGS", _DIRECT_ACTION),
     ]
     message["attrs"] = [("TCA_KIND", "bpf"), ("TCA_OPTIONS", {"attrs": options})]
@@ -109,6 +161,11 @@ def refusal(link: int | None) -> nlmsg:
 def admission(link: int | None) -> tcmsg:
     """For RTM_DELTFILTER: undoes every `refusal`. ENOENT: there was none."""
     return every_one(link, INGRESS, REQUESTS)
+
+
+def release(link: int) -> tcmsg:
+    """For RTM_DELTFILTER: undoes `withholding`. ENOENT: there was none."""
+    return every_one(link, EGRESS, RENEWALS)
 
 
 def every_one(link: int | None, direction: int, priority: int) -> tcmsg:

@@ -14,6 +14,7 @@ import socket
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from itertools import product
+from pathlib import Path
 from typing import Any
 
 from pyroute2.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, rtnl
@@ -21,7 +22,7 @@ from pyroute2.netlink.rtnl.ifaddrmsg import IFA_F_NODAD, ifaddrmsg
 
 from fs.address import frames
 from fs.address._defence import Defence
-from fs.address._filters import admission, deadline_filters, hook, refusal, remove_deadline
+from fs.address._filters import admission, deadline_filters, hook, refusal, release, remove_deadline, withholding
 from fs.address._link_events import watch_links
 from fs.address._namespace import Link, Namespace, change_link
 from fs.address._peer_file import PeerFile, connected
@@ -44,6 +45,9 @@ _PROBES = 2
 _PROBE_S = 0.04
 FOREVER = 0xFFFFFFFF
 _ADD = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE
+_RETRIES = Path("/proc/sys/net/ipv4/tcp_retries2")
+"""This setting belongs to the namespace. TCP tries to send a withheld reply twice a second, and then gives up."""
+_USUAL_RETRIES, _WITHHOLDING_RETRIES = 15, 100
 
 
 class FloatingAddress:
@@ -80,7 +84,7 @@ class FloatingAddress:
         return idle
 
     def admit_requests(self) -> None:
-        """Undoes `refuse_requests`, even that of an earlier hactld."""
+        """Undoes `refuse_requests` and `withhold_renewals`, even those of an earlier hactld."""
         netlink = self.namespace.netlink
         for index in self.namespace.present().values():
             try:
@@ -88,12 +92,21 @@ class FloatingAddress:
             except FileExistsError:
                 with contextlib.suppress(FileNotFoundError):
                     netlink.change(admission(index), rtnl.RTM_DELTFILTER)
+                with contextlib.suppress(FileNotFoundError):
+                    netlink.change(release(index), rtnl.RTM_DELTFILTER)
+                    _RETRIES.write_text(f"{_USUAL_RETRIES}\n")
             except OSError:
                 return  # `refuse_requests` then fails too, and that is reported.
 
     def refuse_requests(self) -> None:
         for index in self.namespace.present().values():
             self.namespace.netlink.change(refusal(index), rtnl.RTM_NEWTFILTER, NLM_F_CREATE | NLM_F_EXCL)
+
+    def withhold_renewals(self) -> None:
+        """The gate must close within one NFS lease afterwards (I3 of `nfs/load/renewals.py`)."""
+        for index in self.namespace.present().values():
+            self.namespace.netlink.change(withholding(index), rtnl.RTM_NEWTFILTER, NLM_F_CREATE | NLM_F_EXCL)
+        _RETRIES.write_text(f"{_WITHHOLDING_RETRIES}\n")
 
     def _open_sockets(self) -> None:
         """A failover has no time for this. From now on the address is defended (IPv4 only)."""

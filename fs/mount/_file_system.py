@@ -84,6 +84,11 @@ class FileSystem(MountPoint):
             self._sync()
             self._journal.empty()
 
+    def write_back(self) -> None:
+        """Keeps the result of `flush` while a move waits. Any thread."""
+        if self.mounted() is Mounted.OURS:
+            self._sync()
+
     def seal(self) -> bool:
         """Returns whether another node may mount the volume before the unmount here. LVM and md have metadata of
         their own, which is settled only when they are disassembled."""

@@ -78,6 +78,9 @@ class ClientRoster:
         """Describes the clients of the last count for which the next grace period would wait."""
         return clients.delaying(self._tracker.idle_clients(), self._counted, clerks, time.monotonic())
 
+    def idle_holders(self, clerks: Collection[str]) -> list[Client]:
+        return clients.idle_holders(self._tracker.idle_clients(), self._counted, clerks, time.monotonic())
+
     def evict(self, name: bytes, silent_s: float) -> bool:
         """Frees the open files and locks of a dead client, and stops waiting for it.
 

@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection
 from fs.kernel._libc import Descriptor
 from fs.model import Exportable, Mounted
 from fs.nfs._inodes import open_inode
-from fs.nfs.clients import Client, short_name
+from fs.nfs.clients import Client
 
 _POLL_S = 0.05
 _CLIENTS_NAMED = 3
@@ -92,7 +92,7 @@ def _is_free(top: int, fstype: str, inode: int) -> bool:
 
 
 def _holders(held: set[int], clients: Collection[Client]) -> str:
-    names = sorted(f"{short_name(client.name)} ({client.address})" for client in clients if client.delegated & held)
+    names = sorted(client.title for client in clients if client.delegated & held)
     more = f" and {len(names) - _CLIENTS_NAMED} more" if len(names) > _CLIENTS_NAMED else ""
     return f"{_files(held)} delegated to {', '.join(names[:_CLIENTS_NAMED])}{more}"
 

@@ -21,6 +21,7 @@ from fs.nfs.clients import Client
 from fs.nfs.exports import _exportd, identities
 from fs.nfs.exports._identities import IdentityResponder
 from fs.nfs.exports._tree import ExportTree
+from fs.nfs.load import renewals
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._requests import Requests
 from fs.nfs.tracking._tracker import Tracker
@@ -201,6 +202,15 @@ class NfsServer:
 
     def delaying(self) -> tuple[str, ...]:
         return self.clients.delaying(self._notices.hosts())
+
+    def awaited_by_move(self) -> tuple[str, ...]:
+        """Names the idle lock holders that do not wait for a withheld reply yet. The filter cannot recognize a reply
+        that is signed or encrypted."""
+        idle = self.clients.idle_holders(self._notices.hosts())
+        if not idle or any(rule.kerberos or rule.tls for rule in self._spec.access):
+            return ()
+        awaited = renewals.awaited(idle, self.requests.connections(), self.nfsd.lease_s())
+        return tuple(sorted(client.title for client in awaited))
 
     def end_grace(self) -> None:
         """Clients that have not reclaimed yet lose their locks. `grace.py` decides when."""

@@ -56,6 +56,15 @@ class Client:
     def confirmed(self) -> bool:
         return self.status == "confirmed"
 
+    @property
+    def renews_plainly(self) -> bool:
+        """Whether it renews its NFS lease with a lone SEQUENCE, as Linux does with NFSv4.1 and later."""
+        return self.name.startswith(b"Linux NFSv4.") and self.version != "4.0"
+
+    @property
+    def title(self) -> str:
+        return f"{short_name(self.name)} ({self.address})"
+
 
 def parse_client(entry: str, info: str, states: str) -> Client:
     """From `clients/ENTRY/info` and `clients/ENTRY/states`. Raises ValueError if `info` has no name."""
@@ -90,14 +99,22 @@ def status(
     )
 
 
-def delaying(idle: IdleClients, clients: Iterable[Client], clerks: Collection[str], now_s: float) -> tuple[str, ...]:
-    """Describes what would prolong the grace period if the volume moved now. `clerks` are the hosts with a clerk."""
-    found = {
-        f"{short_name(client.name)} ({client.address}) is {'idle' if client.confirmed else 'not answering'} and holds "
-        + ("a lock" if client.locks else "open files")
+def idle_holders(idle: IdleClients, clients: Iterable[Client], clerks: Collection[str], now_s: float) -> list[Client]:
+    """Returns the idle clients that are on the record because of their state. `clerks` are the hosts with a clerk."""
+    return [
+        client
         for client in clients
         if idle.pinned.get(client.name, now_s) <= now_s - _NAMED_AFTER_S
         and not (client.confirmed and client.address in clerks)
+    ]
+
+
+def delaying(idle: IdleClients, clients: Iterable[Client], clerks: Collection[str], now_s: float) -> tuple[str, ...]:
+    """Describes what would prolong the grace period if the primary failed now."""
+    found = {
+        f"{client.title} is {'idle' if client.confirmed else 'not answering'} and holds "
+        + ("a lock" if client.locks else "open files")
+        for client in idle_holders(idle, clients, clerks, now_s)
     }
     strays = [f"{each or 'a host'} sends requests of a client that mounted from elsewhere" for each in idle.strays]
     broken = ["a dormant client took a lock from another client's address"] if idle.broken else []

@@ -200,6 +200,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
         fault=report.fault or None if report is not None else None,
         in_transit=report is not None and _in_transit(report),
         move_due=report is not None and report.move_due,
+        move_awaits=report.move_awaits if report is not None else (),
         key=f"0x{report.key:016x}" if report and report.key else None,
         next=next((name for name in fit if name != server), None),
         ready=tuple(name for name in fit if name != server),

@@ -12,7 +12,7 @@ from hactl.errors import CommandFailed
 from hactl.errors import Exit as Exit
 
 T = TypeVar("T")
-POLL_S = 0.1
+POLL_S, SLOW_POLL_S = 0.1, 1.0
 
 
 class HasName(Protocol):
@@ -80,10 +80,11 @@ def wait_until(
     timeout_s: float,
     hint: Callable[[T], str] = lambda state: "See `hactl status`",
     began: float | None = None,
+    slowly: Callable[[T], bool] = lambda state: False,
 ) -> T:
     """Polls until `done`, and prints each state before the final one. The caller prints the result.
 
-    The timeout counts from `began`, or from now."""
+    The timeout counts from `began`, or from now. Polling takes CPU time from hactld, so it is rare where `slowly`."""
     began = time.monotonic() if began is None else began
     while True:
         state = read()
@@ -93,4 +94,4 @@ def wait_until(
         progress(text)
         if time.monotonic() - began > timeout_s:
             fail(f"{what}: not done after {timeout_s:g} s: {text}. {hint(state)}", Exit.UNKNOWN)
-        time.sleep(POLL_S)
+        time.sleep(SLOW_POLL_S if slowly(state) else POLL_S)

@@ -182,6 +182,8 @@ class VolumeReport(PlacementReport):
     """It serves the volume, and no health check has reached a verdict since it began."""
     patience_s: int | None = None
     """For how long a pause of the storage it would keep its clients connected. None: not known yet."""
+    move_awaits: tuple[str, ...] = ()
+    """The first of the idle lock holders for which a planned move is waiting."""
     move_due: bool = False
     """Its label has settings that take effect only when a node next takes the volume."""
     link: ClientLinkReport | None = None
@@ -269,6 +271,8 @@ class Assignment(FromAnyRelease):
     """For how long nobody had served the volume when this was decided, as far as the leader knows: for the history."""
     ordered: bool = False
     """An administrator's order caused it, and not a fault."""
+    unhurried: bool = False
+    """`source` may wait for its idle lock holders before it leaves."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

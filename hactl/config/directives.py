@@ -79,6 +79,8 @@ class Directive(FromAnyRelease):
     """A start, stop, move or power-on has been carried out. This keeps the number, so it never hides a newer order."""
     label_seq: int = 0
     """The sequence number of the volume's label when the order was given, or when it was done."""
+    unhurried: bool = False
+    """A planned move may wait for idle lock holders."""
 
     @property
     def serial(self) -> tuple[int, int]:

@@ -28,6 +28,8 @@ class MoveVolume(RootRequest[PlacementReply]):
     node: str = ""
     """The leader chooses the node if this is empty."""
     cause: str = "planned move"
+    now: bool = False
+    """The move does not wait for idle lock holders."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

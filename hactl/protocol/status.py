@@ -110,6 +110,7 @@ class VolumeStatus(Payload):
     fault: str | None = None
     in_transit: bool = False
     move_due: bool = False
+    move_awaits: tuple[str, ...] = ()
     epoch: int
     key: str | None
     next: str | None

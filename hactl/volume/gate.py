@@ -14,6 +14,9 @@ from nodewatch._host import clock_ms
 from nodewatch.config.timing import FIRST_OPEN_MS, REGRACE_MS
 from nodewatch.ipc._client import NodeWatchClient
 
+LIMIT_S = 1.0
+"""How long node watch may take to confirm a limit."""
+
 
 @dataclass(slots=True)
 class GateKeeper:
@@ -96,6 +99,17 @@ class GateKeeper:
         # Until a view lists the gate, a CLOSE could not tell whether node watch has taken it back.
         await self._until(volume, "open", lambda: self._state(volume) == "closed" and self.expired(volume))
         return self.is_open(volume) and not self.expired(volume)
+
+    async def limit(self, volume: str, open_s: float) -> bool:
+        """Has node watch close the gate after this time. Returns whether it confirms that; an older one cannot."""
+        self.nodewatch.limit_gate(volume, clock_ms() + int(open_s * 1000))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LIMIT_S):
+                while (view := self.nodewatch.view) is None or volume not in view.gates_limited:
+                    self._changed.clear()
+                    await self._changed.wait()
+                return True
+        return False
 
     async def shut(self, volume: str) -> None:
         self.nodewatch.ungate(volume)

@@ -17,13 +17,14 @@ from hactl.errors import RequestRefused
 from hactl.protocol.codec import convert
 from hactl.protocol.metrics import VolumeCondition
 from hactl.volume import state_machine
-from hactl.volume.executor import repair_advice
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.health.verdict import REPAIRABLE
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
+from hactl.volume.steps.executor import repair_advice
+from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.changes.interface import LunChanges
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.kinds import kind_of
@@ -56,6 +57,7 @@ class NodeContext:
     """Returns the current reports of the other nodes about their links for a volume."""
     link_count: Callable[[], int]
     """Returns the number of links in the whole cluster."""
+    turns: Turns = field(default_factory=lambda: Turns(1))
     devices: dict[str, str] = field(default_factory=dict)
     """The device of every disk that the last scan listed, by WWID."""
     scan_due: asyncio.Event = field(default_factory=asyncio.Event)
@@ -209,6 +211,7 @@ class LocalVolume:
             copy=self.storage.disk.copy,
             patience_s=machine.patience_ms // 1000 if self.timeouts_due_s else None,
             move_due=self.move_due_epoch == self.epoch,
+            move_awaits=self.runtime.executor.departure.idle_wait.awaited,
             waiting=idle and self.waiting,
             link=self.monitor.links.report,
         )

@@ -16,7 +16,6 @@ from hactl.background import Background
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.volume import state_machine
-from hactl.volume.executor import Executor
 from hactl.volume.health.backoff import Backoff
 from hactl.volume.health.verdict import REPORT_MS
 from hactl.volume.state_machine import (
@@ -33,6 +32,8 @@ from hactl.volume.state_machine import (
     VolumeStep,
 )
 from hactl.volume.state_machine.phases import Leaving
+from hactl.volume.steps.executor import Executor
+from hactl.volume.steps.turns import Turns
 from nodewatch._host import NOTICE
 
 _log = logging.getLogger(__name__)
@@ -41,6 +42,8 @@ PRIORITIES = {VolumePhase.SERVING: NOTICE, VolumePhase.SUSPENDED: logging.ERROR,
 """Of the line that says that a volume entered that phase."""
 VOLUME_STEPS = frozenset({VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT, VolumeStep.RESET, VolumeStep.OPEN})
 """A failure of these steps is likely to recur, so it counts for the back-off."""
+FIRST_STEPS = frozenset({VolumeStep.ACQUIRE, VolumeStep.RESTART})
+"""These wait for a turn, which lasts while further steps follow and the volume takes no requests."""
 
 
 @dataclass(slots=True)
@@ -57,6 +60,7 @@ class VolumeRuntime:
     """This node's key and epoch."""
     forbid: Callable[[str, VolumeStep], Awaitable[str]]
     """Called just before each step: why it must not be done now, "" = it may."""
+    turns: Turns = field(default_factory=lambda: Turns(1))
     backoff: Backoff = field(default_factory=Backoff)
     handover_cause: str | None = None
     """Set while the service on this node is so faulty that it asks for a handover, which counts as a failure."""
@@ -65,6 +69,8 @@ class VolumeRuntime:
     resumed_ms: int | None = None
     """When the last overdue interruption or long fault ended."""
     _timer: asyncio.TimerHandle | None = None
+    _queued: bool = False
+    """A step waits for its turn."""
     _unrecorded: bool = False
     """The order to leave the volume could not be recorded."""
 
@@ -89,6 +95,8 @@ class VolumeRuntime:
 
     def progress(self) -> int:
         """For the leader (`messages.VolumeReport`)."""
+        if self._queued:
+            return self.machine.progress + self.turns.given
         return self.machine.progress + (0 if self.machine.stuck else self.executor.progress(self.machine.running))
 
     def now_ms(self) -> int:
@@ -99,6 +107,8 @@ class VolumeRuntime:
         self.machine, runs = replace(before, now_ms=self.now_ms()).step(event)
         for run in runs:
             self.launch(run)
+        if self.machine.running is None or self.machine.takes_requests:
+            self.turns.end(self.executor)
         self._set_timer()
         self._note_failures(before, event)
         self._tell_observers(before, event)
@@ -122,8 +132,10 @@ class VolumeRuntime:
 
     def tick(self) -> None:
         """Must be called at least twice a second."""
-        if self.machine.takes_requests:
+        if self.machine.takes_requests or self.executor.departure.idle_wait.awaited:
             self._observe(self.executor.note_admitting)
+        if self.executor.departure.idle_wait.awaited:  # No client has been kept waiting yet.
+            self._delayed_ms = self.now_ms()
         leaving = self.machine.running is VolumeStep.SHUT
         self.feed(TimePassed(now_ms=self.now_ms(), work=self.executor.progress(VolumeStep.SHUT) if leaving else 0))
 
@@ -138,6 +150,10 @@ class VolumeRuntime:
             self.backoff = Backoff()
         if assignment.order > self.machine.order and not mine and holding:
             self._record_withdrawal(assignment.order)
+        if assignment.order > self.machine.order:
+            # Without the record, a restarted hactld would keep serving clients whose renewals were withheld.
+            urgent = self._unrecorded or self.handover_cause
+            self.executor.departure.idle_wait.wanted = assignment.unhurried and not urgent
         self.tick()
         self.feed(
             Assigned(
@@ -176,6 +192,10 @@ class VolumeRuntime:
     async def _run(self, run: RunStep) -> None:
         if run.delayed:
             await asyncio.sleep(SPACE_RETRY_MS / 1000)
+        if run.step in FIRST_STEPS:
+            self._queued = True
+            await self.turns.take(self.executor)
+            self._queued = False
         try:
             why = await self.forbid(self.name, run.step)
         except Exception as failed:

@@ -13,12 +13,12 @@ from fencing.port import Lun
 from fs._service import VolumeService
 from fs.address.links.parents import names_on
 from hactl.cluster.messages import OrderNumber
-from hactl.volume.executor import Executor
 from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import Volume
+from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.adopted import AdoptedDisk, AdoptedStorage, mapping_of
 from hactl.volume.storage.changes.adopted import AdoptedChanges
 from hactl.volume.storage.changes.interface import LunChanges
@@ -48,6 +48,7 @@ def make_volume(
         background=node.background,
         changed=changed,
         finished=node.finished,
+        turns=node.turns,
         handle=lambda: volume.key_and_epoch(),
         forbid=lambda _, step: node.forbid(volume.label.volume, step),
     )

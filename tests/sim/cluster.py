@@ -24,6 +24,7 @@ from hactl.cluster.history.store import History
 from hactl.cluster.witness import RECORD as WITNESS_RECORD
 from hactl.config.settings import Config
 from hactl.volume.record import Held, Records
+from hactl.volume.steps.turns import Turns
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.options import RESERVATION
 from nodewatch.config.timing import Timing
@@ -384,6 +385,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.cluster._fence_agent._execute": lambda *run: process().host.cluster.agents.execute(*run[:2]),
             "hactl.daemon.NvmeNotices": NoNotices,
             "hactl.daemon.watch_links": lambda changed: asyncio.Event().wait(),
+            "hactl.daemon.make_turns": lambda: Turns(2),
             "hactl.daemon.boot_id": lambda: str(process().host.boots),
             "hactl.daemon.Records": SimRecords,
             "hactl.daemon.History": SimHistory,

@@ -267,6 +267,8 @@ class SimVolumeService(FakeService):
     def prepare(self) -> None:
         self._kernel.refusing.discard(self._name)
         self._kernel.without_link.discard(self._name)
+        if self._lock is not None and (nfsd := self._lock.nfsd_on(self._host)):
+            nfsd.withholds = False
 
     ensure_prepared = prepare
 
@@ -443,6 +445,20 @@ class SimVolumeService(FakeService):
     def recall_delegations(self, within_s: float) -> str:
         """The simulated nfsd grants none."""
         return ""
+
+    def awaited_by_move(self) -> tuple[str, ...]:
+        nfsd = self._lock.nfsd_on(self._host) if self._lock is not None else None
+        return nfsd.awaited() if nfsd else ()
+
+    def lease_s(self) -> int:
+        return self.spec.lease_s
+
+    def withhold_renewals(self) -> None:
+        if nfsd := self._lock.nfsd_on(self._host):
+            nfsd.withholds = True
+
+    def write_back(self) -> None:
+        pass
 
     def finish_requests(self, within_s: float) -> None:
         pass

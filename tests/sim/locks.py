@@ -7,6 +7,7 @@ The server follows knfsd (fs/nfsd/nfs4state.c):
   period ends when all of them are back, when hactld ends it, or by the kernel's timer. The others leave the record.
 - NFS leases and that timer run on the host's clock, whether the gate is open or not.
 - A client whose NFS lease has expired keeps its lock until another client asks for it (a courtesy client).
+- Before a planned move it may execute a renewal and withhold the reply. The client then sends no further renewal.
 
 The clients follow Linux. One holds the lock, and the other polls for it, as with F_SETLK. When both are waiting for the
 server, the contender's request arrives first. The owner may lose the lock in one case only, as on any NFS server: its
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 LEASE_S = GRACE_S = 10
 LEASE_MS = LEASE_S * 1000
 POLL_MS = 200
+IDLE_MS = 3000
 RENEW_AGAIN_MS = 5000
 """The shortest time of a Linux client's renewal timer (nfs4_schedule_state_renewal)."""
 
@@ -43,6 +45,9 @@ class LockClient:
     timer_at: float = 0.0
     waits: bool = True
     """It has a request that the server has not answered."""
+    worked_at: float = 0.0
+    """When it last sent more than a renewal."""
+    withheld_by: Nfsd | None = None
 
 
 class Nfsd:
@@ -56,6 +61,7 @@ class Nfsd:
         self._in_grace = bool(self._may_reclaim)
         self._renewed_ms: dict[LockClient, int] = {}
         self._owner: LockClient | None = None
+        self.withholds = False
         self.was_astray = False
         """It has been in the wrong VLAN since it last heard the lock's owner."""
 
@@ -79,6 +85,11 @@ class Nfsd:
         return GraceStatus(
             active=self.in_grace, known=known, returned=back, reclaimed=back, states=states, awaited=tuple(awaited)
         )
+
+    def awaited(self) -> tuple[str, ...]:
+        owner, now = self._owner, self.host.world.now
+        idle = owner in self._lock.clients and now - owner.worked_at >= IDLE_MS and not self.in_grace
+        return (owner.name,) if idle and owner.withheld_by is not self else ()
 
     def renew(self, client: LockClient) -> bool:
         """Every request renews the NFS lease. Returns False if a new client must wait for the recorder."""
@@ -120,7 +131,7 @@ class ContendedLock:
         self.volume = volume
         self.clients = [LockClient(f"l1@{volume}"), LockClient(f"l2@{volume}")]
         self.recorded: set[LockClient] = set()
-        self.grants = self.reclaims = self.forfeits = 0
+        self.grants = self.reclaims = self.forfeits = self.withheld = 0
         self._servers: dict[Host, Nfsd] = {}
         self._newest: Nfsd | None = None
         self._decided_at = 0.0
@@ -168,7 +179,9 @@ class ContendedLock:
         for host, nfsd in self._servers.items():
             nfsd.was_astray = nfsd.was_astray or bool(host.kernel.vlan and host.kernel.gate_open(self.volume))
         for client in self.clients:
-            client.waits = client.waits or not client.holds or self._dice.random() < self._busy or self._timer(client)
+            if not client.holds or (not client.waits and self._dice.random() < self._busy):
+                client.waits, client.worked_at, client.withheld_by = True, self._world.now, None
+            client.waits = client.waits or self._timer(client)
         self.send_requests()
 
     def _timer(self, client: LockClient) -> bool:
@@ -186,10 +199,17 @@ class ContendedLock:
             return
         nfsd = self._servers[self._newest.host if self._newest.host in hosts else hosts[0]]
         for client in sorted(self.clients, key=lambda client: client.holds):
-            if not client.waits or not nfsd.renew(client):
+            now, late = self._world.now, client.withheld_by is nfsd
+            if not client.waits or (late and nfsd.withholds) or not (late or nfsd.renew(client)):
                 continue
-            now = self._world.now
-            if now - client.heard_at >= LEASE_MS / 3:
+            if nfsd.withholds and client.holds and client.worked_at <= client.heard_at:
+                client.withheld_by = nfsd
+                self.withheld += 1
+                continue
+            client.withheld_by = None
+            if late:
+                client.timer_at = now + RENEW_AGAIN_MS
+            elif now - client.heard_at >= LEASE_MS / 3:
                 client.timer_at = now + LEASE_MS * 2 / 3 - POLL_MS
             client.waits, client.heard_at = False, now
             if not client.holds and not nfsd.in_grace:

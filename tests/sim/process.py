@@ -423,6 +423,9 @@ class SimClient:
         link = self._connected()
         link.to_watch(lambda: self._watch.take_gate(link, volume, nfsd_started_ms))
 
+    def limit_gate(self, volume: str, until_ms: int) -> None:
+        self._order(lambda now: ev.GateLimited(now_ms=now, volume=volume, until_ms=until_ms))
+
     def ungate(self, volume: str) -> None:
         link = self._connected()
         link.to_watch(lambda: self._watch.give_gate_back(link, volume))

@@ -16,7 +16,7 @@ from fs.kernel._netlink import NetlinkSocket
 from fs.model import VolumeSpec
 from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import requests
-from fs.nfs.load.requests import Queues
+from fs.nfs.load.requests import ClientConnection, Queues
 from fs.peers import NFS_PORT
 
 _log = logging.getLogger(__name__)
@@ -91,14 +91,21 @@ class Requests:
             if len(reply.read(requests.NULL_REPLY_BYTES)) < requests.NULL_REPLY_BYTES:
                 raise ConnectionError("nfsd closed the connection")
 
+    def connections(self) -> list[ClientConnection]:
+        with contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
+            return list(map(requests.connection, self._dump(diag)))
+
     def _queues(self, diag: NetlinkSocket) -> Queues:
+        return requests.queues(self._dump(diag))
+
+    def _dump(self, diag: NetlinkSocket) -> list[bytes]:
         message = inet_diag_req()
         message["sdiag_family"] = self._server.family
         message["sdiag_protocol"] = socket.IPPROTO_TCP
         message["idiag_ext"] = _WITH_TCP_INFO
         message["idiag_states"] = 1 << SS_ESTABLISHED | 1 << SS_CLOSE_WAIT
         message["idiag_sport"] = NFS_PORT
-        return requests.queues(diag.dump_bytes(message, SOCK_DIAG_BY_FAMILY))
+        return diag.dump_bytes(message, SOCK_DIAG_BY_FAMILY)
 
 
 def _wait(deadline: float, what: str, done: Callable[[], bool]) -> None:

@@ -9,7 +9,8 @@ only in the memory of the server that ends.) So before a planned move:
 3. nfsd is reduced to one thread; the kernel returns from that when the others have replied.
 4. The last thread replies to a NULL call of ours, which it can do only after it has finished everything else.
 5. No connection has bytes that were never sent, or that TCP sends again because they were not acknowledged. (The
-   acknowledgement of other bytes may have come with data, and was dropped with it.)
+   acknowledgement of other bytes may have come with data, and was dropped with it.) A withheld reply to a lease
+   renewal does not count (`renewals.py`).
 
 Only then may the address be removed. Sources: Linux net/sched/cls_bpf.c, net/sunrpc/svc.c,
 include/uapi/linux/inet_diag.h.
@@ -17,9 +18,12 @@ include/uapi/linux/inet_diag.h.
 
 from __future__ import annotations
 
+import ipaddress
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
+
+from fs.peers import RENEWAL_REPLY_BYTES
 
 # -- 4: the call ---------------------------------------------------------------------------------------------------
 
@@ -45,12 +49,22 @@ class Queues:
     unsent: int
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientConnection:
+    host: str
+    silent_s: float
+    """The time since the client last sent data."""
+    withheld: bool
+    """Only the reply to a lease renewal is waiting to be sent."""
+
+
 _HEADER_BYTES = 16
 _MESSAGE_BYTES = 72
 _RETRANSMITS_AT = _HEADER_BYTES + 3
+_PEER_AT = _HEADER_BYTES + 24
 _QUEUES_AT = _HEADER_BYTES + 56
-_TCP_INFO = 2
-_UNSENT_AT = 144  # tcpi_notsent_bytes
+_TCP_INFO = _AF_INET = 2
+_SILENT_AT, _UNSENT_AT = 52, 144  # tcpi_last_data_recv, tcpi_notsent_bytes
 
 
 def queues(messages: Iterable[bytes]) -> Queues:
@@ -59,15 +73,26 @@ def queues(messages: Iterable[bytes]) -> Queues:
     for message in messages:
         received, unacknowledged = struct.unpack_from("=II", message, _QUEUES_AT)
         unread += received
-        unsent += unacknowledged if message[_RETRANSMITS_AT] else _unsent(message)
+        if (never_sent := _tcp_info(message, _UNSENT_AT)) != RENEWAL_REPLY_BYTES:
+            unsent += unacknowledged if message[_RETRANSMITS_AT] else never_sent
     return Queues(unread=unread, unsent=unsent)
 
 
-def _unsent(message: bytes) -> int:
+def connection(message: bytes) -> ClientConnection:
+    """From one message of the same dump."""
+    address_bytes = 4 if message[_HEADER_BYTES] == _AF_INET else 16
+    return ClientConnection(
+        host=str(ipaddress.ip_address(message[_PEER_AT : _PEER_AT + address_bytes])),
+        silent_s=_tcp_info(message, _SILENT_AT) / 1000,
+        withheld=_tcp_info(message, _UNSENT_AT) == RENEWAL_REPLY_BYTES,
+    )
+
+
+def _tcp_info(message: bytes, field_at: int) -> int:
     at = _HEADER_BYTES + _MESSAGE_BYTES
     while at + 4 <= len(message):
         length, kind = struct.unpack_from("=HH", message, at)
-        if kind == _TCP_INFO and length >= 4 + _UNSENT_AT + 4:
-            return int(struct.unpack_from("=I", message, at + 4 + _UNSENT_AT)[0])
+        if kind == _TCP_INFO and length >= 4 + field_at + 4:
+            return int(struct.unpack_from("=I", message, at + 4 + field_at)[0])
         at += max(4, (length + 3) & ~3)
     return 0

@@ -92,11 +92,17 @@ def volume_show(name: str, json_wanted: bool) -> None:
 @force_option
 @_timeout
 @click.option("--automatic", is_flag=True, help="Do nothing in maintenance mode. This is for units and timers.")
+@click.option("--now", is_flag=True, help="Do not wait for idle clients that hold locks.")
 @changing
-def volume_move(name: str, node: str | None, planning: bool, force: bool, timeout_s: float, automatic: bool) -> None:
+def volume_move(
+    name: str, node: str | None, planning: bool, force: bool, timeout_s: float, automatic: bool, now: bool
+) -> None:
     """Move a volume to another node.
 
     Without NODE, the best backup node is chosen. The command waits until the volume is served there.
+
+    If idle clients hold locks, the move first waits a few seconds until they can follow at once. All clients keep
+    working meanwhile.
 
     Example: hactl volume move v1 n2
     """
@@ -112,7 +118,7 @@ def volume_move(name: str, node: str | None, planning: bool, force: bool, timeou
         plan = Plan(volume=before, steps=planned_move(before, target), stall=lambda: stall_of_move(name), backups=after)
         plan.agree(planning=planning, force=force)
     began = time.monotonic()
-    goal = call(MoveVolume(volume=name, node=target or "")).target
+    goal = call(MoveVolume(volume=name, node=target or "", now=now)).target
     progress(f"moving volume {name} {f'from {before.server} ' if before.server else ''}to {goal}")
     time.sleep(MOVE_LEAST_S)
     wait_for_volume(name, lambda one: one.server == goal and one.is_served, timeout_s)
@@ -358,6 +364,8 @@ def whereabouts(volume: VolumeStatus) -> str:
     """Describes the state of the volume as a step of a command's progress."""
     if volume.server is None:
         return "waiting for a node to take the volume" if volume.wanted == Wanted.STARTED else "the volume is stopped"
+    if volume.move_awaits:
+        return f"{volume.server} still serves, and waits for the idle lock holders {', '.join(volume.move_awaits)}"
     return STEPS.get(volume.state, f"the volume is {volume.state} on {{}}").format(volume.server)
 
 
@@ -368,5 +376,6 @@ def wait_for_volume(name: str, done: Callable[[VolumeStatus], bool], timeout_s: 
         show=whereabouts,
         what=f"volume {name}",
         timeout_s=timeout_s,
+        slowly=lambda one: bool(one.move_awaits),
         hint=lambda one: "; ".join(one.problems) or (SERVED_ELSEWHERE if one.is_served else "No reason is known"),
     )

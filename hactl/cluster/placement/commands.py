@@ -113,4 +113,5 @@ def _move(request: MoveVolume, start: Directive, plan: PlacementPlan, facts: Clu
         why = unfit(target, facts.reports_of(volume).get(target), facts)
         raise RequestRefused(f"{target} is not ready to take {volume}: {why or 'it is not in its list of nodes'}")
     cause = request.cause + (f" by {request.by}" if request.by else "")
-    return replace(start, source=source, target=target, cause=cause, until_unix_ms=facts.now_unix_ms + DEADLINE_MS)
+    move = replace(start, source=source, target=target, cause=cause, unhurried=not request.now)
+    return replace(move, until_unix_ms=facts.now_unix_ms + DEADLINE_MS)

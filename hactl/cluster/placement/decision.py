@@ -96,8 +96,9 @@ def _take_away(plan: PlacementPlan, volume: str, current: Assignment, facts: Clu
     """Returns the plan in which the assigned node is to leave the volume (P2, P4, P9), or None if it keeps it."""
     node = current.node
 
-    def move(plan: PlacementPlan, cause: Cause, why: str) -> PlacementPlan | None:
-        return enact(Release(cause, volume, node, {"cause": why, "decided_unix_ms": facts.now_unix_ms}), plan, facts)
+    def move(plan: PlacementPlan, cause: Cause, why: str, *, unhurried: bool = False) -> PlacementPlan | None:
+        details = {"cause": why, "decided_unix_ms": facts.now_unix_ms, "unhurried": unhurried}
+        return enact(Release(cause, volume, node, details), plan, facts)
 
     def withdraw(why: str) -> PlacementPlan | None:
         release = Release(cause_of_change(plan, volume, facts), volume, node, {"cause": why})
@@ -105,9 +106,9 @@ def _take_away(plan: PlacementPlan, volume: str, current: Assignment, facts: Clu
 
     order = new_order(plan, volume, facts)
     if order is not None and order.source == node and order.target in candidates(plan, volume, facts):
-        return move(begin_order(plan, volume, order), Cause.ORDER, order.cause)
+        return move(begin_order(plan, volume, order), Cause.ORDER, order.cause, unhurried=order.unhurried)
     if on_standby(node, facts) and candidates(plan, volume, facts):
-        return move(plan, Cause.ORDER, f"{node} is on standby")
+        return move(plan, Cause.ORDER, f"{node} is on standby", unhurried=True)
     if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):
         preferring = replace(plan, prefer={**plan.prefer, volume: others[0]})  # The last owner would rank first.
         return move(preferring, cause_of_change(plan, volume, facts), f"{node} {HANDED_OVER}: {why}")

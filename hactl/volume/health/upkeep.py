@@ -44,16 +44,23 @@ async def poll(volume: LocalVolume) -> None:
             elif volume.served:
                 # The state machine checks the disk.
                 volume.readiness_blocker, volume.checked_s = None, node.clock.monotonic_s()
-                with suppress(Exception):
-                    await executor.tend_clients()
-                if not executor.busy:
-                    volume.services, volume.snapshot_unix_s, volume.usage = await executor.inspect()
-                    volume.replay = volume.replay.add(volume.usage.replay_ms if volume.usage else None)
-                node.background.start(_continue_lun_change(volume))
+                if not node.turns.busy:
+                    await _tend(volume)
             elif volume.runtime.machine.phase in TAKING:
                 with suppress(Exception):  # The handle keeps what is found, and the state machine verifies it.
                     await executor.on_disk(volume.storage.disk.verify)
         await asyncio.sleep(POLL_EVERY_S)
+
+
+async def _tend(volume: LocalVolume) -> None:
+    """The first call also changes the host's network, which makes every other volume read that again."""
+    executor = volume.runtime.executor
+    with suppress(Exception):
+        await executor.tend_clients()
+    if not executor.busy:
+        volume.services, volume.snapshot_unix_s, volume.usage = await executor.inspect()
+        volume.replay = volume.replay.add(volume.usage.replay_ms if volume.usage else None)
+    volume.node.background.start(_continue_lun_change(volume))
 
 
 async def _check_readiness(volume: LocalVolume) -> None:
@@ -69,7 +76,8 @@ async def _check_readiness(volume: LocalVolume) -> None:
         if not volume.storage.fits(found):
             node.scan_due.set()
         volume.awaits = "preparing its export has not finished"
-        await executor.prepare()
+        if volume.readiness_blocker or not node.turns.busy:  # Starting volumes need the CPU more.
+            await executor.prepare()
         label = found
     except Exception as error:
         blocker = str(error) or None

@@ -20,7 +20,7 @@ from fs.model import DEFAULT_VERSIONS, VolumeSpec
 from fs.nfs import grace
 from fs.stack import Stack
 from hactl.background import Background
-from hactl.volume.executor import Executor
+from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.kinds import LUN_SET, StorageKind, kind_of
 from hactl.volume.storage.sets import LunSet

@@ -28,7 +28,7 @@ from fs.kernel.record import Room
 from fs.mount._file_system import MirrorDevice
 from fs.stack import Stack
 from hactl.background import Background
-from hactl.volume.executor import Executor
+from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.keeper import MirrorKeeper

@@ -8,8 +8,8 @@ from typing import Any
 from unittest.mock import Mock
 
 from fs.health.faults import ServiceCheck, ServiceFault
-from hactl.volume.executor import Executor
 from hactl.volume.state_machine import RunStep, StepDone, VolumeStep
+from hactl.volume.steps.executor import Executor
 from hactl.volume.timeline import HostClock, Timeline
 from tests.hactl.volume.fake_service import FakeService
 

@@ -19,10 +19,10 @@ from fs.model import GraceStatus
 from hactl.background import Background
 from hactl.cluster.history.store import History, Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
-from hactl.volume import executor
-from hactl.volume.executor import Executor
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, RunStep, StepDone, StepFailed, Volume, VolumePhase, VolumeStep
+from hactl.volume.steps import departure, executor
+from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.timeline import HostClock, Timeline
 from tests.fencing.conftest import label_for
@@ -300,7 +300,7 @@ def test_the_unmount_is_put_off_only_if_the_next_primary_does_not_wait_for_it(se
         rig.assign(2, mine=False)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
 
-    monkeypatch.setattr("hactl.volume.executor.SEALED_REST_S", rest_s)
+    monkeypatch.setattr("hactl.volume.steps.executor.SEALED_REST_S", rest_s)
     monkeypatch.setattr(asyncio, "sleep", noting_the_rest)
     rig.ports.seal = lambda: sealed
     asyncio.run(go())
@@ -416,7 +416,7 @@ def test_a_planned_move_answers_running_requests_before_the_address_goes() -> No
 def test_services_that_take_long_to_stop_are_progress_for_a_limited_time(monkeypatch: pytest.MonkeyPatch) -> None:
     async def go() -> None:
         rig, stopped = Rig(), threading.Event()
-        monkeypatch.setattr(executor, "UNITS_S", 1.1)
+        monkeypatch.setattr(departure, "UNITS_S", 1.1)
         monkeypatch.setattr(rig.ports, "stop_units", lambda within_s: str(stopped.wait()))
         work = rig.runtime.executor
         first = work.progress(VolumeStep.SHUT)
@@ -457,7 +457,7 @@ def test_what_hangs_after_the_services_stopped_is_no_progress(monkeypatch: pytes
 def test_the_address_goes_though_an_operation_of_a_client_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     async def go() -> None:
         rig, disk_answers = Rig(), threading.Event()
-        monkeypatch.setattr(executor, "FINISH_S", 0.01)
+        monkeypatch.setattr(departure, "FINISH_S", 0.01)
         monkeypatch.setattr(rig.ports, "finish_requests", lambda within_s: disk_answers.wait())
         left = asyncio.get_running_loop().create_task(rig.runtime.executor.run(RunStep(step=VolumeStep.SHUT)))
         await rig.until(lambda: "gate-shut" in rig.ports.calls)

@@ -165,6 +165,6 @@ def test_a_mirror_is_mounted_through_its_own_device() -> None:
 @pytest.mark.parametrize("growth", [changes.Grow(volume="v1"), changes.ChangeLuns(volume="v1", joins=("b",))])
 def test_a_file_system_with_recorded_errors_does_not_begin_to_grow(monkeypatch, growth):
     service = FakeService(usage=lambda: SimpleNamespace(errors=1))
-    monkeypatch.setattr("hactl.volume.executor.Executor._made", lambda self: service)
+    monkeypatch.setattr("hactl.volume.steps.executor.Executor._made", lambda self: service)
     with pytest.raises(RequestRefused, match=r"recorded errors.*hactl volume check v1 --repair"):
         owned(replace(SINGLE, stack="lvm"), growth)

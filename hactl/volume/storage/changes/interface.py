@@ -20,7 +20,7 @@ from fencing.model import Identity
 from fs.errors import FsError
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import AddLeg, Cancelled, ChangeLuns, RemoveLeg
-from hactl.volume.executor import Executor
+from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 

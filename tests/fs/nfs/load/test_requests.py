@@ -7,6 +7,7 @@ import socket
 import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -21,6 +22,7 @@ from fs.model import GateMessages, VolumeSpec
 from fs.nfs.load import _requests
 from fs.nfs.load._requests import Requests
 from fs.nfs.load.requests import Queues
+from fs.peers import NFS_PORT
 
 SO_ATTACH_FILTER = 26
 ETH_P_ALL = 0x0003
@@ -38,10 +40,10 @@ def family(request: pytest.FixtureRequest) -> int:
 
 
 @contextlib.contextmanager
-def connection(family: int) -> Iterator[tuple[socket.socket, socket.socket]]:
+def connection(family: int, port: int = 0) -> Iterator[tuple[socket.socket, socket.socket]]:
     """(client, server)."""
     with (
-        socket.create_server((OWN[family], 0), family=family) as listening,
+        socket.create_server((OWN[family], port), family=family) as listening,
         socket.create_connection(listening.getsockname()[:2]) as client,
         listening.accept()[0] as server,
     ):
@@ -129,6 +131,52 @@ def test_the_messages_of_a_gate_hold_requests_back_and_let_them_in_again(spec: V
     with ThreadPoolExecutor(1) as thread:
         if error := thread.submit(refuse_and_admit).result():
             pytest.skip(f"this kernel has no such filter: {os.strerror(error)}")
+
+
+def renewal_reply(operations=1, first=53):
+    words = (0x80000050, 7, 1, 0, 0, 0, 0, 0, 0, operations, first)
+    return struct.pack("!11I", *words).ljust(84, b"\0")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace wants root")
+def test_only_the_reply_to_a_renewal_is_withheld_and_the_next_reply_takes_it_along(spec, family):
+    def exchange(served, requests, client, server):
+        def withheld():
+            return [(each.host, each.withheld) for each in requests.connections()] == [(OWN[family], True)]
+
+        for other in (renewal_reply(operations=2), renewal_reply(first=22), renewal_reply()[:80]):
+            server.sendall(other)
+            assert not withheld() and client.recv(200) == other
+        server.sendall(renewal_reply())
+        with contextlib.closing(NetlinkSocket(4)) as diag:
+            assert withheld() and requests._queues(diag).unsent == 0
+        server.sendall(b"the next reply")
+        assert not withheld() and client.recv(200) == renewal_reply() + b"the next reply"
+        server.sendall(renewal_reply())
+        assert withheld()
+        served.admit_requests()
+        assert client.recv(200) == renewal_reply()
+        assert Path("/proc/sys/net/ipv4/tcp_retries2").read_text() == "15\n"
+
+    def in_namespace():
+        own = Loopback("v1")
+        _libc.unshare(_libc.CLONE_NEWNET)
+        with contextlib.closing(NetlinkSocket()) as own.netlink:
+            own.set_up("lo")
+            served = FloatingAddress(spec, own, None)
+            served.admit_requests()
+            try:
+                served.withhold_renewals()
+            except OSError as error:
+                return error
+            with connection(family, NFS_PORT) as (client, server):
+                client.settimeout(5)
+                server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                return exchange(served, Requests(None, SimpleNamespace(family=family)), client, server)
+
+    with ThreadPoolExecutor(1) as thread:
+        if error := thread.submit(in_namespace).result():
+            pytest.skip(f"this kernel has no such filter: {error}")
 
 
 def test_queues_tell_what_is_unread_and_what_never_left(family: int, monkeypatch: pytest.MonkeyPatch) -> None:

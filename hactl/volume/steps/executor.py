@@ -30,6 +30,7 @@ from hactl.volume.gate import GateKeeper
 from hactl.volume.health.full_pool import NO_SPACE, Refusals
 from hactl.volume.health.reclaim import ReclaimWatch
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
+from hactl.volume.steps.departure import Departure
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
 
@@ -37,20 +38,11 @@ T = TypeVar("T")
 SHORTAGE_S = (DOUBT_MS - 500) / 1000
 """Just before the machine would call the disk silent."""
 SHORTAGE_RETRY_S = 0.1
-FINISH_S = 2.0
-"""How long the address waits for running requests of clients. They take milliseconds, unless the disk is slow or does
-not answer; all clients wait meanwhile."""
 SEALED_REST_S = 0.25
 """How long the unmount of a sealed file system is put off. It only frees memory, and meanwhile the takeover needs the
 CPUs: this node may be the leader, or a virtual machine on the same host as the next primary."""
-FLUSH_LOOK_S = 1.0
 GRACE_LOOK_S = 0.5
 """How long WATCH_GRACE waits for the service's thread. Only a silent disk may make that step overdue."""
-RECALL_S = 5.0
-"""How long a planned move waits for clients to return their delegations. Clients are served meanwhile."""
-UNITS_S = 30.0
-"""How long the administrator's services may take to stop before a planned move, until they are killed. The address
-serves clients meanwhile."""
 _WRITING_STEPS = (VolumeStep.ACQUIRE, VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT)
 
 
@@ -101,6 +93,7 @@ class Executor:
         self._long_calls: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
         self._sound_s, self._acquiring = self._now_s(), False
+        self.departure = Departure(self._volume, self, gate)
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
         self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
@@ -156,45 +149,40 @@ class Executor:
                     await self._import_records()
             case VolumeStep.TRACK:
                 self._reclaim, self._grace_look = ReclaimWatch(), None
-                await self._timed(run.step, lambda service: service.nfs.start_tracking())
+                await self.timed(run.step, lambda service: service.nfs.start_tracking())
             case VolumeStep.EXPORT:
-                await self._timed(run.step, self._start_nfsd)
+                await self.timed(run.step, self._start_nfsd)
             case VolumeStep.OPEN:
                 return await self._open()
             case VolumeStep.RESTART:
                 await self._gate.shut(self._volume)
-                await self._timed(VolumeStep.UNEXPORT, lambda service: service.nfs.stop_nfsd())
+                await self.timed(VolumeStep.UNEXPORT, lambda service: service.nfs.stop_nfsd())
             case VolumeStep.RESET:
                 await self._gate.shut(self._volume)
                 return await self.on_service(lambda service: service.reset())
             case VolumeStep.SHUT:
                 if not run.forced:
-                    await self._finish_long_calls()
-                    await self.on_service(lambda service: service.thaw())
-                    await self._units(self._stop_units)
-                    if await self._flush():
-                        await self._recall_delegations()
-                    await self._finish_requests()
+                    await self.departure.prepare()
                 with self.timeline.time(run.step):
                     await self._gate.shut(self._volume)
                     await self.on_service(lambda service: service.remove_address())
                 self._reclaim = ReclaimWatch()
                 if run.forced:
                     await self.on_service(lambda service: service.thaw())
-                    await self._units(lambda service: service.stop_units(0))
+                    await self.on_units(lambda service: service.stop_units(0))
             case VolumeStep.UNEXPORT:
-                await self._timed(run.step, lambda service: service.nfs.stop_nfsd())
+                await self.timed(run.step, lambda service: service.nfs.stop_nfsd())
             case VolumeStep.UNTRACK:
-                await self._timed(run.step, lambda service: service.nfs.stop_tracking())
+                await self.timed(run.step, lambda service: service.nfs.stop_tracking())
             case VolumeStep.SEAL:
-                await self._finish_long_calls()
+                await self.finish_long_calls()
                 with self.timeline.time(run.step):
                     writes_later = self.disk.writes_after_unmount
                     return not writes_later and await self.on_service(lambda service: service.file_system.seal())
             case VolumeStep.UNMOUNT:
                 if run.sealed:
                     await asyncio.sleep(SEALED_REST_S)
-                await self._finish_long_calls()
+                await self.finish_long_calls()
                 with self.timeline.time(run.step):
                     forced = await self.on_service(lambda service: self._unmount(service, force=run.forced))
                 await self.on_service(lambda _: self.disk.disassemble())
@@ -236,17 +224,20 @@ class Executor:
 
     async def on_long(self, call: Callable[[VolumeService], T]) -> T:
         """For a call that may take minutes. A planned move waits for it while clients are still served."""
+        return await asyncio.shield(self.start_long(call))
+
+    def start_long(self, call: Callable[[VolumeService], T]) -> asyncio.Future[T]:
         future = asyncio.get_running_loop().run_in_executor(self._long_thread, lambda: call(self._made()))
         self._long_calls.add(future)
         future.add_done_callback(self._long_calls.discard)
-        return await asyncio.shield(future)
+        return future
 
     @property
     def busy(self) -> bool:
         """A long call is running."""
         return bool(self._long_calls)
 
-    async def _finish_long_calls(self) -> None:
+    async def finish_long_calls(self) -> None:
         while self._long_calls:
             await asyncio.wait(self._long_calls)
 
@@ -280,7 +271,7 @@ class Executor:
         """Does not queue behind the volume's threads, which may be waiting for the disk."""
         return await asyncio.to_thread(self._service.nfs.governor.load) if self._service else None
 
-    async def _timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
+    async def timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
         with self.timeline.time(name):
             await self.on_service(call)
 
@@ -346,8 +337,8 @@ class Executor:
                 return False
         self.timeline.add("address", start_s)
         self._reclaim.reopened()
-        await self._timed("wake", lambda service: service.wake_clients())
-        await self._units(lambda service: service.units.start())
+        await self.timed("wake", lambda service: service.wake_clients())
+        await self.on_units(lambda service: service.units.start())
         return True
 
     async def _insist(self, run: RunStep) -> bool:
@@ -409,13 +400,13 @@ class Executor:
 
         def look(service: VolumeService) -> tuple[str, int, Usage | None]:
             failed = service.trouble()
-            snapshot_unix_s, full = self._within(MAKE_WITHIN_S, service.file_system.snapshots.watch)
+            snapshot_unix_s, full = self.within(MAKE_WITHIN_S, service.file_system.snapshots.watch)
             return failed or full, snapshot_unix_s, service.file_system.usage()
 
         return await self.on_long(look)
 
-    async def _units(self, do: Callable[[VolumeService], str]) -> None:
-        """The administrator's services, which keep no volume from being served or left."""
+    async def on_units(self, do: Callable[[VolumeService], str]) -> bool:
+        """Returns whether there were any services. They keep no volume from being served or left."""
         start_s = self._now_s()
         try:
             done = await self.on_service(do)
@@ -423,24 +414,26 @@ class Executor:
             done = f"FAILED: {failed}"
         if done:
             self.timeline.add("services", start_s, done)
-
-    def _stop_units(self, service: VolumeService) -> str:
-        return self._within(UNITS_S, lambda: service.stop_units(UNITS_S))
+        return bool(done)
 
     async def on_snapshots(self, call: Callable[[Snapshots], T]) -> T:
         """A planned move waits for it: that is progress, too."""
         return await self.on_long(
-            lambda service: self._within(MAKE_WITHIN_S, lambda: call(service.file_system.snapshots))
+            lambda service: self.within(MAKE_WITHIN_S, lambda: call(service.file_system.snapshots))
         )
 
-    def _within(self, limit_s: float, call: Callable[[], T]) -> T:
-        self._busy_until_s = self._now_s() + limit_s
+    def within(self, limit_s: float, call: Callable[[], T]) -> T:
+        self.begin_busy(limit_s)
         try:
             return call()
         finally:
-            self._end_busy()
+            self.end_busy()
 
-    def _end_busy(self) -> None:
+    def begin_busy(self, limit_s: float) -> None:
+        """This time counts as progress of a planned move."""
+        self._busy_until_s = self._now_s() + limit_s
+
+    def end_busy(self) -> None:
         """What hangs afterwards is no progress. The count never returns to a value that the leader has seen."""
         self._busy_until_s = min(self._now_s(), self._busy_until_s)
 
@@ -468,7 +461,7 @@ class Executor:
         start_s = self._now_s()
         if await self.on_service(lambda service: service.nfs.nfsd_runs()):
             # An earlier release left nfsd running with nfsdcld. It is restarted, and clients reclaim as after a move.
-            await self._finish_requests()
+            await self.departure.finish_requests()
             await self._gate.shut(self._volume)
             await self.on_service(lambda service: service.remove_address())
             await self.on_service(lambda service: service.nfs.stop_nfsd())
@@ -476,38 +469,3 @@ class Executor:
         await self.on_disk(lambda: self.disk.note(lambda label: replace(label, records_apart=True)))
         await self.on_service(lambda service: service.legacy_records.remove_source())
         self.timeline.add("records", start_s, note)
-
-    async def _flush(self) -> bool:
-        """Waits while the disk makes progress, and returns whether it ended. An error recurs in the unmount."""
-        flush = self._timed("flush", lambda service: service.file_system.flush())
-        flushing = asyncio.gather(flush, return_exceptions=True)
-        before = None
-        while not flushing.done() and before != (before := self.progress(VolumeStep.UNMOUNT)):
-            self._busy_until_s = self._now_s() + FLUSH_LOOK_S
-            await asyncio.wait([flushing], timeout=FLUSH_LOOK_S)
-        self._end_busy()
-        return flushing.done()
-
-    async def _recall_delegations(self) -> None:
-        """The time is limited here too, because the service's thread may be waiting for the disk."""
-        start_s = self._now_s()
-        try:
-            async with asyncio.timeout(RECALL_S + 1):
-                note = await self.on_service(
-                    lambda service: self._within(RECALL_S, lambda: service.nfs.recall_delegations(RECALL_S))
-                )
-        except Exception as error:
-            note = f"NOT CHECKED, so clients with delegations may lose locks: {str(error) or 'it took too long'}"
-        if note:
-            self.timeline.add("delegations", start_s, note)
-
-    async def _finish_requests(self) -> None:
-        """The address goes next, whatever goes wrong here. The time is limited here too: the thread may hang in a
-        write."""
-        start_s, wrong = self._now_s(), ""
-        try:
-            async with asyncio.timeout(FINISH_S):
-                await self.on_service(lambda service: service.finish_requests(FINISH_S))
-        except Exception as failed:
-            wrong = f"NOT ALL ANSWERED, applications may get false errors: {failed or 'it took too long'}"
-        self.timeline.add("requests", start_s, wrong)

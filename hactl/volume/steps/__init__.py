@@ -1,0 +1,1 @@
+"""Carries out the steps that the state machine of a volume asks for."""

@@ -1,0 +1,66 @@
+"""Delays a planned move until idle lock holders can follow it at once. `fs/nfs/load/renewals.py` has the rules."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+from fs._service import VolumeService
+from hactl.errors import HaError
+from hactl.volume.gate import GateKeeper
+from hactl.volume.health.reclaim import AWAITED_NAMED
+from hactl.volume.timeline import Timeline
+
+LOOK_S = 0.1
+UPKEEP_S = 1.0
+LEASE_MARGIN_S = 0.3
+"""The gate closes so long before the first NFS lease can end."""
+
+
+@dataclass(slots=True, kw_only=True)
+class IdleWait:
+    """Clients are served during the wait. All methods run on the event loop."""
+
+    volume: str
+    gate: GateKeeper
+    timeline: Timeline
+    on_service: Callable[[Callable[[VolumeService], Any]], Awaitable[Any]]
+    upkeep: Callable[[], Awaitable[None]]
+    """Is called once a second. It shows the leader progress, and keeps the volume ready to leave."""
+    wanted: bool = False
+    """The newest order allows the wait."""
+    awaited: tuple[str, ...] = ()
+    """The first of the clients for which the move is waiting."""
+
+    async def run(self, finish_s: float) -> None:
+        """`finish_s` must be left afterwards for running requests. The move continues, whatever fails here."""
+        start_s = self.timeline.clock.monotonic_s()
+        try:
+            if self.wanted and (first := await self._look()):
+                await self._wait(finish_s)
+                late = f"; NOT IN TIME: {', '.join(self.awaited)}" if self.awaited else ""
+                self.timeline.add("idle", start_s, f"idle lock holders: {len(first)}{late}")
+        except Exception as error:
+            self.timeline.add("idle", start_s, f"NOT AWAITED: {str(error) or type(error).__name__}")
+        finally:
+            self.awaited = ()
+
+    async def _look(self) -> tuple[str, ...]:
+        found: tuple[str, ...] = await self.on_service(lambda service: service.nfs.awaited_by_move())
+        self.awaited = found[:AWAITED_NAMED]
+        return found
+
+    async def _wait(self, finish_s: float) -> None:
+        now_s = self.timeline.clock.monotonic_s
+        open_s = await self.on_service(lambda service: service.nfs.nfsd.lease_s()) - LEASE_MARGIN_S
+        upkeep_s, until_s = now_s(), now_s() + open_s - finish_s
+        if not await self.gate.limit(self.volume, open_s):  # I3
+            raise HaError("hactl-nodewatch has not confirmed when it will close the gate")
+        await self.on_service(lambda service: service.address.withhold_renewals())
+        while self.wanted and self.gate.admits(self.volume) and await self._look() and now_s() < until_s:
+            if now_s() >= upkeep_s:
+                upkeep_s = now_s() + UPKEEP_S
+                await self.upkeep()
+            await asyncio.sleep(LOOK_S)
