@@ -7,7 +7,7 @@ The kernel keeps the caches, opens and locks of the clients apart, as if they we
 
 import ipaddress
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 
 from hwlab.errors import LabError
@@ -35,9 +35,8 @@ done
 """
 # Deleting the link frees the address even if a mount that cannot reach its server keeps the namespace alive.
 REMOVE = f"""
-for path in /run/netns/extra*; do
-    [ -e $path ] || continue
-    name=${{path##*/}}
+for name; do
+    [ -e /run/netns/$name ] || continue
     tc -n $name qdisc delete dev $name root 2>/dev/null
     timeout -s KILL 10 umount -ci {MOUNTS}/$name || umount -cifl {MOUNTS}/$name
     ip -n $name link delete $name
@@ -70,19 +69,21 @@ def plan(share: Share, count: int) -> list[ExtraClient]:
     ]
 
 
-@contextmanager
-def extra_clients(stage: Stage, count: int) -> Iterator[Sequence[ExtraClient]]:
+def extra_clients(stage: Stage, count: int) -> AbstractContextManager[Sequence[ExtraClient]]:
     """Mounts the served volume on `count` new clients. They replace any that an interrupted run left behind."""
-    share = stage.share
-    clients = plan(share, count)
+    _run(stage, f"set -- $(ls /run/netns | grep ^extra); {REMOVE}")
+    return mounted(stage, stage.share, plan(stage.share, count))
+
+
+@contextmanager
+def mounted(stage: Stage, share: Share, clients: Sequence[ExtraClient]) -> Iterator[Sequence[ExtraClient]]:
     pairs = [word for client in clients for word in (client.name, str(client.address))]
-    _run(stage, REMOVE)
     try:
         _run(stage, ADD, share.client_link, share.source, share.options, *pairs)
         yield clients
     finally:
         with suppress(LabError):
-            _run(stage, REMOVE)
+            _run(stage, REMOVE, *(client.name for client in clients))
 
 
 def switch_off(stage: Stage, client: ExtraClient) -> None:

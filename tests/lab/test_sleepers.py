@@ -10,7 +10,7 @@ from subprocess import PIPE
 
 import pytest
 
-from hwlab.cluster.extra_clients import ExtraClient, extra_clients
+from hwlab.cluster.extra_clients import ExtraClient, extra_clients, switch_off, switch_on
 from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import serve, status, wait_until, wait_until_serving
 from hwlab.cluster.stage import LabStage
@@ -28,8 +28,8 @@ TRACKING = f"{MODULES_DIR}/fs/nfs/tracking"
 Patch = tuple[str, str, str]
 SLOW_WRITE = (
     "registry.py",
-    "written = self._write(after)",
-    "__import__('time').sleep(1); written = self._write(after)",
+    "written = self._write(",
+    "__import__('time').sleep(1); written = self._write(",
 )
 ANSWER_FIRST = ("keeper.py", "self._held.append(request)", "self._nfsd.open_barrier(request)")
 HOLDER = """
@@ -210,3 +210,25 @@ def test_a_dormant_client_keeps_a_lock_that_it_takes_from_a_new_address(
     wait_until(lambda: str(new) in primary.sh("ip netns exec hactl-v1 ss -tn"), "a connection from the new address")
     await_dormant(lab, client)
     assert_keeps_a_new_lock(lab, holder)
+
+
+def test_a_holder_that_was_off_for_minutes_left_the_record_and_keeps_its_lock_when_it_is_back(lab, client):
+    stage, address = LabStage(lab), str(client.address.ip)
+
+    def dormant():
+        rows = json.loads(server(lab).sh("hactl client list v1 --json"))
+        return [row["dormant"] for row in rows if row["address"] == address and row["locks"]]
+
+    with closing(Holder(lab, f"{client.mount_point}/held")) as holder:
+        assert holder.ask("lock") == "ok"
+        switch_off(stage, client)
+        try:
+            wait_until(lambda: dormant() == [True], "the holder to leave the record", 240, every_s=5)
+            wait_until(lambda: not status([server(lab)])["volumes"][0]["nfs"]["delaying"], "a status without it")
+        finally:
+            switch_on(stage, client)
+        assert holder.ask("write") == "ok"
+        primary = server(lab)
+        primary.power.off()
+        assert holder.ask("write") == "ok"
+        primary.power.on()

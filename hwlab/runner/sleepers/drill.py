@@ -23,7 +23,17 @@ from hwlab.runner.evidence import collect
 from hwlab.runner.feed import read_clock, run_script, wait
 from hwlab.runner.series import DrillExit
 from hwlab.runner.sleepers import rules
-from hwlab.runner.sleepers.plan import KILL, LEAD_S, RoundPlan, Wake, fault_of, plan_round
+from hwlab.runner.sleepers.plan import (
+    HELD_MOVE,
+    HOLDER_FAULTS,
+    HOLDERS_EVERY,
+    KILL,
+    LEAD_S,
+    RoundPlan,
+    Wake,
+    fault_of,
+    plan_round,
+)
 
 NAME = "sleepers"
 ROUNDS = 100
@@ -32,6 +42,26 @@ PATIENCE_S = 180.0
 """The drill judges no times, so it waits long for everything that has to happen."""
 DORMANT_S = 30.0
 """After this time, a round starts even without dormant clients."""
+HOLDERS_APART_S = 1.5
+"""Idle holders fall silent one after another, so that they renew their NFS leases at different times."""
+# Two connections have only the 84 bytes of a renewal's reply in their queue. Starting `ss` again and again would be too
+# slow to see that. hactld stays stopped, so only node watch can end the withholding.
+KILL_WHILE_WITHHOLDING = """
+import os, signal, subprocess, sys, time
+daemon = int(subprocess.check_output(["systemctl", "show", "--property=MainPID", "--value", "hactld"]))
+def withheld():
+    tables = (open(f"/proc/self/net/{name}").read() for name in ("tcp", "tcp6"))
+    return sum(table.count(" 01 00000054:") for table in tables)
+subprocess.Popen(["hactl", "volume", "move", *sys.argv[1:], "--timeout", "1"], stdout=subprocess.DEVNULL)
+deadline_s = time.monotonic() + 30
+while withheld() < 2:
+    if time.monotonic() > deadline_s:
+        sys.exit("no two replies were withheld")
+    time.sleep(0.02)
+os.kill(daemon, signal.SIGKILL)
+subprocess.run(["systemctl", "stop", "hactld"], check=True)
+sys.exit(None if withheld() else "the move had already begun")
+"""
 
 
 class Commands:
@@ -94,10 +124,14 @@ class SleepersRun:
             primary, backup = self._await_cluster(all_ready=fault_of(number) == KILL)
             dormant = self._await_dormant(primary)
             plan = plan_round(self._seed, number, groups=self._groups, dormant=dormant, holding=self._holding)
-            if number == rounds:
+            holders_follow = number == rounds or number % HOLDERS_EVERY == 0
+            if holders_follow:
                 plan = replace(plan, wakes=tuple(replace(wake, keep=False) for wake in plan.wakes))
             log(f"round {number} of {rounds}: {plan.fault} of {primary}, {len(dormant)} sleepers are dormant")
             self._play_round(plan, primary, backup, dormant)
+            for fault in HOLDER_FAULTS if holders_follow else ():
+                log(f"after round {number}: {fault}")
+                self._play_holders(fault)
             if any(rules.violations(self.history())):
                 return
         for name in self._addresses:
@@ -118,12 +152,8 @@ class SleepersRun:
             self._commands.forget(primary)
         else:
             said = self._commands.run(primary, f"volume move {self._stage.share.volume} {backup}")
-        wait_until(
-            lambda: self._status().server not in ("", primary),
-            f"another node to serve after the {plan.fault}" + ("" if plan.fault == KILL else f": {said}"),
-            PATIENCE_S,
-        )
-        times = {"began_ms": began_ms, "fault_ms": fault_ms, "served_ms": now_ms()}
+        served_ms = self._await_successor(primary, plan.fault + ("" if plan.fault == KILL else f": {said}"))
+        times = {"began_ms": began_ms, "fault_ms": fault_ms, "served_ms": served_ms}
         self._rounds.append(rules.SleepersRound(fault=plan.fault, node=primary, dormant=dormant, **times))
         if plan.fault == KILL:
             self._stage.fault("power-on", primary)
@@ -131,6 +161,47 @@ class SleepersRun:
             self._order(wake.client, "prove", keep=wake.keep)
         self._await("proved", len(plan.wakes), since)
         self._holding = [wake.client for wake in plan.wakes if wake.keep]
+
+    def _play_holders(self, fault: str) -> None:
+        """Four sleepers take their locks and stay silent, while the contender keeps asking for them."""
+        (primary, backup), volume = self._await_cluster(all_ready=False), self._stage.share.volume
+        began_ms, since, holders = now_ms(), len(self._feed.events), [*self._groups[0][:2], *self._groups[1][:2]]
+        for name in holders:
+            self._order(name, "wake", after_s=0, quiet_s=0)
+            self._order(name, "prove", keep=True)
+            time.sleep(HOLDERS_APART_S)
+        self._await("proved", len(holders), since)
+
+        def named() -> bool:
+            nfs = (self._commands.table(primary, f"volume show {volume}") or {}).get("nfs") or {}
+            return sum("holds a lock" in reason for reason in nfs.get("delaying", ())) >= len(holders)
+
+        wait_until(named, "the status to name the idle lock holders", DORMANT_S, every_s=0.5)
+        fault_ms, self._observer = now_ms(), backup
+        if fault == HELD_MOVE:
+            self._commands.run(backup, f"volume move {volume} {backup}")
+        else:
+            kill = ["nsenter", f"--net=/run/netns/hactl-{volume}", "python3", "-c", KILL_WHILE_WITHHOLDING]
+            if (done := self._stage.exec(primary, [*kill, volume, backup], timeout_s=PATIENCE_S)).status:
+                raise LabError(f"hactld was not killed while it withheld replies: {done.stderr.decode()[-300:]}")
+        times = {"began_ms": began_ms, "fault_ms": fault_ms, "served_ms": self._await_successor(primary, fault)}
+        self._rounds.append(rules.SleepersRound(fault=fault, node=primary, dormant=(), **times))
+        for name in holders:
+            self._order(name, "prove", keep=False)
+        self._await("proved", 2 * len(holders), since)
+        if fault == HELD_MOVE:
+            wait_until(lambda: self._waited_for_holders(backup), "a move that waited for the holders", DORMANT_S)
+        else:
+            self._stage.fault("start-daemon", primary)
+
+    def _waited_for_holders(self, node: str) -> bool:
+        takeovers = [entry for entry in self._commands.table(node, "history") or () if "steps" in entry]
+        return any("idle lock holders" in step["detail"] for entry in takeovers[-1:] for step in entry["steps"])
+
+    def _await_successor(self, primary: str, fault: str) -> float:
+        what = f"another node to serve after the {fault}"
+        wait_until(lambda: self._status().server not in ("", primary), what, PATIENCE_S)
+        return now_ms()
 
     def _status(self) -> ClusterStatus:
         return parse_status(self._commands.table(self._observer, "status") or {}, self._stage.share.volume)

@@ -5,6 +5,9 @@ from dataclasses import dataclass
 from random import Random
 
 KILL, MOVE = "kill", "move"
+HELD_MOVE, HELD_KILL = HOLDER_FAULTS = "move with idle holders", "kill of hactld in such a move"
+HOLDERS_EVERY = 10
+"""After so many rounds, and after the last one, there is one more round for each of these faults."""
 LEAD_S = 0.4
 """The earliest sleeper wakes up this long before the fault."""
 WINDOWS_S = ((-LEAD_S, -0.05), (0.0, 0.15), (-LEAD_S, 0.0), (-0.1, 0.1), (0.1, 1.5), (-LEAD_S, 3.0))

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from hwlab.checker.history import Reason, invalid, unknown
+from hwlab.runner.sleepers.plan import HOLDER_FAULTS
 
 CONTENDER = "contender"
 REFUSED = "EAGAIN"
@@ -164,12 +165,13 @@ def wakings(history: SleepersHistory) -> Iterator[Waking]:
 def _missing_cases(history: SleepersHistory) -> Iterator[Reason]:
     """A run proves nothing unless dormant clients of both kinds woke up at the dangerous moments."""
     dormant = [waking for waking in wakings(history) if waking.dormant]
+    faults = Counter(each.fault for each in history.rounds if each.fault not in HOLDER_FAULTS)
     if not history.rounds:
         yield unknown("no round was completed")
     for kept_open, kind in ((False, "nothing open"), (True, "an open file")):
-        if (count := sum(waking.kept_open == kept_open for waking in dormant)) < len(history.rounds) / 2:
-            yield unknown(f"only {count} dormant clients with {kind} woke up in {len(history.rounds)} rounds")
-    for fault, rounds in Counter(each.fault for each in history.rounds).items():
+        if (count := sum(waking.kept_open == kept_open for waking in dormant)) < faults.total() / 2:
+            yield unknown(f"only {count} dormant clients with {kind} woke up in {faults.total()} rounds")
+    for fault, rounds in faults.items():
         for moment in (JUST_BEFORE, RECOVERY):
             if (count := sum((waking.fault, waking.moment) == (fault, moment) for waking in dormant)) < rounds / 2:
                 yield unknown(f"only {count} dormant clients took a lock {moment} in {rounds} rounds with a {fault}")
@@ -183,6 +185,6 @@ def summary(history: SleepersHistory) -> str:
     for fault, rounds in Counter(each.fault for each in history.rounds).items():
         moments = Counter(waking.moment for waking in dormant if waking.fault == fault)
         counts = ", ".join(f"{moments[moment]} {moment}" for moment in (EARLIER, JUST_BEFORE, RECOVERY, LATER))
-        parts.append(f"{rounds} {fault}s: {counts}")
+        parts.append(f"{rounds} x {fault}" if fault in HOLDER_FAULTS else f"{rounds} {fault}s: {counts}")
     parts.append(f"{sum(map(len, history.intact.values()))} records read back")
     return "; ".join(parts)
