@@ -91,6 +91,10 @@ def ensure_oldest(log: LogFunction) -> Package:
     return _ensure_released(OLDEST, log)
 
 
+def ensure_commit(commit: str) -> Release:
+    return lambda log: _ensure_released(commit, log)
+
+
 RELEASES: dict[str, Release] = {"this": ensure_package, "previous": ensure_previous, "oldest": ensure_oldest}
 
 

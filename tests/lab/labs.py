@@ -22,13 +22,11 @@ from hwlab.cluster.commands import query
 from hwlab.cluster.setup import serve, status, wait_until, wait_until_serving
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
-from hwlab.image.archive import Archive, host_suite
 from hwlab.image.package import RELEASES
 from hwlab.image.preconditions import preconditions
 from hwlab.machines.guests import lun_file
 from hwlab.machines.open import open_lab, remove_lab
 from hwlab.machines.protocols import Host, Lab
-from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
 from hwlab.paths import state_dir
 from hwlab.runner.drillfile import FaultStep, load_drill
@@ -112,21 +110,6 @@ def _heals(lab: Lab) -> bool:
 def _remove_handed_on() -> None:
     while _handed_on:
         _handed_on.pop()[1].close()
-
-
-def install(hosts: list[Host], packages: list[str], work: Path) -> None:
-    """From this machine's archive: lab hosts reach none."""
-    debs = Archive(host_suite(), work).missing(packages, hosts[0].sh("cat /var/lib/dpkg/status"))
-    files = {f"/root/debs/{deb.name}": deb.read_bytes() for deb in debs}
-
-    def unpack(host: Host) -> None:
-        host.command.put(files)
-        # Only apt finds the order that Pre-Depends require.
-        command = "DEBIAN_FRONTEND=noninteractive apt-get --yes --no-install-recommends install /root/debs/*.deb"
-        host.sh(f"{command} && rm -r /root/debs", timeout_s=500)
-
-    if debs:
-        in_parallel(unpack, hosts)
 
 
 def steps(recipe: str) -> list[str]:

@@ -4,30 +4,22 @@ from __future__ import annotations
 
 import itertools
 import json
-import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 from statistics import median
 from typing import Any
 
 import pytest
 
+from hwlab.bench.pauses.events import start_crowd
 from hwlab.cluster.setup import mount, status, wait_until
 from hwlab.machines.protocols import Lab
 from hwlab.machines.topology import HostRole
-from hwlab.runner.feed import BOOT, Feed, program, wait
+from hwlab.runner.feed import wait
 from tests.lab.labs import fail_over, served_lab, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
-TOPOLOGY = """
-name = "clients"
-base = "default"
-hosts.c1.memory_mb = 3000
-"""
 ADDRESS = "10.77.1.50"
-FIRST = 52
-"""The last byte of the first client's address."""
 LOCK = """
 import fcntl, os, sys, time
 began = time.monotonic()
@@ -42,10 +34,8 @@ except OSError:
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    path = tmp_path_factory.mktemp("topology") / "clients.toml"
-    path.write_text(TOPOLOGY)
-    with served_lab("clients", str(path)) as made:
+def lab() -> Iterator[Lab]:
+    with served_lab("clients", "crowd") as made:
         yield made
 
 
@@ -54,24 +44,8 @@ class Clients:
 
     def __init__(self, lab: Lab, *, count: int, opens: int, locks: int) -> None:
         self.host = lab.hosts["c1"]
-        names = f"for c in range({count}):\n for f in range({opens}): open(f'{{c}}.{{f}}', 'w')"
-        server(lab).sh('mkdir -p /srv/v1/export/many; cd /srv/v1/export/many; python3 -c "$1"; sync', names)
         self.host.sh("! mountpoint --quiet /mnt/v1 || umount /mnt/v1")
-        settings = {
-            "count": count,
-            "network": "10.77.1.",
-            "first": FIRST,
-            "prefix": 24,
-            "server": ADDRESS,
-            "link": json.loads(self.host.sh(f"ip -j route get {ADDRESS}"))[0]["dev"],
-            "opens": opens,
-            "locks": locks,
-        }
-        argv = ["python3", "-u", "-c", BOOT, json.dumps(settings)]
-        process = self.host.command.start(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-        self.feed = Feed(process)
-        self.feed.send(json.dumps(program(Path(__file__).with_name("many_clients.py"))))
-        assert wait(lambda: self.feed.last("ready") is not None, 240), self.feed.complaint
+        self.feed = start_crowd(self.host, server(lab), count=count, opens=opens, locks=locks)
 
     def check(self) -> list[dict[str, Any]]:
         """What each one saw so far."""
@@ -152,7 +126,7 @@ def test_cloned_clients_are_named(lab):
         wait_until(lambda: cloned() == [["10.77.1.41", "10.77.1.42"]], "the clones in the list", 60)
         wait_until(lambda: status([primary])["volumes"][0]["nfs"]["cloned"], "the clones in the status", 30)
         for command in ("status --check", "doctor"):
-            assert "identity of c1 (10.77.1.41, 10.77.1.42)" in primary.sh(f"! hactl {command}", timeout_s=60)
+            assert "identity of clone (10.77.1.41, 10.77.1.42)" in primary.sh(f"! hactl {command}", timeout_s=60)
     finally:
         client.sh("for name in clone41 clone42; do umount /run/$name; ip netns delete $name; done", timeout_s=60)
     primary.sh("hactl volume move v1", timeout_s=60)

@@ -6,11 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, install, power_cycle, served_lab, wait_until_dormant
+from tests.lab.labs import WritingClient, power_cycle, served_lab, wait_until_dormant
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -57,8 +58,8 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     with served_lab("kerberos") as made:
         [kdc], [client], nodes = (made.with_role(role) for role in (HostRole.TARGET, HostRole.CLIENT, HostRole.NODE))
         client.sh("umount /mnt/v1")
-        install([kdc, client], ["krb5-kdc", "krb5-admin-server", "krb5-user"], tmp_path_factory.mktemp("debs"))
-        install(nodes, ["gssproxy"], tmp_path_factory.mktemp("debs"))
+        install_packages([kdc, client], ["krb5-kdc", "krb5-admin-server", "krb5-user"], tmp_path_factory.mktemp("debs"))
+        install_packages(nodes, ["gssproxy"], tmp_path_factory.mktemp("debs"))
         in_parallel(lambda host: host.command.put({"/etc/krb5.conf": KRB5_CONF}), [kdc, client, *nodes])
         kdc.sh(REALM)
         give_keys(kdc, "host", [client])

@@ -10,11 +10,12 @@ from collections.abc import Iterator
 import pytest
 
 from hwlab.bench.lun_race import farm
+from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import status, wait_until
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import HERE, install, lapses, power_cycle, served_lab, steps
+from tests.lab.labs import HERE, lapses, power_cycle, served_lab, steps
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -26,7 +27,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     """With PostgreSQL on the volume `db` and Samba on `files`."""
     with served_lab("services") as made, farm(made, 2, 512, "5e7f", print) as [first, second]:
         nodes, clients = made.with_role(HostRole.NODE), made.with_role(HostRole.CLIENT)
-        install([*nodes, *clients], ["postgresql", "samba", "cifs-utils"], tmp_path_factory.mktemp("debs"))
+        install_packages([*nodes, *clients], ["postgresql", "samba", "cifs-utils"], tmp_path_factory.mktemp("debs"))
         make, _, configure, begin, _ = steps("postgresql.md")
         follow(nodes, make.replace("DISK", first), configure)
         owner = server(made)

@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 
+from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import status, wait_until
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, install, power_cycle, served_lab, steps
+from tests.lab.labs import WritingClient, history, power_cycle, served_lab, steps
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -87,7 +88,7 @@ def test_a_snapshot_has_what_the_volume_had_while_a_client_goes_on_writing(lab: 
 def test_a_backup_has_every_file_as_it_was(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
     """As docs/recipes/backup.md tells to make it, but for the other host: each node has a repository of its own."""
     node, nodes = server(lab), lab.with_role(HostRole.NODE)
-    install(nodes, ["restic"], tmp_path_factory.mktemp("debs"))
+    install_packages(nodes, ["restic"], tmp_path_factory.mktemp("debs"))
     prepare, configure, begin, try_it = steps("backup.md")
     prepare = prepare.replace("apt install restic", "").replace("sftp:backup@10.77.1.30:/backup/v1", "/var/restic")
     # The recipe relies on systemd's default, which the lab's hosts shorten to 8 s.
@@ -136,6 +137,28 @@ def test_the_next_server_has_whole_snapshots_if_one_fails_while_it_changes_them(
     writer.end()
     assert all(row["used_percent"] is not None for row in listed(now))
     hactl(now, "volume", "snapshot", "create", "v1")
+
+
+DEVICES = "dmsetup table | sort; dmsetup info --columns --noheadings --options name,uuid,readonly | sort"
+REFRESH = """
+members=$(blkid --cache-file /dev/null --match-token TYPE=LVM2_member --output device | paste -sd,)
+id=$(lvm vgs --foreign --devices $members --noheadings --options systemid | tr -d ' ')
+settings="global/system_id_source=\\"lvmlocal\\" local/system_id=\\"$id\\" activation/monitoring=0"
+lvm vgchange --refresh --devices $members --config "$settings"
+"""
+
+
+def test_a_move_creates_the_same_devices_as_lvm_without_starting_it(lab):
+    for _ in range(2):
+        hactl(server(lab), "volume", "snapshot", "create", "v1")
+    hactl(server(lab), "volume", "move", "v1")
+    node = server(lab)
+    steps = [entry for entry in history(node) if entry["kind"] == "takeover"][-1]["steps"]
+    [note] = (step["detail"] for step in steps if "assembled" in step["detail"])
+    ours = node.sh(DEVICES)
+    assert "LVM's tools" not in note and ours.count(" snapshot ") >= 2
+    node.sh(REFRESH, timeout_s=120)
+    assert node.sh(DEVICES) == ours
 
 
 def test_one_that_runs_full_is_lost_and_the_volume_is_not(lab: Lab) -> None:

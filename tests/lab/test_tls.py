@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import status, wait_until, wait_until_serving
 from hwlab.image.archive import Archive
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, install, power_cycle, served_lab, wait_until_dormant
+from tests.lab.labs import WritingClient, power_cycle, served_lab, wait_until_dormant
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -42,7 +43,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     program = Archive("trixie", tmp_path_factory.mktemp("trixie")).unpacked(["ktls-utils"]) / "usr/sbin/tlshd"
     with served_lab("tls") as served:
         [client], nodes = served.with_role(HostRole.CLIENT), served.with_role(HostRole.NODE)
-        install([client, *nodes], LIBRARIES, tmp_path_factory.mktemp("debs"))
+        install_packages([client, *nodes], LIBRARIES, tmp_path_factory.mktemp("debs"))
 
         def give(host: Host) -> None:
             host.command.put(

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import status, wait_until
 from hwlab.machines.open import remove_lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, fresh_lab, install, power_cycle, steps
+from tests.lab.labs import WritingClient, fresh_lab, power_cycle, steps
 from tests.lab.test_bare_hosts import TOPOLOGY
 from tests.lab.test_first_day import LUN, prepare
 
@@ -55,12 +56,12 @@ def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheel
         lab.up(print)
         nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
         prepare(lab)
-        install(nodes, ["pipx"], tmp_path / "pipx")
+        install_packages(nodes, ["pipx"], tmp_path / "pipx")
         files = {f"/root/wheels/{wheel.name}": wheel.read_bytes() for wheel in wheels.iterdir()}
         in_parallel(lambda node: (node.command.put(files), node.sh(PIPX, timeout_s=500)), nodes)
         advice = nodes[0].sh("hactl doctor --local", check=False, timeout_s=60)
         print(advice)
-        install(nodes, re.findall(r"apt install ([\w-]+)", advice), tmp_path / "advised")
+        install_packages(nodes, re.findall(r"apt install ([\w-]+)", advice), tmp_path / "advised")
         in_parallel(lambda node: node.sh("sync", timeout_s=60), nodes)
         nodes[1].sh("echo 'echo Authorized use only' >/root/.bashrc")
         for command in (

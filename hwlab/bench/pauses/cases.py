@@ -1,0 +1,146 @@
+"""The parts `pauses`, `volumes` and `clients`, which docs/measurements.md describes."""
+
+import json
+import time
+from contextlib import ExitStack, closing
+from dataclasses import replace
+
+from hwlab.bench.figures import ratio, spread
+from hwlab.bench.measurement import BenchRecord, Measurement
+from hwlab.bench.pauses import events
+from hwlab.bench.pauses.cluster import BenchCluster
+from hwlab.cluster import extra_clients, setup
+from hwlab.cluster.stage import LabStage
+from hwlab.image.package import Release, ensure_commit, ensure_package
+
+PLAIN, LVM, MIRROR = "failover: plain", "failover: LVM with two snapshots", "failover: mirror"
+MANY_VOLUMES = "failover: the slowest of 16 volumes"
+MOVE, HOLDERS_MOVE = "planned move: plain", "planned move: ten idle lock holders and a dead one"
+CROWD_BUILD = "f5b16203"
+CROWD, CROWD_BEFORE = "failover: 200 clients", f"failover: 200 clients, commit {CROWD_BUILD}"
+ROWS = (PLAIN, LVM, MIRROR, MANY_VOLUMES, MOVE, HOLDERS_MOVE, CROWD_BEFORE, CROWD)
+GOALS = {
+    LVM: (PLAIN, 1.5),
+    MIRROR: (PLAIN, 1.5),
+    MANY_VOLUMES: (PLAIN, 3.0),
+    HOLDERS_MOVE: (MOVE, 1.5),
+    CROWD: (CROWD_BEFORE, 0.5),
+}
+"""The row with which each one is compared, and the highest ratio that is wanted."""
+VOLUMES, HOLDERS = 16, 10
+IDLE_S = 6.0
+"""A lock holder counts as idle after about four seconds."""
+CROWD_QUIET_S = 10.0
+"""The clients are checked only after this time, because the check would slow their recovery down."""
+CROWD_SIZE = {"count": 200, "opens": 50, "locks": 2}
+
+
+def measure_pauses(measurement: Measurement) -> None:
+    with measurement.new_lab("pauses") as lab:
+        cluster = BenchCluster(lab, measurement)
+        measure_stacks(cluster, measurement.runs)
+        measure_holders(cluster, measurement.runs)
+
+
+def measure_volumes(measurement: Measurement) -> None:
+    with measurement.new_lab("pauses") as lab:
+        cluster = BenchCluster(lab, measurement)
+        for row, count in ((PLAIN, 1), (MANY_VOLUMES, VOLUMES)):
+            names = _serve(cluster, count)
+            for _ in range(measurement.runs):
+                cluster.fail_over(row, names)
+
+
+def measure_clients(measurement: Measurement) -> None:
+    for row, release in ((CROWD_BEFORE, ensure_commit(CROWD_BUILD)), (CROWD, ensure_package)):
+        measure_crowd(measurement, row, release)
+
+
+def table(record: BenchRecord) -> list[str]:
+    lines = ["| Event | Pause, ms | Ratio | Goal | Valid runs |", "|---|---|---|---|---|"]
+    for row in (row for row in ROWS if row in record.attempts):
+        reference, goal = GOALS.get(row, ("", 0))
+        compared = (ratio(record.of(row), record.of(reference)), f"{goal:g}") if goal else ("-", "-")
+        title = row[0].upper() + row[1:]
+        lines.append(f"| {' | '.join((title, spread(record.of(row)), *compared, record.valid_runs(row)))} |")
+    return lines
+
+
+def measure_stacks(cluster: BenchCluster, runs: int) -> None:
+    """The kinds of storage take turns, so that a change in the machine's speed affects all of them."""
+    cluster.add_volume("lvm", ["lvma", "lvmb"], "--stack", "lvm", "--snapshot-space", "30")
+    witness = cluster.lab.disks["witness"].device
+    cluster.add_volume("mirror", ["lega", "legb"], "--stack", "mirror", "--witness", witness)
+    for _ in range(2):
+        cluster.hactl("volume", "snapshot", "create", "lvm", on=cluster.gather(["lvm"]))
+    volumes = {PLAIN: "v1", LVM: "lvm", MIRROR: "mirror"}
+    for name in volumes.values():
+        cluster.hactl("volume", "stop", name)
+    for _ in range(runs):
+        for row, name in volumes.items():
+            cluster.hactl("volume", "start", name)
+            cluster.fail_over(row, [name])
+            cluster.hactl("volume", "stop", name)
+
+
+def _serve(cluster: BenchCluster, count: int) -> list[str]:
+    """Returns the names of so many plain volumes, which are served."""
+    names = [f"v{number}" for number in range(1, count + 1)]
+    cluster.settled()
+    for name in names:
+        if name in cluster.addresses:
+            cluster.hactl("volume", "start", name)
+        else:
+            cluster.add_volume(name, [name])
+    cluster.settled()
+    return names
+
+
+def measure_holders(cluster: BenchCluster, runs: int) -> None:
+    """A move drops the dead holder, so each run has a volume of its own. All dead holders age at the same time."""
+    names, stage = _serve(cluster, min(runs, VOLUMES)), LabStage(cluster.lab)
+    clients = extra_clients.plan(stage.share, HOLDERS + len(names))
+    idle, dead = clients[:HOLDERS], dict(zip(names, clients[HOLDERS:], strict=True))
+    shares = {name: replace(stage.share, source=f"{cluster.addresses[name]}:/") for name in names}
+    with ExitStack() as stack:
+        stack.enter_context(events.mounted(cluster.client, [cluster.addresses[name] for name in names]))
+        for name, client in dead.items():
+            stack.enter_context(extra_clients.mounted(stage, shares[name], [client]))
+        stack.enter_context(events.load(cluster.client, [], [client.mount_point for client in dead.values()]))
+        for client in dead.values():
+            extra_clients.switch_off(stage, client)
+            stack.callback(extra_clients.switch_on, stage, client)
+        for name in names:
+            _await_absence(cluster, name, str(dead[name].address.ip))
+            point = [events.mount_point(cluster.addresses[name])]
+            with (
+                extra_clients.mounted(stage, shares[name], idle),
+                events.load(cluster.client, point, [client.mount_point for client in idle]) as feed,
+            ):
+                cluster.move(HOLDERS_MOVE, name, feed, settle_s=IDLE_S)
+            with events.load(cluster.client, point) as feed:
+                cluster.move(MOVE, name, feed)
+
+
+def _await_absence(cluster: BenchCluster, name: str, address: str) -> None:
+    def gone() -> bool:
+        rows = json.loads(cluster.hactl("client", "list", name, "--json"))
+        return any(row["address"] == address and row["dormant"] and row["locks"] for row in rows)
+
+    setup.wait_until(gone, f"the dead lock holder of {name} to leave the record", events.ANSWER_S, every_s=3)
+
+
+def measure_crowd(measurement: Measurement, row: str, release: Release) -> None:
+    with measurement.new_lab("crowd") as lab:
+        cluster = BenchCluster(lab, measurement, release)
+        with closing(events.start_crowd(cluster.client, cluster.gather(["v1"]), **CROWD_SIZE)) as feed:
+            for _ in range(measurement.runs):
+                before = cluster.settled()["v1"]
+                events.ask(feed, "check", "checked")
+                time.sleep(events.SETTLE_S)
+                lab.hosts[before["server"]].power.off()
+                time.sleep(CROWD_QUIET_S)
+                rows = events.ask(feed, "check", "checked")["rows"]
+                lost = sum(each["errors"] + each["stolen"] for each in rows)
+                run = {"problems": [f"{lost} writes failed or locks were lost"] if lost else []}
+                cluster.record(row, {"pauses_ms": [max(each["stall_ms"] for each in rows)], **run}, [before])
