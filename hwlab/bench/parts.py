@@ -10,6 +10,7 @@ from pathlib import Path
 
 from hwlab.bench import page, takeover, throughput
 from hwlab.bench.measurement import BenchRecord, Measurement
+from hwlab.bench.pauses import cases, peer
 from hwlab.bench.site import cycles, results
 from hwlab.errors import LabError
 from hwlab.paths import LogFunction
@@ -24,6 +25,10 @@ class BenchPart:
 
 PARTS = {
     "site": BenchPart(measure=cycles.measure, table=results.table),
+    "pauses": BenchPart(measure=cases.measure_pauses, table=cases.table),
+    "volumes": BenchPart(measure=cases.measure_volumes, table=cases.table),
+    "clients": BenchPart(measure=cases.measure_clients, table=cases.table),
+    "peer": BenchPart(measure=peer.measure, table=peer.table),
     "throughput": BenchPart(measure=throughput.measure, table=throughput.table),
     "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
     "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),
