@@ -139,7 +139,9 @@ def wait_for_disks(lab: Lab, nodes: Sequence[Host]) -> None:
     """
     devices = [disk.device for disk in lab.disks.values()]
     tests = " && ".join([f"[ -b {shlex.quote(device)} ]" for device in devices] + paths_up(lab.topology)) or "true"
-    script = f"until {tests}; do udevadm trigger --subsystem-match=block; sleep 0.5; done"
+    # Events that pile up for many disks would keep a guest busy for minutes.
+    trigger = "udevadm trigger --subsystem-match=block"
+    script = f"until {tests}; do udevadm settle --timeout=10; {tests} || {{ {trigger}; sleep 0.5; }}; done"
 
     def on(host: Host) -> None:
         argv = ["timeout", f"{LUN_TIMEOUT_S:g}", "sh", "-c", script]
