@@ -22,7 +22,7 @@ from hwlab.image.package import MODULES_DIR, Release, ensure_package
 from hwlab.machines import bmc
 from hwlab.machines.protocols import Host, Lab, LinkStatus, PowerState
 from hwlab.machines.ssh import in_parallel
-from hwlab.machines.topology import CLIENTS, LAN, NVME, HostRole, LabVolume, Topology
+from hwlab.machines.topology import CLIENTS, LAN, NVME, SAN, HostRole, LabVolume, Topology
 from hwlab.paths import MODULES_ROOT, LogFunction
 from hwlab.scripts.netns_client import STATD
 
@@ -269,6 +269,9 @@ def add_volume(lab: Lab, volume: LabVolume, nodes: Sequence[Host], log: LogFunct
     argv = ["hactl", "volume", "add", volume.name, *(lab.disks[lun].device for lun in volume.luns)]
     if volume.stack == "mirror":
         argv.insert(-1, "--witness")
+    if volume.local_disks:
+        argv += [*volume.local_disks, "--witness", volume.witness_node]
+        argv += ["--storage-network", str(lab.topology.networks[SAN])] if SAN in lab.topology.networks else []
     argv += ["--stack", volume.stack] if volume.stack else []
     argv += ["--snapshot-space", str(volume.snapshot_percent)] if volume.snapshot_percent else []
     argv += ["--nfs-versions", volume.versions] if volume.versions else []
@@ -294,7 +297,8 @@ def wait_until_serving(volume: LabVolume, nodes: Sequence[Host], since_s: float 
         if mine and mine[0].get("wanted") == "stopped":
             nodes[0].command.run(["hactl", "volume", "start", volume.name], timeout_s=90, check=False)
             return False
-        ready = bool(mine) and all(node["ready"] for node in now["nodes"])
+        # The node with the mirror witness of local disks never serves the volume.
+        ready = bool(mine) and all(node["ready"] for node in now["nodes"] if node["name"] != volume.witness_node)
         return ready and mine[0]["state"] == "serving" and not degraded(mine[0])
 
     try:

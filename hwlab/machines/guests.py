@@ -34,6 +34,12 @@ class Guest:
         """The logical units that it exports."""
         return self.topology.luns_of(self.spec.name)
 
+    @property
+    def disks(self) -> dict[Path, int]:
+        """The files behind its disks other than the root disk, in their order, and the size of each in MiB."""
+        local = {self.directory / f"disk{number}.img": size for number, size in enumerate(self.spec.disks_mb, start=1)}
+        return {lun_file(self.lab, lun.name): lun.size_mb for lun in self.luns} | local
+
 
 def host_dir(lab: str, host: str) -> Path:
     """What this machine keeps of a host: its disk and its console."""

@@ -27,7 +27,7 @@ from hwlab.image.nvme_kernel import ensure_nvme_kernel
 from hwlab.image.preconditions import preconditions
 from hwlab.image.uml_kernel import ensure_uml_kernel
 from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml
-from hwlab.machines.guests import Guest, key_file, lun_file
+from hwlab.machines.guests import Guest, key_file
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.ssh import SshCommand, in_parallel
 from hwlab.machines.topology import MGMT, QEMU, UML, HostRole, HostSpec
@@ -59,8 +59,9 @@ class LocalLab(Lab):
             self._record(log)
             netns.create(self.name, self.topology)
             bmc.ensure(self.name, self.topology)
-            for lun in self.topology.luns.values():
-                _make_sparse(lun_file(self.name, lun.name), lun.size_mb)
+            for spec in self.topology.hosts.values():
+                for file, size_mb in Guest(lab=self.name, spec=spec, topology=self.topology).disks.items():
+                    _make_sparse(file, size_mb)
             started = time.monotonic()
             off = [host for host in self.hosts.values() if host.power.state() is PowerState.OFF]
             names = ", ".join(host.name for host in off)

@@ -70,6 +70,8 @@ class HostSpec:
     kernel: str = ""
     """One of `UML_KERNELS`; "" = the kernel of its image."""
     memory_mb: int = 384
+    disks_mb: tuple[int, ...] = ()
+    """The sizes of a node's local disks, which are /dev/ubdb, /dev/ubdc and so on."""
     routes: Mapping[str, str] = field(default_factory=dict)
     """The gateway for each destination, which is a subnet or `default`."""
     observes: tuple[str, ...] = ()
@@ -130,6 +132,15 @@ class LabVolume:
     mount_point: str
     stack: str = ""
     snapshot_percent: int = 0
+    local_disks: tuple[str, ...] = ()
+    """The legs of a mirror on the nodes' own disks, as NODE:DEVICE. Such a volume has no `luns`."""
+    witness_node: str = ""
+    """The node that holds the mirror witness of `local_disks`."""
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The nodes that hold its local disks and their mirror witness."""
+        return (*(disk.partition(":")[0] for disk in self.local_disks), self.witness_node) if self.local_disks else ()
 
     @property
     def source(self) -> str:
@@ -396,7 +407,7 @@ def _check(topology: Topology, where: str) -> None:
             if _address(where, host.name, address) not in topology.networks[network]:
                 raise TopologyError(f"{where}: {host.name}'s {address} is not in {topology.networks[network]}")
     nodes = [host.name for host in topology.with_role(HostRole.NODE)]
-    for name in (*topology.spare, *topology.non_voters):
+    for name in (*topology.spare, *topology.non_voters, *(topology.volume.hosts if topology.volume else ())):
         if name not in nodes:
             raise TopologyError(f"{where}: {name!r} is no host with role node")
     _check_drivers(topology, where)
@@ -439,6 +450,8 @@ def _check_drivers(topology: Topology, where: str) -> None:
     for host in topology.hosts.values():
         if host.system and (host.driver != UML or host.role is not HostRole.NODE):
             raise TopologyError(f"{where}: host {host.name}: `system` is for nodes with driver {UML!r}")
+        if host.disks_mb and (host.driver != UML or host.role is not HostRole.NODE):
+            raise TopologyError(f"{where}: host {host.name}: `disks_mb` is for nodes with driver {UML!r}")
         if host.kernel:
             _check_kernel(host.kernel, f"{where}: host {host.name}")
             if not _chooses_kernel(topology, host):

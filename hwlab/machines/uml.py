@@ -10,7 +10,7 @@ from hwlab.errors import LabError
 from hwlab.image.nvme_kernel import nvme_kernel_dir
 from hwlab.image.uml_kernel import uml_kernels_dir
 from hwlab.machines import netns
-from hwlab.machines.guests import Guest, common_arguments, image_below, lun_file, mac_address, recorded
+from hwlab.machines.guests import Guest, common_arguments, image_below, mac_address, recorded
 from hwlab.machines.topology import HostRole
 from hwlab.paths import runtime_dir
 
@@ -71,7 +71,7 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
         f",mac={mac_address(guest.spec.name, network)}"
         for index, network in enumerate(guest.spec.networks)
     ]
-    arguments += [f"ubd{number}={lun_file(guest.lab, lun.name)}" for number, lun in enumerate(guest.luns, start=1)]
+    arguments += [f"ubd{number}={file}" for number, file in enumerate(guest.disks, start=1)]
     if guest.spec.role is HostRole.TARGET:
         arguments.append(f"hwlab.saved={saved_reservations(guest)}")
     return arguments + common_arguments(guest, nic="vec", first_lun="/dev/ubdb")
