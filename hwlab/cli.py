@@ -216,7 +216,8 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
     stage = LabStage(lab)
     setup.serve(lab, say)
     possible = {"several_paths": paths, "client_network": apart, "live_timing": has_live_timing(lab.topology)}
-    ended = soaking.soak(stage, seed, hours, out / context.lab, say, first=first, **possible)
+    legs = lab.topology.volume.local_disks if lab.topology.volume else ()
+    ended = soaking.soak(stage, seed, hours, out / context.lab, say, first=first, local_disks=legs, **possible)
     context.show(dataclasses.asdict(ended), soaking.as_text(ended))
     sys.exit(ended.exit)
 

@@ -314,6 +314,10 @@ class ClusterStatus:
     revoked: tuple[str, ...] = ()
     maintenance: bool = False
     stopped: bool = False
+    copying: bool = False
+    """A leg of the mirror is being resynchronized."""
+    present: tuple[str, ...] = ()
+    """The nodes that are not `absent`."""
 
 
 DrillRole = Literal[
@@ -387,6 +391,10 @@ class RunHistory:
     """After each fence until the new label, where the target's kernel notes them."""
     rate_error: float = 0.0
     """By how much the fastest or slowest of the nodes' clocks is off true time (0.05 = 5 %)."""
+    witness_node: str = ""
+    """The node on which the mirror witness was observed, if the volume is on local disks."""
+    node_failures: tuple[str, ...] = ()
+    """The kernel failures and hung tasks of nodes that export their own disks."""
     lost: tuple[str, ...] = ()
     """What broke in the lab itself (not in the cluster): makes the verdict unknown."""
 

@@ -45,6 +45,7 @@ def judge(history: RunHistory) -> Judgement:
         *judge_outages(history, judgement),
         *judge_target_watch(history, judgement),
         *judge_conditions(history),
+        *map(invalid, history.node_failures),
         *judge_end(history),
         *judge_phases(history, judgement),
     )

@@ -16,12 +16,12 @@ from hwlab.checker.judgement import Judgement
 LOST_BY = (
     *("cut", "cut-in", "cut-out", "cut-from-nodes", "cut-storage", "hang-storage"),
     *("kill", "pause", "hang-daemon", "kill-nodewatch"),
-    *("clients-down", "clients-unplug"),
+    *("clients-down", "clients-unplug", "cut-replication", "cut-partner"),
 )
 """Faults after which a server cannot end in order what its clients asked of it. `hang-daemon` stops node watch, too:
 then nobody is left who could hold requests back before the kernel lets the address expire
 (docs/manual/applications.md)."""
-IN_ORDER = ("stop-node", "stop-daemon", "reboot", "hang-controller")
+IN_ORDER = ("stop-node", "stop-daemon", "reboot", "shut-down", "hang-controller")
 REGRACE_MS = 1500
 """nfsd is restarted once its floating IP has been blocked for this long (REGRACE_MS in
 nodewatch/config/timing.py)."""

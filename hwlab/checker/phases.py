@@ -72,6 +72,13 @@ def acquisition(history: RunHistory, recovery: Recovery) -> Reservation | None:
     return min(held, key=lambda state: state.at_ms, default=None)
 
 
+def witness_disturbed(history: RunHistory, at_ms: float) -> bool:
+    """Whether the node with the observed mirror witness had a fault before. Both legs are a majority without it, so it
+    may have seen a fence late or never."""
+    faults = (mark for mark in history.marks if mark.kind == "fault" and mark.at_ms < at_ms)
+    return bool(history.witness_node) and any(mark.node == history.witness_node for mark in faults)
+
+
 def contradictions(history: RunHistory, recovery: Recovery) -> Iterator[Reason]:
     """Where the record of the nodes and the views of the target and the client cannot all be true."""
     taken, address, epoch = acquisition(history, recovery), address_of(recovery), recovery.epoch
@@ -80,6 +87,8 @@ def contradictions(history: RunHistory, recovery: Recovery) -> Iterator[Reason]:
         if step.end_ms < step.start_ms:
             yield unknown(f"recorded step {step.name} of epoch {epoch} ends before it starts")
     fences = [step for step in recovery.steps if step.name == "fence"]
+    if fences and witness_disturbed(history, fences[-1].end_ms):
+        return
     if taken is None:
         if fences:
             yield unknown(f"the target never saw a holder with the recorded epoch {epoch}")

@@ -70,6 +70,8 @@ def parse_status(table: dict[str, Any], volume: str) -> ClusterStatus:
         degraded=degraded(mine),
         ready=tuple(node["name"] for node in nodes if node.get("ready")),
         absent=tuple(node["name"] for node in nodes if _absent(node)),
+        copying=bool(mine.get("copy")),
+        present=tuple(node["name"] for node in nodes if not _absent(node)),
         drained=tuple(node["name"] for node in nodes if node.get("drained")),
         revoked=tuple(node["name"] for node in nodes if node.get("state") == "revoked"),
         maintenance=bool(table.get("maintenance")),

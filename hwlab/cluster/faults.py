@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from hwlab.cluster import host_faults, service_faults
+from hwlab.cluster import host_faults, local_disks, service_faults
 from hwlab.errors import LabError
 from hwlab.image.package import Release, ensure_oldest, ensure_package, ensure_previous
-from hwlab.machines.protocols import Host, Link
+from hwlab.machines.protocols import Host, Link, PowerState
 from hwlab.machines.topology import CLIENTS, LAN, MGMT, SAN, HostRole
 
 DAEMON = "hactld.service"
 NODEWATCH = "hactl-nodewatch.service"
+SHUTDOWN_S = 150.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,11 +37,11 @@ def _run(*argv: str) -> Callable[[Host], object]:
     return lambda host: host.command.run(argv, timeout_s=60)
 
 
-def _install(package: Release) -> Callable[[Host], object]:
+def _install(package: Release, *, again: bool = False) -> Callable[[Host], object]:
     def unheard(text: str) -> None:
         """The drill itself tells what it does."""
 
-    return lambda host: package(unheard).install(host, unheard)
+    return lambda host: package(unheard).install(host, unheard, again=again)
 
 
 def _script(text: str) -> Callable[[Host], object]:
@@ -134,6 +136,13 @@ def _cut_from_nodes(host: Host) -> None:
     _on_interfaces(host, [LAN], lambda interface: host_faults.cut_from(interface, host.peers))
 
 
+def _cut_from_partner(host: Host, networks: Sequence[str]) -> None:
+    if not host.partner:
+        raise LabError(f"{host.name} has no leg of a mirror on local disks")
+    for network in networks:
+        host.sh(host_faults.cut_from(host.interfaces.get(network, network), [host.partner[network]]))
+
+
 def _foreign_lun(host: Host) -> None:
     host.sh(host_faults.FOREIGN_LUN if host.role is HostRole.TARGET else host_faults.FOREIGN_LOGIN)
 
@@ -163,12 +172,23 @@ def _reboot(host: Host) -> None:
     host.command.forget()
 
 
+def _shut_down(host: Host) -> None:
+    host.command.run(["systemctl", "--no-block", "poweroff"], check=False)
+    deadline = time.monotonic() + SHUTDOWN_S
+    while host.power.state() is not PowerState.OFF:
+        if time.monotonic() > deadline:
+            raise LabError(f"{host.name} still runs {SHUTDOWN_S:g} s after `systemctl poweroff`")
+        time.sleep(0.2)
+    host.command.forget()
+
+
 FAULTS = {
     "kill": FaultKind("power loss: nothing is flushed", lambda host: host.power.off(), undo="power-on"),
     "power-on": FaultKind("start a host that is off", lambda host: host.power.on()),
     "pause": FaultKind("freeze the host, including its pending I/O", lambda host: host.power.pause(), undo="resume"),
     "resume": FaultKind("undo pause", lambda host: host.power.resume()),
     "reboot": FaultKind("reboot cleanly", _reboot),
+    "shut-down": FaultKind("shut down cleanly, and wait until the host is off", _shut_down, undo="power-on"),
     # The service network: heartbeats and clients.
     "cut": FaultKind("the host loses the service network", _cut_lan, undo="heal"),
     "cut-in": FaultKind("as cut, but incoming packets only", _script_for_lan(host_faults.cut_in), undo="heal"),
@@ -227,6 +247,29 @@ FAULTS = {
     ),
     "fast-storage": FaultKind("undo slow-storage", _script_for_storage(service_faults.full_speed)),
     "renew-path": FaultKind("log the last path's iSCSI session out, and in with another ISID", _renew_path),
+    # A mirror on local disks.
+    "cut-replication": FaultKind(
+        "the server loses the other server on the storage network",
+        lambda host: _cut_from_partner(host, _sans(host)),
+        undo="heal-partner",
+    ),
+    "cut-partner": FaultKind(
+        "as cut-replication, and also on the network of the heartbeats",
+        lambda host: _cut_from_partner(host, [LAN, *_sans(host)]),
+        undo="heal-partner",
+    ),
+    "heal-partner": FaultKind(
+        "undo cut-replication and cut-partner",
+        lambda host: _on_interfaces(host, [LAN, *_sans(host)], host_faults.unfiltered),
+    ),
+    "fail-disk": FaultKind(f"all I/O to {local_disks.FALLIBLE} fails", _script(local_disks.FAIL), undo="mend-disk"),
+    "mend-disk": FaultKind("undo fail-disk", _script(local_disks.MEND)),
+    "squeeze-memory": FaultKind(
+        f"occupy all but {local_disks.SPARE_MIB} MiB of the available memory",
+        _script(local_disks.SQUEEZE_MEMORY),
+        undo="release-memory",
+    ),
+    "release-memory": FaultKind("undo squeeze-memory", _script(local_disks.RELEASE_MEMORY)),
     # Other LUNs, and the target itself.
     "foreign-lun": FaultKind("target: export a working LUN that is not a volume; node: scan for it", _foreign_lun),
     "hang-foreign-lun": FaultKind(
@@ -293,6 +336,7 @@ FAULTS = {
         "install the previous release of hactl", _install(ensure_previous), undo="this-release"
     ),
     "this-release": FaultKind("install the release under test", _install(ensure_package)),
+    "reinstall": FaultKind("install it again, with the steps of an upgrade", _install(ensure_package, again=True)),
 }
 
 REPAIRS = frozenset(fault.undo for fault in FAULTS.values() if fault.undo)

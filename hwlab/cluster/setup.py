@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from hwlab.cluster import host_faults, service_faults, users
+from hwlab.cluster import host_faults, local_disks, service_faults, users
 from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
 from hwlab.cluster.faults import DAEMON, NODEWATCH, without_lag
@@ -76,6 +76,7 @@ def start_cluster(lab: Lab, log: LogFunction, release: Release = ensure_package)
     undo_commands(lab)
     install([*installed, *voters], log, release)
     wait_for_disks(lab, installed)
+    local_disks.create_fallible_disks(lab)
     configure(lab, [*nodes, *voters], log)
     if lab.topology.engine == COROSYNC:
         start_corosync(nodes, log)
@@ -112,7 +113,9 @@ def undo_commands(lab: Lab) -> None:
         script = "".join(host_faults.unfiltered(names[network]) for network in (LAN, CLIENTS) if network in names)
         script += "".join(service_faults.full_speed(names[san]) for san in lab.topology.sans if san in names)
         script += service_faults.interface_up(names[CLIENTS]) if CLIENTS in names else ""
-        script += host_faults.FREE_ROOT + host_faults.REVIVE_NODEWATCH
+        if host.partner:
+            script += "".join(host_faults.unfiltered(names[san]) for san in lab.topology.sans) + local_disks.MEND
+        script += local_disks.RELEASE_MEMORY + host_faults.FREE_ROOT + host_faults.REVIVE_NODEWATCH
         host.sh(script + service_faults.THAW + host_faults.IDLE + host_faults.TRUE_CLOCKS)
 
     in_parallel(on, lab.hosts.values())
@@ -297,8 +300,7 @@ def wait_until_serving(volume: LabVolume, nodes: Sequence[Host], since_s: float 
         if mine and mine[0].get("wanted") == "stopped":
             nodes[0].command.run(["hactl", "volume", "start", volume.name], timeout_s=90, check=False)
             return False
-        # The node with the mirror witness of local disks never serves the volume.
-        ready = bool(mine) and all(node["ready"] for node in now["nodes"] if node["name"] != volume.witness_node)
+        ready = bool(mine) and all(node["ready"] for node in now["nodes"])
         return ready and mine[0]["state"] == "serving" and not degraded(mine[0])
 
     try:

@@ -14,17 +14,18 @@ from hwlab.paths import LogFunction
 
 
 class LabStage:
-    """`Stage` on any lab that has a target, nodes, a client and a volume."""
+    """`Stage` on any lab that has nodes, a client, and a volume on a target or on local disks."""
 
     def __init__(self, lab: Lab, release: Release = ensure_package) -> None:
         self._lab, self._release = lab, release
         self.driver: str = lab.topology.driver
         self.transport: str = lab.topology.transport
-        self.target = _first(lab.topology, HostRole.TARGET)
+        volume = lab.topology.volume
+        self.target = (volume and volume.witness_node) or _first(lab.topology, HostRole.TARGET)
         self.client = _first(lab.topology, HostRole.CLIENT)
         # A node's number is its place in the topology, as in hactl.toml.
         self.nodes = {number: host.name for number, host in enumerate(lab.with_role(HostRole.NODE), start=1)}
-        self.share = _share(lab.topology, self.client)
+        self.share = _share(lab.topology, self.target, self.client)
 
     def exec(self, host: str, argv: list[str], *, timeout_s: float = 30.0) -> Completed:
         if argv[0] == "hactl" and QUERIES.intersection(argv[1:2]):
@@ -59,7 +60,7 @@ def _first(topology: Topology, role: HostRole) -> str:
     return found[0].name
 
 
-def _share(topology: Topology, client: str) -> Share:
+def _share(topology: Topology, target: str, client: str) -> Share:
     volume = topology.volume
     if volume is None:
         raise TopologyError(f"topology {topology.name} has no [volume]: drills need one")
@@ -71,7 +72,7 @@ def _share(topology: Topology, client: str) -> Share:
     contender, reader, *_ = _free_addresses(topology, own, volume)
     return Share(
         volume=volume.name,
-        luns=tuple(lun.wwid for lun in topology.luns_of(_first(topology, HostRole.TARGET)) if lun.name in volume.luns),
+        luns=tuple(lun.wwid for lun in topology.luns_of(target) if lun.name in volume.luns),
         arrays=tuple(host.name for host in topology.with_role(HostRole.TARGET)[1:]),
         mount_point=volume.mount_point,
         source=volume.source,

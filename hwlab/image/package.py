@@ -44,10 +44,10 @@ class Package:
     file: Path
     version: str
 
-    def install(self, host: Host, log: LogFunction) -> None:
-        """On one host, unless it is there. Running daemons are restarted."""
+    def install(self, host: Host, log: LogFunction, *, again: bool = False) -> None:
+        """Installs it on one host, and restarts running daemons. Without `again`, a host that has it is left alone."""
         argv = ["dpkg-query", "--show", "--showformat=${db:Status-Status} ${Version}", "hactl"]
-        if host.command.run(argv, check=False).text == f"installed {self.version}":
+        if not again and host.command.run(argv, check=False).text == f"installed {self.version}":
             return
         log(f"cluster: installing hactl {self.version} on {host.name}")
         # apt only where packages are missing that hactl needs. sync: a drill may take the power away a second later.

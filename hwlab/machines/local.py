@@ -132,6 +132,7 @@ class LocalLab(Lab):
             console=lambda: _read(guest.directory / "console.log"),
             links={network: netns.TapLink(self.name, spec.name, network) for network in spec.addresses},
             peers=self.topology.peers(spec.name),
+            partner=self.topology.partner(spec.name),
             cpu_s=lambda: procs.session_cpu_s(power.processes()[0]),
         )
 

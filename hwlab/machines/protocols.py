@@ -68,6 +68,7 @@ class Host:
     `console` returns the kernel log and journal of all boots as seen from outside; it survives a power loss.
     `interfaces`: network -> name of the interface on the host, where it is not the network's own name.
     `peers`: what other nodes send from on the service network: their addresses, and those of volumes.
+    `partner`: the other server's address on each network, if this host has a leg of a mirror on local disks.
     `cpu_s`: of a guest that runs, the processor time that it took of this machine, with its kernel.
     """
 
@@ -80,6 +81,7 @@ class Host:
     links: Mapping[str, Link]
     interfaces: Mapping[str, str] = field(default_factory=dict)
     peers: tuple[str, ...] = ()
+    partner: Mapping[str, str] = field(default_factory=dict)
     cpu_s: Callable[[], float] | None = None
 
     def sh(self, script: str, *arguments: str, timeout_s: float = 60, check: bool = True) -> str:
@@ -139,7 +141,7 @@ class Share:
     """Interface of the client on the network of the floating IP."""
     arp_watch_address: str = ""
     luns: tuple[str, ...] = ()
-    """WWIDs of the volume's LUNs."""
+    """WWIDs of the volume's LUNs. If there are none, every LUN that the target exports is observed."""
     arrays: tuple[str, ...] = ()
     """The targets with a mirror's legs. The one that is observed has its witness."""
     user: str = ""
@@ -157,6 +159,7 @@ class Stage(Protocol):
     driver: str
     transport: str
     target: str
+    """The host whose LUNs are observed. For a mirror on local disks, it is the node with the mirror witness."""
     client: str
     nodes: dict[int, str]
     """Node number (as in its registration keys) -> host name."""

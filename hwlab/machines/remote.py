@@ -101,6 +101,7 @@ class SshLab(Lab):
             },
             interfaces=spec.interfaces,
             peers=self.topology.peers(spec.name),
+            partner=self.topology.partner(spec.name),
         )
 
 

@@ -139,7 +139,7 @@ class LabVolume:
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """The nodes that hold its local disks and their mirror witness."""
+        """The nodes that hold its local disks, followed by the one with their mirror witness."""
         return (*(disk.partition(":")[0] for disk in self.local_disks), self.witness_node) if self.local_disks else ()
 
     @property
@@ -245,6 +245,11 @@ class Topology:
     def with_role(self, role: HostRole) -> tuple[HostSpec, ...]:
         """The hosts of one kind, in the file's order."""
         return tuple(host for host in self.hosts.values() if host.role is role)
+
+    def partner(self, name: str) -> Mapping[str, str]:
+        """The addresses of the other server, if the host has a leg of a mirror on local disks."""
+        servers = self.volume.hosts[:-1] if self.volume else ()
+        return next((self.hosts[other].addresses for other in servers if other != name and name in servers), {})
 
     def peers(self, name: str) -> tuple[str, ...]:
         """The source addresses of other nodes than `name` on the service network: their own, and the volume's."""

@@ -28,6 +28,8 @@ def in_status(step: ExpectStep, hosts: tuple[str, ...]) -> tuple[str, StatusTest
         "stopped": ("the volume is stopped", lambda status: status.stopped),
         "serving": ("the volume is serving", lambda status: bool(status.server)),
         "degraded": ("the volume is degraded", lambda status: status.degraded),
+        "copying": ("a leg is being resynchronized", lambda status: status.copying),
+        "up": (f"the daemons of {who} run", lambda status: named <= set(status.present)),
         "mirrored": ("the volume is mirrored", lambda status: bool(status.server) and not status.degraded),
     }
     return conditions.get(step.expect)

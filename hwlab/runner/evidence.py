@@ -30,7 +30,8 @@ def collect(stage: Stage, history: RunHistory | None, folder: Path, log: LogFunc
     folder.mkdir(parents=True, exist_ok=True)
     if history is not None:
         (folder / "history.json").write_text(json.dumps(asdict(history), default=str))
-    wanted = dict.fromkeys(stage.nodes.values(), ON_NODE) | {stage.target: ON_TARGET, stage.client: ON_CLIENT}
+    wanted = dict.fromkeys(stage.nodes.values(), ON_NODE) | {stage.client: ON_CLIENT}
+    wanted[stage.target] = wanted.get(stage.target, {}) | ON_TARGET
     for host, scripts in wanted.items():
         (folder / f"{host}-console.txt").write_text(stage.console(host))
         for name, script in scripts.items():

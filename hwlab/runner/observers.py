@@ -17,7 +17,8 @@ from hwlab.runner.status_watch import StatusWatch
 from hwlab.scripts.stamps import BLOCKS_PER_NODE
 
 LOGS = "/run/hactl-drill"
-TARGET_UNIT = "hwlab-target.service"
+TARGET_READY = ["systemctl", "is-active", "--quiet", "hwlab-target.service"]
+WITNESS_READY = ["sh", "-c", "grep -qx 1 /sys/kernel/config/target/iscsi/*/tpgt_*/enable"]
 BACK_S = 90.0
 START_S = 60.0
 WARM_UP_S = 60.0
@@ -51,7 +52,7 @@ class Observers:
     def start(self) -> None:
         """Clocks first, then the target's observer, then the load: nothing happens before it can be seen."""
         stage = self._stage
-        hosts = (stage.target, stage.client, *stage.nodes.values())
+        hosts = {stage.target, stage.client, *stage.nodes.values()}
         self.status = self._closing.enter_context(closing(StatusWatch(stage, self._stalled_ms)))
         with ThreadPoolExecutor(len(hosts)) as pool:
             read = pool.map(self._read_clock, hosts)
@@ -111,15 +112,14 @@ class Observers:
         LabLost if it does not, or if the observer does not start.
         """
         trouble = ""
+        ready = WITNESS_READY if self._stage.target in self._stage.nodes.values() else TARGET_READY
         end = time.monotonic() + BACK_S
         while time.monotonic() < end:
             try:
-                # Without the target's own unit there is nothing to observe yet.
-                ready = ["systemctl", "is-active", "--quiet", TARGET_UNIT]
                 if self._stage.exec(self._stage.target, ready, timeout_s=5).status == 0:
                     self._watch_target(self._read_clock(self._stage.target))
                     return
-                trouble = f"{TARGET_UNIT} is not active"
+                trouble = "it exports nothing yet"
             except (LabError, NotReady) as error:
                 trouble = str(error)
             time.sleep(0.2)

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from hwlab.checker import clocks, gather, history
 from hwlab.cluster import client as cluster
-from hwlab.cluster import users
+from hwlab.cluster import local_disks, users
 from hwlab.cluster.faults import DAEMON
 from hwlab.errors import LabError
 from hwlab.machines.protocols import Stage
@@ -39,6 +39,7 @@ class DrillRun:
         self._stage = stage
         self._drill = drill
         self._log = log
+        self._witness_node = stage.target if stage.target in stage.nodes.values() else ""
         late = any(isinstance(step, drillfile.LateWriteStep) for step in drill.step)
         self._slowdown = EMULATED_SLOWDOWN if stage.driver == QEMU else 1
         self._observers = Observers(stage, drill.load.slowed(self._slowdown), run, late=late)
@@ -200,9 +201,9 @@ class DrillRun:
         self._stage.fault(kind, host)
         mark = history.Mark(at_ms=at_ms, what=what, kind="fault", node=host, until_ms=clocks.now_ms())
         self._marks.append(replace(mark, stall_ms_max=step.stall_ms_max, detection=step.detection) if step else mark)
-        if kind in ("kill", "reboot"):
+        if kind in ("kill", "reboot", "shut-down"):
             self._rebooted_ms[host] = at_ms
-        if kind in ("kill", "pause"):
+        if kind in ("kill", "pause", "shut-down"):
             self._silent.add(host)
         if kind in ("power-on", "resume"):
             self._silent.discard(host)
@@ -338,6 +339,8 @@ class DrillRun:
             notices=self._notices() if self._drill.end.told_by else None,
             end=end,
             marks=tuple(map(self._with_detection, self._marks)),
+            witness_node=self._witness_node,
+            node_failures=(*self._kernel_failures(), *self._hung_tasks()) if self._witness_node else (),
             lost=(*self._kernel_failures(), *self._lost),
         )
 
@@ -377,6 +380,15 @@ class DrillRun:
             what = gather.kernel_failure(self._stage.console(host)[before:])
             if what:
                 yield f"the kernel of {host} failed: {what}"
+
+    def _hung_tasks(self) -> Iterator[str]:
+        """User-Mode Linux does not report hung tasks, so the nodes are searched for them after the load has ended."""
+        for host in self._answering():
+            found = self._output(host, "sh", "-c", local_disks.HUNG_TASKS, timeout_s=60)
+            if found is None:
+                self._lost.append(f"{host} could not be searched for hung tasks")
+            elif found:
+                yield f"{host} has a hung task: {' '.join(found.split())}"
 
     def _may_serve(self) -> tuple[str, ...]:
         """At the end."""

@@ -10,12 +10,14 @@ import itertools
 import json
 import random
 import time
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
 from hwlab.checker.history import RunVerdict
 from hwlab.cluster.faults import FAULTS, REPAIRS
+from hwlab.cluster.local_disks import FALLIBLE
 from hwlab.machines.protocols import Stage
 from hwlab.paths import LogFunction
 from hwlab.report import page, timeline
@@ -43,8 +45,14 @@ ONLY_ON_PRIMARY = (
     *("stop-nfsd", "delete-link", "link-down", "remove-address", "remove-routes"),
     *("kill-recorder", "freeze-fs"),
 )
-NOT_DRAWN = ("saturate", "lag")
-"""Faults of the client."""
+NOT_DRAWN = ("saturate", "lag", "reinstall")
+"""The first two are faults of the client, and the last one is no fault."""
+ONLY_LOCAL = ("shut-down", "cut-replication", "cut-partner", "fail-disk", "squeeze-memory")
+"""These faults are drawn only for a mirror on local disks."""
+NOT_LOCAL = (*ONLY_ON_TARGET, "hang-storage", "reboot")
+"""Such a mirror has no target, and hactl sets the timeouts of its sessions. `shut-down` replaces `reboot`."""
+SPARES_WITNESS = ("cut-replication", "cut-partner", "fail-disk", "clock-fast", "clock-slow")
+"""The node with the mirror witness has no leg, and the observer on it needs a true clock."""
 ALL_NODES = "nodes"
 TOPOLOGY = "clientnet"
 """Of a lab that the soak starts itself."""
@@ -52,16 +60,20 @@ UNKNOWN_MAX = 3
 """After so many unknown rounds in a row the lab itself is broken."""
 ORDER_EVERY = 3
 """A round whose number is a multiple of this gives an order."""
-MAY_LAPSE = ("lossy", "busy", "freeze-fs", "cut-storage", "hang-storage", *CLIENT_NETWORK)
+MAY_LAPSE = ("lossy", "busy", "freeze-fs", "cut-storage", "hang-storage", "cut-replication", *CLIENT_NETWORK)
 """These faults, and those of the target, can keep the writer from renewing its NFS lease while the floating IP is open.
 In every other round it must keep its lock, however long the outage lasts."""
 
 
-def kinds(*, several_paths: bool, client_network: bool) -> dict[str, tuple[str, ...]]:
-    """Everything that a round may do, and to whom."""
+def kinds(*, several_paths: bool, client_network: bool, local_disks: Sequence[str]) -> dict[str, tuple[str, ...]]:
+    """Everything that a round may do, and to whom. `local_disks` are the volume's legs, as in its topology."""
+    fallible = any(disk.endswith(FALLIBLE) for disk in local_disks)
+    excluded = (*NOT_LOCAL, *([] if fallible else ["fail-disk"])) if local_disks else ONLY_LOCAL
     found: dict[str, tuple[str, ...]] = {MOVE: ("primary",)}
-    for kind in FAULTS:
-        if kind in ONLY_ON_TARGET:
+    for kind in (kind for kind in FAULTS if kind not in excluded):
+        if local_disks and kind in SPARES_WITNESS:
+            found[kind] = ("primary", "backup")
+        elif kind in ONLY_ON_TARGET:
             found[kind] = (TARGET,)
         elif kind in ONLY_ON_PRIMARY:
             found[kind] = ("primary",)
@@ -69,7 +81,7 @@ def kinds(*, several_paths: bool, client_network: bool) -> dict[str, tuple[str, 
             # The primary is listed twice, because the fault affects clients only there.
             found |= {kind: ("primary", *NODES, ALL_NODES)} if client_network else {}
         elif kind not in (*REPAIRS, *NOT_DRAWN) and (several_paths or kind not in SEVERAL_PATHS):
-            found[kind] = (*NODES, TARGET) if kind in ALSO_ON_TARGET else NODES
+            found[kind] = (*NODES, TARGET) if kind in ALSO_ON_TARGET and not local_disks else NODES
     return found
 
 
@@ -92,13 +104,19 @@ def choose(rng: random.Random, possible: dict[str, tuple[str, ...]]) -> list[tup
 
 
 def draw(
-    seed: int, number: int, *, several_paths: bool = False, client_network: bool = False, live_timing: bool = True
+    seed: int,
+    number: int,
+    *,
+    several_paths: bool = False,
+    client_network: bool = False,
+    live_timing: bool = True,
+    local_disks: Sequence[str] = (),
 ) -> Drill:
     """Round `number` of a seed."""
     rng = random.Random(f"{seed}/{number}")
     end: dict[str, Any] = {"server": "any", "recoveries_min": 0}
     if number % ORDER_EVERY:
-        chosen = choose(rng, kinds(several_paths=several_paths, client_network=client_network))
+        chosen = choose(rng, kinds(several_paths=several_paths, client_network=client_network, local_disks=local_disks))
         steps, titles = disturbance(rng, chosen), []
         steps[0]["start"] = True
     else:
@@ -110,10 +128,12 @@ def draw(
     if any(kind in MAY_LAPSE or role == TARGET for kind, role in chosen):
         end["lease_lapse_s"] = 10
     steps = [
-        {"stamp": "primary"},
+        # The stamps would land on a leg, and only the mirror witness is observed.
+        *([] if local_disks else [{"stamp": "primary"}]),
         *steps,
         {"expect": "writes", "count": 50, "deadline_s": SERVED_S},
         {"expect": "ready", "on": "nodes", "deadline_s": READY_S},
+        *([{"expect": "mirrored", "deadline_s": READY_S}] if local_disks else []),
     ]
     name = f"soak-{seed}-{number}"
     foreign = any(kind == "hang-foreign-lun" for kind, _ in chosen)
@@ -182,13 +202,15 @@ def soak(
     several_paths: bool = False,
     client_network: bool = False,
     live_timing: bool = True,
+    local_disks: Sequence[str] = (),
 ) -> SoakResult:
     """Play rounds on a healthy lab until the time is over or one is invalid. After that the lab is left as it is."""
     result = SoakResult(soak=seed, commit=commit())
     began = time.time()
     unknown = 0
+    possible = {"several_paths": several_paths, "client_network": client_network, "live_timing": live_timing}
     for number in itertools.count(first):
-        drill = draw(seed, number, several_paths=several_paths, client_network=client_network, live_timing=live_timing)
+        drill = draw(seed, number, local_disks=local_disks, **possible)
         log(f"round {number} of seed {seed}: {drill.title}")
         # Without any help before it: a cluster that is not healthy now did not heal after the last round.
         played = play_once(drill, number, stage, log, heal=False)

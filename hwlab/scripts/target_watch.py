@@ -209,15 +209,15 @@ def run_first(priority: int) -> None:
 
 
 def main(numbers: "list[int]", luns: "list[str]", run: str = "", interval_ms: float = 0.0, core: str = CORE) -> None:
-    """`numbers`: blocks of the stamp area to watch for stamps of `run`. `luns`: WWIDs. `interval_ms` 0: what suits the
-    target."""
+    """`numbers`: blocks of the stamp area to watch for stamps of `run`. `luns`: WWIDs, or none for all that this
+    host exports. `interval_ms` 0: what suits the target."""
     own: list[LioTable | SeenDisk] = [
         *(LioTable(os.path.dirname(path)) for path in glob.glob(f"{core}/*/*/pr")),
         *nvmet_disks(),
         *tgt_disks(),
     ]
     found = {table.wwid: table for table in own}
-    tables: list[LioTable | SeenDisk] = [found.get(wwid) or SeenDisk(wwid) for wwid in luns]
+    tables: list[LioTable | SeenDisk] = [found.get(wwid) or SeenDisk(wwid) for wwid in luns or found]
     watched = [Lun(table, numbers, run) for table in tables]
     interval_ms = interval_ms or max((table.interval_ms for table in tables), default=LioTable.interval_ms)
     stop = stopped()

@@ -15,6 +15,7 @@ from hwlab.checker.history import (
     LockAttempt,
     LockOwner,
     LockState,
+    Mark,
     RecordWrite,
     Reservation,
     RunHistory,
@@ -413,6 +414,19 @@ def test_a_recorded_fence_that_the_target_did_not_see_then_is_not_believed(histo
     changed = history(recoveries=(replace(recovery, steps=moved),))
     assert judge(changed).verdict is RunVerdict.UNKNOWN
     assert "ms off the recorded one" in why(changed)
+
+
+@pytest.mark.parametrize(("node", "verdict"), [("n3", RunVerdict.VALID), ("n2", RunVerdict.UNKNOWN)])
+def test_only_a_mirror_witness_that_had_a_fault_may_see_a_fence_late(history, node, verdict):
+    recovery = history().recoveries[0]
+    moved = tuple(replace(s, start_ms=10_960, end_ms=11_000) if s.name == "fence" else s for s in recovery.steps)
+    marks = (*history().marks, Mark(at_ms=10_500, what=f"cut-storage {node}", kind="fault", node=node))
+    changed = history(recoveries=(replace(recovery, steps=moved),), marks=marks, witness_node="n3")
+    assert judge(changed).verdict is verdict
+
+
+def test_a_hung_task_on_a_node_that_exports_its_disk_is_invalid(history):
+    assert judge(history(node_failures=("n1 has a hung task: md0_raid1",))).verdict is RunVerdict.INVALID
 
 
 def test_an_attempt_that_failed_is_neither_a_recovery_nor_a_phase(history: Any) -> None:

@@ -83,6 +83,16 @@ def test_a_fault_hits_the_right_networks_where_clients_have_their_own(kind: str,
     assert all(effect in call for effect, call in zip(effects, calls, strict=True))
 
 
+@pytest.mark.parametrize(("kind", "networks"), [("cut-replication", ["san"]), ("cut-partner", ["lan", "san"])])
+def test_a_cut_between_the_servers_drops_only_the_other_server(kind, networks):
+    calls = []
+    partner = {"lan": "10.77.1.12", "san": "10.77.2.12"}
+    inject(kind, replace(fake_host(calls), partner=partner, peers=("10.77.1.12", "10.77.1.13")))
+    for network, call in zip(networks, calls, strict=True):
+        assert f"dev {network} ingress pref 2 protocol ip flower src_ip {partner[network]} " in call
+        assert "10.77.1.13" not in call
+
+
 def test_a_path_is_renewed_by_the_session_on_its_own_network() -> None:
     calls: list[str] = []
     inject("renew-path", fake_host(calls, networks=TWO_PATHS))
@@ -95,6 +105,7 @@ def test_a_path_is_renewed_by_the_session_on_its_own_network() -> None:
         ("cut-path", ("lan", "san"), "one path"),
         ("renew-path", ("lan", "san"), "one path"),
         ("cut-from-nodes", ("lan", "san"), "no other nodes"),
+        ("cut-partner", ("lan", "san"), "no leg"),
         ("cut-storage", ("lan",), "n1 is not on network 'san'"),
         ("hang-foreign-lun", ("lan", "san"), "no target"),
         ("clients-down", ("lan", "san"), "n1 is not on network 'clients'"),

@@ -33,3 +33,10 @@ def test_behind_a_router_the_floating_ip_is_still_watched_on_its_own_network() -
 def test_an_ipv6_floating_ip_is_mounted_in_brackets() -> None:
     share = LabStage(open_lab("unit-stage", "ipv6")).share
     assert (share.source, share.served, share.contender_address) == ("[fd77:1::50]:/", "fd77:1::50", "fd77:1::22/64")
+
+
+def test_on_local_disks_the_node_with_the_mirror_witness_is_observed():
+    lab = open_lab("unit-stage", "local")
+    stage = LabStage(lab)
+    assert (stage.target, stage.share.luns) == ("n3", ())
+    assert [lab.hosts[name].partner.get("san") for name in stage.nodes.values()] == ["10.77.2.12", "10.77.2.11", None]

@@ -12,6 +12,7 @@ from hwlab.checker.judgement import Judgement
 from hwlab.cluster.faults import FAULTS, REPAIRS
 from hwlab.errors import LabLost
 from hwlab.machines.ssh import Completed
+from hwlab.machines.topology import load
 from hwlab.report.data import RunResult
 from hwlab.runner import orders, soak
 from hwlab.runner.drillfile import CommandStep, Drill, ExpectStep, FaultStep
@@ -32,8 +33,18 @@ def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
     rounds = [soak.draw(1, number, several_paths=True, client_network=True).title.split(" and ") for number in ROUNDS]
     for number in (1, 2):
         drawn = Counter(what.split(" ")[0] for done in rounds if len(done) == number for what in done)
-        missing = set(FAULTS) - REPAIRS - {"saturate", "lag"} - set(drawn)
+        missing = set(FAULTS) - REPAIRS - {*soak.NOT_DRAWN, *soak.ONLY_LOCAL} - set(drawn)
         assert missing == (set() if number == 1 else {"volatile"})
+
+
+@pytest.mark.parametrize(("topology", "missing"), [("local", {"fail-disk"}), ("localdm", set())])
+def test_a_round_on_local_disks_needs_no_target_and_ends_with_a_complete_mirror(topology, missing):
+    drills = [soak.draw(1, number, local_disks=load(topology).volume.local_disks) for number in ROUNDS]
+    drawn = {(step.fault, *step.on) for drill in drills for step in drill.step if isinstance(step, FaultStep)}
+    assert set(soak.ONLY_LOCAL) - {kind for kind, _ in drawn} == missing
+    assert {("kill", "third"), ("shut-down", "third")} <= drawn
+    assert not [kind for kind, role in drawn if role == "target" or (role == "third" and kind in soak.SPARES_WITNESS)]
+    assert {drill.step[-1].expect for drill in drills} == {"mirrored"}
 
 
 def test_whatever_a_round_breaks_it_makes_whole_on_the_same_host_before_it_expects_anything() -> None:

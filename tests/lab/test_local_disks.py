@@ -1,0 +1,113 @@
+"""A volume mirrored on the local disks of n1 and n2, with its mirror witness on n3. The lab has no target."""
+
+import pytest
+
+from hwlab.checker.gather import kernel_failure
+from hwlab.cluster.faults import inject
+from hwlab.cluster.setup import serve, status, wait_until
+from hwlab.machines.guests import Guest
+from hwlab.machines.topology import HostRole
+from hwlab.runner.drillfile import load_drill
+from tests.lab.labs import WritingClient, assert_all_there, assert_valid, served_lab, server
+
+pytestmark = pytest.mark.lab
+MIB = 1 << 20
+DRILLS = (
+    *("local-kill-primary", "local-kill-backup", "local-kill-witness"),
+    *("local-pause-primary", "local-pause-backup", "local-pause-witness"),
+    *("local-reboot-primary", "local-reboot-backup", "local-reboot-witness"),
+    *("local-cut-replication", "local-cut-partner", "local-kill-in-resync"),
+    *("local-return-primary-backup", "local-return-primary-witness", "local-return-backup-primary"),
+    *("local-return-backup-witness", "local-return-witness-primary", "local-return-witness-backup"),
+    *("local-upgrade", "local-memory-pressure", "local-fail-disk"),
+)
+
+
+@pytest.fixture(scope="module")
+def lab(request):
+    with served_lab("disks", request.param) as made:
+        yield made
+
+
+def volume(lab):
+    return status(lab.with_role(HostRole.NODE))["volumes"][0]
+
+
+def disk_file(lab, node, number):
+    return list(Guest(lab=lab.name, spec=lab.topology.hosts[node], topology=lab.topology).disks)[number]
+
+
+def differing_mib(first, second):
+    """Each leg has its own label and bitmap in the first 4 MiB, and a partition table in the last one."""
+    with first.open("rb") as one, second.open("rb") as other:
+        places = range(first.stat().st_size // MIB - 1)
+        return [place for place in places if one.read(MIB) != other.read(MIB) and place >= 4]
+
+
+def assert_legs_equal(lab, n2_disk=0):
+    serve(lab, print)
+    node = server(lab)
+    wait_until(lambda: "resync" not in node.sh("cat /proc/mdstat"), "md to be idle")
+    node.sh("hactl volume stop v1", timeout_s=60)
+    differing = differing_mib(disk_file(lab, "n1", 0), disk_file(lab, "n2", n2_disk))
+    node.sh("hactl volume check v1 && hactl volume start v1", timeout_s=120)
+    assert differing == []
+
+
+def await_writes(lab):
+    lab.hosts["c1"].sh("date | dd of=/mnt/v1/probe conv=fsync", timeout_s=90)
+
+
+@pytest.mark.parametrize("lab", ["local"], indirect=True)
+def test_the_volume_survives_the_death_of_either_server(lab):
+    client, first = lab.hosts["c1"], server(lab)
+    assert sorted(volume(lab)["hosts"].values()) == ["n1", "n2", "n3"]
+    writer = WritingClient(client)
+    for _ in ("as the primary", "as the backup node"):
+        inject("kill", first)
+        await_writes(lab)
+        wait_until(lambda: volume(lab)["degraded"], "the status to show the lost leg")
+        serve(lab, print)
+        assert {server(lab).name, first.name} == {"n1", "n2"}
+    assert_all_there(client, writer.end()["acknowledged"])
+    assert_legs_equal(lab)
+    assert not any(kernel_failure(host.console()) for host in lab.hosts.values())
+
+
+@pytest.mark.long
+@pytest.mark.independent
+@pytest.mark.parametrize(
+    ("lab", "name"),
+    [pytest.param(load_drill(name).topology, name, id=name) for name in DRILLS],
+    indirect=["lab"],
+    scope="module",
+)
+def test_a_drill_is_valid_and_leaves_equal_legs(lab, name):
+    assert_valid(lab, name)
+    assert_legs_equal(lab)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("lab", ["localdm"], indirect=True)
+def test_a_failed_disk_and_the_witness_are_replaced_and_removal_leaves_nothing(lab):
+    """This test is the last one, because it removes the volume."""
+    serve(lab, print)
+    client, node, before = lab.hosts["c1"], lab.hosts["n1"], volume(lab)["hosts"]
+    writer = WritingClient(client)
+    inject("fail-disk", lab.hosts["n2"])
+    wait_until(lambda: volume(lab)["degraded"], "the status to show the failed disk")
+    node.sh("hactl volume replace-lun v1 n2 n2:/dev/ubdc && hactl volume replace-lun v1 n3 n3", timeout_s=400)
+    wait_until(lambda: not volume(lab)["degraded"], "the mirror to be complete", 180)
+    assert sorted(name for wwid, name in volume(lab)["hosts"].items() if wwid not in before) == ["n2", "n3"]
+    assert_all_there(client, writer.end()["acknowledged"])
+    assert_legs_equal(lab, n2_disk=1)
+
+    client.sh("umount /mnt/v1")
+    node.sh("hactl volume stop v1 && hactl volume remove v1 --yes", timeout_s=120)
+    leftovers = (
+        "ls -d /sys/class/iscsi_session/* /sys/kernel/config/target/iscsi/iqn* /sys/kernel/config/target/core/*_*/*/"
+    )
+    for each in lab.with_role(HostRole.NODE):
+        wait_until(
+            lambda each=each: not each.sh(leftovers, check=False), f"{each.name} to end its sessions and targets"
+        )
