@@ -108,6 +108,11 @@ class FloatingAddress:
             self.namespace.netlink.change(withholding(index), rtnl.RTM_NEWTFILTER, NLM_F_CREATE | NLM_F_EXCL)
         _RETRIES.write_text(f"{_WITHHOLDING_RETRIES}\n")
 
+    @property
+    def withholds(self) -> bool:
+        """Whether `withhold_renewals` is in effect, also if an earlier hactld called it."""
+        return int(_RETRIES.read_text()) == _WITHHOLDING_RETRIES
+
     def _open_sockets(self) -> None:
         """A failover has no time for this. From now on the address is defended (IPv4 only)."""
         if self._packets is None or self._arp is None:

@@ -52,7 +52,7 @@ class Requests:
             )
         return True
 
-    def finish(self, within_s: float, refuse: Callable[[], None]) -> None:
+    def finish(self, within_s: float, refuse: Callable[[], None], *, withholding: bool = False) -> None:
         """Accepts no more requests, and returns when all replies have left. FsError if that fails or takes too long: an
         operation may wait for its disk for ever."""
         deadline = time.monotonic() + within_s
@@ -62,7 +62,9 @@ class Requests:
                 _wait(deadline, "requests are waiting for an nfsd thread", lambda: not self._queues(diag).unread)
                 self._leave_one_thread(deadline)
                 self._call(last, deadline)
-                _wait(deadline, "replies are waiting for the network", lambda: not self._queues(diag).unsent)
+                _wait(
+                    deadline, "replies are waiting for the network", lambda: not self._queues(diag, withholding).unsent
+                )
         except OSError as error:
             raise FsError(
                 self.spec.name,
@@ -95,8 +97,8 @@ class Requests:
         with contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
             return list(map(requests.connection, self._dump(diag)))
 
-    def _queues(self, diag: NetlinkSocket) -> Queues:
-        return requests.queues(self._dump(diag))
+    def _queues(self, diag: NetlinkSocket, withholding: bool = False) -> Queues:
+        return requests.queues(self._dump(diag), withholding=withholding)
 
     def _dump(self, diag: NetlinkSocket) -> list[bytes]:
         message = inet_diag_req()

@@ -67,13 +67,15 @@ _TCP_INFO = _AF_INET = 2
 _SILENT_AT, _UNSENT_AT = 52, 144  # tcpi_last_data_recv, tcpi_notsent_bytes
 
 
-def queues(messages: Iterable[bytes]) -> Queues:
-    """From the netlink messages of an inet_diag dump that asked for tcp_info."""
+def queues(messages: Iterable[bytes], *, withholding: bool) -> Queues:
+    """From the netlink messages of an inet_diag dump that asked for tcp_info. The end of a long reply can have the
+    size of a renewal's reply, but it waits behind bytes that are not acknowledged yet."""
     unread = unsent = 0
     for message in messages:
         received, unacknowledged = struct.unpack_from("=II", message, _QUEUES_AT)
         unread += received
-        if (never_sent := _tcp_info(message, _UNSENT_AT)) != RENEWAL_REPLY_BYTES:
+        never_sent = _tcp_info(message, _UNSENT_AT)
+        if not (withholding and never_sent == unacknowledged == RENEWAL_REPLY_BYTES):
             unsent += unacknowledged if message[_RETRANSMITS_AT] else never_sent
     return Queues(unread=unread, unsent=unsent)
 

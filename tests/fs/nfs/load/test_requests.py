@@ -149,13 +149,14 @@ def test_only_the_reply_to_a_renewal_is_withheld_and_the_next_reply_takes_it_alo
             assert not withheld() and client.recv(200) == other
         server.sendall(renewal_reply())
         with contextlib.closing(NetlinkSocket(4)) as diag:
-            assert withheld() and requests._queues(diag).unsent == 0
+            assert withheld() and requests._queues(diag, served.withholds).unsent == 0
+            assert requests._queues(diag, withholding=False).unsent == len(renewal_reply())
         server.sendall(b"the next reply")
         assert not withheld() and client.recv(200) == renewal_reply() + b"the next reply"
         server.sendall(renewal_reply())
         assert withheld()
         served.admit_requests()
-        assert client.recv(200) == renewal_reply()
+        assert client.recv(200) == renewal_reply() and not served.withholds
         assert Path("/proc/sys/net/ipv4/tcp_retries2").read_text() == "15\n"
 
     def in_namespace():
