@@ -50,6 +50,8 @@ from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError
 from hactl.file_thread import FileThread
+from hactl.local_disks._backing import Backing
+from hactl.local_disks.service import LocalDisks
 from hactl.node import Node
 from hactl.protocol.placement import MoveVolume
 from hactl.storage_checks.exerciser import Exerciser
@@ -145,7 +147,8 @@ class Hactld:
             background=background,
             changed=changed,
         )
-        directives = Directives(paths.stable / "directives.json", self._files, lambda: self.node.dirty.set())
+        directives = Directives(paths.stable / "directives.json", self._files, self._directed)
+        files = ConfigFile(config, paths.config, paths.stable)
         context = NodeContext(
             config=config,
             records=records,
@@ -185,11 +188,22 @@ class Hactld:
                 fencer=fencer,
                 directives=directives,
             ),
-            changes=Changes(
-                files=ConfigFile(config, paths.config, paths.stable), watch=nodewatch, send=send, taken=self._configured
-            ),
+            changes=Changes(files=files, watch=nodewatch, send=send, taken=self._configured),
             directives=directives,
+            local_disks=LocalDisks(
+                config=lambda: self.node.config,
+                key=lambda: files.counting_keys()[0],
+                directives=directives,
+                backing=lambda: Backing(directory=paths.stable / "disks", boot=boot_id()),
+                background=background,
+                changed=lambda: self.node.dirty.set(),
+                rescan=context.scan_due.set,
+            ),
         )
+
+    def _directed(self) -> None:
+        self.node.dirty.set()
+        self.node.local_disks.wake()
 
     def _record_names(self) -> list[str]:
         return [*self.node.volumes.seen, *([RECORD] if self._witness.luns else [])]
@@ -308,6 +322,7 @@ class Hactld:
         node.background.start(node.directives.reserve())
         paths = PathWatch(node.volumes.seen)
         work = [
+            node.local_disks.run(),
             repeat("restoring disk paths", paths.bring_back, REPEAT_S),
             repeat("storing the orders of administrators", node.directives.store, STORE_EVERY_S),
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),

@@ -32,6 +32,7 @@ from hactl.config.directives import Directive, Directives, standby_of
 from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
 from hactl.errors import HaError
+from hactl.local_disks.service import LocalDisks
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.helper_check import HelperCheck
@@ -74,6 +75,7 @@ class Node:
     leader: Leader
     changes: Changes
     directives: Directives
+    local_disks: LocalDisks
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     _assign: Assign | None = None
@@ -112,6 +114,7 @@ class Node:
 
     def on_view(self, view: View) -> None:
         self.freshness.note(view, self.clock.now_ms())
+        self.local_disks.on_view(view)
         self.volumes.follow_gates(view)
         if view.restore_token in (None, f"{self.boot}.{self._restores}"):
             self._restoring = frozenset()
@@ -262,6 +265,7 @@ class Node:
             scanning=self.volumes.is_scanning(misses_volumes=bool(unseen)),
             directives=self.directives.known,
             directives_stored=self.directives.are_stored,
+            disk_troubles=self.local_disks.troubles,
         )
 
     def restore(self, name: str) -> None:

@@ -33,7 +33,7 @@ SPECIAL = (
     ("init", Exit.UNKNOWN, "The setup over ssh did not complete."),
     ("key rotate", Exit.UNKNOWN, "The rotation timed out, and continues in the background."),
     ("node add", Exit.UNKNOWN, "The change timed out, and continues in the background. Also `remove` and `replace`."),
-    ("node drain", Exit.UNKNOWN, "The node still has volumes after the timeout. It stays drained."),
+    ("node drain", Exit.UNKNOWN, "The node still has volumes, or one needs its local disk. It stays drained."),
     ("upgrade", Exit.UNKNOWN, "The upgrade stopped. Repeat the command to continue."),
     ("events", Exit.REFUSED, "The cursor is no longer in the history."),
 )

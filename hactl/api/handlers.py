@@ -21,7 +21,7 @@ from hactl.api.node_status import node_status, refusal_to_start_without, without
 from hactl.api.recent_log import RecentLog
 from hactl.api.routing import FOR_LEADER, Router
 from hactl.api.server import Streams, Verb, Verbs
-from hactl.api.status import cluster_status
+from hactl.api.status import cluster_status, disk_rows
 from hactl.api.stopping import stop_state
 from hactl.cluster import config_changes
 from hactl.cluster.history.events import subscribe
@@ -32,6 +32,7 @@ from hactl.config.review import misspelled_volumes
 from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
 from hactl.protocol.codec import RootRequest, convert
+from hactl.protocol.disks import ClaimDisk, DiskRow, GetDisks
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
 from hactl.protocol.nodes import (
@@ -43,6 +44,7 @@ from hactl.protocol.nodes import (
     RunTrial,
     SetDrained,
     SetMaintenance,
+    ShareDisk,
     StartWithout,
 )
 from hactl.protocol.placement import Explain, PlacementRequest
@@ -69,7 +71,7 @@ from hactl.volume.local import LocalVolume
 KEYS_S = 5.0
 """How long the disks of one volume may take to show their keys."""
 WATCH_S = 1.0
-_NOT_IN_HISTORY = (RunTrial, ManageSnapshots, WriteStop)
+_NOT_IN_HISTORY = (RunTrial, ManageSnapshots, WriteStop, ClaimDisk)
 
 
 def command_text(request: RootRequest[object]) -> str:
@@ -115,6 +117,9 @@ class Handlers:
             **dict.fromkeys(get_args(PlacementRequest), self.router.order),
             SetDrained: self.router.direct,
             SetMaintenance: self.router.direct,
+            ShareDisk: self.router.direct,
+            ClaimDisk: self.router.claim_disk,
+            GetDisks: self.disks,
             Explain: self.router.explain,
             RunTrial: self.router.run_trial,
             SetVolume: self.router.set_volume,
@@ -194,6 +199,9 @@ class Handlers:
     async def nodes(self, request: GetNodes) -> list[NodeDetail]:
         view, state, age_ms = self.node.view, self.state(), self.node.view_age_ms()
         return [aliases.of_node(node_status(view, row, state.volumes, seen_ms_ago=age_ms)) for row in state.nodes]
+
+    async def disks(self, request: GetDisks) -> list[DiskRow]:
+        return disk_rows(self.node.facts())
 
     async def metrics(self, request: GetMetrics) -> NodeMetrics:
         return NodeMetrics(

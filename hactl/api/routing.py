@@ -21,6 +21,7 @@ from hactl.cluster.explain import explain
 from hactl.cluster.messages import (
     AddressProbe,
     ClientsRequest,
+    DiskClaim,
     LeaderRequest,
     NodeRequest,
     PreflightRequest,
@@ -32,6 +33,7 @@ from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
 from hactl.protocol.changes import VolumeChange
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, convert, decode
+from hactl.protocol.disks import ClaimDisk, ClaimedDisk
 from hactl.protocol.nodes import ConfigRequest, DirectiveIssued, DirectiveRequest, RunTrial
 from hactl.protocol.placement import ConfirmOff, Explain, Explanation, PlacementReply, PlacementRequest
 from hactl.protocol.status import VolumeStatus
@@ -58,6 +60,7 @@ FOR_LEADER = {kind.VERB: kind for kind in get_args(PlacementRequest | ConfigRequ
 COMMAND_S = 10.0
 """How long the leader may take to answer."""
 CHANGE_S = 15.0
+CLAIM_S = 60.0
 GROW_S = 600.0
 SNAPSHOT_S = 600.0
 """Most of it for what clients wrote and is not on the disks yet."""
@@ -116,6 +119,14 @@ class Router:
     async def write_stop(self, request: WriteStop) -> None:
         message = convert(RecordStop, request, ident=_new_ident())
         await self.messenger.request(self._configured(request.node), message, RECORD_STOP_S + PROBE_S)
+
+    async def claim_disk(self, request: ClaimDisk) -> ClaimedDisk:
+        facts = self.node.facts()
+        for name, report in facts.working():
+            if report is None or report.disk_troubles is None:
+                raise RequestRefused(f"{name} has not reported yet, or runs a release without local disks")
+        message = convert(DiskClaim, request, ident=_new_ident())
+        return request.parse_reply(await self.messenger.request(self._configured(request.node), message, CLAIM_S))
 
     async def manage_snapshots(self, request: ManageSnapshots) -> SnapshotReply:
         message = convert(SnapshotRequest, request, ident=_new_ident())
@@ -176,6 +187,8 @@ class Router:
                 return await self.clients.carry_out(self.node.volumes.served(message.volume), message)
             case AddressProbe():
                 return await self.errands.probe_address(message.address)
+            case DiskClaim():
+                return await self.node.local_disks.claim(message)
             case RecordStop():
                 await self.errands.record_stop(message.volume, message.force)
                 return None

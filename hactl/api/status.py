@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
+from datetime import timedelta
 
+from fencing.label import MemberState
 from fs.health.faults import ServiceFault
 from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.cluster import placement
+from hactl.cluster.copies import Copies, copies_of, volume_on
 from hactl.cluster.explain import count_votes
 from hactl.cluster.members import UNREACHABLE, ClusterFacts, hears_nothing, node_reasons
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
+from hactl.config.local_disks import local_disks
 from hactl.config.settings import Config
 from hactl.protocol.codec import convert
+from hactl.protocol.disks import DiskRow
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import (
     CLONES_REMEDY,
@@ -63,6 +68,7 @@ def cluster_status(
     missing = missing or {}
     informed = view_is_current and all(report is not None for _, report in facts.working())
     problems = [*(_missing(volume, informed=informed) for volume in missing), *problems]
+    problems += [f"local disk {row.wwid}: {problem}" for row in disk_rows(facts) for problem in row.problems]
     if not view.quorum:
         problems = ["no quorum: this node cannot reach a majority of the nodes, so it cannot serve volumes", *problems]
     elif view.leader is None:
@@ -97,6 +103,26 @@ def cluster_status(
         watchdog=view.watchdog,
     )
     return replace(state, problems=(*problems, *_state_directory_problems(state)))
+
+
+def disk_rows(facts: ClusterFacts) -> list[DiskRow]:
+    def problems(wwid: str) -> Iterator[str]:
+        for name, report in facts.working():
+            if report is not None and (trouble := (report.disk_troubles or {}).get(wwid)):
+                yield f"on {name}, {trouble}"
+
+    return [
+        DiskRow(
+            wwid=wwid,
+            node=disk.node or None,
+            kind="leg" if disk.leg else "witness",
+            address=disk.address,
+            network=disk.network or None,
+            volume=volume_on(wwid, facts),
+            problems=tuple(problems(wwid)),
+        )
+        for wwid, disk in local_disks(facts.orders.directives, facts.orders.numbers).items()
+    ]
 
 
 def _state_directory_problems(state: ClusterStatus) -> Iterator[str]:
@@ -190,7 +216,10 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
     else:
         state = VolumeState.STOPPED if wanted == Wanted.STOPPED else VolumeState.DOWN
     fit = placement.candidates(plan, volume, facts)
-    reports = sorted(facts.reports_of(volume).items())
+    reports, copies = sorted(facts.reports_of(volume).items()), copies_of(volume, facts)
+    problems = _problems(volume, facts, wanted, server, fit, plan.blocked.get(volume, ""))
+    if copies.only:
+        problems.append(_single_copy(copies, report))
     return convert(
         VolumeStatus,
         label,
@@ -214,12 +243,24 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
         storage_pause_s=report.patience_s if report is not None else None,
         nfs=_clients(report.nfs) if report is not None and report.nfs is not None else None,
         mirror=dict(report.mirror) if report is not None else {},
+        hosts=copies.hosts,
+        data_on=copies.complete,
+        needs=copies.needed,
         copy=convert(CopyStatus, report.copy) if report is not None and report.copy is not None else None,
         devices={node: each.device for node, each in reports if each.device},
         change=_change(report, facts.reports_of(volume), fit),
         phases={node: each.phase for node, each in reports},
-        problems=tuple(_problems(volume, facts, wanted, server, fit, plan.blocked.get(volume, ""))),
+        problems=tuple(problems),
     )
+
+
+def _single_copy(copies: Copies, server: VolumeReport | None) -> str:
+    what = f"its data is only on {copies.only}"
+    if server is None or server.copy is None:
+        return what
+    copying = (copies.hosts.get(wwid, wwid) for wwid, state in server.members.items() if state == MemberState.COPYING)
+    left = "has begun" if server.copy.left_s is None else f"takes about {timedelta(seconds=server.copy.left_s)} more"
+    return f"{what}; the copy to {', '.join(copying) or 'the other leg'} {left}"
 
 
 def _clients(counts: ClientCounts) -> NfsStatus:

@@ -21,7 +21,7 @@ def with_aliases(command: click.Command) -> click.Command:
     if command.name == "init":
         _init(command)
     elif command.name == "volume" and isinstance(command, click.Group):
-        _option_for_argument(command.commands["add"], "--device", "devices", type=DISK, multiple=True)
+        _option_for_argument(command.commands["add"], "--device", "disks", type=DISK, multiple=True)
         _option_for_argument(command.commands["move"], "--to", "node")
     return command
 

@@ -37,6 +37,7 @@ TASKS = {
     },
     "Manage volumes and clients": {
         "volume": ("volume", "Create, move, change and remove volumes."),
+        "disk": ("disks.local", "List and remove the local disks that nodes share."),
         "export": ("volume.exports", "Manage the exported directories of volumes."),
         "client": ("nfs_clients", "List and evict the NFS clients of volumes."),
         "lock": (".clerk.lock", "Run a command under a lock on a volume."),

@@ -8,7 +8,7 @@ import click
 
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
-from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named
+from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import NODE, confirm, timeout_option, whole_seconds, yes_option
 from hactl.protocol.client import call
 from hactl.protocol.nodes import DrainNode, ResumeNode, SetDrained, SetMaintenance
@@ -29,6 +29,8 @@ def node_drain(name: str | None, timeout_s: float) -> None:
 
     NODE gets no volumes until you run `hactl node resume NODE`, even after reboots. Without NODE, this node is drained
     only until hactld restarts. That also happens automatically when hactl-nodewatch stops, for example at shutdown.
+
+    The command also waits while a volume depends on a local disk of the node.
 
     Example: hactl node drain n2
     """
@@ -53,6 +55,16 @@ def node_drain(name: str | None, timeout_s: float) -> None:
         if now - began >= timeout_s:
             fail(f"{node.name} still holds {names} and stays on standby; see `hactl status`", Exit.UNKNOWN)
         time.sleep(POLL_S)
+    wait_until(
+        lambda reasons: not reasons,
+        read=lambda: [reason for volume in call(GetStatus()).volumes if (reason := volume.reason_to_keep(node.name))],
+        show="; ".join,
+        what=f"the drain of {node.name}",
+        timeout_s=timeout_s,
+        began=began,
+        hint=lambda reasons: "It serves nothing and stays on standby, but do not stop it yet",
+        slowly=lambda reasons: True,
+    )
     if not new and not _held(before, node.name):
         unchanged(f"{node.name} is already on standby and has no volume")
     click.echo(f"{node.name} is on standby and has no volume, after {time.monotonic() - began:.1f} s")

@@ -62,12 +62,17 @@ def status(state: ClusterStatus) -> str:
         f"(watchdog {'off' if state.watchdog is None else 'on'})",
         "\n".join([volumes(state.volumes), *reclaiming(state.volumes), *delaying(state.volumes)]),
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
+        *[f"volume {each.name}: its data is on both {' and '.join(each.data_on)}" for each in _mirrored(state)],
         nodes(state),
         *([witness(state.witness)] if state.witness else []),
         *(["\n  ".join(["Accepted risks:", *risks])] if risks else []),
         "\n  ".join(["Wrong:", *(harmless(line, keep="") for line in lines)]) if lines else "Nothing is wrong.",
     ]
     return "\n\n".join(parts)
+
+
+def _mirrored(state: ClusterStatus) -> list[VolumeStatus]:
+    return [volume for volume in state.volumes if len(volume.data_on) == 2 and not volume.needs]
 
 
 def wrong(state: ClusterStatus) -> list[str]:

@@ -22,6 +22,7 @@ import secrets
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace
 
+from hactl.cluster.copies import removal_blocker
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import ChangeDetails, ChangeProposal, ChangeQuery, Message
 from hactl.config.files import ConfigFile
@@ -286,6 +287,8 @@ class Changes:
             raise RequestRefused(
                 f"{name} holds {', '.join(held)}: move them first with `hactl volume move VOLUME NODE`"
             )
+        if blocker := removal_blocker(name, facts, force=force):
+            raise RequestRefused(blocker)
         if node.state != "alive" and not (node.confirmed and node.safe_in_ms == 0):
             raise RequestRefused(f"{name} is unreachable, and may still serve for a moment; try again")
         cluster = self.files.cluster

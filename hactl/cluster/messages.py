@@ -147,6 +147,8 @@ class PlacementReport(LabelReport):
     If it had lost the client network before, the time counts from then."""
     left: str = ""
     """How long each of its steps took then: that is half of a planned move."""
+    members: dict[str, str] = field(default_factory=dict)
+    """The state of each LUN by the label, if the volume has a local disk."""
 
     def lost_the_disk(self, order: OrderNumber) -> bool:
         """Returns whether it cannot serve under this assignment, because the disk does not answer."""
@@ -231,6 +233,8 @@ class Report(FromAnyRelease):
     directives_stored: bool = False
     without_state: bool = False
     """It is on standby because its node watch has lost its state, which is not an order."""
+    disk_troubles: dict[str, str] | None = None
+    """Why it cannot export or reach a local disk, by WWID. None if its release has no local disks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -450,8 +454,28 @@ class RecordStop(FromAnyRelease):
     force: bool
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskClaim(FromAnyRelease):
+    """`ClaimDisk` explains the fields. Older releases drop it."""
+
+    ident: str
+    volume: str
+    device: str
+    network: str
+    avoid: tuple[str, ...]
+    overwrite: bool
+    dry_run: bool
+
+
 NodeRequest = (
-    LeaderRequest | PreflightRequest | VolumeChange | SnapshotRequest | ClientsRequest | AddressProbe | RecordStop
+    LeaderRequest
+    | PreflightRequest
+    | VolumeChange
+    | SnapshotRequest
+    | ClientsRequest
+    | AddressProbe
+    | RecordStop
+    | DiskClaim
 )
 """Carried out once, however often it comes with the same `ident`."""
 
@@ -489,6 +513,7 @@ _ADDED = {
     "deltas",
     "directives",
     "directives_stored",
+    "disk_troubles",
     "exports",
     "grow",
     "history",

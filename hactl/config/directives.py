@@ -28,6 +28,7 @@ _log = logging.getLogger(__name__)
 
 MAINTENANCE = "maintenance"
 VOLUME_SUBJECT = "volume "
+DISK_SUBJECT = "disk "
 
 
 def drain_of(number: int) -> str:
@@ -81,6 +82,11 @@ class Directive(FromAnyRelease):
     """The sequence number of the volume's label when the order was given, or when it was done."""
     unhurried: bool = False
     """A planned move may wait for idle lock holders."""
+    host: int = 0
+    address: str = ""
+    network: str = ""
+    leg: bool = False
+    """These four describe a local disk (`local_disks.py`). `host` is the number of its node."""
 
     @property
     def serial(self) -> tuple[int, int]:

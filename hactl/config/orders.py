@@ -9,6 +9,7 @@
 | power on    | `unfence --power-on`       | when it is done, or at its deadline                                     |
 | off         | `node confirm-off`         | when the node returns, or may have returned (`node_fencing.py`)         |
 | start, stop | `volume start` and `stop`  | when it is done; the label then keeps the state for a cold start        |
+| share       | `volume add NODE:DEVICE`   | with `volume remove`, `volume replace-lun` or `disk remove`             |
 | move        | `volume move`, an exercise | when it is done or has failed, or at its deadline                       |
 """
 

@@ -10,15 +10,18 @@ import os
 import platform
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict, replace
+from importlib.util import find_spec
 from pathlib import Path
 
 from fencing.devices import _sgpt
 from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
 from fencing.devices._discover import disks, look_at
+from fencing.devices._partitions import missing_tool
 from fencing.errors import FencingError, LabelError, LabelProblem
 from fencing.label import Disk, Label
 from fencing.preflight._facts import node_facts
@@ -28,11 +31,12 @@ from hactl.config.settings import Paths, read_cluster
 from hactl.doctor import packages
 from hactl.doctor.rules import MOVE_MODULES, DiskFacts, HostFacts
 from hactl.errors import HaError
+from hactl.local_disks import _initiator, _target
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
 from hactl.volume.storage.io_timeouts import FOREVER_S, queueing_s
 from hactl.volume.storage.kinds import kind_of
-from hactl.volume.storage.sets import adopted_luns
+from hactl.volume.storage.sets import adopted_luns, is_backing
 from nodewatch.config.cluster import IPVLAN
 from nodewatch.lease import _filter
 
@@ -85,6 +89,18 @@ def _missing_software() -> Iterator[str]:
     yield from (packages.with_remedy(name, os_release) for name in missing)
     if (wheel := WheelInstallation.find()) and Paths.config.exists() and wheel.outdated():
         yield packages.UNITS
+
+
+def _with_local_disks(facts: HostFacts) -> HostFacts:
+    def lacks(package: str, installed: bool, modules: tuple[str, ...]) -> tuple[str, ...]:
+        missing = (f"the kernel module {name}" for name in modules if not _has_module(name))
+        return (*[package] * (not installed), *missing)
+
+    return replace(
+        facts,
+        target_lacks=lacks("python3-rtslib-fb", find_spec("rtslib_fb") is not None, _target.MODULES),
+        initiator_lacks=lacks("open-iscsi", not missing_tool("iscsiadm"), _initiator.MODULES),
+    )
 
 
 def _link_kind() -> str:
@@ -204,7 +220,7 @@ def _read_disks() -> list[tuple[Disk, str]]:
 
 def _disks(read: list[tuple[Disk, str]]) -> tuple[DiskFacts, ...]:
     adopted = adopted_luns(disk for disk, _ in read)
-    return tuple(_disk_facts(disk, contents, adopted.get(disk.wwid)) for disk, contents in read)
+    return tuple(_disk_facts(disk, contents, adopted.get(disk.wwid)) for disk, contents in read if not is_backing(disk))
 
 
 def _disk(device: str) -> tuple[Disk, str]:
@@ -238,11 +254,15 @@ def encode(facts: HostFacts) -> str:
     plain = asdict(facts)
     if not facts.nsm_use_hostnames:
         del plain["nsm_use_hostnames"]
+    for name in ("target_lacks", "initiator_lacks"):
+        if not plain[name]:
+            del plain[name]
     return json.dumps(plain)
 
 
 def main() -> None:
-    print(encode(collect()), flush=True)
+    facts = collect()
+    print(encode(_with_local_disks(facts) if sys.argv[1:] else facts), flush=True)
     os._exit(0)  # a thread may wait for a disk for ever
 
 

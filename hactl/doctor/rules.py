@@ -11,6 +11,7 @@ from functools import partial
 
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fs.model import interfaces
+from hactl.config.local_disks import is_local
 from hactl.doctor import packages
 from hactl.protocol.status import CLONES_REMEDY, VolumeStatus, clones_problem
 from hactl.volume.storage.io_timeouts import MARGIN_S
@@ -87,6 +88,9 @@ class HostFacts:
     gate_refusal: str = ""
     """Why its kernel refuses the filter that shuts a served address at a deadline (nodewatch/lease/_filter.py)."""
     nsm_use_hostnames: bool = False
+    target_lacks: tuple[str, ...] = ()
+    initiator_lacks: tuple[str, ...] = ()
+    """What the host lacks to export a local disk, and to log in to one."""
 
 
 Hosts = Mapping[str, HostFacts]
@@ -97,6 +101,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "answers": "run `systemctl status hactl-nodewatch hactld` and `hactl doctor --local` on that node",
         "module": _INSTALL_MODULE,
         "nsm-hostnames": _RESET_NSM,
+        "local-disks": "install that; see docs/manual/local-disks.md",
         "program": "{what}",
         "state-directory": "free up space there, or repair the file system; until then this node cannot take a volume",
         "multipath-queue": "set `no_path_retry 24` (for a mirror, `fail`) in the section `overrides` of "
@@ -125,6 +130,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "hactl-volume@{what}.target UNIT`",
     },
     Weight.NOTE: {
+        "local-disks": "nothing, if you have shared storage; otherwise see docs/manual/local-disks.md",
         "nsm-hostnames": f"before you enable NFSv3, {_RESET_NSM}",
         "idle-client": "install hactl-clerk on that client, or evict it if it is switched off: docs/manual/clients.md",
         "storage-pause": "if the array pauses for a controller failover, let I/O wait: docs/manual/storage.md#timeouts",
@@ -159,6 +165,7 @@ def findings(
     found += _cloned_clients(volumes)
     found += _short_timeouts(volumes)
     found += _disks(hosts)
+    found += _local_disks(hosts, volumes)
     found += _busy_volumes(blockers or {})
     return worst_first(found)
 
@@ -251,7 +258,7 @@ def _addresses(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[HostFi
         lacking = [
             name
             for name, host in hosts.items()
-            if name in (volume.nodes or hosts)
+            if name in (volume.nodes or (volume.devices if volume.hosts else hosts))
             and not any(address in ipaddress.ip_interface(each).network for each in host.networks)
         ]
         if lacking:
@@ -290,7 +297,7 @@ def _short_timeouts(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
 def _disks(hosts: Hosts) -> Iterator[HostFinding]:
     """Disks that at least two nodes see are meant to be shared."""
     for wwid, seen in shared_disks(hosts).items():
-        if lacking := [name for name in hosts if name not in seen]:
+        if not is_local(wwid) and (lacking := [name for name in hosts if name not in seen]):
             says = f"{wwid} ({contents(seen) or 'empty'}) is seen by {', '.join(seen)}, but not by this node"
             yield _finding(Weight.WARNING, "disk-not-seen", lacking, says)
         if len(sizes := {disk.size_bytes for disk in seen.values()}) > 1:
@@ -300,6 +307,17 @@ def _disks(hosts: Hosts) -> Iterator[HostFinding]:
         if found and not found.startswith("volume "):
             says = f"{wwid} contains data that is not a hactl volume: {found}"
             yield _finding(Weight.NOTE, "disk-in-use", seen, says)
+
+
+def _local_disks(hosts: Hosts, volumes: Collection[VolumeStatus]) -> Iterator[HostFinding]:
+    """Local disks matter to the nodes that have one, and to a cluster that has no shared disk."""
+    for name, host in hosts.items():
+        used = [volume for volume in volumes if name in volume.hosts.values()]
+        witness_only = used and not any(name in volume.devices for volume in used)
+        lacks = (*host.target_lacks, *(() if witness_only else host.initiator_lacks))
+        if lacks and (used or not shared_disks(hosts)):
+            says = f"it cannot share local disks without {', '.join(lacks)}"
+            yield _finding(Weight.ERROR if used else Weight.NOTE, "local-disks", [name], says)
 
 
 def shared_disks(hosts: Hosts) -> dict[str, dict[str, DiskFacts]]:

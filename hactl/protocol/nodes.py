@@ -112,7 +112,20 @@ class SetMaintenance(RootRequest[DirectiveIssued]):
     """0 means that it does not expire."""
 
 
-DirectiveRequest = SetDrained | SetMaintenance
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShareDisk(RootRequest[DirectiveIssued]):
+    """Has a node export a disk that it has claimed, and the servers log in to it; or ends that."""
+
+    VERB = "share-disk"
+    wwid: str
+    on: bool
+    node: str = ""
+    address: str = ""
+    network: str = ""
+    leg: bool = False
+
+
+DirectiveRequest = SetDrained | SetMaintenance | ShareDisk
 
 
 class ForceWitness(RootRequest[None]):

@@ -137,6 +137,9 @@ class VolumeStatus(Payload):
     storage_pause_s: int | None = None
     nfs: NfsStatus | None = None
     mirror: Mapping[str, str] = field(default_factory=dict)
+    hosts: Mapping[str, str] = field(default_factory=dict)
+    data_on: tuple[str, ...] = ()
+    needs: tuple[str, ...] = ()
     copy: CopyStatus | None = None
     devices: Mapping[str, str]
     change: LunChangeStatus | None = None
@@ -148,6 +151,15 @@ class VolumeStatus(Payload):
     @property
     def is_served(self) -> bool:
         return self.state in (VolumeState.SERVING, VolumeState.RECLAIMING)
+
+    def reason_to_keep(self, node: str) -> str | None:
+        """Returns why the volume would stop with this node, even if another node were its primary."""
+        if node not in self.needs or self.wanted != Wanted.STARTED:
+            return None
+        if self.data_on == (node,):
+            left = f" (the copy needs about {self.copy.left_s} s more)" if self.copy and self.copy.left_s else ""
+            return f"{node} has the only complete leg of {self.name}{left}"
+        return f"the mirror of {self.name} has no majority without the disk of {node}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,6 +12,7 @@ from fencing.model import PROBE_EPOCH
 from fencing.port import Lun
 from fencing.preflight.device_check import CheckResult, check_device
 from fencing.preflight.promises import Verdict, promise_of
+from hactl.config.local_disks import is_local
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.storage_checks.results import PreflightResults
@@ -71,7 +72,7 @@ def refuse_new_risks(device: str, cluster: Config, say: Say, *, accepted: str) -
 def _preflight_risks(device: str, say: Say, *, accept: bool) -> list[str]:
     """What the last preflight of the device found broken. Raises RequestRefused unless that is accepted."""
     result = PreflightResults(STABLE).of(named_wwid(device))
-    if result is None:
+    if result is None and not is_local(named_wwid(device)):
         say(f"no preflight of {device} is on record; `hactl preflight` tests it from several nodes")
     if result is None or result.verdict != Verdict.BROKEN:
         return []

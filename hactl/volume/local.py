@@ -7,11 +7,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from fencing.label import Label, MemberState
+from fencing.mirror import members
 from fs.model import Usage
 from hactl.background import Background
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import DELAYED, ORDER_NONE, ClientLinkReport, VolumeReport
+from hactl.config.local_disks import is_local
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.protocol.codec import convert
@@ -204,6 +206,7 @@ class LocalVolume:
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=self.degraded,
             mirror=self.storage.disk.states(),
+            members=self._members(),
             fault=fault,
             unchecked=machine.phase in SERVED and not self.monitor.checked,
             hand_over=machine.holding and health.verdict.hand_over,
@@ -215,6 +218,12 @@ class LocalVolume:
             waiting=idle and self.waiting,
             link=self.monitor.links.report,
         )
+
+    def _members(self) -> dict[str, str]:
+        label = self.storage.disk.label or self.label
+        if not any(map(is_local, label.wwids)):
+            return {}
+        return {wwid: str(member.state) for wwid, member in members.of(label).items()}
 
     def _fault(self) -> tuple[str, str]:
         """Returns why clients cannot use the volume that this node holds, as a keyword and as a sentence."""

@@ -28,7 +28,15 @@ from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, content
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus, MemberStatus, NodeStanding, VolumeStatus
-from hactl.storage_checks.relay import BLOCKERS_COMMAND, FACTS_COMMAND, FACTS_S, HOST_FACTS, TEST_LINKS, trial
+from hactl.storage_checks.relay import (
+    BLOCKERS_COMMAND,
+    FACTS_COMMAND,
+    FACTS_S,
+    HOST_FACTS,
+    LOCAL_DISKS,
+    TEST_LINKS,
+    trial,
+)
 from nodewatch.decode import DecodeError, structure
 
 
@@ -62,7 +70,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
     links: dict[str, dict[str, LinkFacts]] = {}
     moved: set[str] = set()
     if local:
-        done = subprocess.run(FACTS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
+        done = subprocess.run([*FACTS_COMMAND, LOCAL_DISKS], capture_output=True, check=True, timeout=FACTS_S)
         hosts["this host"] = structure(HostFacts, json.loads(done.stdout))
         done = subprocess.run(BLOCKERS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
         blockers["this host"] = structure(Blockers, json.loads(done.stdout))
@@ -102,7 +110,7 @@ def _facts(node: MemberStatus) -> HostFacts | str:
     if node.state == NodeStanding.OVERDUE:  # a revoked one may answer
         return "it is unreachable"
     try:
-        return structure(HostFacts, trial("", node.name, HOST_FACTS, "", {}, FACTS_S))
+        return structure(HostFacts, trial("", node.name, HOST_FACTS, "", {LOCAL_DISKS: "yes"}, FACTS_S))
     except HaError as failed:
         return str(failed)
     except DecodeError as wrong:

@@ -94,6 +94,8 @@ def obstacle(state: ClusterStatus, name: str) -> str:
             advice = f" (to keep it on standby, run `hactl node drain {node.name}`)" if local else ""
             return f"{node.name} is not ready: {'; '.join(node.reasons)}{advice}"
     for volume in state.volumes:
+        if reason := volume.reason_to_keep(name):
+            return reason
         if volume.server == name and volume.next is None:
             return f"no other node could take {volume.name}"
     voters = {node.name for node in state.nodes} - set(state.non_voters)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TypedDict, Unpack
@@ -14,8 +15,9 @@ from fs.mount.superblock import FILE_SYSTEMS
 from fs.stack import KINDS
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
+from hactl.cli.disks import local
+from hactl.cli.disks.local import ANY_DISK, NodeDisk, storage_network_option
 from hactl.cli.options import (
-    DISK,
     clients_option,
     config_option,
     load_options,
@@ -29,13 +31,14 @@ from hactl.cli.options import (
 from hactl.config.settings import load
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
+from hactl.protocol.disks import ClaimDisk
 from hactl.protocol.history import GetHistory
 from hactl.protocol.status import ClusterStatus, GetStatus, Wanted
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
 from hactl.volume.offline.create import create_volume, require_security, require_stack
-from hactl.volume.offline.disks import label_on
+from hactl.volume.offline.disks import label_on, visible_disks
 
 XFS_WARNING = (
     "on XFS, a crash can bring back old data at the edges of a just-punched hole or truncation. ext4, the default, "
@@ -60,9 +63,10 @@ class SettingOptions(TypedDict):
 
 @click.command("add")
 @click.argument("name")
-@click.argument("devices", metavar="DISKS...", nargs=-1, required=True, type=DISK)
+@click.argument("disks", metavar="DISKS...", nargs=-1, required=True, type=ANY_DISK)
 @click.option("--stack", type=click.Choice([kind for kind in KINDS if kind]), help="How to combine several disks.")
-@click.option("--witness", type=DISK, help="Mirror witness for --stack mirror: a small disk on a third array.")
+@click.option("--witness", type=ANY_DISK, help="Mirror witness: a small disk on a third array, or a third node.")
+@storage_network_option
 @click.option("--address", required=True, help="Floating IP that clients mount, with prefix length: 192.0.2.50/24.")
 @probe_option
 @clients_option
@@ -94,9 +98,10 @@ class SettingOptions(TypedDict):
 @changing
 def volume_add(
     name: str,
-    devices: tuple[str, ...],
+    disks: tuple[str | NodeDisk, ...],
     stack: str | None,
-    witness: str | None,
+    witness: str | NodeDisk | None,
+    network: str,
     export: str,
     fstype: str,
     snapshot_percent: int | None,
@@ -114,12 +119,18 @@ def volume_add(
     A volume uses whole disks. Name each disk by its device file or by its WWID, which `hactl doctor` lists. Several
     disks require --stack.
 
+    Without a SAN, name an empty disk of each of two nodes as NODE:DEVICE, and a third node as --witness. Run the
+    command on one of the first two. hactl shares the disks over iSCSI and mirrors them.
+
     \b
-    Example:
+    Examples:
       hactl volume add v1 /dev/sdb --address 192.0.2.50/24 --clients 192.0.2.0/24 --format
+      hactl volume add v2 n1:/dev/sdc n2:/dev/sdc --witness n3 --address 192.0.2.51/24 --clients 192.0.2.0/24 --format
     """
     cluster = load(config)
     settings.check_name(name)
+    own_disks = _local_mirror(disks, witness, stack, network, cluster.me)
+    stack = MIRROR if own_disks else stack
     if export == "none" and options["clients"]:
         fail("--clients cannot be used with --export none", Exit.USAGE)
     if export == "nfs" and not options["clients"]:
@@ -134,26 +145,57 @@ def volume_add(
         warn(XFS_WARNING)
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
-    require_stack(new, devices)
-    if (stack == MIRROR) != bool(witness) or (witness and len(devices) != 2):
+    require_stack(new, tuple(map(str, disks)))
+    if (stack == MIRROR) != bool(witness) or (witness and len(disks) != 2):
         fail("--stack mirror requires two disks and --witness, and --witness requires --stack mirror", Exit.USAGE)
     if witness:
         refuse_older_nodes()
-        devices = (*devices, witness)
+        disks = (*disks, witness)
     if snapshot_percent and not new.stack.startswith("lvm"):
         fail("--snapshot-space requires LVM: add --stack lvm", Exit.USAGE)
     require_security(new)
-    _end_if_created(new, devices)
+    names, claim = [*map(str, disks)], ClaimDisk(node="", volume=name, network=network, overwrite=force)
+    devices = names
+    if own_disks:
+        local.require_usable_nodes(own_disks, call(GetStatus()))
+        seen = {wwid: device for device, wwid in visible_disks()}
+        devices = [seen[wwid] for wwid in local.check(own_disks, claim) if wwid in seen]
+    if len(devices) == len(disks):
+        _end_if_created(new, devices)
     refuse_known(name, reuse_name)
-    new = checked_in_cluster(new, call(GetStatus()), probe=not no_probe)
-    new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
-    label = create_volume(
-        devices, new, cluster, witness=witness or "", snapshot_percent=snapshot_percent or 0, overwrite=force, say=say
-    )
+    servers = new.nodes or [disk.node for disk in own_disks if disk.device]
+    new = checked_in_cluster(new, call(GetStatus()), probe=not no_probe, servers=servers)
+    with local.shared(own_disks, claim) if own_disks else nullcontext(names) as devices:
+        new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
+        label = create_volume(
+            devices,
+            new,
+            cluster,
+            witness=devices[-1] if witness else "",
+            snapshot_percent=snapshot_percent or 0,
+            overwrite=force,
+            say=say,
+        )
     call(RescanDisks(volume=name, after="volume add"))
-    click.echo(f"volume {name} is ready on {', '.join(devices)}, epoch {label.epoch}; it will be served in a moment")
+    click.echo(f"volume {name} is ready on {', '.join(names)}, epoch {label.epoch}; it will be served in a moment")
     if new.clients:
         click.echo(f"on a client: {settings.mount_command(new.address)}")
+
+
+def _local_mirror(
+    disks: Sequence[str | NodeDisk], witness: str | NodeDisk | None, stack: str | None, network: str, me: str
+) -> list[NodeDisk]:
+    """Returns the two legs and the mirror witness, or nothing for a volume on shared storage."""
+    found = [disk for disk in (*disks, witness) if isinstance(disk, NodeDisk)]
+    if not found and network:
+        fail("--storage-network applies only to disks that are named as NODE:DEVICE", Exit.USAGE)
+    if found and (len(disks) != 2 or [bool(disk.device) for disk in found] != [True, True, False]):
+        fail("local disks need two legs and a third node: NODE:DEVICE NODE:DEVICE --witness NODE", Exit.USAGE)
+    if found and stack not in (None, MIRROR):
+        fail(f"local disks are always mirrored, so --stack {stack} cannot be used", Exit.USAGE)
+    if found and me not in (found[0].node, found[1].node):
+        fail(f"run this command on {found[0].node} or {found[1].node}, because only they use the disks", Exit.USAGE)
+    return found
 
 
 def _end_if_created(new: VolumeSettings, devices: Collection[str]) -> None:
@@ -170,12 +212,14 @@ def _end_if_created(new: VolumeSettings, devices: Collection[str]) -> None:
     unchanged(f"volume {new.volume} already exists on {', '.join(devices)}")
 
 
-def checked_in_cluster(new: VolumeSettings, state: ClusterStatus, *, probe: bool) -> VolumeSettings:
+def checked_in_cluster(
+    new: VolumeSettings, state: ClusterStatus, *, probe: bool, servers: Collection[str] = ()
+) -> VolumeSettings:
     """Returns the settings of a new volume as its label is to store them. Fails if the nodes could not serve it."""
     if new.interfaces or new.keep_dormancy:
         refuse_older_nodes(SINCE["interfaces"], "--interface and --keep-dormancy")
     warn(*settings.dormancy_notes(new.clients, new.exports, new.keep_dormancy))
-    address = checked_address(new.volume, new.address, new.nodes, state, probe=probe, named=new.interfaces)
+    address = checked_address(new.volume, new.address, servers or new.nodes, state, probe=probe, named=new.interfaces)
     return replace(new, address=address)
 
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -16,6 +18,8 @@ from fencing.errors import some
 from fencing.label import SINCE
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, progress, wait_until
+from hactl.cli.disks import local
+from hactl.cli.disks.local import ANY_DISK, NodeDisk
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume, whereabouts
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
@@ -25,6 +29,7 @@ from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import AddLeg, CancelChange, Cancelled, ChangeLuns, ChangeRequest, Grow, Grown, RemoveLeg
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
+from hactl.protocol.disks import ClaimDisk, GetDisks
 from hactl.protocol.placement import MoveVolume
 from hactl.protocol.status import ClusterStatus, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks
@@ -82,12 +87,21 @@ def volume_grow(
 @click.command("replace-lun")
 @click.argument("name", type=VOLUME)
 @click.argument("old")
-@click.argument("new", type=DISK)
+@click.argument("new", type=ANY_DISK)
+@click.option("--force", is_flag=True, help="Overwrite a local disk that is not empty. ALL DATA ON IT IS LOST.")
 @yes_option
 @plan_option
 @config_option
 @changing
-def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool, config: Path) -> None:
+def volume_replace_lun(
+    name: str,
+    old: str,
+    new: str | NodeDisk,
+    force: bool,
+    yes: bool,
+    planning: bool,
+    config: Path,
+) -> None:
     """Replace a LUN of a volume while clients use it.
 
     The data is copied from OLD to the empty disk NEW, and OLD is then emptied. The volume must have been created with
@@ -96,9 +110,17 @@ def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool,
     If OLD is permanently gone, name it by its WWID. A volume with --stack md is suspended or down in that case. NEW
     takes the place of OLD, and the volume is served again while the data is copied.
 
+    On local disks, OLD may be the name of a node. NEW is NODE:DEVICE for a leg, or a node for the mirror witness.
+
     Example: hactl volume replace-lun v1 /dev/sdb /dev/sdd
     """
     state, one = look(name)
+    old = _disk_of(old, one)
+    if isinstance(new, NodeDisk):
+        _replace_local(state, one, old, new, overwrite=force, planning=planning, config=config)
+        return
+    if force:
+        fail("--force applies only to a disk that is named as NODE:DEVICE", Exit.USAGE)
     if one.is_served and (label := label_on(one, state.me, [new])) and wwid_or_name(old) not in label.all_wwids:
         unchanged(f"volume {name} already uses {new}, and does not use {old}")
     if one.mirror:
@@ -112,6 +134,66 @@ def volume_replace_lun(name: str, old: str, new: str, yes: bool, planning: bool,
     else:
         _replace_lost(one, old, new, yes=yes, planning=planning, config=config)
     click.echo(f"volume {name} now uses {new} in place of {old}")
+
+
+def _disk_of(old: str, one: VolumeStatus) -> str:
+    """Accepts the name of a node for the volume's disk there."""
+    wwids = [wwid for wwid, node in one.hosts.items() if node == old.partition(":")[0]]
+    if len(wwids) > 1:
+        fail(f"{old} has two disks of volume {one.name}; name the old one: {' or '.join(wwids)}", Exit.USAGE)
+    return wwids[0] if wwids else old
+
+
+def _replace_local(
+    state: ClusterStatus, one: VolumeStatus, old: str, new: NodeDisk, *, overwrite: bool, planning: bool, config: Path
+) -> None:
+    name, rows, old = one.name, {row.wwid: row for row in call(GetDisks())}, wwid_or_name(old)
+    if not one.mirror or not one.hosts:
+        fail(f"volume {name} is not a served mirror on local disks; see `hactl volume show {name}`", Exit.REFUSED)
+    if state.me not in one.devices:
+        fail(f"this node does not use the disks of volume {name}; run the command on {one.server}", Exit.USAGE)
+    network = next((rows[wwid].network or "" for wwid in one.hosts if wwid in rows), "")
+    claim = ClaimDisk(node="", volume=name, network=network, overwrite=overwrite)
+    if new.node in one.hosts.values() and new.device and not one.change:
+        with suppress(RequestRefused):
+            if one.mirror.get(local.check([new], replace(claim, volume=""))[0]) in ("complete", "copying"):
+                unchanged(f"volume {name} already uses {new}")
+    if old not in one.mirror:
+        fail(f"{old} is not a disk of volume {name}; see `hactl volume show {name}`", Exit.USAGE)
+    if one.mirror[old].startswith("witness") == bool(new.device):
+        fail("a leg is replaced by NODE:DEVICE, and the mirror witness by the name of a node", Exit.USAGE)
+    taken = [] if one.change else [node for wwid, node in one.hosts.items() if wwid != old]
+    local.require_usable_nodes([new], state, taken=taken)
+    local.check([new], claim := replace(claim, avoid=(old,)))
+    steps = (
+        f"{new.node} shares the new disk",
+        f"{one.server} builds it as the replacement for {old}, and releases that",
+    )
+    Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
+    with local.shared([new], claim) as [device]:
+        if new.device:
+            refuse_misfits(one, state.me, (device,), old)
+        _await_login(named_wwid(device), one)
+        change_mirror(one, config, new=device, old=old)
+    local.withdraw_released([old] if old in rows else [])
+    click.echo(f"volume {name} now uses {new} in place of {old}")
+
+
+def _await_login(wwid: str, one: VolumeStatus) -> None:
+    """The nodes log in to a new local disk independently of each other."""
+
+    def unseen() -> list[str]:
+        return [node for node in (one.server, *one.ready) if node and wwid not in _wwids_on(node)]
+
+    def show(nodes: list[str]) -> str:
+        return f"waiting for the login of {', '.join(nodes)}"
+
+    wait_until(lambda nodes: not nodes, unseen, show, what=wwid, timeout_s=MOVE_S)
+    call(RescanDisks())
+
+
+def _wwids_on(node: str) -> set[str]:
+    return {disk.wwid for disk in decode(HostFacts, trial("", node, HOST_FACTS, "", {}, FACTS_S)).disks}
 
 
 def _change_luns(name: str, disks: tuple[str, ...], old: str, *, planning: bool, config: Path) -> None:
@@ -163,8 +245,7 @@ def _test_new_disks(one: VolumeStatus, disks: Collection[str], backups: Collecti
 def refuse_unseen(disks: Collection[str], nodes: Collection[str]) -> None:
     """A node that does not see all disks of a volume cannot take it over."""
     for node in nodes:
-        facts = decode(HostFacts, trial("", node, HOST_FACTS, "", {}, FACTS_S))
-        if unseen := [wwid for wwid in map(named_wwid, disks) if wwid not in {disk.wwid for disk in facts.disks}]:
+        if unseen := sorted(set(map(named_wwid, disks)) - _wwids_on(node)):
             fail(f"{node} does not see {some(unseen)}: map it to all nodes first. Nothing was changed", Exit.REFUSED)
 
 

@@ -19,6 +19,7 @@ def describe(volume: VolumeStatus) -> str:
         "exports": [*volume.exports],
         "nfs": [*_clients(volume.nfs)] if volume.nfs else [],
         "mirror": [f"{wwid}: {state}" for wwid, state in volume.mirror.items()],
+        "hosts": [f"{wwid}: {node}" for wwid, node in volume.hosts.items()],
         "copy": [_copy(volume.copy)] if volume.copy else [],
         "devices": _on_nodes(volume.devices),
         "change": [*_change(volume.change)] if volume.change else [],

@@ -12,8 +12,10 @@ from fs.mount.superblock import FILE_SYSTEMS, CheckOutcome
 from fs.stack import KINDS
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, wait_until
+from hactl.cli.disks.local import withdraw_released
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.plan import Plan, plan_option
+from hactl.config.local_disks import is_local
 from hactl.config.settings import load
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus, MissingVolume
@@ -133,7 +135,9 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?", yes=yes)
     stopped.remove(with_data=wipe)
     call(RescanDisks(volume=name, after="volume remove", removed=luns.label.volume_uuid))
-    click.echo(f"volume {name} is removed; {', '.join(luns.labelled.values())} can be reused")
+    withdraw_released(own_disks := [wwid for wwid in luns.label.wwids if is_local(wwid)])
+    freed = "its local disks" if own_disks else ", ".join(luns.labelled.values())
+    click.echo(f"volume {name} is removed; {freed} can be reused")
     if luns.data:
         click.echo(f"{', '.join(luns.data.values())} has the data and no reservation: another server can mount it")
 

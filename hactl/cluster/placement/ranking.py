@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hactl.cluster.copies import copies_of
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import PlacementReport
 from hactl.cluster.placement.plan import PlacementPlan
@@ -33,20 +34,21 @@ def unfit(name: str, report: PlacementReport | None, facts: ClusterFacts) -> str
     return "" if report.ready else report.why or node.report.unfit or "it is not ready"
 
 
-def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, tuple[bool, bool, bool, int, int]]:
+def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, tuple[int, ...]]:
     """The nodes that may have the volume, the best first, each with its rank (`PREFERRED`): first the target of a move,
-    then the last owner, then in the order of the volume's own list. Without a list those come first that do not share
-    the last owner's domain, then those whose volumes weigh least: so the volumes of a node that fails spread
-    over the others."""
+    then a node with a complete leg, then the last owner, then in the order of the volume's own list. Without a list
+    those come first that do not share the last owner's domain, then those whose volumes weigh least: so the volumes of
+    a node that fails spread over the others."""
     label = facts.latest(volume)
     listed = label.nodes or tuple(sorted(facts.nodes))
     order = facts.orders.pending(label.uuid)
     target = order.target if order is not None and order.target else plan.prefer.get(volume)
+    complete = copies_of(volume, facts).complete if label.members else ()
 
-    def rank(name: str) -> tuple[bool, bool, bool, int, int]:
+    def rank(name: str) -> tuple[int, ...]:
         beside = not label.nodes and facts.shared_domain(name, label.owner) != ""
         load = 0 if label.nodes else plan.load.get(name, 0)
-        return (name != target, name != label.owner, beside, load, listed.index(name))
+        return (name != target, name not in complete, name != label.owner, beside, load, listed.index(name))
 
     ranks = {name: rank(name) for name in listed}
     return dict(sorted(ranks.items(), key=lambda each: each[1]))
@@ -54,6 +56,7 @@ def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, t
 
 PREFERRED = (
     "it is the target of a planned move",
+    "it has a complete leg on its own disk",
     "it had the volume last",
     "it shares no failure domain with the last primary",
     "its volumes have a lower total weight",

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from fencing.acquisition.witness import is_witness
 from fencing.errors import FencingError, some
 from fencing.label import Disk, Label, age, check_member, disagreement
+from hactl.config.local_disks import is_local
 from hactl.volume.storage.kinds import kind_of
 
 
@@ -60,7 +61,7 @@ def gather(disks: Iterable[Disk], cluster_uuid: str) -> tuple[dict[str, LunSet],
     unused: dict[str, str] = {}
     disks = list(disks)
     adopted = adopted_luns(disk for disk in disks if getattr(disk.label, "cluster_uuid", None) == cluster_uuid)
-    for disk in (disk for disk in disks if disk.wwid not in adopted):
+    for disk in (disk for disk in disks if disk.wwid not in adopted and not is_backing(disk)):
         label = disk.label
         if disk.problem or isinstance(label, FencingError):
             unused[disk.device] = disk.problem or str(label)
@@ -72,6 +73,12 @@ def gather(disks: Iterable[Disk], cluster_uuid: str) -> tuple[dict[str, LunSet],
         else:
             known.append((disk, label))
     return {uuid: _set_of(known, disks) for uuid, known in members.items() if known}, unused
+
+
+def is_backing(disk: Disk) -> bool:
+    """Returns whether this is the device behind a local disk. It is used only through its target, which fences."""
+    label = disk.label
+    return isinstance(label, Label) and is_local(label.wwids[label.member]) and not is_local(disk.wwid)
 
 
 def adopted_luns(disks: Iterable[Disk]) -> dict[str, str]:

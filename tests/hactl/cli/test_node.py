@@ -79,6 +79,13 @@ def test_a_drain_that_takes_too_long_says_what_is_left(daemon: dict[str, Any]) -
     assert "n1 still holds v1" in result.output
 
 
+def test_a_drain_waits_while_the_node_has_the_only_complete_leg(daemon):
+    daemon.update(drain={"ok": True, "result": {}}, status=served("n2", None))
+    daemon["status"]["result"]["volumes"][0].update(data_on=["n1"], needs=["n1"], wanted="started")
+    result = run("node", "drain", "--timeout", "0")
+    assert result.exit_code == 3 and "n1 has the only complete leg of v1" in result.output
+
+
 def test_starting_without_a_node_asks_first_and_says_what_it_means(daemon: dict[str, Any]) -> None:
     daemon["start-without"] = {"ok": True, "result": {}}
     result = CliRunner().invoke(main, ["node", "start-without", "n2", "n3"], input="n\n")

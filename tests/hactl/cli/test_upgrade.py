@@ -47,6 +47,11 @@ def test_a_server_without_a_successor_is_not_taken_out() -> None:
     assert obstacle(alone, "n2") == ""
 
 
+def test_the_node_with_the_only_complete_leg_is_not_taken_out():
+    copying = replace(WELL, volumes=(replace(WELL.volumes[0], data_on=("n2",), needs=("n2",)),))
+    assert [obstacle(copying, name) for name in ("n1", "n2")] == ["", "n2 has the only complete leg of v1"]
+
+
 def test_without_a_witness_one_of_two_nodes_has_no_majority() -> None:
     pair = state(n1=node(volume("serving")), n2=node())
     assert "no majority" in obstacle(pair, "n2")

@@ -110,3 +110,16 @@ def test_cloned_clients_are_named():
     nfs = NfsStatus(known=1, back=1, awaited=(), states=0, states_before=0, grace_left_s=0, cloned=("c1 (a, b)",))
     [found] = findings(hosts(), {}, [replace(VOLUME, nfs=nfs)])
     assert (found.check, found.weight) == ("cloned-client", Weight.WARNING) and "c1 (a, b)" in found.says
+
+
+def test_what_local_disks_need_is_an_error_only_where_they_are_used():
+    lacking = {"target_lacks": ("python3-rtslib-fb",), "initiator_lacks": ("open-iscsi",)}
+
+    def found(nodes, volumes):
+        return [(each.weight, each.says.partition("without ")[2]) for each in findings(nodes, {}, volumes)]
+
+    assert found(hosts(**lacking), [VOLUME]) == []
+    without_san = {name: replace(host, disks=()) for name, host in hosts(**lacking).items()}
+    assert found(without_san, []) == [(Weight.NOTE, "python3-rtslib-fb, open-iscsi")]
+    as_witness = replace(VOLUME, hosts={"w": "n1"}, devices={"n2": "/dev/sda", "n3": "/dev/sda"})
+    assert found(without_san, [as_witness]) == [(Weight.ERROR, "python3-rtslib-fb")]

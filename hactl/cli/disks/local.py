@@ -1,0 +1,191 @@
+"""`hactl disk`, and the steps with which the commands of volumes share and withdraw the nodes' own disks."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+import click
+
+from hactl.cli import render
+from hactl.cli.changes import changing, in_history, unchanged
+from hactl.cli.client import CommandGroup, Exit, fail, wait_until
+from hactl.cli.options import DiskName, confirm, json_option, yes_option
+from hactl.errors import HaError, RequestRefused
+from hactl.protocol.client import call
+from hactl.protocol.disks import ClaimDisk, ClaimedDisk, GetDisks
+from hactl.protocol.nodes import ShareDisk
+from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding
+
+CLAIM_S = 70.0
+APPEAR_S = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class NodeDisk:
+    """A device of one node, or that node's mirror witness if `device` is empty."""
+
+    node: str
+    device: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.node}:{self.device}" if self.device else self.node
+
+
+class AnyDisk(DiskName):
+    """A shared disk, NODE:DEVICE, or the name of a node for a mirror witness."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if found := re.fullmatch(r"([\w.-]+):(/dev/.+|[a-z][\w-]*)", value.strip(), re.ASCII):
+            return NodeDisk(found[1], found[2] if found[2].startswith("/") else f"/dev/{found[2]}")
+        try:
+            return super().convert(value, param, ctx)
+        except click.BadParameter:
+            with suppress(HaError):
+                if value.strip() in [node.name for node in call(GetStatus()).nodes]:
+                    return NodeDisk(value.strip())
+            raise
+
+
+ANY_DISK = AnyDisk()
+
+
+def _network(context: click.Context, option: click.Parameter, value: str | None) -> str:
+    try:
+        return str(ipaddress.ip_network(value.strip(), strict=False)) if value else ""
+    except ValueError as error:
+        raise click.BadParameter(f"{value!r} is not a network such as 192.0.2.0/24") from error
+
+
+storage_network_option = click.option(
+    "--storage-network",
+    "network",
+    metavar="NETWORK",
+    callback=_network,
+    help="Network (CIDR) on which nodes share local disks. Default: the first heartbeat link.",
+)
+
+
+def require_usable_nodes(disks: Sequence[NodeDisk], state: ClusterStatus, *, taken: Collection[str] = ()) -> None:
+    """`taken` are the nodes that have the other disks of the mirror."""
+    nodes = {node.name: node for node in state.nodes}
+    for number, disk in enumerate(disks):
+        if disk.node not in nodes:
+            fail(f"no node {disk.node!r}; there are: {', '.join(nodes)}", Exit.USAGE)
+        if disk.node in (*taken, *(other.node for other in disks[:number])):
+            fail(f"the two legs and the mirror witness need three different nodes; {disk.node} has two", Exit.USAGE)
+        if nodes[disk.node].votes_only:
+            fail(f"{disk.node} only votes; a node that shares a disk must also run hactld", Exit.USAGE)
+        if nodes[disk.node].state != NodeStanding.ALIVE:
+            fail(f"{disk.node} is unreachable. Nothing was changed", Exit.REFUSED)
+
+
+def check(disks: Sequence[NodeDisk], claim: ClaimDisk) -> list[str]:
+    """Changes nothing. Returns the WWIDs, which are meaningful only for disks that are shared already."""
+    return [_claim(disk, replace(claim, dry_run=True)).wwid for disk in disks]
+
+
+def _claim(disk: NodeDisk, claim: ClaimDisk) -> ClaimedDisk:
+    try:
+        return call(replace(claim, node=disk.node, device=disk.device), CLAIM_S)
+    except RequestRefused as refused:
+        raise RequestRefused(f"{disk.node}: {refused}. Nothing was changed") from refused
+
+
+@contextmanager
+def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
+    """Yields the devices under which this node sees the disks. If the block fails, those that no volume has taken are
+    withdrawn again. `claim` has the fields that are the same for all disks."""
+    from hactl.volume.offline.disks import visible_disks
+
+    known, wwids = {row.wwid for row in call(GetDisks())}, []
+    try:
+        for disk in disks:
+            claimed = _claim(disk, claim)
+            wwids.append(claimed.wwid)
+            share = ShareDisk(wwid=claimed.wwid, on=True, node=disk.node, address=claimed.address)
+            call(replace(share, network=claim.network, leg=bool(disk.device)))
+
+        def waiting(devices: dict[str, str]) -> str:
+            problems = (problem for row in call(GetDisks()) if row.wwid in wwids for problem in row.problems)
+            missing = [str(disk) for disk, wwid in zip(disks, wwids, strict=True) if wwid not in devices]
+            return "; ".join([f"logging in to {', '.join(missing)}", *problems])
+
+        devices = wait_until(
+            lambda devices: devices.keys() >= set(wwids),
+            read=lambda: {wwid: device for device, wwid in visible_disks()},
+            show=waiting,
+            what="the local disks",
+            timeout_s=APPEAR_S,
+            hint=lambda devices: "Check that the firewalls pass this port between the nodes",
+            slowly=lambda devices: True,
+        )
+        yield [devices[wwid] for wwid in wwids]
+    except Exception:
+        with suppress(HaError):
+            withdraw_unused(set(wwids) - known)
+        raise
+
+
+def withdraw_unused(wwids: Collection[str]) -> None:
+    for row in call(GetDisks()) if wwids else ():
+        if row.wwid in wwids and row.volume is None:
+            call(ShareDisk(wwid=row.wwid, on=False))
+
+
+def withdraw_released(wwids: Collection[str]) -> None:
+    """Withdraws disks that a volume has just given up, once the nodes have reported that."""
+    if wwids:
+        wait_until(
+            lambda used: not used,
+            read=lambda: [row.wwid for row in call(GetDisks()) if row.wwid in wwids and row.volume],
+            show=lambda used: "waiting for the nodes to release the local disks",
+            what="the local disks",
+            timeout_s=APPEAR_S,
+            hint=lambda used: f"Run `hactl disk remove` for {', '.join(used)} later",
+        )
+        withdraw_unused(wwids)
+
+
+@click.group(cls=CommandGroup)
+def disk() -> None:
+    """List and remove the local disks that nodes share.
+
+    `hactl volume add` and `hactl volume replace-lun` share disks that are named as NODE:DEVICE.
+    """
+
+
+@disk.command("list")
+@json_option
+def disk_list(json_wanted: bool) -> None:
+    """List the shared local disks and mirror witnesses."""
+    rows = call(GetDisks())
+    text = render.table("wwid node kind address volume problems", rows) if rows else "no local disks are shared"
+    render.show(rows, text, json_wanted)
+
+
+@disk.command("remove")
+@click.argument("wwid")
+@yes_option
+@changing
+def disk_remove(wwid: str, yes: bool) -> None:
+    """Stop sharing a local disk that no volume uses.
+
+    An interrupted command can leave such a disk behind. A device keeps its contents, and a mirror witness is deleted.
+    """
+    row = next((row for row in call(GetDisks()) if row.wwid == wwid.strip().lower()), None)
+    if row is None:
+        if in_history(ShareDisk.VERB, f"wwid={wwid}"):
+            unchanged(f"{wwid} is not shared")
+        fail(f"no local disk {wwid!r}; see `hactl disk list`", Exit.USAGE)
+    if row.volume:
+        fail(f"volume {row.volume} uses this disk. Nothing was changed", Exit.REFUSED)
+    confirm(
+        f"No running node reports a volume on this {row.kind} of {row.node or 'a removed node'}. Remove it?", yes=yes
+    )
+    call(ShareDisk(wwid=row.wwid, on=False))
+    click.echo(f"{row.wwid} is no longer shared")

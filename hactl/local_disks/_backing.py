@@ -1,0 +1,152 @@
+"""This node's record of the device or file behind each of its shared disks.
+
+Device names can change at a reboot. A device is therefore trusted by its name only during the boot in which the
+administrator named it. After that it must carry the label that was written for its WWID.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import stat
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from fencing.devices._disk import LABEL_OFFSETS, MIB, is_called
+from fencing.devices._partitions import blank, contents, run_tool
+from fencing.errors import FencingError
+from fencing.label import LABEL_BYTES_MAX, NO_MEMBER, newest
+from fs.kernel._atomic_file import write_atomic
+from hactl.config.local_disks import RANDOM_DIGITS, WWID_PREFIX
+from hactl.errors import HaError, RequestRefused
+
+WITNESS_BYTES = 8 * MIB
+STABLE_NAMES = Path("/dev/disk/by-id")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Note:
+    device: str
+    """It is empty for a mirror witness, which is a file beside the note."""
+    volume: str
+    boot: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backing:
+    """All methods may wait for a disk. They raise HaError or OSError."""
+
+    directory: Path
+    boot: str
+
+    def notes(self) -> dict[str, Note]:
+        found = {}
+        for path in sorted(self.directory.glob("*.json")):
+            with suppress(ValueError, TypeError):  # `locate` reports the disk as unknown.
+                found[path.stem] = Note(**json.loads(path.read_text()))
+        return found
+
+    def claim(self, device: str, volume: str, *, avoid: Collection[str], overwrite: bool, dry_run: bool) -> str:
+        """Returns the WWID for this device, or for a mirror witness if `device` is empty. A repeated command gets the
+        same one, unless that is in `avoid` and not written on the device."""
+        notes = self.notes()
+        if device:
+            device = _stable_name(_block_device(device))
+            if (labelled := label_wwid(device)) in notes and labelled not in avoid and not _is_free(device):
+                return labelled
+        same = (wwid for wwid, note in notes.items() if (note.device, note.volume) == (device, volume))
+        wwid = next((wwid for wwid in same if wwid not in avoid), None)
+        if device and (wwid is None or _is_free(device)):
+            _require_unused(device, overwrite=overwrite)
+            if overwrite and not dry_run:
+                blank(device)
+                _reread_partitions(device)
+        wwid = wwid or WWID_PREFIX + secrets.token_hex(RANDOM_DIGITS // 2)
+        if not dry_run:
+            if not device and not self._file(wwid).exists():
+                write_atomic(self._file(wwid), bytes(WITNESS_BYTES), stable=True, mode=0o600)
+            note = Note(device=device, volume=volume, boot=self.boot)
+            write_atomic(self.directory / f"{wwid}.json", json.dumps(asdict(note)), stable=True)
+        return wwid
+
+    def locate(self, wwid: str) -> str:
+        """Returns the device or file to export."""
+        note = self.notes().get(wwid)
+        if note is None:
+            raise HaError("this node has no record of it; replace it with `hactl volume replace-lun`")
+        if not note.device:
+            if not self._file(wwid).exists():
+                raise HaError(f"{self._file(wwid)} is missing; replace it with `hactl volume replace-lun`")
+            return str(self._file(wwid))
+        if os.path.exists(note.device) and (note.boot == self.boot or label_wwid(note.device) == wwid):
+            return note.device
+        others = (device for device in _devices() if not is_called(os.path.basename(device), wwid))
+        found = [device for device in others if label_wwid(device) == wwid]
+        if len(found) != 1:
+            what = f"{' and '.join(found)} both carry its label" if found else "no device carries its label"
+            raise HaError(f"it was {note.device}, and {what} now")
+        return found[0]
+
+    def forget(self, wwid: str) -> None:
+        """The device keeps its contents."""
+        if (note := self.notes().get(wwid)) is not None and note.device:
+            _reread_partitions(note.device)
+        self._file(wwid).unlink(missing_ok=True)
+        (self.directory / f"{wwid}.json").unlink(missing_ok=True)
+
+    def _file(self, wwid: str) -> Path:
+        return self.directory / f"{wwid}.img"
+
+
+def label_wwid(device: str) -> str | None:
+    """Returns the WWID for which the label on this device was written."""
+    try:
+        with open(os.open(device, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as disk:
+            os.posix_fadvise(disk.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # LIO writes past this cache.
+            found = newest([os.pread(disk.fileno(), LABEL_BYTES_MAX, offset) for offset in LABEL_OFFSETS])
+    except (OSError, FencingError):
+        return None
+    return found.label.wwids[found.label.member] if found and found.label.member != NO_MEMBER else None
+
+
+def _devices() -> list[str]:
+    return [f"/dev/{name}" for name in sorted(os.listdir("/sys/class/block"))]
+
+
+def _reread_partitions(device: str) -> None:
+    with suppress(OSError):  # It is gone, or cannot have partitions.
+        run_tool(["blockdev", "--rereadpt", device])
+
+
+def _block_device(device: str) -> str:
+    try:
+        is_block = stat.S_ISBLK(os.stat(device).st_mode)
+    except (OSError, ValueError) as error:
+        raise RequestRefused(f"{device}: {getattr(error, 'strerror', error)}") from error
+    if not is_block:
+        raise RequestRefused(f"{device} is not a block device")
+    return device
+
+
+def _stable_name(device: str) -> str:
+    links = sorted(STABLE_NAMES.glob("*"), key=lambda link: (not link.name.startswith("wwn-"), link.name))
+    return next((str(link) for link in links if os.path.realpath(link) == os.path.realpath(device)), device)
+
+
+def _is_free(device: str) -> bool:
+    """A mount, swap, md, device-mapper and LIO all hold a device exclusively."""
+    try:
+        os.close(os.open(device, os.O_RDONLY | os.O_EXCL | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
+
+
+def _require_unused(device: str, *, overwrite: bool) -> None:
+    if not _is_free(device):
+        raise RequestRefused(f"{device} is in use; `lsblk {device}` and `hactl disk list` may show by what")
+    if not overwrite and (found := contents(device)):
+        raise RequestRefused(f"{device} is not empty ({', '.join(found)}); --force overwrites it")

@@ -1,0 +1,140 @@
+"""Logs in to shared disks with open-iscsi. It touches only sessions and node records with hactl's target names.
+Functions raise HaError or OSError."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import shutil
+import socket
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+
+from fencing.devices._partitions import missing_tool, run_tool
+from fs.kernel._atomic_file import write_atomic
+from hactl.errors import HaError
+from hactl.local_disks import plan
+from hactl.local_disks.plan import PORT, TARGET_PREFIX, Login, target_of
+
+SESSIONS = Path("/sys/class/iscsi_session")
+RECORDS = (Path("/etc/iscsi/nodes"), Path("/var/lib/iscsi/nodes"))
+"""Which of them open-iscsi uses depends on the distribution."""
+MODULES = ("iscsi_tcp", "sd_mod")
+_PIDFD_GETFD = 438
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Session:
+    number: str
+    working: bool
+    device: str | None
+    secret: str = field(repr=False)
+
+
+def sessions() -> dict[str, Session]:
+    """Returns hactl's sessions by WWID. It waits for no target."""
+    found = {}
+    for session in SESSIONS.glob("session*"):
+        with suppress(OSError):  # The session is being created or removed.
+            if (target := (session / "targetname").read_text().strip()).startswith(TARGET_PREFIX):
+                found[plan.wwid_of(target)] = Session(
+                    number=session.name.removeprefix("session"),
+                    working=(session / "state").read_text().strip() == "LOGGED_IN",
+                    device=next((f"/dev/{disk.name}" for disk in session.glob("device/target*/*/block/*")), None),
+                    secret=(session / "password").read_text().strip(),
+                )
+    return found
+
+
+def require_prerequisites() -> None:
+    if missing_tool("iscsiadm"):
+        raise HaError("iscsiadm is not installed; install open-iscsi")
+    run_tool(["modprobe", "--all", *MODULES])
+
+
+def log_in(login: Login) -> None:
+    """The secrets go into the node record directly, because other users can read the arguments of iscsiadm."""
+    require_prerequisites()
+    target = target_of(login.wwid)
+    node = [
+        "iscsiadm",
+        "--mode",
+        "node",
+        "--targetname",
+        target,
+        "--portal",
+        f"{plan.bracketed(login.address)}:{PORT},1",
+    ]
+    forget(login.wwid)
+    run_tool([*node, "--op", "new"])
+    records = [path for root in RECORDS for path in (root / target).glob("*/*")]
+    if not records:
+        raise HaError(f"iscsiadm keeps its node records neither in {' nor in '.join(map(str, RECORDS))}")
+    for path in records:
+        write_atomic(path, plan.edited_record(path.read_text(), plan.session_settings(login)), stable=True, mode=0o600)
+    run_tool([*node, "--login"])
+
+
+def log_out(wwid: str, session: Session) -> None:
+    run_tool(["iscsiadm", "--mode", "session", "--sid", session.number, "--logout"])
+    forget(wwid)
+
+
+def forget(wwid: str) -> None:
+    for root in RECORDS:
+        shutil.rmtree(root / target_of(wwid), ignore_errors=True)
+
+
+def recorded() -> set[str]:
+    return {plan.wwid_of(path.name) for root in RECORDS for path in root.glob(f"{TARGET_PREFIX}*")}
+
+
+def break_connections(addresses: Collection[str]) -> int:
+    """Resets hactl's connections to these addresses, and returns their number. Their commands fail at once, and iscsid
+    keeps trying to reconnect the same sessions.
+
+    open-iscsi has no command for this, and not every kernel can destroy sockets, so iscsid's descriptors are used."""
+    count = 0
+    for connection in _sockets_of_iscsid():
+        with connection, suppress(OSError):  # It is not connected.
+            peer = connection.getpeername() if connection.family in (socket.AF_INET, socket.AF_INET6) else ("", 0)
+            if peer[0] in addresses and peer[1] == PORT:
+                count += 1
+                connection.shutdown(socket.SHUT_RDWR)  # This wakes a sender that waits for buffer space.
+                _libc().connect(connection.fileno(), bytes(16), 16)  # AF_UNSPEC closes the connection.
+                connection.shutdown(socket.SHUT_RDWR)  # It fails, but makes iscsi_tcp look at the new state.
+    return count
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None, use_errno=True)
+
+
+def _sockets_of_iscsid() -> Iterator[socket.socket]:
+    for pid in _iscsid_pids():
+        with suppress(FileNotFoundError, ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as process:
+            for name in os.listdir(f"/proc/{pid}/fd"):
+                if (copy := _libc().syscall(_PIDFD_GETFD, process.fileno(), int(name), 0)) < 0:
+                    if (error := ctypes.get_errno()) != errno.EBADF:
+                        raise OSError(error, f"the sockets of iscsid cannot be used: {os.strerror(error)}")
+                    continue
+                try:
+                    found = socket.socket(fileno=copy)
+                except OSError:  # It is not a socket.
+                    os.close(copy)
+                else:
+                    yield found
+
+
+def _iscsid_pids() -> list[int]:
+    found = []
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        with suppress(OSError), open(f"/proc/{name}/comm", "rb", buffering=0) as comm:
+            if comm.read() == b"iscsid\n" and os.fstat(comm.fileno()).st_uid == 0:
+                found.append(int(name))
+    return found

@@ -1,0 +1,131 @@
+"""Exports disks with LIO. It touches only targets and backstores with hactl's names. Functions raise HaError or
+OSError, and those that change something may wait for a disk."""
+
+from __future__ import annotations
+
+import os
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from fencing.devices._partitions import run_tool
+from hactl.config.local_disks import serial_of
+from hactl.errors import HaError
+from hactl.local_disks.plan import LOOPBACK, PORT, TARGET_PREFIX, Export, bracketed, target_of, wwid_of
+
+TARGETS = Path("/sys/kernel/config/target/iscsi")
+MODULES = ("target_core_mod", "target_core_iblock", "target_core_file", "iscsi_target_mod")
+_DEPTHS = ("128", "127")
+_PARAMETERS = {"InitialR2T": "No", "FirstBurstLength": "262144", "DefaultTime2Wait": "0", "AuthMethod": "CHAP"}
+_NO_RESERVATIONS = "No Registrations or Reservations\n"
+
+
+def exported() -> dict[str, bool]:
+    """Returns whether each existing target is enabled, by WWID."""
+    found = {}
+    for target in TARGETS.glob(f"{TARGET_PREFIX}*"):
+        enable = target / "tpgt_1/enable"
+        found[wwid_of(target.name)] = enable.exists() and enable.read_text().strip() == "1"
+    return found
+
+
+@contextmanager
+def _lio() -> Iterator[Any]:
+    """Yields rtslib, which only hosts with local disks need."""
+    try:
+        import rtslib_fb
+    except ImportError as error:
+        raise HaError("rtslib is not installed; install python3-rtslib-fb") from error
+    run_tool(["modprobe", "--all", *MODULES])
+    os.makedirs(rtslib_fb.RTSRoot._preferred_dbroot, exist_ok=True)
+    try:
+        with warnings.catch_warnings(action="ignore"):  # The host's own targets may have chosen another directory.
+            yield rtslib_fb
+    except rtslib_fb.RTSLibError as error:
+        raise HaError(f"LIO: {error}") from error
+
+
+def require_prerequisites() -> None:
+    with _lio() as rtslib:
+        _reservations_directory(rtslib)
+
+
+def export(wanted: Export, locate: Callable[[], str]) -> None:
+    """Creates what is missing. Logins are enabled last, because LIO enforces a restored reservation only once the ACL
+    of its holder exists."""
+    with _lio() as rtslib:
+        store = _store(rtslib, wanted.wwid) or _make_store(rtslib, wanted.wwid, locate())
+        group = rtslib.TPG(rtslib.Target(rtslib.FabricModule("iscsi"), target_of(wanted.wwid)), 1)
+        lun = next(iter(group.luns), None) or rtslib.LUN(group, 0, store)
+        for name, value in (("authentication", "1"), ("generate_node_acls", "0"), ("demo_mode_discovery", "0")):
+            group.set_attribute(name, value)
+        for name, value in _PARAMETERS.items():
+            group.set_parameter(name, value)
+        for acl in list(group.node_acls):
+            if acl.node_wwn not in [each.initiator for each in wanted.admitted]:
+                acl.delete()
+        for admitted in wanted.admitted:
+            acl = rtslib.NodeACL(group, admitted.initiator)
+            acl.chap_userid, acl.chap_password = admitted.initiator, admitted.secret
+            acl.chap_mutual_userid, acl.chap_mutual_password = target_of(wanted.wwid), admitted.target_secret
+            if not list(acl.mapped_luns):
+                rtslib.MappedLUN(acl, 0, lun)
+        addresses = {LOOPBACK, bracketed(wanted.address)}
+        for portal in list(group.network_portals):
+            if portal.ip_address not in addresses:
+                portal.delete()
+        for address in sorted(addresses):
+            rtslib.NetworkPortal(group, address, PORT)
+        if not group.enable:
+            group.enable = True
+
+
+def _name(wwid: str) -> str:
+    return f"hactl-{serial_of(wwid)}"
+
+
+def _store(rtslib: Any, wwid: str) -> Any:
+    return next((store for store in rtslib.RTSRoot().storage_objects if store.name == _name(wwid)), None)
+
+
+def _reservations_directory(rtslib: Any) -> Path:
+    directory = Path(rtslib.RTSRoot().dbroot) / "pr"
+    directory.mkdir(parents=True, exist_ok=True)
+    return directory
+
+
+def _make_store(rtslib: Any, wwid: str, path: str) -> Any:
+    """LIO never flushes the file in which it saves reservations, so that file is made synchronous."""
+    saved = _reservations_directory(rtslib) / f"aptpl_{serial_of(wwid)}"
+    if not saved.exists() or not saved.read_text().strip():
+        saved.write_text(_NO_RESERVATIONS)
+    run_tool(["chattr", "+S", str(saved)])
+    run_tool(["sync", str(saved), str(saved.parent), str(saved.parent.parent)])
+    if os.path.isfile(path):
+        return rtslib.FileIOStorageObject(_name(wwid), path, os.path.getsize(path), wwn=serial_of(wwid))
+    return rtslib.BlockStorageObject(_name(wwid), path, wwn=serial_of(wwid))
+
+
+def remove(wwid: str) -> None:
+    """Also forgets its reservations."""
+    with _lio() as rtslib:
+        if wwid in exported():
+            rtslib.Target(rtslib.FabricModule("iscsi"), target_of(wwid)).delete()
+        if (store := _store(rtslib, wwid)) is not None:
+            store.delete()
+        (_reservations_directory(rtslib) / f"aptpl_{serial_of(wwid)}").unlink(missing_ok=True)
+
+
+def disable(wwid: str) -> None:
+    """Closes all connections, and accepts no new ones. The reservations stay."""
+    (TARGETS / target_of(wwid) / "tpgt_1/enable").write_text("0")
+
+
+def disconnect(initiator: str) -> None:
+    """Ends the sessions of this initiator, and returns when their commands have ended. A PREEMPT AND ABORT would
+    otherwise wait for a dead node to acknowledge each aborted command. LIO does this when the queue depth changes."""
+    for depth in TARGETS.glob(f"{TARGET_PREFIX}*/tpgt_1/acls/{initiator}/cmdsn_depth"):
+        with suppress(FileNotFoundError):  # The target is being removed.
+            depth.write_text(_DEPTHS[depth.read_text().strip() == _DEPTHS[0]])

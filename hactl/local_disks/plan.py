@@ -1,0 +1,167 @@
+"""Decides which targets a node offers, where it logs in, and whose connections it ends. Pure."""
+
+from __future__ import annotations
+
+import hmac
+import ipaddress
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from hactl.config.local_disks import WWID_PREFIX, LocalDisk
+from hactl.config.settings import Config
+from nodewatch.ipc.view import View
+
+PORT = 9749
+"""The host's own targets and sessions use other ports, so every connection to this one is hactl's."""
+LOOPBACK = "127.0.0.1"
+"""A node reaches its own disks here, because a network manager may remove the address of a link without carrier."""
+_IQN = "iqn.2026-11.org.hactl:"
+TARGET_PREFIX = f"{_IQN}disk-"
+
+Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
+
+
+def target_of(wwid: str) -> str:
+    return TARGET_PREFIX + wwid.removeprefix(WWID_PREFIX)
+
+
+def wwid_of(target: str) -> str:
+    return WWID_PREFIX + target.removeprefix(TARGET_PREFIX)
+
+
+def initiator_of(config: Config, node: str) -> str:
+    """The host's own initiator name is not used, because cloned virtual machines often share one."""
+    return f"{_IQN}{config.cluster.uuid.lower()}.{config.numbers[node]}"
+
+
+def bracketed(address: str) -> str:
+    return f"[{address}]" if ":" in address else address
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Credentials:
+    """Mutual CHAP between one node and one disk. The initiator and target names are the user names."""
+
+    initiator: str
+    secret: str = field(repr=False)
+    target_secret: str = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Export:
+    wwid: str
+    address: str
+    admitted: tuple[Credentials, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Login:
+    wwid: str
+    node: str
+    address: str
+    credentials: Credentials
+
+    @property
+    def own(self) -> bool:
+        return self.address == LOOPBACK
+
+
+def credentials(config: Config, key: bytes, wwid: str, node: str) -> Credentials:
+    """The secrets follow from the cluster key, so they never travel, and they change with that key."""
+    initiator = initiator_of(config, node)
+    secret, target_secret = (
+        hmac.digest(key, f"hactl CHAP {side} {wwid} {initiator}".encode(), "sha256")[:16].hex()
+        for side in ("initiator", "target")
+    )
+    return Credentials(initiator=initiator, secret=secret, target_secret=target_secret)
+
+
+def _servers(disks: Iterable[LocalDisk]) -> list[str]:
+    """A node that has only mirror witnesses needs no initiator, and never sees a volume's data."""
+    return sorted({disk.node for disk in disks if disk.leg and disk.node})
+
+
+def exports(disks: Collection[LocalDisk], config: Config, key: bytes) -> dict[str, Export]:
+    return {
+        disk.wwid: Export(
+            wwid=disk.wwid,
+            address=disk.address,
+            admitted=tuple(credentials(config, key, disk.wwid, node) for node in _servers(disks)),
+        )
+        for disk in disks
+        if disk.node == config.me
+    }
+
+
+def logins(disks: Collection[LocalDisk], config: Config, key: bytes, own: Collection[Interface]) -> dict[str, Login]:
+    """`own` are the addresses of this host."""
+    if config.me not in _servers(disks):
+        return {}
+    networks = {disk.network for disk in disks if disk.node == config.me and disk.leg}
+    return {
+        disk.wwid: Login(
+            wwid=disk.wwid,
+            node=disk.node,
+            address=LOOPBACK if disk.node == config.me else disk.address,
+            credentials=credentials(config, key, disk.wwid, config.me),
+        )
+        for disk in disks
+        if disk.node and (not disk.network or disk.network in networks or address_in(disk.network, own))
+    }
+
+
+def address_in(network: str, own: Iterable[Interface]) -> str | None:
+    """Raises ValueError if `network` is malformed."""
+    wanted = ipaddress.ip_network(network, strict=False)
+    return next((str(each.ip) for each in own if each.ip in wanted and not each.ip.is_link_local), None)
+
+
+def dead_nodes(view: View, known: Collection[str]) -> frozenset[str]:
+    """Returns the silent nodes whose connections are to be ended; `known` is the previous result.
+
+    A node counts only if a majority has revoked it, and only while this node has its node lease. A node that is cut
+    off itself would otherwise mark the leg stale from which the majority is about to serve."""
+
+    def condemned(name: str) -> bool:
+        node = view.nodes[name]
+        return view.lease_left_ms > 0 and (node.confirmed if view.role == "leader" else node.revoked)
+
+    silent = (name for name, node in view.nodes.items() if node.state != "alive" and name != view.me)
+    return frozenset(name for name in silent if name in known or condemned(name))
+
+
+def session_settings(login: Login) -> Mapping[str, object]:
+    """Returns the node record of open-iscsi. A lost leg fails at once, because the mirror continues without it. The
+    session itself is kept, because reservations belong to it, and a new one would have another ISID."""
+    names = login.credentials
+    ping_s, answer_s, queue_s = (5, 10, 10) if login.own else (1, 3, 0)
+    return {
+        "iface.initiatorname": names.initiator,
+        "node.startup": "manual",
+        "node.conn[0].startup": "manual",
+        "node.session.scan": "auto",
+        "node.session.auth.authmethod": "CHAP",
+        "node.session.auth.chap_algs": "SHA256,SHA1,MD5",
+        "node.session.auth.username": names.initiator,
+        "node.session.auth.password": names.secret,
+        "node.session.auth.username_in": target_of(login.wwid),
+        "node.session.auth.password_in": names.target_secret,
+        "node.conn[0].timeo.noop_out_interval": ping_s,
+        "node.conn[0].timeo.noop_out_timeout": answer_s,
+        "node.session.timeo.replacement_timeout": queue_s,
+        "node.conn[0].timeo.login_timeout": 3,
+        "node.conn[0].timeo.logout_timeout": 3,
+        "node.session.initial_login_retry_max": 1,
+        "node.session.reopen_max": 0,
+        "node.session.iscsi.DefaultTime2Wait": 1,
+        "node.session.iscsi.InitialR2T": "No",
+        "node.session.iscsi.ImmediateData": "Yes",
+        "node.session.iscsi.FirstBurstLength": 262144,
+        "node.conn[0].iscsi.MaxRecvDataSegmentLength": 262144,
+    }
+
+
+def edited_record(record: str, settings: Mapping[str, object]) -> str:
+    kept = [line for line in record.splitlines() if line.partition("=")[0].strip() not in settings]
+    ours = [f"{name} = {value}" for name, value in settings.items()]
+    return "\n".join([*kept[:1], *ours, *kept[1:], ""])

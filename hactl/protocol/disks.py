@@ -1,0 +1,44 @@
+"""Requests about the nodes' own disks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimedDisk(Payload):
+    wwid: str
+    address: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimDisk(RootRequest[ClaimedDisk]):
+    """Has a node check a device and give it a WWID. Without a device, the node creates a mirror witness. The disk is
+    exported only after `ShareDisk`."""
+
+    VERB = "claim-disk"
+    node: str
+    volume: str
+    device: str = ""
+    network: str = ""
+    avoid: tuple[str, ...] = ()
+    """The WWIDs of disks that are being replaced."""
+    overwrite: bool = False
+    dry_run: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskRow(Payload):
+    wwid: str
+    node: str | None
+    kind: str
+    address: str
+    network: str | None
+    volume: str | None
+    problems: tuple[str, ...]
+
+
+class GetDisks(DaemonRequest[tuple[DiskRow, ...]]):
+    VERB = "disks"

@@ -1,0 +1,119 @@
+"""Placement, the status and the commands know which node has the only complete leg of a mirror on local disks."""
+
+from dataclasses import replace
+
+import pytest
+
+from fs.mount.mirror import CopyProgress
+from hactl.api.status import _volume, disk_rows
+from hactl.cluster import placement
+from hactl.cluster.copies import copies_of, removal_blocker
+from hactl.cluster.members import MemberFacts
+from hactl.cluster.messages import Report
+from hactl.cluster.placement.commands import standing_order
+from hactl.config.directives import DISK_SUBJECT, Directive
+from hactl.config.local_disks import WWID_PREFIX, local_disks
+from hactl.errors import RequestRefused
+from hactl.protocol.nodes import ShareDisk
+from tests.hactl.cluster.examples import SERVED, facts, gone, node, ordered, volume
+
+A, B, W, SPARE = (WWID_PREFIX + digit * 20 for digit in "abcd")
+DIRECTIVES = {
+    DISK_SUBJECT + wwid: Directive(on=True, host=host, address=f"192.0.2.{host}", leg=wwid != W)
+    for host, wwid in enumerate((A, B, W), start=1)
+}
+WITNESS_HOST = MemberFacts(alive=True, report=Report(boot="b", term=3, standby=False, directives={}))
+
+
+def cluster(a="complete", b="complete", *, silent="", served=True, copy=None, **nodes):
+    members = {A: a, B: b, W: "witness"}
+    mirror = {wwid: state + ", unreachable" * (wwid == silent) for wwid, state in members.items()}
+    n1 = volume("serving", members=members, mirror=mirror, copy=copy) if served else volume(members=members)
+    usual = {"n1": node(n1), "n2": node(volume(members=members)), "n3": WITNESS_HOST}
+    return ordered(facts(**usual | nodes), DIRECTIVES)
+
+
+def status(seen):
+    return _volume("v1", seen, placement.begin(seen.term, seen))
+
+
+@pytest.mark.parametrize(
+    ("seen", "only", "needed"),
+    [
+        (cluster(), None, ()),
+        (cluster(b="copying"), "n1", ("n1",)),
+        (cluster(a="stale"), "n2", ("n2",)),
+        (cluster(b="stale", silent=B), "n1", ("n1", "n3")),
+        (cluster(b="stale", n2=gone()), "n1", ("n1", "n3")),
+        (cluster(n3=gone()), None, ("n1", "n2")),
+    ],
+)
+def test_a_volume_needs_a_majority_of_its_hosts_and_a_complete_leg(seen, only, needed):
+    copies = copies_of("v1", seen)
+    assert (copies.hosts, copies.only, copies.needed) == ({A: "n1", B: "n2", W: "n3"}, only, needed)
+    assert tuple(name for name in seen.nodes if status(seen).reason_to_keep(name)) == needed
+
+
+def test_a_volume_on_shared_storage_needs_no_particular_node():
+    shown = status(facts(**SERVED))
+    assert (shown.hosts, shown.data_on, shown.needs, shown.problems) == ({}, (), (), ())
+
+
+def test_the_primary_knows_a_stale_leg_before_the_others_have_read_the_label():
+    seen = cluster(b="stale", n2=node(volume(seq=9, members={A: "complete", B: "complete", W: "witness"})))
+    assert copies_of("v1", seen).only == "n1"
+
+
+def test_the_status_says_where_the_data_is_and_how_long_the_copy_takes():
+    assert (status(cluster()).data_on, status(cluster()).problems) == (("n1", "n2"), ())
+    shown = status(cluster(b="copying", copy=CopyProgress(percent=5, left_bytes=9, bytes_per_s=1, left_s=190)))
+    assert "its data is only on n1; the copy to n2 takes about 0:03:10 more" in shown.problems
+    assert shown.reason_to_keep("n1") == "n1 has the only complete leg of v1 (the copy needs about 190 s more)"
+    assert replace(shown, wanted="stopped").reason_to_keep("n1") is None
+
+
+def test_the_node_with_the_complete_leg_comes_before_the_last_owner():
+    for seen, first in ((cluster(served=False), "n1"), (cluster(a="stale", served=False), "n2")):
+        assert placement.candidates(placement.begin(3, seen), "v1", seen)[0] == first
+
+
+def test_a_node_that_a_volume_needs_cannot_be_removed_even_by_force():
+    assert "only complete leg" in removal_blocker("n1", cluster(b="copying"), force=True)
+    assert "only complete leg" in removal_blocker("n1", cluster(b="stale", n1=gone()), force=True)
+    assert "would stop" in removal_blocker("n3", cluster(b="stale", n2=gone()), force=True)
+    assert "replace-lun" in removal_blocker("n2", cluster(b="stale", n2=gone()), force=False)
+    assert removal_blocker("n2", cluster(b="stale", n2=gone()), force=True) is None
+
+
+@pytest.mark.parametrize(
+    ("request_", "why"),
+    [
+        (ShareDisk(wwid=A, on=False), "volume v1 uses"),
+        (ShareDisk(wwid=WWID_PREFIX + "../../../etc/passwd0", on=False), "not the WWID"),
+        (ShareDisk(wwid=SPARE, on=True, node="n9", address="192.0.2.9"), "not a node"),
+        (ShareDisk(wwid=SPARE, on=True, node="n2", address="--op delete"), "does not appear to be"),
+    ],
+)
+def test_a_wrong_order_about_a_disk_is_refused(request_, why):
+    with pytest.raises(RequestRefused, match=why):
+        standing_order(request_, cluster())
+
+
+def test_a_disk_is_listed_from_its_order_until_its_withdrawal():
+    def after(request, directives):
+        order = standing_order(request, ordered(cluster(), directives))
+        return order.changed, directives | {order.subject: order.directive}
+
+    share = ShareDisk(wwid=SPARE, on=True, node="n2", address="192.0.2.2", leg=True)
+    changed, directives = after(share, DIRECTIVES)
+    rows = {row.wwid: (row.node, row.kind, row.volume) for row in disk_rows(ordered(cluster(), directives))}
+    assert changed and (rows[SPARE], rows[W]) == (("n2", "leg", None), ("n3", "witness", "v1"))
+    assert after(share, directives) == (False, directives)
+    changed, directives = after(ShareDisk(wwid=SPARE, on=False), directives)
+    assert changed and SPARE not in local_disks(directives, {"n2": 2})
+
+
+def test_the_copy_that_an_older_release_passes_on_neither_counts_nor_wins():
+    whole = replace(DIRECTIVES[DISK_SUBJECT + A], term=3, number=1)
+    stripped = Directive(term=3, number=1, on=True)
+    assert stripped < whole and not local_disks({DISK_SUBJECT + A: stripped}, {"n1": 1})
