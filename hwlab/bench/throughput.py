@@ -10,7 +10,7 @@ core with the target and the client, so CPU time counts in full. A guest on the 
 
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from statistics import median
 
@@ -114,10 +114,16 @@ grep -q Y /proc/fs/nfsd/v4_end_grace || echo Y > /proc/fs/nfsd/v4_end_grace
 """
 
 
-def _start_plain_server(lab: Lab, volume: LabVolume, node: Host, client: Host) -> str:
+def _volume(lab: Lab) -> LabVolume:
+    if lab.topology.volume is None:
+        raise LabError(f"topology {lab.topology.name} has no [volume]")
+    return lab.topology.volume
+
+
+def start_plain_server(lab: Lab, node: Host, device: str) -> str:
     """Returns where the client has mounted it."""
-    network = lab.topology.client_network
-    node.sh(START_PLAIN, volume.fs, lab.topology.luns[PLAIN].device, client.addresses[network])
+    volume, network, client = _volume(lab), lab.topology.client_network, lab.with_role(HostRole.CLIENT)[0]
+    node.sh(START_PLAIN, volume.fs, device, client.addresses[network])
     plain = replace(volume, address=node.addresses[network], mount_point="/mnt/plain")
     setup.mount(client, plain)
     return plain.mount_point
@@ -136,18 +142,25 @@ def turns(pair: int) -> tuple[str, str]:
 
 
 def compare(measurement: Measurement, name: str, lab: Lab) -> None:
-    if (volume := lab.topology.volume) is None:
-        raise LabError(f"topology {lab.topology.name} has no [volume]")
-    node, client = lab.with_role(HostRole.NODE)[1], lab.with_role(HostRole.CLIENT)[0]
+    volume, node, client = _volume(lab), lab.with_role(HostRole.NODE)[1], lab.with_role(HostRole.CLIENT)[0]
     if _primary(lab, volume) == node.name:  # The volume must not be mounted there while the plain server starts.
         node.sh('hactl volume move "$1"', volume.name)
-    mounts = {HACTL: volume.mount_point, PLAIN: _start_plain_server(lab, volume, node, client)}
+    mounts = {HACTL: volume.mount_point, PLAIN: start_plain_server(lab, node, lab.disks[PLAIN].device)}
     node.sh('hactl volume move "$1" "$2"', volume.name, node.name)
+    take_turns(measurement, name, VOLUMES[name].loads, node, client, mounts)
+    if _primary(lab, volume) != node.name:
+        raise LabError(f"volume {volume.name} failed over during the measurement")
+
+
+def take_turns(
+    measurement: Measurement, name: str, loads: Sequence[str], node: Host, client: Host, mounts: Mapping[str, str]
+) -> None:
+    """Both servers run on `node`. `mounts` has the client's mount points of HACTL and PLAIN."""
 
     def run(server: str) -> dict[str, float]:
         if server == PLAIN:
             node.sh(ALLOW_DELEGATIONS)
-        done = client.command.run(["python3", "-c", CLIENT, mounts[server], *VOLUMES[name].loads], timeout_s=120)
+        done = client.command.run(["python3", "-c", CLIENT, mounts[server], *loads], timeout_s=120)
         if server == PLAIN:
             node.sh(REFUSE_DELEGATIONS)
         rates: dict[str, float] = json.loads(done.stdout)
@@ -161,8 +174,6 @@ def compare(measurement: Measurement, name: str, lab: Lab) -> None:
             measurement.log(f"{name}, {server}: {', '.join(f'{load} {rate:.0f}' for load, rate in rates.items())}")
             for load, rate in rates.items():
                 measurement.add(f"{name}: {server}", LOADS[load], rate)
-    if _primary(lab, volume) != node.name:
-        raise LabError(f"volume {volume.name} failed over during the measurement")
 
 
 def measure(measurement: Measurement) -> None:

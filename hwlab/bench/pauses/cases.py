@@ -2,6 +2,7 @@
 
 import json
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 
@@ -56,10 +57,10 @@ def measure_clients(measurement: Measurement) -> None:
         measure_crowd(measurement, row, release)
 
 
-def table(record: BenchRecord) -> list[str]:
+def table(record: BenchRecord, rows: Sequence[str] = ROWS, goals: Mapping[str, tuple[str, float]] = GOALS) -> list[str]:
     lines = ["| Event | Pause, ms | Ratio | Goal | Valid runs |", "|---|---|---|---|---|"]
-    for row in (row for row in ROWS if row in record.attempts):
-        reference, goal = GOALS.get(row, ("", 0))
+    for row in (row for row in rows if row in record.attempts):
+        reference, goal = goals.get(row, ("", 0))
         compared = (ratio(record.of(row), record.of(reference)), f"{goal:g}") if goal else ("-", "-")
         title = row[0].upper() + row[1:]
         lines.append(f"| {' | '.join((title, spread(record.of(row)), *compared, record.valid_runs(row)))} |")

@@ -11,6 +11,7 @@ from hwlab.bench.pauses import events
 from hwlab.bench.site.results import steps_ms
 from hwlab.checker.gather import Row
 from hwlab.cluster import setup
+from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
 from hwlab.errors import LabError
 from hwlab.image.package import Release, ensure_package
@@ -50,6 +51,9 @@ class BenchCluster:
     def running(self) -> list[Host]:
         return [node for node in self.nodes if node.power.state() is PowerState.ON]
 
+    def volumes(self) -> Sequence[Row]:
+        return list(setup.status(self.nodes).get("volumes", ()))
+
     def settled(self) -> dict[str, Row]:
         """Starts the nodes that are off. Returns the started volumes once each has all its backups and no problem."""
         for node in self.nodes:
@@ -59,7 +63,7 @@ class BenchCluster:
         found: dict[str, Row] = {}
 
         def well() -> bool:
-            volumes = setup.status(self.nodes).get("volumes", ())
+            volumes = self.volumes()
             found.update({volume["name"]: volume for volume in volumes})
             started = [volume for volume in volumes if volume["wanted"] == "started"]
             return len(volumes) == len(self.addresses) and all(map(self._is_well, started))
@@ -71,7 +75,9 @@ class BenchCluster:
         return {name: volume for name, volume in found.items() if volume["wanted"] == "started"}
 
     def _is_well(self, volume: Row) -> bool:
-        return volume["state"] == "serving" and len(volume["ready"]) == len(self.nodes) - 1 and not volume["problems"]
+        backups = len(volume.get("nodes") or self.nodes) - 1
+        complete = len(volume["ready"]) == backups and not degraded(volume)
+        return volume["state"] == "serving" and complete and not volume["problems"]
 
     @contextmanager
     def loaded(self, names: Sequence[str], holders: Sequence[str] = ()) -> Iterator[Feed]:
