@@ -50,8 +50,6 @@ from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths, load
 from hactl.errors import HaError
 from hactl.file_thread import FileThread
-from hactl.local_disks._backing import Backing
-from hactl.local_disks.service import LocalDisks
 from hactl.node import Node
 from hactl.protocol.placement import MoveVolume
 from hactl.storage_checks.exerciser import Exerciser
@@ -68,6 +66,8 @@ from hactl.volume.inventory import Inventory
 from hactl.volume.local import NodeContext
 from hactl.volume.record import Records
 from hactl.volume.steps.turns import Turns
+from hactl.volume.storage.local_disks._backing import Backing
+from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.storage.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
 from nodewatch._host import NOTICE, notify_systemd, start_logging

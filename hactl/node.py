@@ -32,7 +32,6 @@ from hactl.config.directives import Directive, Directives, standby_of
 from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
 from hactl.errors import HaError
-from hactl.local_disks.service import LocalDisks
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.helper_check import HelperCheck
@@ -41,6 +40,7 @@ from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, VolumeStep
+from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable

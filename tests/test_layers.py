@@ -24,7 +24,7 @@ TOUCHING = {
 }  # fmt: skip
 PURE_HACTL = (
     "api/node_status", "api/status", "cluster/explain", "cluster/freshness",
-    "cluster/copies", "config/local_disks", "local_disks/plan", "cluster/leader", "cluster/levels",
+    "config/local_disks", "volume/storage/local_disks/plan", "cluster/leader", "cluster/levels",
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
     "storage_checks/preflight", "volume/health/backoff", "volume/health/full_pool",
     "volume/health/reach", "volume/health/verdict", "volume/storage/sets",

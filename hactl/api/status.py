@@ -12,11 +12,11 @@ from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.cluster import placement
-from hactl.cluster.copies import Copies, copies_of, volume_on
 from hactl.cluster.explain import count_votes
 from hactl.cluster.members import UNREACHABLE, ClusterFacts, hears_nothing, node_reasons
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
+from hactl.cluster.placement.copies import Copies, copies_of, volume_on
 from hactl.config.local_disks import local_disks
 from hactl.config.settings import Config
 from hactl.protocol.codec import convert

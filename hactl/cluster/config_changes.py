@@ -22,9 +22,9 @@ import secrets
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace
 
-from hactl.cluster.copies import removal_blocker
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import ChangeDetails, ChangeProposal, ChangeQuery, Message
+from hactl.cluster.placement.copies import removal_blocker
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config
 from hactl.errors import ConfigFileError, RefusalCode, RequestRefused

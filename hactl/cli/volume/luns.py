@@ -156,7 +156,7 @@ def _replace_local(
     claim = ClaimDisk(node="", volume=name, network=network, overwrite=overwrite)
     if new.node in one.hosts.values() and new.device and not one.change:
         with suppress(RequestRefused):
-            if one.mirror.get(local.check([new], replace(claim, volume=""))[0]) in ("complete", "copying"):
+            if one.mirror.get(local.check([new], claim)[0]) in ("complete", "copying"):
                 unchanged(f"volume {name} already uses {new}")
     if old not in one.mirror:
         fail(f"{old} is not a disk of volume {name}; see `hactl volume show {name}`", Exit.USAGE)

@@ -6,9 +6,9 @@ import ipaddress
 from dataclasses import dataclass, replace
 from typing import assert_never
 
-from hactl.cluster.copies import volume_on
 from hactl.cluster.levels import Level, Power
 from hactl.cluster.members import ClusterFacts
+from hactl.cluster.placement.copies import volume_on
 from hactl.cluster.placement.plan import PlacementPlan
 from hactl.cluster.placement.ranking import candidates, unfit
 from hactl.config.directives import DISK_SUBJECT, MAINTENANCE, Directive, drain_of, fence_of, placement_of, power_off_of

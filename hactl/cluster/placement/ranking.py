@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from hactl.cluster.copies import copies_of
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import PlacementReport
+from hactl.cluster.placement.copies import copies_of
 from hactl.cluster.placement.plan import PlacementPlan
 
 

@@ -7,10 +7,10 @@ import pytest
 from fs.mount.mirror import CopyProgress
 from hactl.api.status import _volume, disk_rows
 from hactl.cluster import placement
-from hactl.cluster.copies import copies_of, removal_blocker
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.messages import Report
 from hactl.cluster.placement.commands import standing_order
+from hactl.cluster.placement.copies import copies_of, removal_blocker
 from hactl.config.directives import DISK_SUBJECT, Directive
 from hactl.config.local_disks import WWID_PREFIX, local_disks
 from hactl.errors import RequestRefused

@@ -77,7 +77,7 @@ def test_a_message_survives_the_wire(message: Message) -> None:
 
 
 NEWER_THAN_SOME = {"deltas", "history", "version", "label_format", "unseen", "directives", "directives_stored"}
-NEWER_THAN_SOME |= {"without_state", "stores_orders", "state_full", "code", "scanning"}
+NEWER_THAN_SOME |= {"without_state", "stores_orders", "state_full", "code", "scanning", "disk_troubles"}
 """Members that an older release does not send."""
 
 

@@ -51,11 +51,17 @@ class Backing:
 
     def claim(self, device: str, volume: str, *, avoid: Collection[str], overwrite: bool, dry_run: bool) -> str:
         """Returns the WWID for this device, or for a mirror witness if `device` is empty. A repeated command gets the
-        same one, unless that is in `avoid` and not written on the device."""
+        same one, unless that is in `avoid`."""
         notes = self.notes()
         if device:
             device = _stable_name(_block_device(device))
-            if (labelled := label_wwid(device)) in notes and labelled not in avoid and not _is_free(device):
+            labelled = label_wwid(device) or ""
+            if (
+                labelled in notes
+                and labelled not in avoid
+                and notes[labelled].volume == volume
+                and not _is_free(device)
+            ):
                 return labelled
         same = (wwid for wwid, note in notes.items() if (note.device, note.volume) == (device, volume))
         wwid = next((wwid for wwid in same if wwid not in avoid), None)

@@ -13,7 +13,15 @@ from typing import Any
 from fencing.devices._partitions import run_tool
 from hactl.config.local_disks import serial_of
 from hactl.errors import HaError
-from hactl.local_disks.plan import LOOPBACK, PORT, TARGET_PREFIX, Export, bracketed, target_of, wwid_of
+from hactl.volume.storage.local_disks.plan import (
+    LOOPBACK,
+    PORT,
+    TARGET_PREFIX,
+    DiskTarget,
+    bracketed,
+    target_of,
+    wwid_of,
+)
 
 TARGETS = Path("/sys/kernel/config/target/iscsi")
 MODULES = ("target_core_mod", "target_core_iblock", "target_core_file", "iscsi_target_mod")
@@ -52,7 +60,7 @@ def require_prerequisites() -> None:
         _reservations_directory(rtslib)
 
 
-def export(wanted: Export, locate: Callable[[], str]) -> None:
+def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
     """Creates what is missing. Logins are enabled last, because LIO enforces a restored reservation only once the ACL
     of its holder exists."""
     with _lio() as rtslib:

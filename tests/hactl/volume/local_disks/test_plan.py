@@ -7,7 +7,7 @@ import pytest
 
 from hactl.config.local_disks import WWID_PREFIX, LocalDisk
 from hactl.config.settings import Config
-from hactl.local_disks import plan
+from hactl.volume.storage.local_disks import plan
 from nodewatch.config.parser import parse_config
 from nodewatch.ipc.view import View
 from tests.hactl.cluster.examples import view as node_view

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 
 from fencing.devices._disk import in_use
-from hactl.local_disks import _initiator, _target
+from hactl.volume.storage.local_disks import _initiator, _target
 
 
 def main() -> int:

@@ -20,11 +20,11 @@ from hactl.config.directives import Directives
 from hactl.config.local_disks import LocalDisk, local_disks, withdrawn
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
-from hactl.local_disks import _initiator, _target, plan
-from hactl.local_disks._backing import Backing
-from hactl.local_disks._initiator import Session
-from hactl.local_disks.plan import Export, Interface, Login
 from hactl.protocol.disks import ClaimedDisk
+from hactl.volume.storage.local_disks import _initiator, _target, plan
+from hactl.volume.storage.local_disks._backing import Backing
+from hactl.volume.storage.local_disks._initiator import IscsiSession
+from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, Login
 from nodewatch._host import NOTICE
 from nodewatch.ipc.view import View
 
@@ -54,8 +54,8 @@ class LocalDisks:
     _due: asyncio.Event = field(default_factory=asyncio.Event)
     _alive: frozenset[str] = frozenset()
     _dead: frozenset[str] = frozenset()
-    _applied: dict[str, Export] = field(default_factory=dict)
-    _sessions: Mapping[str, Session] = field(default_factory=dict)
+    _applied: dict[str, DiskTarget] = field(default_factory=dict)
+    _sessions: Mapping[str, IscsiSession] = field(default_factory=dict)
 
     def known(self) -> dict[str, LocalDisk]:
         return local_disks(self.directives.known, self.config().numbers)
@@ -173,7 +173,7 @@ class LocalDisks:
         return troubles
 
 
-def _connect(login: Login, session: Session | None) -> None:
+def _connect(login: Login, session: IscsiSession | None) -> None:
     """A session reconnects with the secret that it began with. After a change of the cluster key it is therefore
     replaced, as soon as no volume depends on it."""
     if session is not None:

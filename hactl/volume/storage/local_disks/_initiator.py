@@ -17,8 +17,8 @@ from pathlib import Path
 from fencing.devices._partitions import missing_tool, run_tool
 from fs.kernel._atomic_file import write_atomic
 from hactl.errors import HaError
-from hactl.local_disks import plan
-from hactl.local_disks.plan import PORT, TARGET_PREFIX, Login, target_of
+from hactl.volume.storage.local_disks import plan
+from hactl.volume.storage.local_disks.plan import PORT, TARGET_PREFIX, Login, target_of
 
 SESSIONS = Path("/sys/class/iscsi_session")
 RECORDS = (Path("/etc/iscsi/nodes"), Path("/var/lib/iscsi/nodes"))
@@ -28,20 +28,20 @@ _PIDFD_GETFD = 438
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Session:
+class IscsiSession:
     number: str
     working: bool
     device: str | None
     secret: str = field(repr=False)
 
 
-def sessions() -> dict[str, Session]:
+def sessions() -> dict[str, IscsiSession]:
     """Returns hactl's sessions by WWID. It waits for no target."""
     found = {}
     for session in SESSIONS.glob("session*"):
         with suppress(OSError):  # The session is being created or removed.
             if (target := (session / "targetname").read_text().strip()).startswith(TARGET_PREFIX):
-                found[plan.wwid_of(target)] = Session(
+                found[plan.wwid_of(target)] = IscsiSession(
                     number=session.name.removeprefix("session"),
                     working=(session / "state").read_text().strip() == "LOGGED_IN",
                     device=next((f"/dev/{disk.name}" for disk in session.glob("device/target*/*/block/*")), None),
@@ -79,7 +79,7 @@ def log_in(login: Login) -> None:
     run_tool([*node, "--login"])
 
 
-def log_out(wwid: str, session: Session) -> None:
+def log_out(wwid: str, session: IscsiSession) -> None:
     run_tool(["iscsiadm", "--mode", "session", "--sid", session.number, "--logout"])
     forget(wwid)
 

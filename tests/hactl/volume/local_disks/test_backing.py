@@ -8,8 +8,8 @@ from fencing.devices._disk import LABEL_OFFSETS, MIB
 from fencing.label import Disk, encode
 from hactl.config.local_disks import is_well_formed
 from hactl.errors import HaError, RequestRefused
-from hactl.local_disks import _backing
-from hactl.local_disks._backing import Backing
+from hactl.volume.storage.local_disks import _backing
+from hactl.volume.storage.local_disks._backing import Backing
 from hactl.volume.storage.sets import gather
 from tests.fencing.conftest import label_for as example_label
 

@@ -48,7 +48,7 @@ class Credentials:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Export:
+class DiskTarget:
     wwid: str
     address: str
     admitted: tuple[Credentials, ...]
@@ -81,9 +81,9 @@ def _servers(disks: Iterable[LocalDisk]) -> list[str]:
     return sorted({disk.node for disk in disks if disk.leg and disk.node})
 
 
-def exports(disks: Collection[LocalDisk], config: Config, key: bytes) -> dict[str, Export]:
+def exports(disks: Collection[LocalDisk], config: Config, key: bytes) -> dict[str, DiskTarget]:
     return {
-        disk.wwid: Export(
+        disk.wwid: DiskTarget(
             wwid=disk.wwid,
             address=disk.address,
             admitted=tuple(credentials(config, key, disk.wwid, node) for node in _servers(disks)),
