@@ -71,6 +71,7 @@ sim: setup-dev
 	$(PY) -m pytest -m sim -vv -n 2 --dist worksteal
 	$(PY) -m tests.sim --first $(FIRST_SEED) --seeds $$(($(SEEDS) - $(FIRST_SEED)))
 	$(PY) -m tests.sim.mirror $(SEEDS)
+	$(PY) -m tests.sim.local_disks $(SEEDS)
 	$(PY) -m tests.sim.dormancy $(SEEDS)
 
 soak: setup-dev

@@ -1,0 +1,17 @@
+"""The simulation of local disks catches the faults that would serve a stale leg."""
+
+import pytest
+
+from .local_disks import run_seed
+from .test_mirror import PLANTED
+
+pytestmark = pytest.mark.sim
+
+
+@pytest.mark.parametrize("name", ["release too early", "bitmap lost"])
+def test_a_planted_fault_is_caught(name, monkeypatch):
+    monkeypatch.setattr(*PLANTED[name])
+    with pytest.raises(AssertionError, match=r"lacks an acknowledged write|the legs differ") as caught:
+        for seed in range(100):
+            run_seed(seed)
+    print(caught.value)
