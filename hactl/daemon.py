@@ -203,7 +203,7 @@ class Hactld:
 
     def _directed(self) -> None:
         self.node.dirty.set()
-        self.node.local_disks.wake()
+        self.node.local_disks.on_directives()
 
     def _record_names(self) -> list[str]:
         return [*self.node.volumes.seen, *([RECORD] if self._witness.luns else [])]

@@ -93,7 +93,7 @@ def link_tests(node: str, hosts: Hosts, volumes: Iterable[VolumeStatus]) -> list
     addresses = {name: _own_addresses(hosts[name].networks) for name in names}
     tests = []
     for volume in volumes:
-        for floating in interfaces(volume.address) if node in (volume.nodes or hosts) else ():
+        for floating in interfaces(volume.address) if volume.is_meant_for(node) else ():
             near = {name: [ip for ip in addresses[name] if ip in floating.network] for name in names}
             if near.pop(node):
                 neighbours = [ips[0] for ips in near.values() if ips][:NODES_ASKED]

@@ -258,7 +258,7 @@ def _addresses(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[HostFi
         lacking = [
             name
             for name, host in hosts.items()
-            if name in (volume.nodes or (volume.devices if volume.hosts else hosts))
+            if volume.is_meant_for(name)
             and not any(address in ipaddress.ip_interface(each).network for each in host.networks)
         ]
         if lacking:

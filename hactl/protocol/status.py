@@ -152,6 +152,10 @@ class VolumeStatus(Payload):
     def is_served(self) -> bool:
         return self.state in (VolumeState.SERVING, VolumeState.RECLAIMING)
 
+    def is_meant_for(self, node: str) -> bool:
+        """A node that has only the mirror witness of local disks does not see the volume, and never serves it."""
+        return node in self.nodes if self.nodes else not self.hosts or node in self.devices
+
     def reason_to_keep(self, node: str) -> str | None:
         """Returns why the volume would stop with this node, even if another node were its primary."""
         if node not in self.needs or self.wanted != Wanted.STARTED:

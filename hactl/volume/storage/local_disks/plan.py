@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 import ipaddress
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from hactl.config.local_disks import WWID_PREFIX, LocalDisk
@@ -93,8 +93,10 @@ def exports(disks: Collection[LocalDisk], config: Config, key: bytes) -> dict[st
     }
 
 
-def logins(disks: Collection[LocalDisk], config: Config, key: bytes, own: Collection[Interface]) -> dict[str, Login]:
-    """`own` are the addresses of this host."""
+def logins(
+    disks: Collection[LocalDisk], config: Config, key: bytes, own: Callable[[], Iterable[Interface]]
+) -> dict[str, Login]:
+    """`own` returns the addresses of this host."""
     if config.me not in _servers(disks):
         return {}
     networks = {disk.network for disk in disks if disk.node == config.me and disk.leg}
@@ -106,7 +108,7 @@ def logins(disks: Collection[LocalDisk], config: Config, key: bytes, own: Collec
             credentials=credentials(config, key, disk.wwid, config.me),
         )
         for disk in disks
-        if disk.node and (not disk.network or disk.network in networks or address_in(disk.network, own))
+        if disk.node and (not disk.network or disk.network in networks or address_in(disk.network, own()))
     }
 
 

@@ -54,21 +54,24 @@ class LocalDisks:
     _due: asyncio.Event = field(default_factory=asyncio.Event)
     _alive: frozenset[str] = frozenset()
     _dead: frozenset[str] = frozenset()
+    _looked_at: tuple[Mapping[str, LocalDisk], Collection[str]] | None = None
     _applied: dict[str, DiskTarget] = field(default_factory=dict)
     _sessions: Mapping[str, IscsiSession] = field(default_factory=dict)
 
     def known(self) -> dict[str, LocalDisk]:
         return local_disks(self.directives.known, self.config().numbers)
 
-    def wake(self) -> None:
-        self._due.set()
+    def on_directives(self) -> None:
+        """Other orders cause no look, because a planned move needs the CPU."""
+        if (self.known(), withdrawn(self.directives.known)) != self._looked_at:
+            self._due.set()
 
     def on_view(self, view: View) -> None:
         """A node and its disks are one failure, so nothing waits for the timeouts of iSCSI."""
         alive = frozenset(name for name, node in view.nodes.items() if node.state == "alive")
         before, self._dead = self._dead, plan.dead_nodes(view, self._dead)
         if alive - self._alive:
-            self.wake()
+            self._due.set()
         self._alive = alive
         if (died := self._dead - before) and (disks := self.known().values()):
             if addresses := {disk.address for disk in disks if disk.node in died and disk.wwid in self._sessions}:
@@ -112,6 +115,7 @@ class LocalDisks:
             self._due.clear()
             wait_s = None
             disks, gone = self.known(), withdrawn(self.directives.known)
+            self._looked_at = disks, gone
             if disks or gone:
                 wait_s = RETRY_S
                 with self.background.attempt("sharing the local disks"):
@@ -154,8 +158,7 @@ class LocalDisks:
                 with attempt(wwid, "it cannot be exported"):
                     _target.export(export, partial(backing.locate, wwid))
                     self._applied[wwid] = export
-        elsewhere = any(disk.network and disk.node != config.me for disk in disks.values())
-        logins = plan.logins(disks.values(), config, key, _own_addresses() if elsewhere else ())
+        logins = plan.logins(disks.values(), config, key, _own_addresses)
         for wwid, login in sorted(logins.items(), key=lambda item: not item[1].own):
             if login.node in alive and wwid not in troubles:
                 with attempt(wwid, f"the login to {login.node} at {login.address} port {plan.PORT} fails"):

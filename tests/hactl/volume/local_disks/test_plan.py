@@ -29,13 +29,13 @@ def test_only_the_servers_are_admitted_and_each_with_the_secret_that_it_uses():
     for host in ("n1", "n2", "n3"):
         [(wwid, export)] = plan.exports(DISKS, on(host), KEY).items()
         assert export.admitted == tuple(
-            plan.logins(DISKS, on(name), KEY, ())[wwid].credentials for name in ("n1", "n2")
+            plan.logins(DISKS, on(name), KEY, list)[wwid].credentials for name in ("n1", "n2")
         )
-    assert plan.logins(DISKS, on("n3"), KEY, ()) == {}
+    assert plan.logins(DISKS, on("n3"), KEY, list) == {}
 
 
 def test_a_node_reaches_its_own_disk_through_loopback_and_waits_only_for_that():
-    logins = plan.logins(DISKS, on("n1"), KEY, ())
+    logins = plan.logins(DISKS, on("n1"), KEY, list)
     assert [login.address for login in logins.values()] == ["127.0.0.1", "192.0.2.2", "192.0.2.3"]
     waits = [plan.session_settings(login)["node.session.timeo.replacement_timeout"] > 0 for login in logins.values()]
     assert waits == [True, False, False]
@@ -43,13 +43,13 @@ def test_a_node_reaches_its_own_disk_through_loopback_and_waits_only_for_that():
 
 def test_a_server_does_not_try_a_storage_network_that_it_is_not_on():
     disks = [DISKS[0], *(replace(disk, network="198.51.100.0/24") for disk in DISKS[1:])]
-    assert list(plan.logins(disks, on("n1"), KEY, [ip_interface("192.0.2.1/24")])) == [A]
-    assert list(plan.logins(disks, on("n1"), KEY, [ip_interface("198.51.100.1/24")])) == [A, B, W]
+    assert list(plan.logins(disks, on("n1"), KEY, lambda: [ip_interface("192.0.2.1/24")])) == [A]
+    assert list(plan.logins(disks, on("n1"), KEY, lambda: [ip_interface("198.51.100.1/24")])) == [A, B, W]
 
 
 def test_a_removed_node_is_neither_admitted_nor_contacted():
     disks = [DISKS[0], replace(DISKS[1], node=""), DISKS[2]]
-    assert list(plan.logins(disks, on("n1"), KEY, ())) == [A, W]
+    assert list(plan.logins(disks, on("n1"), KEY, list)) == [A, W]
     assert len(plan.exports(disks, on("n1"), KEY)[A].admitted) == 1
 
 
