@@ -1,0 +1,120 @@
+"""Local disks where they meet the host: its own targets, its users, its administrator's tools, and a reinstallation."""
+
+import json
+
+import pytest
+
+from hwlab.cluster.faults import inject
+from hwlab.cluster.setup import serve, status, wait_until
+from hwlab.machines.topology import HostRole
+from tests.lab.labs import WritingClient, assert_all_there, served_lab
+
+pytestmark = [pytest.mark.lab, pytest.mark.long]
+ADD = "hactl volume add {} --address 10.77.1.{}/24 --clients 10.77.1.0/24,no_root_squash --format 2>&1; echo exit=$?"
+OWN_TARGET = "iqn.2026-01.org.example:own"
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with served_lab("diskhost", "local") as made:
+        yield made
+
+
+def volumes(lab):
+    return {each["name"]: each for each in status(lab.with_role(HostRole.NODE))["volumes"]}
+
+
+def disks(lab):
+    return json.loads(lab.hosts["n1"].sh("hactl disk list --json"))
+
+
+def test_a_repeated_or_wrong_command_changes_nothing(lab):
+    n1, before = lab.hosts["n1"], disks(lab)
+    assert "nothing was changed" in n1.sh(ADD.format("v1 n1:/dev/ubdb n2:/dev/ubdb --witness n3", 50), timeout_s=120)
+    lab.hosts["n2"].sh("mkfs.ext4 -q /dev/ubdc")
+    for words, why in (
+        ("n1:/dev/ubdc n2:/dev/ubdc --witness n3", "n2: /dev/ubdc is not empty"),
+        ("n1:/dev/ubdc n2:/dev/ubda --witness n3 --force", "n2: /dev/ubda is in use"),
+        ("n1:/dev/ubdc n2:/dev/none --witness n3", "No such file"),
+        ("n1:/dev/ubdb n2:/dev/ubdb --witness n3", "is in use"),
+        ("n1:/dev/ubdc n2:/dev/ubdc --witness n2", "three different nodes"),
+        ("n1:/dev/ubdc n2:/dev/ubdc --witness n3 --storage-network 192.0.2.0/24", "no address in 192.0.2.0/24"),
+    ):
+        output = n1.sh(ADD.format(f"v2 {words}", 51), timeout_s=120)
+        assert why in output and "exit=0" not in output, output
+    assert disks(lab) == before and n1.sh("ls /var/lib/hactl/disks").count(".json") == 1
+    assert "nothing is wrong" in n1.sh("hactl doctor", timeout_s=120)
+
+
+def test_only_the_servers_can_log_in_and_no_report_has_a_secret(lab):
+    n1, n3 = lab.hosts["n1"], lab.hosts["n3"]
+    target, initiator, secret = n1.sh(
+        "cd /sys/kernel/config/target/iscsi; ls -d iqn*; cd iqn*/tpgt_1/acls;"
+        "ls | tail -1; cat $(ls | tail -1)/auth/password"
+    ).split()
+    assert set(n1.sh("ss -Hltn sport = :9749 | tr -s ' ' | cut -d' ' -f4").split()) == {
+        "127.0.0.1:9749",
+        "10.77.2.11:9749",
+    }
+    iface, node = "iscsiadm -m iface -I test", f"iscsiadm -m node -T {target} -p 10.77.2.11:9749 -I test"
+    for name in ("iqn.2026-01.org.example:stranger", initiator):
+        n3.sh(f"{iface} -o new && {iface} -o update -n iface.initiatorname -v {name} && {node} -o new")
+        assert "authorization failure" in n3.sh(f"{node} --login 2>&1; {node} -o delete; {iface} -o delete")
+    shown = "hactl status --json; hactl history --json; journalctl; cat /var/lib/hactl/*.json*"
+    report = "cd /tmp && hactl report >/dev/null 2>&1 && tar -xOf hactl-report*"
+    assert len(secret) == 32 and secret not in n1.sh(f"{shown}; {report}", timeout_s=180)
+    assert not n1.sh("find /etc/iscsi/nodes/ -type f -perm /077")
+
+
+def test_targets_outlast_hactld_and_return_after_they_were_deleted(lab):
+    n2, client, epoch = lab.hosts["n2"], lab.hosts["c1"], volumes(lab)["v1"]["epoch"]
+    writer = WritingClient(client)
+    for node in lab.with_role(HostRole.NODE):
+        node.sh("systemctl restart hactld")
+        serve(lab, print)
+    assert "is stale" not in lab.hosts[volumes(lab)["v1"]["server"]].sh("journalctl -u hactld")
+    lab.hosts["n3"].sh("targetctl clear")
+    serve(lab, print)
+    assert volumes(lab)["v1"]["epoch"] == epoch
+    assert_all_there(client, writer.end()["acknowledged"])
+    assert n2.sh("ls /sys/class/iscsi_session").count("session") == 3
+
+
+def test_a_second_volume_comes_and_goes_beside_the_hosts_own_target(lab):
+    n1 = lab.hosts["n1"]
+    create = f"import rtslib_fb as r; r.Target(r.FabricModule('iscsi'), '{OWN_TARGET}'); r.RTSRoot().dump()"
+    n1.command.run(["python3", "-c", create], timeout_s=60)
+    assert "exit=0" in n1.sh(ADD.format("v2 n1:ubdc n2:ubdc --witness n3 --force", 51), timeout_s=180)
+    wait_until(lambda: volumes(lab).get("v2", {}).get("state") == "serving", "v2 to be served")
+    n1.sh("hactl volume stop v2 && hactl volume remove v2 --wipe --yes", timeout_s=180)
+    wait_until(lambda: n1.sh("ls /sys/kernel/config/target/iscsi").count("iqn") == 2, "the target of v2 to end")
+    assert OWN_TARGET in n1.sh("ls /sys/kernel/config/target/iscsi") and {row["volume"] for row in disks(lab)} == {"v1"}
+
+
+def test_a_server_returns_after_a_new_cluster_key(lab):
+    client, n1 = lab.hosts["c1"], lab.hosts["n1"]
+    writer = WritingClient(client)
+    n1.sh("hactl key rotate", timeout_s=120)
+    serve(lab, print)
+    n1.sh("hactl volume move v1", timeout_s=90)
+    serve(lab, print)
+    inject("kill", lab.hosts[volumes(lab)["v1"]["next"]])
+    serve(lab, print)
+    assert_all_there(client, writer.end()["acknowledged"])
+
+
+def test_a_reinstalled_server_gets_its_leg_again(lab):
+    client, n1, n2 = (lab.hosts[name] for name in ("c1", "n1", "n2"))
+    writer = WritingClient(client)
+    n2.sh(
+        "systemctl stop hactl-nodewatch hactld && rm -r /var/lib/hactl /etc/rtslib-fb-target/pr && sync", timeout_s=120
+    )
+    inject("kill", n2)
+    lab.up(print)
+    wait_until(lambda: "has no record of it" in n1.sh("hactl status"), "n2 to report its lost disk", 120, every_s=2)
+    assert "only complete leg" in n1.sh("hactl upgrade --check; true")
+    n1.sh("hactl volume replace-lun v1 n2 n2:/dev/ubdb --force", timeout_s=400)
+    serve(lab, print)
+    assert volumes(lab)["v1"]["data_on"] == ["n1", "n2"] and len(disks(lab)) == 3
+    assert "nothing was changed" in n1.sh("hactl volume replace-lun v1 n2 n2:/dev/ubdb --force", timeout_s=120)
+    assert_all_there(client, writer.end()["acknowledged"])
