@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -23,7 +24,7 @@ from tests.lab.test_first_day import PAGE, first_day, prepare
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 TOPOLOGY = """
-base = "default"
+base = "{1}"
 name = "bare"
 without = ["volume"]
 hosts.n1.system = "{0}"
@@ -33,10 +34,10 @@ hosts.n3.system = "{0}"
 
 
 @contextmanager
-def debian_mirror(lab: Lab, system: str, work: Path) -> Iterator[str]:
+def debian_mirror(lab: Lab, system: str, work: Path, more=()) -> Iterator[str]:
     """An apt source with the packages that the nodes lack, served by this machine: lab hosts reach no other."""
     installed = lab.hosts["n1"].sh("cat /var/lib/dpkg/status")
-    debs = Archive(system, work).missing([str(ensure_package(print).file)], installed, recommended=True)
+    debs = Archive(system, work).missing([str(ensure_package(print).file), *more], installed, recommended=True)
     print(f"{system}: {len(debs)} packages to install, {sum(deb.stat().st_size for deb in debs) >> 20} MB")
     folder = debs[0].parent
     (folder / "Packages").write_text(run(["dpkg-scanpackages", "--multiversion", "."], folder))
@@ -52,27 +53,62 @@ def debian_mirror(lab: Lab, system: str, work: Path) -> Iterator[str]:
             server.terminate()
 
 
-@pytest.mark.parametrize("system", ["bookworm", "trixie"])
-def test_five_commands_lead_from_bare_hosts_to_a_volume_that_survives_its_server(
-    system: str, tmp_path: Path, golden: Callable[[str, str], None]
-) -> None:
-    (tmp_path / "bare.toml").write_text(TOPOLOGY.format(system))
-    with fresh_lab("bare", str(tmp_path / "bare.toml")) as lab:
+@contextmanager
+def bare_lab(system, base, work, more=()):
+    """n1 has the package, and all nodes can install from a Debian mirror."""
+    (work / "bare.toml").write_text(TOPOLOGY.format(system, base))
+    with fresh_lab("bare", str(work / "bare.toml")) as lab:
         lab.up(print)
-        nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
+        nodes = lab.with_role(HostRole.NODE)
         prepare(lab)
-        with debian_mirror(lab, system, tmp_path) as source:
+        with debian_mirror(lab, system, work, more) as source:
             use_mirror = f"echo '{source}' >/etc/apt/sources.list; rm /etc/apt/apt.conf.d/99mmdebstrap"
             in_parallel(lambda node: node.sh(use_mirror), nodes)
             # The others have no lists of packages yet: `hactl init` sees to that.
             nodes[0].sh("apt-get update", timeout_s=60)
-            golden(str(PAGE), first_day(lab))
-        writer = WritingClient(client)
-        server = lab.hosts[status(nodes)["volumes"][0]["server"]]
-        server.power.off()
-        others = [node for node in nodes if node is not server]
-        client.sh("echo more >>/mnt/v1/file", timeout_s=60)
-        assert writer.end()["acknowledged"]
-        server.power.on()
-        server.command.wait_reachable(120)
-        wait_until(lambda: all(node["ready"] for node in status(others)["nodes"]), f"{server.name} to return", 120)
+            yield lab
+
+
+def assert_survives_its_server(lab):
+    nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
+    writer = WritingClient(client)
+    server = lab.hosts[status(nodes)["volumes"][0]["server"]]
+    server.power.off()
+    others = [node for node in nodes if node is not server]
+    client.sh("echo more >>/mnt/v1/file", timeout_s=60)
+    assert writer.end()["acknowledged"]
+    server.power.on()
+    server.command.wait_reachable(120)
+    wait_until(lambda: all(node["ready"] for node in status(others)["nodes"]), f"{server.name} to return", 120)
+
+
+@pytest.mark.parametrize("system", ["bookworm", "trixie"])
+def test_five_commands_lead_from_bare_hosts_to_a_volume_that_survives_its_server(
+    system: str, tmp_path: Path, golden: Callable[[str, str], None]
+) -> None:
+    with bare_lab(system, "default", tmp_path) as lab:
+        golden(str(PAGE), first_day(lab))
+        assert_survives_its_server(lab)
+
+
+@pytest.mark.parametrize("system", ["bookworm", "trixie"])
+def test_the_first_example_of_the_readme_needs_no_san(system, tmp_path):
+    readme = (PAGE.parents[2] / "README.md").read_text()
+    commands = (
+        re.search(r"\$ (apt install .*?)\n```", readme, re.DOTALL)[1].replace("/dev/sdb", "/dev/ubdb").split("\n$ ")
+    )
+    assert len(commands) <= 4
+    with bare_lab(system, "local", tmp_path, ["python3-rtslib-fb"]) as lab:
+        in_parallel(lambda node: node.sh("systemctl unmask sys-kernel-config.mount"), lab.with_role(HostRole.NODE))
+        for command in commands:
+            script = f"cd /root; exec 2>&1; {command}".replace("apt install", "apt install -y")
+            done = lab.hosts["n1"].command.run(["sh", "-c", script], timeout_s=900, check=False)
+            assert done.status == 0, done.text[-4000:]
+
+        def mirrored():
+            return "its data is on both n1 and n2" in lab.hosts["n3"].sh("hactl status")
+
+        wait_until(mirrored, "the first copy", 180, every_s=3)
+        lab.hosts["c1"].sh("mkdir -p /mnt/v1 && mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/v1")
+        assert_survives_its_server(lab)
+        wait_until(mirrored, "the leg to return", 180, every_s=3)
