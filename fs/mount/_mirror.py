@@ -302,8 +302,10 @@ class MirrorDevice:
         return ""
 
     def _set(self, name: str, value: object) -> None:
+        """A buffered file would repeat a refused write when it is closed, and hide that the second one succeeded."""
         try:
-            retry_busy(lambda: (self._md / name).write_text(str(value)), _BUSY_S)
+            with FileIO(self._md / name, "w") as file:
+                retry_busy(lambda: file.write(str(value).encode()), _BUSY_S)
         except OSError as error:
             error.filename = f"{self._md / name} = {value}"
             raise
