@@ -12,6 +12,9 @@ Catching up. md sets a chunk's bit on all legs before it writes there, and keeps
 was missing has bits of its own, for what was under way or in its cache when it failed. What either bitmap has is
 copied. A new leg gets all bits, so the next owner goes on with its copy.
 
+A small bitmap lies directly in front of the mirrored area. A large one lies between the partition table and the label,
+and the leg device then begins there. Each assembly chooses by the size of the mirror, and converts what it finds.
+
 `legs`, `cut`, `unblock` and `resume` wait for no guard. All else may, and belongs on another thread.
 Sources: Linux Documentation/admin-guide/md.rst, drivers/md/dm-raid1.c.
 """
@@ -37,12 +40,22 @@ from fs.kernel._device import device_number, mapped, retry_busy
 from fs.kernel._libc import Descriptor
 from fs.kernel._tools import load_modules
 from fs.mount import _dm
-from fs.mount.mirror import BITMAP_BYTES, Bitmap, CopyProgress, LegCondition, progress, ranges
+from fs.mount.mirror import (
+    BITMAP_BYTES,
+    LARGE_BITMAP_BYTES,
+    MOVED,
+    Bitmap,
+    CopyProgress,
+    LegCondition,
+    progress,
+    ranges,
+)
 from fs.stack import KINDS
 
 _BITMAP_AT = 4096
-_DATA_AT = _BITMAP_AT + BITMAP_BYTES
-"""On a leg, in bytes."""
+"""On a leg device, in bytes. md accepts no bitmap at 0."""
+_LARGE_BITMAP_AT = 32 << 10
+"""On a disk, in bytes. The partition table ends at 24 KiB at most."""
 _CLEAR_S = 5
 """How often md clears the bits of chunks that are no longer written."""
 _BUSY_S = 3.0
@@ -53,15 +66,19 @@ _VERSION_1_NOT_PERSISTENT = struct.pack("=i32xi32x", 1, 1)
 
 
 class MirrorDevice:
-    """Legs are known by their WWIDs. On each disk the mirror begins at `records_at`, and the file system at `data_at`;
-    its bitmap lies just before it. Failure raises OSError."""
+    """Legs are known by their WWIDs. On each disk the mirror begins at `records_at`, and the file system at `data_at`.
+    Failure raises OSError."""
 
     def __init__(self, uuid: str, records_at: int, data_at: int) -> None:
         self._name = f"hactl_{uuid.replace('-', '')[:16]}"
         arrays = Path("/sys/block").glob(f"md_{self._name}_*")
         self._number = max((int(each.name.rpartition("_")[2]) for each in arrays), default=0)
         """Each assembly takes a new md device: Linux 7 keeps a stopped one, with flags that make its writes fail."""
-        self._leg_at = records_at - _DATA_AT
+        self._records_at = records_at
+        offsets = {self._get(f"{member.name}/offset") for member in self._md.glob("dev-*")}
+        large = str(self._data_offset(LARGE_BITMAP_BYTES) >> 9) in offsets
+        self._room = LARGE_BITMAP_BYTES if large else BITMAP_BYTES
+        """The room for the bitmap of the running array, which an earlier process may have assembled."""
         self._records_bytes = data_at - records_at
         self.records, self.data = (f"/dev/hactl/{uuid}-{part}" for part in ("records", "data"))
         self._changing = threading.Lock()
@@ -80,18 +97,18 @@ class MirrorDevice:
         if self.assembled():
             return
         self.disassemble()
-        bitmap = Bitmap(self._records_bytes + data_bytes)
-        self._number += 1
-        sectors, array = (_DATA_AT + bitmap.size) >> 9, f"/dev/{self._md.parent.name}"
+        bitmap = Bitmap.best_for(self._records_bytes + data_bytes)
+        self._number, self._room = self._number + 1, bitmap.room
+        sectors, array = (self._data_offset(self._room) + bitmap.size) >> 9, f"/dev/{self._md.parent.name}"
         with self._changing:
             error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
             _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
             legs = [self._make_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
             dirty = 0
             for leg in legs:
-                dirty |= bitmap.decode(_read_bitmap(leg))
+                dirty |= self._read_bitmap(leg, bitmap)
             for leg in legs:
-                _write_bitmap(leg, bitmap.encode(dirty))
+                self._write_bitmap(leg, bitmap, dirty)
             Path("/sys/module/md_mod/parameters/new_array").write_text(self._md.parent.name)
             self._set("metadata_version", "external:hactl")
             with open(array, "rb", buffering=0) as opened:
@@ -152,7 +169,7 @@ class MirrorDevice:
             return LegCondition.FAILED
         if wwid in self._synced:
             return LegCondition.SYNCED
-        unplaced = self._get(f"{member}/offset") != str(_DATA_AT >> 9)
+        unplaced = self._get(f"{member}/offset") != str(self._data_offset(self._room) >> 9)
         if settled and (unplaced or ("in_sync" in state and self._get(f"{member}/slot") == "none")):
             return LegCondition.FAILED  # `attach` was interrupted
         return LegCondition.WORKING
@@ -213,8 +230,9 @@ class MirrorDevice:
     def attach(self, wwid: str, disk: str) -> None:
         """It gets every write from now on, and a copy of what it may have missed."""
         with self._changing, self._frozen():
-            leg = self._make_leg(wwid, disk)
-            self._dirty(self._bitmap.decode(_read_bitmap(leg)))
+            leg, bitmap = self._make_leg(wwid, disk), self._bitmap
+            self._dirty(own := self._read_bitmap(leg, bitmap))
+            self._write_bitmap(leg, bitmap, own)  # The leg may have had the other kind of bitmap.
             taken = {each.read_text().strip() for each in self._md.glob("dev-*/slot")}
             self._add(leg, min(slot for slot in range(len(taken) + 1) if str(slot) not in taken))
             self._copy_began = None
@@ -240,7 +258,7 @@ class MirrorDevice:
         """By the bitmap of a complete leg: md's own figures count what it skips."""
         bitmap, position = self._bitmap, self._get("sync_completed").partition(" ")[0]
         passed = (int(position) << 9) // bitmap.chunk_bytes if position.isdecimal() else 0
-        left = (bitmap.decode(_read_bitmap(self._leg(source))) >> passed).bit_count() * bitmap.chunk_bytes
+        left = (self._read_bitmap(self._leg(source), bitmap) >> passed).bit_count() * bitmap.chunk_bytes
         now_s = time.monotonic()
         began_s, first = self._copy_began = self._copy_began or (now_s, left)
         return progress(first, left, now_s - began_s)
@@ -249,7 +267,8 @@ class MirrorDevice:
 
     def _make_leg(self, wwid: str, disk: str) -> str:
         void, sectors, _ = _dm.status(f"{self._name}-void") or ("", 0, "")
-        place, region = f"{disk} {self._leg_at >> 9}", 1 << min(sectors.bit_length() - 1, 21)
+        start = self._records_at - self._data_offset(self._room)
+        place, region = f"{disk} {start >> 9}", 1 << min(sectors.bit_length() - 1, 21)
         table = f"mirror core 2 {region} nosync 2 {place} {void} 0 1 handle_errors"
         guard = _dm.create(f"{self._name}-{_part('guard', wwid)}", (sectors, table))
         return _dm.create(f"{self._name}-{_part('leg', wwid)}", (sectors, f"delay {place} 0 {guard} 0 0"))
@@ -258,9 +277,27 @@ class MirrorDevice:
         member = f"dev-{os.path.basename(leg)}"
         self._set("new_dev", device_number(leg))
         self._set(f"{member}/state", "insync")  # in a running array: but for what the bitmap has
-        self._set(f"{member}/offset", _DATA_AT >> 9)
+        self._set(f"{member}/offset", self._data_offset(self._room) >> 9)
         self._set(f"{member}/size", self._get("component_size"))
         self._set(f"{member}/slot", slot)
+
+    def _data_offset(self, room: int) -> int:
+        """Returns where the mirrored area begins on a leg device with so much room for its bitmap."""
+        return _BITMAP_AT + (BITMAP_BYTES if room == BITMAP_BYTES else self._records_at - _LARGE_BITMAP_AT)
+
+    def _read_bitmap(self, leg: str, bitmap: Bitmap) -> int:
+        """Returns the chunks of `bitmap` that the leg has marked, in either kind of bitmap."""
+        small = Bitmap(bitmap.size)
+        block = _read(leg, self._data_offset(bitmap.room) - BITMAP_BYTES, small.stored_bytes)
+        if bitmap != small and block.startswith(MOVED):
+            return bitmap.decode(_read(leg, _BITMAP_AT, bitmap.stored_bytes))
+        return bitmap.refined(small.decode(block), small)
+
+    def _write_bitmap(self, leg: str, bitmap: Bitmap, chunks: int) -> None:
+        """A large bitmap is durable BEFORE the small one is given up."""
+        _write(leg, _BITMAP_AT, bitmap.encode(chunks))
+        if bitmap.room != BITMAP_BYTES:
+            _write(leg, self._data_offset(bitmap.room) - BITMAP_BYTES, MOVED)
 
     def _require_idle(self) -> None:
         if self._get("sync_action") != "idle":
@@ -287,7 +324,7 @@ class MirrorDevice:
 
     @property
     def _bitmap(self) -> Bitmap:
-        return Bitmap(int(self._get("component_size")) << 10)
+        return Bitmap(int(self._get("component_size")) << 10, self._room)
 
     def _leg(self, wwid: str) -> str:
         found = _dm.status(f"{self._name}-{_part('leg', wwid)}")
@@ -316,19 +353,16 @@ def _part(kind: str, wwid: str) -> str:
     return f"{kind}-{hashlib.sha256(wwid.encode()).hexdigest()[:12]}"
 
 
-@contextlib.contextmanager
-def _direct(leg: str, flags: int) -> Iterator[tuple[int, mmap.mmap]]:
-    with Descriptor(os.open(leg, flags | os.O_DIRECT)) as descriptor, mmap.mmap(-1, BITMAP_BYTES) as buffer:
-        yield descriptor, buffer
-
-
-def _read_bitmap(leg: str) -> bytes:
-    with _direct(leg, os.O_RDONLY) as (descriptor, buffer):
-        os.preadv(descriptor, [buffer], _BITMAP_AT)
+def _read(leg: str, at: int, length: int) -> bytes:
+    with Descriptor(os.open(leg, os.O_RDONLY | os.O_DIRECT)) as descriptor, mmap.mmap(-1, length) as buffer:
+        if os.preadv(descriptor, [buffer], at) != length:
+            raise OSError(errno.EIO, "the bitmap was read only in part", leg)
         return buffer[:]
 
 
-def _write_bitmap(leg: str, block: bytes) -> None:
-    with _direct(leg, os.O_WRONLY | os.O_DSYNC) as (descriptor, buffer):
-        buffer[:] = block
-        os.pwrite(descriptor, buffer, _BITMAP_AT)
+def _write(leg: str, at: int, blocks: bytes) -> None:
+    flags = os.O_WRONLY | os.O_DIRECT | os.O_DSYNC
+    with Descriptor(os.open(leg, flags)) as descriptor, mmap.mmap(-1, len(blocks)) as buffer:
+        buffer[:] = blocks
+        if os.pwrite(descriptor, buffer, at) != len(blocks):
+            raise OSError(errno.EIO, "the bitmap was written only in part", leg)

@@ -9,12 +9,17 @@ from dataclasses import dataclass
 from enum import Enum
 
 BITMAP_BYTES = 32 << 10
+"""The room for a small bitmap, which is the only kind that older releases know."""
+LARGE_BITMAP_BYTES = 992 << 10
+_BLOCK_BYTES = 4096
+MOVED = b"hactl: the bitmap of this leg is in front of its label\n".ljust(_BLOCK_BYTES, b"\0")
+"""Replaces the header of the small bitmap on a leg that has a large one. An older release finds no valid bitmap there,
+so it copies everything. It also overwrites this block, which invalidates the large bitmap."""
 _HEADER_BYTES = 256
 # magic, version, UUID, two counts of events, sectors, state, bytes for each bit, seconds between two clearings
 _HEADER = struct.Struct("<4sI16sQQQIII")
 _MAGIC, _VERSION, _NEVER_S = b"bitm", 4, 2_000_000
 _CHUNK_BYTES_MIN = 4 << 20
-_BITS_MAX = (BITMAP_BYTES - _HEADER_BYTES) * 8
 
 
 class LegCondition(Enum):
@@ -48,13 +53,27 @@ def progress(first_bytes: int, left_bytes: int, passed_s: float) -> CopyProgress
 
 @dataclass(frozen=True, slots=True)
 class Bitmap:
-    """Of an array of so many bytes. Chunks that may differ between its legs are the bits of an int."""
+    """The bitmap of an array of `size` bytes, in at most `room` bytes. Chunks that may differ between the legs are the
+    bits of an int."""
 
     size: int
+    room: int = BITMAP_BYTES
+
+    @classmethod
+    def best_for(cls, size: int) -> Bitmap:
+        """Returns the small bitmap, unless the large one has smaller chunks."""
+        return min(cls(size), cls(size, LARGE_BITMAP_BYTES), key=lambda bitmap: bitmap.chunk_bytes)
 
     @property
     def chunk_bytes(self) -> int:
-        return max(_CHUNK_BYTES_MIN, 1 << ((self.size - 1) // _BITS_MAX).bit_length())
+        bits = (self.room - _HEADER_BYTES) * 8
+        return max(_CHUNK_BYTES_MIN, 1 << ((self.size - 1) // bits).bit_length())
+
+    @property
+    def stored_bytes(self) -> int:
+        """How much of its room the bitmap uses, in whole blocks."""
+        used = _HEADER_BYTES + -(-self.size // (8 * self.chunk_bytes))
+        return -(-used // _BLOCK_BYTES) * _BLOCK_BYTES
 
     @property
     def everything(self) -> int:
@@ -63,7 +82,7 @@ class Bitmap:
     def encode(self, chunks: int) -> bytes:
         """md clears no bit of it until it is given another `time_base`."""
         header = _HEADER.pack(_MAGIC, _VERSION, b"", 0, 0, self.size >> 9, 0, self.chunk_bytes, _NEVER_S)
-        return header.ljust(_HEADER_BYTES, b"\0") + chunks.to_bytes(BITMAP_BYTES - _HEADER_BYTES, "little")
+        return header.ljust(_HEADER_BYTES, b"\0") + chunks.to_bytes(self.stored_bytes - _HEADER_BYTES, "little")
 
     def decode(self, block: bytes) -> int:
         """Everything, unless it is a valid bitmap of this array."""
@@ -71,6 +90,11 @@ class Bitmap:
         if (magic, version, sectors << 9, state, chunk_bytes) != (_MAGIC, _VERSION, self.size, 0, self.chunk_bytes):
             return self.everything
         return int.from_bytes(block[_HEADER_BYTES:], "little") & self.everything
+
+    def refined(self, chunks: int, coarse: Bitmap) -> int:
+        """Converts the chunks of a bitmap of the same array whose chunks are at least as large."""
+        factor = coarse.chunk_bytes // self.chunk_bytes
+        return int(f"{chunks:b}".replace("0", "0" * factor).replace("1", "1" * factor), 2) & self.everything
 
 
 def ranges(chunks: int) -> Iterator[str]:

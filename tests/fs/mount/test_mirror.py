@@ -1,17 +1,40 @@
 """md's bitmap. The devices themselves: tests/lab/test_mirror.py."""
 
+from collections.abc import Callable
+
 import pytest
 
-from fs.mount.mirror import BITMAP_BYTES, Bitmap, progress, ranges
+from fs.mount.mirror import BITMAP_BYTES, MOVED, Bitmap, progress, ranges
 
 
-@pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 500 << 40])
-def test_a_bitmap_covers_any_size_and_an_unknown_one_means_everything(size: int) -> None:
-    bitmap = Bitmap(size)
+@pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])
+@pytest.mark.parametrize("choose", [Bitmap, Bitmap.best_for])
+def test_a_bitmap_covers_any_size_and_an_unknown_one_means_everything(
+    size: int, choose: Callable[[int], Bitmap]
+) -> None:
+    bitmap = choose(size)
     assert bitmap.everything.bit_count() * bitmap.chunk_bytes >= size
-    assert len(bitmap.encode(bitmap.everything)) == BITMAP_BYTES
+    assert len(bitmap.encode(bitmap.everything)) == bitmap.stored_bytes <= bitmap.room
     assert bitmap.decode(bitmap.encode(0b101)) == 0b101
     assert bitmap.decode(bytes(BITMAP_BYTES)) == bitmap.decode(Bitmap(size // 2).encode(0)) == bitmap.everything
+
+
+def test_a_chunk_has_4_mib_up_to_30_tib_and_a_small_mirror_keeps_the_small_bitmap() -> None:
+    assert {Bitmap.best_for(size).chunk_bytes for size in (1 << 30, 1 << 40, 8 << 40, 30 << 40)} == {4 << 20}
+    assert Bitmap.best_for(1016 << 30).room == BITMAP_BYTES < Bitmap.best_for((1016 << 30) + 4096).room
+
+
+def test_a_release_that_knows_only_the_small_bitmap_copies_everything_after_it_has_moved() -> None:
+    small = Bitmap(8 << 40)
+    assert small.decode(MOVED + small.encode(0)[len(MOVED) :]) == small.everything
+
+
+def test_a_converted_bitmap_marks_the_same_bytes() -> None:
+    size = (2 << 40) + 4096
+    small, large = Bitmap(size), Bitmap.best_for(size)
+    assert small.chunk_bytes == 4 * large.chunk_bytes
+    assert large.refined(0b1001, small) == 0xF00F and large.refined(0, small) == 0
+    assert large.refined(small.everything, small) == large.everything
 
 
 def test_bits_are_given_to_md_as_ranges_that_fit_into_a_page() -> None:
