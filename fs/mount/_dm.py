@@ -58,6 +58,11 @@ def suspend(name: str) -> None:
     _call(_SUSPEND, name, _SUSPENDED | _SKIP_LOCKFS | _NO_FLUSH)
 
 
+def resume(name: str) -> None:
+    """It does nothing to a device that is not suspended and has no new table."""
+    _call(_SUSPEND, name)
+
+
 def remove(name: str) -> None:
     _call(_REMOVE, name)
 

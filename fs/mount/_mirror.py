@@ -15,6 +15,10 @@ copied. A new leg gets all bits, so the next owner goes on with its copy.
 A small bitmap lies directly in front of the mirrored area. A large one lies between the partition table and the label,
 and the leg device then begins there. Each assembly chooses by the size of the mirror, and converts what it finds.
 
+Growth. md can resize a bitmap, but without a superblock it leaves the old size and chunk size in the bitmap's header.
+`grow` therefore replaces the bitmap. The label has the new size first, so the old header means "everything" to the next
+owner. The new bitmap starts with all bits set, so no write goes unrecorded wherever the process is killed.
+
 `legs`, `cut`, `unblock` and `resume` wait for no guard. All else may, and belongs on another thread.
 Sources: Linux Documentation/admin-guide/md.rst, drivers/md/dm-raid1.c.
 """
@@ -30,7 +34,7 @@ import os
 import struct
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from io import FileIO
 from pathlib import Path
@@ -56,6 +60,7 @@ _BITMAP_AT = 4096
 """On a leg device, in bytes. md accepts no bitmap at 0."""
 _LARGE_BITMAP_AT = 32 << 10
 """On a disk, in bytes. The partition table ends at 24 KiB at most."""
+_TOP = ("data", "records")
 _CLEAR_S = 5
 """How often md clears the bits of chunks that are no longer written."""
 _BUSY_S = 3.0
@@ -82,6 +87,8 @@ class MirrorDevice:
         self._records_bytes = data_at - records_at
         self.records, self.data = (f"/dev/hactl/{uuid}-{part}" for part in ("records", "data"))
         self._changing = threading.Lock()
+        self._cutting = threading.Lock()
+        """Keeps `grow` from reloading a guard that is being cut."""
         self._synced: set[str] = set()
         self._copy_began: tuple[float, int] | None = None
 
@@ -101,8 +108,7 @@ class MirrorDevice:
         self._number, self._room = self._number + 1, bitmap.room
         sectors, array = (self._data_offset(self._room) + bitmap.size) >> 9, f"/dev/{self._md.parent.name}"
         with self._changing:
-            error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
-            _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
+            self._make_void(sectors)
             legs = [self._make_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
             dirty = 0
             for leg in legs:
@@ -122,13 +128,8 @@ class MirrorDevice:
             for _ in range(2):  # with the module's start_ro, the first one starts it read-only
                 self._set("array_state", "active")
             self._set("safe_mode_delay", 0)
-            # Linux 7 takes a bitmap only from an array that runs and is idle, and each refusal makes it busy again.
-            retry_busy(self._require_idle, _BUSY_S)
-            self._set("bitmap/location", _BITMAP_AT >> 9)
-            self._dirty(dirty)  # md would clear the bits that it has read, without a copy
-            self._set("bitmap/time_base", _CLEAR_S)
-            self._set("sync_action", "idle")
-            self._set("array_state", "active")
+            self._locate_bitmap(_BITMAP_AT >> 9)
+            self._start_copy(dirty)
             os.makedirs(os.path.dirname(self.data), exist_ok=True)
             split = self._records_bytes >> 9
             os.symlink(_dm.create(f"{self._name}-records", (split, f"linear {array} 0")), self.records)
@@ -178,11 +179,12 @@ class MirrorDevice:
         """These legs get no more writes, and WHAT THEY HELD BACK IS ACKNOWLEDGED if another leg has it. All stop before
         any is released."""
         names = (f"{self._name}-{_part('guard', wwid)}" for wwid in wwids)
-        guards = {name: found[1] for name in names if (found := _dm.status(name))}
-        for name in guards:
-            _dm.suspend(name)
-        for name, sectors in guards.items():
-            _dm.load(name, (sectors or 1, "error"))
+        with self._cutting if wwids else contextlib.nullcontext():
+            guards = {name: found[1] for name in names if (found := _dm.status(name))}
+            for name in guards:
+                _dm.suspend(name)
+            for name, sectors in guards.items():
+                _dm.load(name, (sectors or 1, "error"))
 
     def unblock(self, wwid: str) -> None:
         """Lets md go on without a leg that is cut. Not on this thread: md's lock may be held by a write that waits."""
@@ -263,15 +265,76 @@ class MirrorDevice:
         began_s, first = self._copy_began = self._copy_began or (now_s, left)
         return progress(first, left, now_s - began_s)
 
+    # -- growth ---------------------------------------------------------------------------------------------------
+
+    def data_bytes(self) -> int:
+        """Returns the room for the file system, or 0 if the mirror is not assembled."""
+        found = _dm.status(f"{self._name}-data")
+        return found[1] << 9 if found else 0
+
+    def idle(self) -> bool:
+        """Returns whether md is neither copying nor about to."""
+        return self._get("sync_action") == "idle"
+
+    def grow(self, disks: Mapping[str, str], data_bytes: int) -> None:
+        """Extends an idle mirror on all its attached legs, while I/O waits. md then copies the new part. A label with
+        this size must be committed BEFORE. After a failure, no leg may be attached until a repetition has succeeded."""
+        bitmap = Bitmap(self._records_bytes + data_bytes, self._room)
+        before = self._records_bytes + self.data_bytes()
+        with self._changing, self._suspended():
+            interrupted = self._get("bitmap/location") == "none"
+            self._locate_bitmap("none")
+            self._make_void((self._data_offset(self._room) + bitmap.size) >> 9)
+            legs = [self._extend_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
+            with self._frozen():
+                for leg in legs:
+                    self._set(f"dev-{os.path.basename(leg)}/size", bitmap.size >> 10)
+                self._set("component_size", bitmap.size >> 10)
+                self._set("resync_start", "none")
+            for leg in legs:
+                self._write_bitmap(leg, bitmap, bitmap.everything)
+            self._locate_bitmap(_BITMAP_AT >> 9)
+            # The old bitmap also knew what a missing leg lacks.
+            self._start_copy(bitmap.beyond(0 if interrupted or self._get("degraded") != "0" else before))
+            table = f"linear /dev/{self._md.parent.name} {self._records_bytes >> 9}"
+            _dm.load(f"{self._name}-data", (data_bytes >> 9, table))
+
+    def continue_io(self) -> None:
+        """Ends the pause of `grow`, also that of a process which was killed. It waits for no disk."""
+        for name in mapped(self._name).keys() & {f"{self._name}-{part}" for part in _TOP}:
+            _dm.resume(name)
+
+    @contextlib.contextmanager
+    def _suspended(self) -> Iterator[None]:
+        """Waits for all I/O, also for writes that a guard holds, and queues further I/O."""
+        try:
+            for part in _TOP:
+                _dm.suspend(f"{self._name}-{part}")
+            yield
+        finally:
+            self.continue_io()
+
+    def _extend_leg(self, wwid: str, disk: str) -> str:
+        """A new table would make a guard forget that its leg has failed or was cut."""
+        with self._cutting:
+            guard = _dm.status(f"{self._name}-{_part('guard', wwid)}")
+            if guard is None or " AA " not in guard[2]:
+                raise OSError(errno.EIO, "the leg has failed", disk)
+            return self._make_leg(wwid, disk, _dm.load)
+
     # -- devices --------------------------------------------------------------------------------------------------
 
-    def _make_leg(self, wwid: str, disk: str) -> str:
+    def _make_void(self, sectors: int) -> None:
+        error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
+        _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
+
+    def _make_leg(self, wwid: str, disk: str, make: Callable[[str, tuple[int, str]], str] = _dm.create) -> str:
         void, sectors, _ = _dm.status(f"{self._name}-void") or ("", 0, "")
         start = self._records_at - self._data_offset(self._room)
         place, region = f"{disk} {start >> 9}", 1 << min(sectors.bit_length() - 1, 21)
         table = f"mirror core 2 {region} nosync 2 {place} {void} 0 1 handle_errors"
-        guard = _dm.create(f"{self._name}-{_part('guard', wwid)}", (sectors, table))
-        return _dm.create(f"{self._name}-{_part('leg', wwid)}", (sectors, f"delay {place} 0 {guard} 0 0"))
+        guard = make(f"{self._name}-{_part('guard', wwid)}", (sectors, table))
+        return make(f"{self._name}-{_part('leg', wwid)}", (sectors, f"delay {place} 0 {guard} 0 0"))
 
     def _add(self, leg: str, slot: int) -> None:
         member = f"dev-{os.path.basename(leg)}"
@@ -299,9 +362,22 @@ class MirrorDevice:
         if bitmap.room != BITMAP_BYTES:
             _write(leg, self._data_offset(bitmap.room) - BITMAP_BYTES, MOVED)
 
-    def _require_idle(self) -> None:
-        if self._get("sync_action") != "idle":
-            raise OSError(errno.EBUSY, "md does not become idle", str(self._md))
+    def _locate_bitmap(self, sector: int | str) -> None:
+        """Linux 7 accepts this only from an array that runs and is idle, and each refusal makes it busy again."""
+
+        def attempt() -> None:
+            if not self.idle():
+                raise OSError(errno.EBUSY, "md does not become idle", str(self._md))
+            self._set("bitmap/location", sector, within_s=0)
+
+        retry_busy(attempt, _BUSY_S)
+
+    def _start_copy(self, chunks: int) -> None:
+        """md clears the other bits that it has read, without a copy."""
+        self._dirty(chunks)
+        self._set("bitmap/time_base", _CLEAR_S)
+        self._set("sync_action", "idle")
+        self._set("array_state", "active")
 
     def _dirty(self, chunks: int) -> None:
         for text in ranges(chunks):
@@ -338,11 +414,11 @@ class MirrorDevice:
             return (self._md / name).read_text().strip()
         return ""
 
-    def _set(self, name: str, value: object) -> None:
+    def _set(self, name: str, value: object, within_s: float = _BUSY_S) -> None:
         """A buffered file would repeat a refused write when it is closed, and hide that the second one succeeded."""
         try:
             with FileIO(self._md / name, "w") as file:
-                retry_busy(lambda: file.write(str(value).encode()), _BUSY_S)
+                retry_busy(lambda: file.write(str(value).encode()), within_s)
         except OSError as error:
             error.filename = f"{self._md / name} = {value}"
             raise

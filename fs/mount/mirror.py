@@ -79,6 +79,10 @@ class Bitmap:
     def everything(self) -> int:
         return (1 << -(-self.size // self.chunk_bytes)) - 1
 
+    def beyond(self, size: int) -> int:
+        """Returns the chunks that lie at least in part beyond the first `size` bytes."""
+        return self.everything >> size // self.chunk_bytes << size // self.chunk_bytes
+
     def encode(self, chunks: int) -> bytes:
         """md clears no bit of it until it is given another `time_base`."""
         header = _HEADER.pack(_MAGIC, _VERSION, b"", 0, 0, self.size >> 9, 0, self.chunk_bytes, _NEVER_S)

@@ -11,7 +11,7 @@ import copy
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from random import Random
 from typing import Any
@@ -50,6 +50,11 @@ class Array:
     unit: FakeLogicalUnit
     chunks: dict[int, frozenset[int]] = field(default_factory=lambda: dict.fromkeys(CHUNKS, frozenset({-1})))
     bits: set[int] = field(default_factory=set)
+    size: int = 1
+    """The size of the mirror by the header of its bitmap."""
+
+    def marked(self, size: int) -> set[int]:
+        return self.bits if size == self.size else set(CHUNKS)
 
     @property
     def label(self) -> Label | None:
@@ -71,15 +76,39 @@ class Kernel:
         self.attached: dict[str, Leg] = {}
         self.needed: set[int] = set()
         self.slots, self.running, self.busy = 0, False, Lock()
+        self.size = self.array_size = 0
+        self.has_bitmap = True
 
     def assembled(self) -> bool:
         return self.running
 
     def assemble(self, disks: Mapping[str, str], slots: int, data_bytes: int) -> None:
         self.attached, self.slots = {wwid: Leg(in_sync=True) for wwid in sorted(disks)}, slots
-        self.needed = {chunk for wwid in disks for chunk in self.world.arrays[wwid].bits}
+        self.needed = {chunk for wwid in disks for chunk in self.world.arrays[wwid].marked(data_bytes)}
+        self.size = self.array_size = data_bytes
         self.dirty(self.needed)
         self.running = True
+
+    def data_bytes(self) -> int:
+        return self.size
+
+    def idle(self) -> bool:
+        legs = self._live().values()
+        return len(legs) < 2 or (not self.needed and all(leg.in_sync for leg in legs))
+
+    def grow(self, disks: Mapping[str, str], data_bytes: int) -> None:
+        """The model has no new chunks. It shows what the replacement of the bitmap does to the old ones."""
+        with self.busy:
+            interrupted, self.has_bitmap, self.array_size = not self.has_bitmap, False, data_bytes
+            self.needed.clear()
+            self._to_all(lambda array: vars(array).update(bits=set(CHUNKS), size=data_bytes))
+            self.has_bitmap = True
+            if interrupted or len(self._live()) < self.slots:
+                self.needed.update(CHUNKS)
+            else:
+                self._to_all(lambda array: array.bits.clear())
+            self.size = data_bytes
+        self.world.counts["growths"] += 1
 
     def legs(self, wwids: Collection[str]) -> dict[str, LegCondition]:
         return {wwid: leg.condition for wwid, leg in self.attached.items() if wwid in wwids}
@@ -101,10 +130,10 @@ class Kernel:
     def dirty(self, chunks: Iterable[int]) -> None:
         with self.busy:
             self.needed.update(chunks)
-            self._to_all(lambda array: array.bits.update(self.needed))
+            self._to_all(lambda array: vars(array).update(bits=array.bits | self.needed, size=self.array_size))
 
     def attach(self, wwid: str, disk: str) -> None:
-        self.dirty(self.world.arrays[wwid].bits)
+        self.dirty(self.world.arrays[wwid].marked(self.array_size))
         with self.busy:
             self.attached[wwid] = Leg(in_sync=False)
         self.world.counts["catch-ups"] += 1
@@ -138,12 +167,15 @@ class Kernel:
         return done
 
     def _rewrite(self, chunk: int, more: Collection[int]) -> bool:
-        self._to_all(lambda array: array.bits.add(chunk))
+        if self.has_bitmap:
+            self._to_all(lambda array: array.bits.add(chunk))
         sources = [wwid for wwid, leg in self._live().items() if leg.in_sync]
         if not sources:
             return False
         content = self.world.arrays[sources[0]].chunks[chunk].union(more)
         done = self._to_all(lambda array: array.chunks.update({chunk: content}))
+        if not self.has_bitmap:
+            return done
         self.needed.add(chunk)
         if len(self._live()) == self.slots:
             self.needed.remove(chunk)
@@ -358,7 +390,7 @@ class World:
         random, owners = self.random, [node for node in self.nodes if node.owns]
         node = random.choice(owners or self.nodes)
         wwid, until_s = random.choice(list(self.arrays)), self.now_s + random.expovariate(1 / 4)
-        kinds = ("array", "array", "path", "split", "crash", "freeze", "restart", "take", "restore", "replace")
+        kinds = ("array", "array", "path", "split", "crash", "freeze", "restart", "take", "restore", "replace", "grow")
         kind = random.choice(kinds) if owners else "take"
         self.counts[kind] += 1
         match kind:
@@ -381,6 +413,13 @@ class World:
                 self._restore(node.keeper.handle, wwid)
             case "replace" if len(self.arrays) < 5:
                 self.start(node, node.daemon, partial(self._replace, node, wwid))
+            case "grow":
+                self.start(node, node.daemon, partial(self._grow, node))
+
+    def _grow(self, node: Node) -> None:
+        """The command would refuse this with an incomplete leg, but a leg may fail just after its check."""
+        with suppress(FencingError):
+            node.keeper.update(lambda label: replace(label, data_bytes=label.data_bytes + 1))
 
     def _restore(self, handle: MirrorHandle, wwid: str) -> None:
         """An array fails, and its leg comes back from a snapshot. The other members know that it is out, and so do
@@ -395,6 +434,7 @@ class World:
         known &= old.label is not None and set(old.label.wwids) <= set(label.wwids)
         if known and wwid in members.having(label, STALE) and old.label and members.went_back(label, wwid, old.label):
             array.chunks, array.bits, array.unit.blocks = old.chunks, old.bits, old.unit.blocks
+            array.size = old.size
             self.counts["legs restored"] += 1
 
     def _replace(self, node: Node, old: str) -> None:
@@ -426,6 +466,8 @@ class World:
                 self.run(2)
                 first, second = (self.arrays[wwid].chunks for wwid in members.legs(label))
                 assert first == second, "the legs differ"
+                if owner.kernel.size < label.data_bytes:
+                    continue
                 return
         raise AssertionError("no recovery")
 

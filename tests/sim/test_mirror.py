@@ -12,7 +12,7 @@ from hactl.volume.storage.keeper import FAILED, MirrorKeeper
 
 from .mirror import STEP_S, Kernel, World, run_seed
 
-GUARD, ASSEMBLE = MirrorKeeper.guard, Kernel.assemble
+GUARD, ASSEMBLE, GROW = MirrorKeeper.guard, Kernel.assemble, Kernel.grow
 
 
 def release_too_early(keeper: MirrorKeeper) -> None:
@@ -26,13 +26,27 @@ def lose_bitmap(kernel: Kernel, *arguments: object) -> None:
     kernel.needed.clear()
 
 
+def forget_missing_leg(kernel: Kernel, *arguments: object) -> None:
+    GROW(kernel, *arguments)
+    kernel.needed.clear()
+    for array in kernel.world.arrays.values():
+        array.bits, array.size = set(), kernel.size
+
+
 PLANTED = {
+    "growth forgets a missing leg": (Kernel, "grow", forget_missing_leg),
     "release too early": (MirrorKeeper, "guard", release_too_early),
     "epoch not compared": (members, "age", lambda label: label.seq),
     "bitmap lost": (Kernel, "assemble", lose_bitmap),
     "restored leg trusted": (members, "forgetting", lambda label, wwids: members.changed(label, wwids, seen=0)),
 }
-LIKELY_SEED = {"release too early": 4, "epoch not compared": 10, "bitmap lost": 3, "restored leg trusted": 26}
+LIKELY_SEED = {
+    "growth forgets a missing leg": 17,
+    "release too early": 4,
+    "epoch not compared": 10,
+    "bitmap lost": 6,
+    "restored leg trusted": 57,
+}
 """The search begins with a seed that has caught the fault before."""
 
 

@@ -128,8 +128,11 @@ class MirrorKeeper:
         device.resize(len(members.legs(label)))
         near = {wwid for wwid, each in members.of(label).items() if self.site and each.site == self.site}
         device.tune(label.copy_mb_s, {wwid: bool(near.intersection(legs)) and wwid not in near for wwid in legs})
-        for wwid in sorted(_to_copy(label, STALE, COPYING, BLANK) & handle.current - handle.failing - legs.keys()):
-            self._bring_back(wwid, members.of(label)[wwid].state)
+        if device.data_bytes() >= label.data_bytes:
+            for wwid in sorted(_to_copy(label, STALE, COPYING, BLANK) & handle.current - handle.failing - legs.keys()):
+                self._bring_back(wwid, members.of(label)[wwid].state)
+        elif device.idle():
+            device.grow({wwid: self.disk(wwid) for wwid in legs}, label.data_bytes)
         copying = members.having(label, COPYING).intersection(legs)
         return device.copied(min(members.having(label, COMPLETE))) if copying else None
 

@@ -7,21 +7,22 @@ import errno
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import TypeVar
 
 from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.ownership import Lost
 from fencing.acquisition.timing import StepTime
 from fencing.devices._disk import LABEL_AREA_END, RECORDS_END, RECORDS_OFFSET
-from fencing.devices._partitions import partition_disk
-from fencing.errors import LostRace
+from fencing.devices._partitions import ask_for_size, partition_disk
+from fencing.errors import LabelError, LabelProblem, LostRace
 from fencing.label import COPIES, Label, MemberState
 from fencing.mirror import members
 from fencing.mirror._lanes import Lanes
-from fencing.mirror.quorum import MirrorHandle, MirrorPorts, ask_majority, read_majority
+from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts, ask_majority, read_majority
 from fencing.model import Key
 from fencing.port import Lun
 from fs.kernel.record import Room
@@ -36,6 +37,7 @@ from hactl.volume.storage.kinds import MIRRORED
 from hactl.volume.storage.sets import LunSet
 from nodewatch._host import NOTICE
 
+T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 GUARD_EVERY_S = 0.1
@@ -65,12 +67,28 @@ class MirroredDisk(FencedDisk):
         self._lanes = Lanes(self._lun)
         self._ports = MirrorPorts(
             identity=self.identity,
-            ask=self._lanes,
+            ask=self._ask,
             clock=self._answered,
             record=self._record,
             prepare=lambda lun: partition_disk(self._disk(lun.wwid), with_data=True),
             settle_s=SETTLE_S,
         )
+
+    def _ask(
+        self, lane: Lane, wwids: Iterable[str], task: Callable[[Lun], T], enough: Callable[[Mapping[str, T]], bool]
+    ) -> tuple[dict[str, T], dict[str, Exception]]:
+        """A leg that seems smaller than its label says may have grown while another node served the mirror."""
+
+        def run(lun: Lun) -> T:
+            try:
+                return task(lun)
+            except LabelError as error:
+                if error.problem is not LabelProblem.SHRANK:
+                    raise
+            ask_for_size(lun.port.device)
+            return task(lun)
+
+        return self._lanes(lane, wwids, run, enough)
 
     def _disk(self, wwid: str) -> str:
         if wwid not in self.listed():
@@ -143,6 +161,7 @@ class MirroredDisk(FencedDisk):
 
     def _adopt(self) -> None:
         """If it fails, the keeper has writes to end that may be held back."""
+        self.device.continue_io()
         held = self._held()
         handle = MirrorHandle(key=Key.parse(held.key), ports=self._ports, proposed=held.label)
         try:
@@ -179,8 +198,8 @@ class MirroredDisk(FencedDisk):
         if self._twin is not None:
             raise self._twin
         self.device.prepare(self.volume)
-        label, there = read_majority(self._lanes, self.known(), self.known().wwids)
-        ask_majority(self._lanes, label, there, self._probe)
+        label, there = read_majority(self._ask, self.known(), self.known().wwids)
+        ask_majority(self._ask, label, there, self._probe)
         self._close_departed(label)
         return label
 

@@ -146,14 +146,38 @@ def test_a_new_leg_with_a_vote_is_named_before_a_cancellation_removes_it():
     assert [mirror_rules.withdrawn_voters(label) for label in labels] == [(), ("c",), ()]
 
 
-def test_only_a_mirror_can_be_tuned_and_it_cannot_grow() -> None:
+def test_only_a_mirror_can_be_tuned() -> None:
     tune = changes.TuneMirror(volume="v1", sites={"b": "east"}, copy_mb_s=7)
     label = owned(MIRROR, tune)[0].storage.disk.handle.label  # type: ignore[union-attr]
     assert label is not None and (label.sites, label.copy_mb_s) == (("", "east", ""), 7)
     with pytest.raises(RequestRefused, match="not a leg of a mirror"):
         owned(SINGLE, tune)
-    with pytest.raises(RequestRefused, match="a mirror cannot grow"):
-        owned(MIRROR, changes.Grow(volume="v1"))
+
+
+def leg_sizes(**sizes: int) -> dict[str, mirror_rules.LegSize]:
+    return {wwid: mirror_rules.LegSize(disk_bytes=size, data_bytes=size - SIZE + 9) for wwid, size in sizes.items()}
+
+
+def test_a_mirror_grows_to_its_smaller_leg_once() -> None:
+    sizes = leg_sizes(a=3 * SIZE, b=2 * SIZE)
+    label = mirror_rules.grown(sizes, MIRROR)
+    assert (label.data_bytes, label.sizes) == (SIZE + 9, (3 * SIZE, 2 * SIZE, SIZE))
+    assert mirror_rules.grown(sizes, label) is label
+    assert mirror_rules.grown(leg_sizes(a=SIZE, b=SIZE), MIRROR) is MIRROR
+
+
+@pytest.mark.parametrize(
+    ("label", "size_of_b", "reason"),
+    [
+        (MIRROR, SIZE, "the leg b of volume v1 has not grown"),
+        (MIRROR, 501 << 40, "at most 500 TiB"),
+        (members.changed(MIRROR, ["b"], state=BLANK), 2 * SIZE, "the leg b of volume v1 is not complete"),
+        (replace(MIRROR, leaving=("b",)), 2 * SIZE, "another change"),
+    ],
+)
+def test_a_mirror_that_cannot_grow_says_why(label: Label, size_of_b: int, reason: str) -> None:
+    with pytest.raises(RequestRefused, match=reason):
+        mirror_rules.grown(leg_sizes(a=501 << 40, b=size_of_b), label)
 
 
 def test_a_mirror_is_mounted_through_its_own_device() -> None:

@@ -39,9 +39,6 @@ class LunSetChanges(LegChanges):
         await self._change_luns(request.joins, request.leaves)
         return None
 
-    def growth_blocker(self, label: Label) -> str | None:
-        return None if self.storage.fits(label) else super().growth_blocker(label)
-
     def needs_move(self) -> bool:
         label = self.storage.disk.label
         return label is not None and set(label.wwids) != self.storage.taken

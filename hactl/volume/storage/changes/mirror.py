@@ -1,19 +1,20 @@
-"""Adds, replaces and removes the LUNs of a mirror with a witness. `keeper.py` then moves the data."""
+"""Adds, replaces, enlarges and removes the LUNs of a mirror with a witness. `keeper.py` then moves the data."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from fencing._joining import refuse_misfit
 from fencing.acquisition import set_change
 from fencing.acquisition.handle import label_of
-from fencing.devices._disk import MIB
-from fencing.devices._partitions import bytes_for, data_bytes, extend_data, known_data_bytes
+from fencing.devices._disk import MIB, size_bytes
+from fencing.devices._partitions import ask_for_size, bytes_for, data_bytes, extend_data, known_data_bytes, room_bytes
 from fencing.label import Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
-from hactl.errors import RequestRefused
+from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import AddLeg, ChangeLuns
 from hactl.volume.storage.changes import mirror_rules
 from hactl.volume.storage.changes.interface import LunChanges, LunRequest, size_if_empty
@@ -24,7 +25,7 @@ class LegChanges(LunChanges):
     """The steps that the owner of a mirror shares with the owner of a single LUN that becomes a mirror."""
 
     def growth_blocker(self, label: Label) -> str | None:
-        return "a mirror cannot grow: run `hactl volume remove-leg`, `grow`, then `add-leg`"
+        return None if self.storage.fits(label) else mirror_rules.under_way(label.volume)
 
     async def _change_legs(self, new_legs: Sequence[str], *, witness: str = "", old: str = "") -> Label:
         """Names the LUNs that join or leave a mirror, or make the volume one."""
@@ -81,6 +82,24 @@ class MirrorChanges(LegChanges):
             return await self._change_legs(request.joins, witness=request.witness)
         return await self._change_legs(request.joins if isinstance(request, ChangeLuns) else (), old=request.leaves)
 
+    async def grow_luns(self) -> Label:
+        """The label gets the new size first. Whoever owns the volume then extends the mirror to that size."""
+        async with self._one_at_a_time:
+            disk, label = self.storage.disk, label_of(self._handle())
+            mirror_rules.require_growable(label)
+            self._require_seen(legs := sorted(members.legs(label)))
+            sizes = {wwid: await asyncio.to_thread(_measure, self.listed()[wwid]) for wwid in legs}
+            if mirror_rules.grown(sizes, label).data_bytes > label.data_bytes:
+                if not disk.device.idle():
+                    raise RequestRefused(mirror_rules.busy(label.volume))
+                await self.update_label(partial(mirror_rules.grown, sizes))
+            label = label_of(self._handle())
+            await self._extend_legs(label, set(legs))
+            await self.executor.on_service(lambda _: disk.keeper.tend())
+            if disk.device.data_bytes() < label.data_bytes:
+                raise HaError(f"the mirror of {label.volume} has not grown yet: see `hactl status`, and try again")
+            return label
+
     def needs_move(self) -> bool:
         label = self.storage.disk.label
         return label is not None and not self.storage.fits(label)
@@ -98,3 +117,8 @@ class MirrorChanges(LegChanges):
         self._trouble = await self._release_loose(label)
         if self.storage.fits(label):
             await self._extend_legs(label, members.legs(label) & self.storage.disk.keeper.handle.current)
+
+
+def _measure(device: str) -> mirror_rules.LegSize:
+    ask_for_size(device)
+    return mirror_rules.LegSize(disk_bytes=size_bytes(device), data_bytes=room_bytes(device) & -MIB)

@@ -6,8 +6,9 @@ data, and is dropped at once. A new leg with a vote becomes `leaving` instead of
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
 from fencing.errors import some
 from fencing.label import MIRROR, Label
@@ -17,6 +18,14 @@ from hactl.errors import RequestRefused
 from hactl.protocol.changes import TuneMirror
 
 _BEST_FIRST = (COMPLETE, STALE, COPYING, BLANK, WITNESS)
+DATA_BYTES_MAX = 500 << 40
+"""A small bitmap cannot describe more."""
+
+
+class LegSize(NamedTuple):
+    disk_bytes: int
+    data_bytes: int
+    """The room for the file system on that disk."""
 
 
 def require_possible(label: Label, new: Sequence[str], old: str) -> None:
@@ -39,6 +48,37 @@ def under_way(name: str) -> str:
         f"another change of the LUNs of volume {name} is in progress; see `hactl status`, or run `hactl volume "
         f"cancel-change {name}`"
     )
+
+
+def busy(name: str) -> str:
+    return f"the legs of volume {name} are being synchronized or compared: try again later. Nothing was changed"
+
+
+def require_growable(label: Label) -> None:
+    if label.joining or label.leaving:
+        raise RequestRefused(under_way(label.volume))
+    if lacking := sorted(members.legs(label) - members.having(label, COMPLETE)):
+        raise RequestRefused(
+            f"the leg {some(lacking)} of volume {label.volume} is not complete: see `hactl status`. Nothing was changed"
+        )
+
+
+def grown(legs: Mapping[str, LegSize], label: Label) -> Label:
+    """Returns the label of a mirror that fills its smaller leg. RequestRefused if only the other leg has grown."""
+    require_growable(label)
+    name, room = label.volume, min(leg.data_bytes for leg in legs.values())
+    enlarged = {wwid for wwid, leg in legs.items() if leg.disk_bytes > label.size_of(wwid)}
+    if room <= label.data_bytes:
+        if enlarged and (small := [wwid for wwid in sorted(legs.keys() - enlarged) if legs[wwid].data_bytes == room]):
+            raise RequestRefused(
+                f"the leg {some(small)} of volume {name} has not grown: enlarge it, too. Nothing was changed"
+            )
+        return label
+    if room > DATA_BYTES_MAX:
+        raise RequestRefused(f"a mirror can hold at most {DATA_BYTES_MAX >> 40} TiB. Nothing was changed")
+    for wwid, leg in legs.items():
+        label = members.changed(label, [wwid], size=leg.disk_bytes)
+    return replace(label, data_bytes=room)
 
 
 def tuned(request: TuneMirror, label: Label) -> Label:
