@@ -509,6 +509,7 @@ _ADDED = {
     "asked",
     "cancel",
     "code",
+    "compare",
     "copy_mb_s",
     "deltas",
     "directives",

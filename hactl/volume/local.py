@@ -155,7 +155,7 @@ class LocalVolume:
         """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
         in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
         mirror = f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
-        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking)))
+        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking, self.storage.disk.difference)))
 
     def key_and_epoch(self) -> tuple[int, int]:
         """Of this node's handle; without one, 0 and the label's epoch."""

@@ -64,6 +64,8 @@ class FencedDisk:
     """The highest epoch that `acquire` began to use."""
     copy: CopyProgress | None = None
     """How far a LUN that lacks data has caught up."""
+    difference: str = ""
+    """What a comparison of a mirror's legs has found; "" = nothing."""
     _opened: tuple[Lun, ...] = ()
     _beside: dict[int, float] = field(default_factory=dict)
     """Keys that are registered beside this node's, and since when."""
