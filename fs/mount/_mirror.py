@@ -49,8 +49,10 @@ from fs.mount.mirror import (
     LARGE_BITMAP_BYTES,
     MOVED,
     Bitmap,
+    Comparison,
     CopyProgress,
     LegCondition,
+    comparison,
     progress,
     ranges,
 )
@@ -133,7 +135,10 @@ class MirrorDevice:
             os.makedirs(os.path.dirname(self.data), exist_ok=True)
             split = self._records_bytes >> 9
             os.symlink(_dm.create(f"{self._name}-records", (split, f"linear {array} 0")), self.records)
-            os.symlink(_dm.create(f"{self._name}-data", (data_bytes >> 9, f"linear {array} {split}")), self.data)
+            data = _dm.create(f"{self._name}-data", (data_bytes >> 9, f"linear {array} {split}"))
+            # Each leg gets a page separately, so the legs would differ if the file system changed it during the write.
+            Path("/sys/block", os.path.basename(data), "queue/stable_writes").write_text("1")
+            os.symlink(data, self.data)
 
     def disassemble(self) -> None:
         """Whatever there is of it."""
@@ -264,6 +269,21 @@ class MirrorDevice:
         now_s = time.monotonic()
         began_s, first = self._copy_began = self._copy_began or (now_s, left)
         return progress(first, left, now_s - began_s)
+
+    # -- comparing ------------------------------------------------------------------------------------------------
+
+    def start_comparison(self) -> None:
+        """md keeps writes out of the region that it is comparing, so a write in flight is no difference. The area in
+        front of the file system is left out, because storage checks write to it on single legs."""
+        self._set("sync_min", self._records_bytes >> 9)
+        self._set("sync_action", "check")
+
+    def cancel_comparison(self) -> None:
+        if self.comparison().running:
+            self._set("sync_action", "idle")
+
+    def comparison(self) -> Comparison:
+        return comparison(self._get)
 
     # -- growth ---------------------------------------------------------------------------------------------------
 

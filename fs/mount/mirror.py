@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import Enum
 
@@ -41,6 +41,28 @@ class CopyProgress:
     def __str__(self) -> str:
         left = "" if self.left_s is None else f", {self.left_s} s left"
         return f"{self.percent} % copied, {self.bytes_per_s / 1e6:.1f} MB/s{left}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Comparison:
+    """md's last comparison of the legs. One that is neither running nor finished was interrupted, or never began."""
+
+    running: bool = False
+    percent: int = 0
+    differing_bytes: int | None = None
+    """It is None until the comparison has finished. md counts in units of up to 64 KiB."""
+
+
+def comparison(read: Callable[[str], str]) -> Comparison:
+    """`read` returns an attribute of the array. A comparison starts with a `sync_min` above 0, and md resets that only
+    when it reaches the end. With a leg missing, md reaches the end without reading anything."""
+    if read("sync_action") == "check":
+        done, _, total = read("sync_completed").partition(" / ")
+        return Comparison(running=True, percent=100 * int(done) // int(total) if total else 0)
+    sectors = read("mismatch_cnt")  # The next copy resets it, and changes `last_sync_action` before that.
+    if sectors and (read("last_sync_action"), read("sync_min"), read("degraded")) == ("check", "0", "0"):
+        return Comparison(percent=100, differing_bytes=int(sectors) << 9)
+    return Comparison()
 
 
 def progress(first_bytes: int, left_bytes: int, passed_s: float) -> CopyProgress:

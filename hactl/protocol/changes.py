@@ -100,7 +100,16 @@ class CancelChange:
     volume: str
 
 
-ChangeRequest = ChangeSettings | Grow | ChangeLuns | AddLeg | RemoveLeg | TuneMirror | CancelChange
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CompareLegs:
+    """Controls the comparison of a mirror's legs. The result is `Compared`."""
+
+    volume: str
+    compare: str
+    """It is "start", "show" or "cancel". A comparison that is running is not started again."""
+
+
+ChangeRequest = ChangeSettings | Grow | ChangeLuns | AddLeg | RemoveLeg | TuneMirror | CancelChange | CompareLegs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,6 +126,15 @@ class Cancelled(FromAnyRelease):
     """The LUNs that leave again. It is None if an older release ignored the request."""
     abandoned: list[str] = field(default_factory=list)
     """The LUNs that could not be reached, and were given up without being emptied."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Compared(FromAnyRelease):
+    running: bool | None = None
+    """It is None if an older release ignored the request."""
+    percent: int = 0
+    differing_bytes: int | None = None
+    """It is None unless the comparison has reached the end."""
 
 
 def to_json(change: ChangeRequest) -> str:
@@ -150,6 +168,7 @@ class VolumeChange(FromAnyRelease):
     sites: dict[str, str] = field(default_factory=dict)
     copy_mb_s: int = 0
     cancel: bool = False
+    compare: str = ""
     exports: tuple[str, ...] | None = None
     nfs_versions: tuple[str, ...] | None = None
     mount_options: tuple[str, ...] | None = None
@@ -161,6 +180,7 @@ class VolumeChange(FromAnyRelease):
         """Returns the change that the fields describe. If they describe several, the first of this list wins."""
         kinds: list[tuple[object, type[ChangeRequest]]] = [
             (self.cancel, CancelChange),
+            (self.compare, CompareLegs),
             (self.witness, AddLeg),
             (self.joins, ChangeLuns),
             (self.leaves, RemoveLeg),

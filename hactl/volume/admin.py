@@ -36,7 +36,9 @@ _log = logging.getLogger(__name__)
 STILL_RECLAIMING = "clients are still reclaiming after the last move: try again in a few seconds"
 
 
-async def change(volume: LocalVolume, request: changes.ChangeRequest) -> changes.Grown | changes.Cancelled | None:
+async def change(
+    volume: LocalVolume, request: changes.ChangeRequest
+) -> changes.Grown | changes.Cancelled | changes.Compared | None:
     """Raises HaError if the change is refused or fails."""
     result: changes.Grown | changes.Cancelled | None = None
     with _as_ha_error(request.volume, (FencingError, HandleLost, OSError)):
@@ -54,6 +56,8 @@ async def change(volume: LocalVolume, request: changes.ChangeRequest) -> changes
             case changes.CancelChange():
                 result = await volume.changes.cancel()
                 volume.relabel(volume.storage.disk.label or volume.label)
+            case changes.CompareLegs():
+                return await volume.changes.compare(request.compare)
             case _ as unreachable:
                 assert_never(unreachable)
     settings = request.settings() if isinstance(request, changes.ChangeSettings) else {}

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 
 import click
 
 from hactl.cli.changes import changing, in_history, unchanged
-from hactl.cli.client import Exit, fail
+from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, megabytes, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.create import refuse_older_nodes
 from hactl.cli.volume.luns import change_mirror
 from hactl.cli.volume.plan import Plan, backups, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
-from hactl.protocol.changes import TuneMirror
+from hactl.protocol.changes import Compared, CompareLegs, TuneMirror
 from hactl.protocol.client import call
+from hactl.protocol.codec import decode
 from hactl.protocol.placement import StopVolume
 from hactl.protocol.status import VolumeStatus
 from hactl.protocol.volumes import RescanDisks
@@ -109,6 +111,48 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
         unchanged(f"volume {name} already has these settings")
     set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, copy_mb_s=copy_mb_s or 0))
     click.echo(f"volume {name} is changed")
+
+
+@click.command("compare")
+@click.argument("name", type=VOLUME)
+@click.option("--cancel", is_flag=True, help="End the comparison that is running.")
+@changing
+def volume_compare(name: str, cancel: bool) -> None:
+    """Check that both legs of a mirror have the same data.
+
+    The primary reads both legs while clients keep working. The exit code is 5 if the legs differ. If the command is
+    interrupted, the comparison continues; repeat the command to follow it.
+
+    Example: hactl volume compare v1
+    """
+    server = able_server(*look(name))
+
+    def ask(action: str) -> Compared:
+        return decode(Compared, set_volume(server, CompareLegs(volume=name, compare=action)))
+
+    first = ask("show" if cancel else "start")
+    if first.running is None:
+        fail(f"{server} or this node runs an older release, which cannot compare legs", Exit.REFUSED)
+    if cancel:
+        if not first.running:
+            unchanged(f"the legs of volume {name} are not being compared")
+        ask("cancel")
+        click.echo(f"the comparison of volume {name} is cancelled")
+        return
+    last = wait_until(
+        lambda now: not now.running,
+        read=lambda: ask("show"),
+        show=lambda now: f"{now.percent}% is compared",
+        what=f"volume {name}",
+        timeout_s=math.inf,
+        slowly=lambda _: True,
+    )
+    if last.differing_bytes is None:
+        fail(f"the comparison of volume {name} was interrupted; see `hactl status`, and repeat it", Exit.REFUSED)
+    if last.differing_bytes:
+        amount = f"up to {last.differing_bytes >> 10} KiB"
+        fail(f"the legs of volume {name} differ in {amount}; see docs/manual/mirrors.md", Exit.DEGRADED)
+    click.echo(f"the legs of volume {name} are identical")
 
 
 @click.command("force")

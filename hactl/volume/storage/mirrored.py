@@ -27,6 +27,7 @@ from fencing.model import Key
 from fencing.port import Lun
 from fs.kernel.record import Room
 from fs.mount._file_system import MirrorDevice
+from fs.mount.mirror import Comparison, CopyProgress
 from fs.stack import Stack
 from hactl.background import Background
 from hactl.volume.steps.executor import Executor
@@ -189,7 +190,7 @@ class MirroredDisk(FencedDisk):
         self.device.disassemble()
 
     def forget(self, *, drained: bool = False) -> None:
-        keeper, self._keeper, self.copy = self._keeper, None, None
+        keeper, self._keeper, self.copy, self.difference = self._keeper, None, None, ""
         if keeper is not None:
             keeper.close()
         super().forget()
@@ -219,6 +220,16 @@ class MirroredDisk(FencedDisk):
             for wwid, member in members.of(handle.proposed).items()
         }
 
+    def follow_comparison(self) -> Comparison:
+        """A difference is reported until a comparison finds none, or until the volume leaves this node."""
+        found = self.device.comparison()
+        if found.differing_bytes is not None:
+            text = f"the legs of its mirror differ in up to {found.differing_bytes >> 10} KiB"
+            before, self.difference = self.difference, text if found.differing_bytes else ""
+            if self.difference not in ("", before):
+                _log.error("volume=%s %s; see docs/manual/mirrors.md", self.volume, text)
+        return found
+
     async def keep(self, executor: Executor, background: Background) -> None:
         """Runs the keeper whenever this node owns the volume, until it is cancelled."""
         thread = ThreadPoolExecutor(1, f"guard-{self.volume}")
@@ -234,8 +245,12 @@ class MirroredDisk(FencedDisk):
                     await executor.silence()
                     await self._loop.run_in_executor(thread, keeper.abandon)
 
+        def look_after(keeper: MirrorKeeper) -> CopyProgress | None:
+            self.follow_comparison()
+            return keeper.tend()
+
         async def tend(keeper: MirrorKeeper) -> None:
-            self.copy = await executor.on_service(lambda _: keeper.tend())
+            self.copy = await executor.on_service(lambda _: look_after(keeper))
 
         async def repeat(what: str, work: Callable[[MirrorKeeper], Awaitable[None]], every_s: float) -> None:
             while True:

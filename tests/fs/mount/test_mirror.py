@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fs.mount.mirror import BITMAP_BYTES, MOVED, Bitmap, progress, ranges
+from fs.mount.mirror import BITMAP_BYTES, MOVED, Bitmap, Comparison, comparison, progress, ranges
 
 
 @pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])
@@ -45,3 +45,23 @@ def test_bits_are_given_to_md_as_ranges_that_fit_into_a_page() -> None:
 def test_progress_has_no_end_before_it_has_a_speed() -> None:
     assert progress(100, 100, 0).left_s is None
     assert str(progress(40 * 10**6, 30 * 10**6, 2)) == "25 % copied, 5.0 MB/s, 6 s left"
+
+
+FINISHED = {"sync_action": "idle", "last_sync_action": "check", "sync_min": "0", "degraded": "0", "mismatch_cnt": "128"}
+
+
+@pytest.mark.parametrize(
+    ("attributes", "expected"),
+    [
+        ({}, Comparison(percent=100, differing_bytes=64 << 10)),
+        ({"sync_action": "check", "sync_completed": "250 / 1000"}, Comparison(running=True, percent=25)),
+        ({"sync_action": "check", "sync_completed": "none"}, Comparison(running=True)),
+        ({"sync_min": "5888"}, Comparison()),
+        ({"degraded": "1"}, Comparison()),
+        ({"last_sync_action": "recover"}, Comparison()),
+    ],
+)
+def test_only_a_comparison_of_both_legs_to_their_end_has_a_result(
+    attributes: dict[str, str], expected: Comparison
+) -> None:
+    assert comparison((FINISHED | attributes).__getitem__) == expected

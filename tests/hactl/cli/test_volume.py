@@ -391,3 +391,19 @@ def test_volume_show_says_whom_the_grace_period_waits_for(daemon: dict[str, Any]
         "the grace period ends within 8 s",
         "the server waits for c2\\nstate down, ...",
     } <= set(shown(daemon, nfs=nfs))
+
+
+@pytest.mark.parametrize(
+    ("reply", "code", "text"),
+    [
+        ({"running": False, "differing_bytes": 0}, 0, "are identical"),
+        ({"running": False, "differing_bytes": 65536}, 5, "differ in up to 64 KiB"),
+        ({"running": False}, 1, "was interrupted"),
+        ({}, 1, "older release"),
+    ],
+)
+def test_a_comparison_succeeds_only_if_it_found_the_legs_identical(daemon, reply, code, text):
+    answer(daemon)
+    daemon["set-volume"] = {"ok": True, "result": reply}
+    result = run("volume", "compare", "v1")
+    assert (result.exit_code, text in result.output) == (code, True), result.output

@@ -13,6 +13,7 @@ from hactl.protocol.changes import (
     ChangeLuns,
     ChangeRequest,
     ChangeSettings,
+    CompareLegs,
     Grow,
     RemoveLeg,
     TuneMirror,
@@ -29,6 +30,7 @@ ON_THE_SOCKET = [
     (RemoveLeg(volume="v1", leaves="a"), '"leaves": "a"'),
     (TuneMirror(volume="v1", sites={"a": "east"}), '"sites": {"a": "east"}, "copy_mb_s": 0'),
     (CancelChange(volume="v1"), '"cancel": true'),
+    (CompareLegs(volume="v1", compare="start"), '"compare": "start"'),
 ]
 
 

@@ -17,6 +17,7 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.model import Identity
 from fs.mount._mirror import MirrorDevice
+from fs.mount.mirror import Comparison
 from hactl.cluster.messages import ORDER_NONE
 from hactl.errors import RequestRefused
 from hactl.protocol import changes
@@ -152,6 +153,22 @@ def test_only_a_mirror_can_be_tuned() -> None:
     assert label is not None and (label.sites, label.copy_mb_s) == (("", "east", ""), 7)
     with pytest.raises(RequestRefused, match="not a leg of a mirror"):
         owned(SINGLE, tune)
+
+
+def test_a_difference_between_the_legs_is_reported_until_a_comparison_finds_none(monkeypatch):
+    results = iter([Comparison(differing_bytes=65536), Comparison(), Comparison(differing_bytes=0)])
+    monkeypatch.setattr(MirrorDevice, "comparison", lambda self: next(results))
+    volume, result = owned(MIRROR, changes.CompareLegs(volume="v1", compare="show"))
+    assert result == changes.Compared(running=False, differing_bytes=65536)
+    for expected in ("the legs of its mirror differ in up to 64 KiB", ""):
+        asyncio.run(volume.changes.compare("show"))
+        assert volume.degraded == expected
+
+
+@pytest.mark.parametrize(("label", "action", "reason"), [(SINGLE, "start", "no legs"), (MIRROR, "repair", "action")])
+def test_a_comparison_needs_a_mirror_and_a_known_action(label: Label, action: str, reason: str) -> None:
+    with pytest.raises(RequestRefused, match=reason):
+        owned(label, changes.CompareLegs(volume="v1", compare=action))
 
 
 def leg_sizes(**sizes: int) -> dict[str, mirror_rules.LegSize]:

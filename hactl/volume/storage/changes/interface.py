@@ -19,7 +19,7 @@ from fencing.label import Label
 from fencing.model import Identity
 from fs.errors import FsError
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.changes import AddLeg, Cancelled, ChangeLuns, RemoveLeg
+from hactl.protocol.changes import AddLeg, Cancelled, ChangeLuns, Compared, RemoveLeg
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.interface import VolumeStorage
@@ -94,6 +94,10 @@ class LunChanges(ABC):
         for device in self.storage.luns.devices.values():
             await asyncio.to_thread(grow_data, device)  # It may wait for a path, which the disk's own thread must not.
         return await self.executor.on_disk(record_sizes)
+
+    async def compare(self, action: str) -> Compared:
+        """Carries out `CompareLegs`."""
+        raise RequestRefused(f"volume {self.storage.disk.volume} has no legs to compare: that needs --stack mirror")
 
     async def cancel(self) -> Cancelled:
         """Takes back the change that is in progress; `start_next_step` does the rest. Raises RequestRefused or

@@ -15,7 +15,8 @@ from fencing.label import Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.changes import AddLeg, ChangeLuns
+from hactl.protocol.changes import AddLeg, ChangeLuns, Compared
+from hactl.protocol.codec import convert
 from hactl.volume.storage.changes import mirror_rules
 from hactl.volume.storage.changes.interface import LunChanges, LunRequest, size_if_empty
 from hactl.volume.storage.mirrored import MirrorStorage
@@ -83,10 +84,10 @@ class MirrorChanges(LegChanges):
         return await self._change_legs(request.joins if isinstance(request, ChangeLuns) else (), old=request.leaves)
 
     async def grow_luns(self) -> Label:
-        """The label gets the new size first. Whoever owns the volume then extends the mirror to that size."""
+        """The label gets the new size first. The keeper then extends the mirror to that size."""
         async with self._one_at_a_time:
             disk, label = self.storage.disk, label_of(self._handle())
-            mirror_rules.require_growable(label)
+            mirror_rules.require_complete(label)
             self._require_seen(legs := sorted(members.legs(label)))
             sizes = {wwid: await asyncio.to_thread(_measure, self.listed()[wwid]) for wwid in legs}
             if mirror_rules.grown(sizes, label).data_bytes > label.data_bytes:
@@ -99,6 +100,24 @@ class MirrorChanges(LegChanges):
             if disk.device.data_bytes() < label.data_bytes:
                 raise HaError(f"the mirror of {label.volume} has not grown yet: see `hactl status`, and try again")
             return label
+
+    async def compare(self, action: str) -> Compared:
+        disk = self.storage.disk
+
+        def start() -> None:
+            if not disk.device.comparison().running:
+                mirror_rules.require_complete(label_of(self._handle()))
+                if not disk.device.idle():
+                    raise RequestRefused(mirror_rules.busy(disk.volume))
+                disk.device.start_comparison()
+
+        if action == "start":  # This thread also runs the keeper's changes of the array.
+            await self.executor.on_service(lambda _: start())
+        elif action == "cancel":
+            await self.executor.on_service(lambda _: disk.device.cancel_comparison())
+        elif action != "show":
+            raise RequestRefused(f"there is no comparison action {action!r}")
+        return convert(Compared, await asyncio.to_thread(disk.follow_comparison))
 
     def needs_move(self) -> bool:
         label = self.storage.disk.label

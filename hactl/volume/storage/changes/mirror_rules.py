@@ -54,8 +54,9 @@ def busy(name: str) -> str:
     return f"the legs of volume {name} are being synchronized or compared: try again later. Nothing was changed"
 
 
-def require_growable(label: Label) -> None:
-    if label.joining or label.leaving:
+def require_complete(label: Label) -> None:
+    """Raises RequestRefused unless the mirror has two complete legs, and no change is in progress."""
+    if label.joining or label.leaving or len(members.legs(label)) < 2:
         raise RequestRefused(under_way(label.volume))
     if lacking := sorted(members.legs(label) - members.having(label, COMPLETE)):
         raise RequestRefused(
@@ -65,7 +66,7 @@ def require_growable(label: Label) -> None:
 
 def grown(legs: Mapping[str, LegSize], label: Label) -> Label:
     """Returns the label of a mirror that fills its smaller leg. RequestRefused if only the other leg has grown."""
-    require_growable(label)
+    require_complete(label)
     name, room = label.volume, min(leg.data_bytes for leg in legs.values())
     enlarged = {wwid for wwid, leg in legs.items() if leg.disk_bytes > label.size_of(wwid)}
     if room <= label.data_bytes:
