@@ -27,6 +27,7 @@ SPECIAL = (
     ("check", Exit.DEGRADED, "The disk failed a check."),
     ("preflight", Exit.DEGRADED, "The storage does not meet a requirement."),
     ("volume check", Exit.DEGRADED, "The file system is damaged and was not repaired."),
+    ("volume compare", Exit.DEGRADED, "The legs of the mirror differ."),
     ("upgrade --check", Exit.DEGRADED, "The cluster cannot spare one of its nodes."),
     ("preflight", Exit.UNKNOWN, "A requirement other than the optional `persistence` could not be tested."),
     ("fence", Exit.UNKNOWN, "The fencing level given with `--level` is not confirmed yet."),

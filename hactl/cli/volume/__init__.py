@@ -27,6 +27,7 @@ volume = CommandGroup(
         mirror.volume_add_leg,
         mirror.volume_remove_leg,
         mirror.volume_set_mirror,
+        mirror.volume_compare,
         mirror.volume_force,
         snapshot.snapshot,
     ],
