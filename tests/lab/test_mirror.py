@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
 import shutil
 import time
@@ -17,7 +19,16 @@ from hwlab.machines.guests import lun_file
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, assert_all_there, assert_valid, change_while_a_node_fails, served_lab, server
+from tests.lab.labs import (
+    HERE,
+    WritingClient,
+    assert_all_there,
+    assert_valid,
+    change_while_a_node_fails,
+    served_lab,
+    server,
+    total_bytes,
+)
 
 pytestmark = pytest.mark.lab
 long = pytest.mark.long
@@ -29,6 +40,13 @@ for n in 1 2 3 4 5 6 7 8; do
     (while dd if=/dev/urandom of=/srv/v1/local$n bs=4k count=1 conv=notrunc,fsync; do echo >>/run/acknowledged; done) &
 done >/dev/null 2>&1
 wait
+"""
+REWRITER = """
+import ctypes, os
+file, start_writeback = os.open("/srv/v1/rewritten", os.O_CREAT | os.O_WRONLY), ctypes.CDLL(None).sync_file_range
+while True:
+    os.pwrite(file, os.urandom(64) * 65536, 0)
+    start_writeback(file, ctypes.c_int64(0), ctypes.c_int64(0), 2)
 """
 
 
@@ -173,6 +191,97 @@ def test_a_leg_that_was_restored_from_a_snapshot_gets_a_full_copy_that_outlasts_
     inject("kill", node)
     assert_legs_equal(lab)
     server(lab).sh("hactl volume set-mirror v1 --copy-mb-s 100")
+
+
+def drive(lab: Lab, scenario: str) -> dict[str, Any]:
+    node = next(node for node in lab.with_role(HostRole.NODE) if node is not server(lab))
+    node.command.put({"/run/mirror_driver.py": HERE / "mirror_driver.py"})
+    print(seen := node.sh(f"python3 /run/mirror_driver.py {scenario}", timeout_s=240))
+    return dict(json.loads(seen))
+
+
+@long
+def test_a_leg_of_8_tib_gets_4_mib_for_each_write_that_it_missed(lab: Lab) -> None:
+    seen = drive(lab, "large")
+    assert (seen["converted_mib"], seen["small_is_void"], seen["adopted"]) == (64, True, ["working", "working"])
+    assert (seen["copied_mib"], seen["missing"]) == (40, 0)
+
+
+@long
+def test_a_mirror_that_outgrows_its_bitmap_still_knows_what_a_leg_missed(lab: Lab) -> None:
+    assert drive(lab, "beyond_small") == {"copied_mib": 32, "missing": 0}
+
+
+@long
+def test_a_growth_can_be_killed_at_every_step(lab: Lab) -> None:
+    seen = drive(lab, "killed")
+    assert seen["kills"] > 20 and seen["missing"] == 0
+
+
+@long
+def test_a_comparison_ignores_writes_in_flight_and_reports_a_damaged_leg(lab: Lab) -> None:
+    node = server(lab)
+    wait_until(lambda: "resync" not in node.sh("cat /proc/mdstat"), "md to be idle")
+    node.sh('systemd-run --unit rewriter --collect python3 -c "$1"', REWRITER)
+    try:
+        for _ in range(2):
+            print(compared := node.sh("hactl volume compare v1 2>&1", timeout_s=120))
+            assert "% is compared" in compared and "are identical" in compared
+    finally:
+        node.sh("systemctl stop rewriter && rm /srv/v1/rewritten")
+    block = f"{lab.disks['b'].device} bs=4k count=1"
+    node.sh(f"dd if={block} skip=60000 iflag=direct of=/run/block")
+    node.sh(f"dd of={block} seek=60000 oflag=direct if=/dev/urandom iflag=fullblock")
+    node.sh("! systemctl start hactl-compare@v1", timeout_s=120)
+    assert node.sh("systemctl show --value -p ExecMainStatus hactl-compare@v1").strip() == "5"
+    node.sh("systemctl reset-failed hactl-compare@v1 && systemctl restart hactld")
+    wait_until(lambda: "differ in up to 64 KiB" in str(status([node])), "the status to report it")
+    node.sh(f"dd of={block} seek=60000 oflag=direct if=/run/block")
+    wait_until(lambda: volume(lab)["state"] == "serving", "the volume to be served")
+    node.sh("hactl volume compare v1", timeout_s=120)
+    wait_until(lambda: not volume(lab)["problems"], "the report to end")
+
+
+@long
+@pytest.mark.parametrize("command", ["compare v1 --cancel", "move v1"])
+def test_an_interrupted_comparison_has_no_result(lab: Lab, command: str) -> None:
+    node = server(lab)
+    wait_until(lambda: "resync" not in node.sh("cat /proc/mdstat"), "md to be idle")
+    node.sh("hactl volume set-mirror v1 --copy-mb-s 1")
+    comparing = node.command.start(["sh", "-c", "hactl volume compare v1 2>&1"])
+    wait_until(lambda: "check" in node.sh("cat /proc/mdstat"), "the comparison")
+    node.sh(f"hactl volume {command}", timeout_s=60)
+    print(printed := comparing.communicate(timeout=60)[0].decode())
+    node.sh("hactl volume set-mirror v1 --copy-mb-s 100")
+    assert comparing.returncode == 1 and "identical" not in printed
+
+
+def enlarge_leg(lab: Lab, name: str) -> None:
+    """Its target restarts for that."""
+    target, image = lab.hosts[f"san{name}"], lun_file(lab.name, name)
+    inject("kill", target)
+    await_leg(lab, name, "stale")
+    os.truncate(image, image.stat().st_size + 128 * MIB)
+    inject("power-on", target)
+    await_leg(lab, name, "complete")
+
+
+@long
+def test_a_mirror_grows_while_a_client_writes_and_the_next_node_has_all_of_it(lab: Lab) -> None:
+    client, node = lab.hosts["c1"], server(lab)
+    before = total_bytes(client)
+    enlarge_leg(lab, "a")
+    assert f"{lab.disks['b'].wwid} of volume v1 has not grown" in node.sh("! hactl volume grow v1 2>&1", timeout_s=60)
+    enlarge_leg(lab, "b")
+    writer = WritingClient(client)
+    print(node.sh("hactl volume grow v1", timeout_s=120))
+    inject("kill", node)
+    client.sh(f"fallocate --length {before} /mnt/v1/filler", timeout_s=120)
+    client.sh("head -c 16M /dev/urandom | tee /mnt/v1/large | md5sum >/run/sum", timeout_s=120)
+    assert_all_there(client, writer.end()["acknowledged"])
+    client.sh("md5sum </mnt/v1/large | cmp - /run/sum && rm /mnt/v1/large /mnt/v1/filler", timeout_s=120)
+    assert_legs_equal(lab)
+    assert "nothing was changed" in node.sh("hactl volume grow v1", timeout_s=60)
 
 
 @long
