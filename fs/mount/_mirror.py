@@ -43,7 +43,7 @@ from fs.errors import Tolerated
 from fs.kernel._device import device_number, mapped, retry_busy
 from fs.kernel._libc import Descriptor
 from fs.kernel._tools import load_modules
-from fs.mount import _dm
+from fs.mount import _dm, _udev
 from fs.mount.mirror import (
     BITMAP_BYTES,
     LARGE_BITMAP_BYTES,
@@ -105,6 +105,7 @@ class MirrorDevice:
         """From the complete legs, which the caller has fenced. Where they differ after a crash, md makes them equal."""
         if self.assembled():
             return
+        _udev.lower_priority()
         self.disassemble()
         bitmap = Bitmap.best_for(self._records_bytes + data_bytes)
         self._number, self._room = self._number + 1, bitmap.room

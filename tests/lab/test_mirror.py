@@ -193,6 +193,15 @@ def test_a_leg_that_was_restored_from_a_snapshot_gets_a_full_copy_that_outlasts_
     server(lab).sh("hactl volume set-mirror v1 --copy-mb-s 100")
 
 
+@long
+def test_udev_has_a_low_priority_only_while_a_mirror_starts(lab: Lab) -> None:
+    policy, target = "ps -o cls= -p $(systemctl show --value -p MainPID systemd-udevd)", lab.hosts[volume(lab)["next"]]
+    watcher = target.command.start(["sh", "-c", f"until [ $({policy}) = IDL ]; do sleep 0.1; done"])
+    target.sh(f"hactl volume move v1 {target.name}", timeout_s=60)
+    assert watcher.wait(10) == 0
+    wait_until(lambda: target.sh(policy).strip() == "TS", "udev's usual priority")
+
+
 def drive(lab: Lab, scenario: str) -> dict[str, Any]:
     node = next(node for node in lab.with_role(HostRole.NODE) if node is not server(lab))
     node.command.put({"/run/mirror_driver.py": HERE / "mirror_driver.py"})
