@@ -161,6 +161,7 @@ class Hactld:
             other_links=lambda volume: self.node.other_links(volume),
             link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
+            is_own_disk=lambda wwid: self.node.local_disks.is_own(wwid),
             turns=make_turns(),
         )
         return Node(

@@ -59,6 +59,8 @@ class NodeContext:
     """Returns the current reports of the other nodes about their links for a volume."""
     link_count: Callable[[], int]
     """Returns the number of links in the whole cluster."""
+    is_own_disk: Callable[[str], bool] = lambda wwid: False
+    """Returns whether this node itself exports the disk with this WWID."""
     turns: Turns = field(default_factory=lambda: Turns(1))
     devices: dict[str, str] = field(default_factory=dict)
     """The device of every disk that the last scan listed, by WWID."""

@@ -86,7 +86,13 @@ def _make_storage(
     elif luns.label.stack == MIRROR or mirror.assembled():  # A last leg is served as a mirror until the volume moves.
         site = node.config.domains.get(node.config.me, "")
         make_disk = partial(
-            MirroredDisk, device=mirror, known=known, listed=lambda: node.devices, open=_open, site=site
+            MirroredDisk,
+            device=mirror,
+            known=known,
+            listed=lambda: node.devices,
+            open=_open,
+            site=site,
+            is_own=node.is_own_disk,
         )
         make_storage, make_changes = MirrorStorage, MirrorChanges
     disk = make_disk(

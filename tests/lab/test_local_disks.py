@@ -62,6 +62,7 @@ def await_writes(lab):
 def test_the_volume_survives_the_death_of_either_server(lab):
     client, first = lab.hosts["c1"], server(lab)
     assert sorted(volume(lab)["hosts"].values()) == ["n1", "n2", "n3"]
+    wait_until(lambda: first.sh("cat /sys/block/md_*/md/dev-*/state").count("write_mostly") == 1, "reads to be local")
     writer = WritingClient(client)
     for _ in ("as the primary", "as the backup node"):
         inject("kill", first)

@@ -36,6 +36,8 @@ class MirrorKeeper:
     disk: Callable[[str], str]
     proposing: AbstractContextManager[object]
     site: str = ""
+    is_own: Callable[[str], bool] = lambda wwid: False
+    """Whether a WWID is a local disk of this node."""
     _closed: bool = False
     _committed_s: float = 0.0
     _held_since_s: float | None = None
@@ -127,6 +129,7 @@ class MirrorKeeper:
             return None
         device.resize(len(members.legs(label)))
         near = {wwid for wwid, each in members.of(label).items() if self.site and each.site == self.site}
+        near = set(filter(self.is_own, legs)) or near
         device.tune(label.copy_mb_s, {wwid: bool(near.intersection(legs)) and wwid not in near for wwid in legs})
         if device.data_bytes() >= label.data_bytes:
             for wwid in sorted(_to_copy(label, STALE, COPYING, BLANK) & handle.current - handle.failing - legs.keys()):

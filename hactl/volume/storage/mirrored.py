@@ -58,6 +58,7 @@ class MirroredDisk(FencedDisk):
     listed: Callable[[], Mapping[str, str]]
     open: Callable[[Mapping[str, str]], tuple[Lun, ...]]
     site: str
+    is_own: Callable[[str], bool] = lambda wwid: False
     _keeper: MirrorKeeper | None = None
     _unfenced: dict[str, str] = field(default_factory=dict)
     _owning: asyncio.Event = field(default_factory=asyncio.Event)
@@ -124,7 +125,12 @@ class MirroredDisk(FencedDisk):
     def _own(self, handle: MirrorHandle) -> None:
         self.handle = handle
         self._keeper = MirrorKeeper(
-            handle=handle, device=self.device, disk=self._fenced_disk, proposing=threading.Lock(), site=self.site
+            handle=handle,
+            device=self.device,
+            disk=self._fenced_disk,
+            proposing=threading.Lock(),
+            site=self.site,
+            is_own=self.is_own,
         )
         self._loop.call_soon_threadsafe(self._owning.set)
 

@@ -61,6 +61,10 @@ class LocalDisks:
     def known(self) -> dict[str, LocalDisk]:
         return local_disks(self.directives.known, self.config().numbers)
 
+    def is_own(self, wwid: str) -> bool:
+        """Any thread may call this."""
+        return wwid in self._applied
+
     def on_directives(self) -> None:
         """Other orders cause no look, because a planned move needs the CPU."""
         if (self.known(), withdrawn(self.directives.known)) != self._looked_at:
