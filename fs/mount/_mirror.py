@@ -105,7 +105,7 @@ class MirrorDevice:
         """From the complete legs, which the caller has fenced. Where they differ after a crash, md makes them equal."""
         if self.assembled():
             return
-        _udev.lower_priority()
+        _udev.pause()
         self.disassemble()
         bitmap = Bitmap.best_for(self._records_bytes + data_bytes)
         self._number, self._room = self._number + 1, bitmap.room

@@ -194,12 +194,10 @@ def test_a_leg_that_was_restored_from_a_snapshot_gets_a_full_copy_that_outlasts_
 
 
 @long
-def test_udev_has_a_low_priority_only_while_a_mirror_starts(lab: Lab) -> None:
-    policy, target = "ps -o cls= -p $(systemctl show --value -p MainPID systemd-udevd)", lab.hosts[volume(lab)["next"]]
-    watcher = target.command.start(["sh", "-c", f"until [ $({policy}) = IDL ]; do sleep 0.1; done"])
-    target.sh(f"hactl volume move v1 {target.name}", timeout_s=60)
-    assert watcher.wait(10) == 0
-    wait_until(lambda: target.sh(policy).strip() == "TS", "udev's usual priority")
+def test_udev_handles_the_devices_of_a_mirror_after_its_start(lab: Lab) -> None:
+    target = lab.hosts[volume(lab)["next"]]
+    target.sh(f"hactl volume move v1 {target.name} && pkill -KILL -f hactl[.]daemon", timeout_s=60)
+    assert target.command.run(["udevadm", "settle", "--timeout=30"], timeout_s=60, check=False).status == 0
 
 
 def drive(lab: Lab, scenario: str) -> dict[str, Any]:

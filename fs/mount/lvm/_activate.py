@@ -22,7 +22,7 @@ def activate(stack: Stack) -> None:
     devices = tables.devices(stack.name, {member: _physical_volume(member) for member in stack.members})
     if stack.dm_name not in (device.name for device in devices):
         raise ValueError("the volume group has no volume for the data")
-    _udev.lower_priority()
+    _udev.pause()
     for device in devices:
         targets = ((sectors, table.format_map(paths)) for sectors, table in device.targets)
         paths[device.name] = _dm.create(device.name, *targets, uuid=device.uuid, read_only=device.read_only)
