@@ -10,6 +10,7 @@ from hwlab.bench.figures import spread
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases, events
 from hwlab.bench.pauses.cluster import BenchCluster
+from hwlab.cluster.client import degraded
 from hwlab.cluster.faults import inject
 from hwlab.cluster.packages import install_packages
 from hwlab.errors import LabError
@@ -98,7 +99,7 @@ def _measure_writes(measurement: Measurement, cluster: BenchCluster, servers: Se
         throughput.take_turns(measurement, WRITES, LOADS, primary, cluster.client, mounts)
     check_drbd(primary)
     after = next(volume for volume in cluster.volumes() if volume["name"] == LOCAL)
-    if after["epoch"] != before["epoch"] or after["degraded"]:
+    if after["epoch"] != before["epoch"] or degraded(after):
         raise LabError(f"volume {LOCAL} failed over or lost a leg during the measurement")
 
 

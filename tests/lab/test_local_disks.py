@@ -3,6 +3,7 @@
 import pytest
 
 from hwlab.checker.gather import kernel_failure
+from hwlab.cluster.client import degraded
 from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.machines.guests import Guest
@@ -67,7 +68,7 @@ def test_the_volume_survives_the_death_of_either_server(lab):
     for _ in ("as the primary", "as the backup node"):
         inject("kill", first)
         await_writes(lab)
-        wait_until(lambda: volume(lab)["degraded"], "the status to show the lost leg")
+        wait_until(lambda: degraded(volume(lab)), "the status to show the lost leg")
         serve(lab, print)
         assert {server(lab).name, first.name} == {"n1", "n2"}
     assert_all_there(client, writer.end()["acknowledged"])
@@ -96,9 +97,9 @@ def test_a_failed_disk_and_the_witness_are_replaced_and_removal_leaves_nothing(l
     client, node, before = lab.hosts["c1"], lab.hosts["n1"], volume(lab)["hosts"]
     writer = WritingClient(client)
     inject("fail-disk", lab.hosts["n2"])
-    wait_until(lambda: volume(lab)["degraded"], "the status to show the failed disk")
+    wait_until(lambda: degraded(volume(lab)), "the status to show the failed disk")
     node.sh("hactl volume replace-lun v1 n2 n2:/dev/ubdc && hactl volume replace-lun v1 n3 n3", timeout_s=400)
-    wait_until(lambda: not volume(lab)["degraded"], "the mirror to be complete", 180)
+    wait_until(lambda: not degraded(volume(lab)), "the mirror to be complete", 180)
     assert sorted(name for wwid, name in volume(lab)["hosts"].items() if wwid not in before) == ["n2", "n3"]
     assert_all_there(client, writer.end()["acknowledged"])
     assert_legs_equal(lab, n2_disk=1)

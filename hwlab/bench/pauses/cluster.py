@@ -75,7 +75,7 @@ class BenchCluster:
         return {name: volume for name, volume in found.items() if volume["wanted"] == "started"}
 
     def _is_well(self, volume: Row) -> bool:
-        backups = len(volume.get("nodes") or self.nodes) - 1
+        backups = len(volume["data_on"] if volume.get("hosts") else self.nodes) - 1
         complete = len(volume["ready"]) == backups and not degraded(volume)
         return volume["state"] == "serving" and complete and not volume["problems"]
 
