@@ -92,7 +92,8 @@ def assert_legs_equal(lab: Lab) -> None:
     assert len(data) == 1
 
 
-@pytest.mark.parametrize("name", ["array-and-node", *(pytest.param(name, marks=long) for name in LONG_DRILLS)])
+@long
+@pytest.mark.parametrize("name", ["array-and-node", *LONG_DRILLS])
 def test_a_drill_is_valid_and_leaves_equal_legs(lab: Lab, name: str) -> None:
     assert_valid(lab, name)
     assert_legs_equal(lab)
