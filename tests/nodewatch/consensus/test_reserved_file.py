@@ -3,7 +3,6 @@
 import errno
 import json
 import os
-import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -32,7 +31,6 @@ def small_disk(request, tmp_path):
 
 def fill(directory):
     with pytest.raises(OSError, match="No space left"), open(directory / "filler", "ab", buffering=0) as filler:
-        filler.write(bytes(max(0, shutil.disk_usage(directory).free - 64 * BLOCK_BYTES)))
         while filler.write(bytes(BLOCK_BYTES)):
             os.fsync(filler.fileno())
     with pytest.raises(OSError, match="No space left"):
