@@ -110,7 +110,7 @@ class LocalDisks:
         wwid = self.backing().claim(
             request.device, request.volume, avoid=avoid, overwrite=request.overwrite, dry_run=request.dry_run
         )
-        heartbeats = next(node.address for node in config.cluster.nodes if node.name == config.me)
+        heartbeats = config.cluster.me(config.me).address
         return ClaimedDisk(wwid=wwid, address=address or heartbeats)
 
     async def run(self) -> None:
