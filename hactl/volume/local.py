@@ -211,7 +211,8 @@ class LocalVolume:
             members=self._members(),
             fault=fault,
             unchecked=machine.phase in SERVED and not self.monitor.checked,
-            hand_over=machine.holding and health.verdict.hand_over,
+            # During an acquisition, the verdict can only be that of an earlier attempt.
+            hand_over=machine.holding and machine.phase is not VolumePhase.ACQUIRING and health.verdict.hand_over,
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
             copy=self.storage.disk.copy,
             patience_s=machine.patience_ms // 1000 if self.timeouts_due_s else None,
