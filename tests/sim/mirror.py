@@ -75,6 +75,8 @@ class Kernel:
         self.node, self.world = node, node.world
         self.attached: dict[str, Leg] = {}
         self.needed: set[int] = set()
+        self.to_copy: set[int] = set()
+        """md passes once over the chunks that were marked. While a slot is empty, they remain `needed` afterwards."""
         self.slots, self.running, self.busy = 0, False, Lock()
         self.size = self.array_size = 0
         self.has_bitmap = True
@@ -94,7 +96,7 @@ class Kernel:
 
     def idle(self) -> bool:
         legs = self._live().values()
-        return len(legs) < 2 or (not self.needed and all(leg.in_sync for leg in legs))
+        return len(legs) < 2 or (not self.to_copy and all(leg.in_sync for leg in legs))
 
     def grow(self, disks: Mapping[str, str], data_bytes: int) -> None:
         """The model has no new chunks. It shows what the replacement of the bitmap does to the old ones."""
@@ -105,6 +107,7 @@ class Kernel:
             self.has_bitmap = True
             if interrupted or len(self._live()) < self.slots:
                 self.needed.update(CHUNKS)
+                self.to_copy.update(CHUNKS)
             else:
                 self._to_all(lambda array: array.bits.clear())
             self.size = data_bytes
@@ -130,6 +133,7 @@ class Kernel:
     def dirty(self, chunks: Iterable[int]) -> None:
         with self.busy:
             self.needed.update(chunks)
+            self.to_copy |= self.needed
             self._to_all(lambda array: vars(array).update(bits=array.bits | self.needed, size=self.array_size))
 
     def attach(self, wwid: str, disk: str) -> None:
@@ -194,10 +198,11 @@ class Kernel:
     def copy(self) -> None:
         legs = list(self._live().values())
         if self.running and len(legs) > 1:
-            for chunk in sorted(self.needed):
+            for chunk in sorted(self.needed | self.to_copy):
                 with self.busy:
                     if not self._rewrite(chunk, []):
                         return
+                    self.to_copy.discard(chunk)
                 self.world.sleep(0.03)
             for leg in legs:
                 leg.in_sync = True
