@@ -312,7 +312,7 @@ def _check(device: str, lun: Lun, new: VolumeSettings, identity: Identity, force
     tool = missing_tool("sfdisk", "wipefs", *([f"mkfs.{new.fstype}"] if kind else ()))
     if tool:
         raise _refused(device, f"{tool} is not installed", "install fdisk, util-linux, e2fsprogs and xfsprogs")
-    old = refuse_full(device, lun, LABEL_AREA_END + MIB + (kind.bytes_min if kind else 0), force=force)
+    old = refuse_full(device, lun, least_disk_bytes(new.fstype), force=force)
     if old is None:
         return 0
     owners = [key for key in map(Key.parse, lun.port.read().holders) if key.node != identity.node]
@@ -323,6 +323,10 @@ def _check(device: str, lun: Lun, new: VolumeSettings, identity: Identity, force
             f"stop it first: hactl volume stop {old.volume}",
         )
     return old.epoch
+
+
+def least_disk_bytes(fstype: str) -> int:
+    return LABEL_AREA_END + MIB + (FILE_SYSTEMS[fstype].bytes_min if fstype in FILE_SYSTEMS else 0)
 
 
 def refuse_full(device: str, lun: Lun, needed: int, *, force: bool = False) -> Label | None:

@@ -13,7 +13,7 @@ MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_SYNCHRONOUS, MS_REMOUNT = 1, 2, 4,
 MS_NOSYMFOLLOW, MS_NOATIME, MS_BIND, MS_PRIVATE = 256, 1024, 4096, 1 << 18
 MNT_DETACH, MNT_EXPIRE = 2, 4
 _WAIT_BEFORE_WRITE_WAIT_AFTER = 7
-_FSOPEN, _FSCONFIG = 430, 431  # These system calls have the same numbers on all architectures.
+_FSOPEN, _FSCONFIG, _PIDFD_GETFD = 430, 431, 438  # These system calls have the same numbers on all architectures.
 _FSOPEN_CLOEXEC = 1
 _SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
 _SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s390x": 206, "i686": 206, "armv7l": 206}
@@ -110,6 +110,18 @@ def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
     fd = int(_libc.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
     _check(min(fd, 0))
     return fd
+
+
+def pidfd_getfd(pidfd: int, fd: int) -> int:
+    """Returns a duplicate of another process's descriptor."""
+    copy: int = _libc.syscall(_PIDFD_GETFD, pidfd, fd, 0)
+    _check(min(copy, 0))
+    return copy
+
+
+def disconnect(connection: socket.socket) -> None:
+    """Resets a TCP connection for all processes that share the socket, by connecting it to AF_UNSPEC."""
+    _libc.connect(connection.fileno(), bytes(16), 16)
 
 
 def syncfs(fd: int) -> None:

@@ -14,6 +14,8 @@ _LIO_PREFIX = "naa.6001405"
 """LIO appends the first 25 hexadecimal digits of a disk's serial number to it."""
 WWID_PREFIX = _LIO_PREFIX + "4ac71"
 RANDOM_DIGITS = 20
+PORT = 9749
+"""The host's own targets and sessions use other ports, so every connection to this one is hactl's."""
 
 
 def is_local(wwid: str) -> bool:

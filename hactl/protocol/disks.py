@@ -9,8 +9,12 @@ from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClaimedDisk(Payload):
+    """The sizes are 0 for a mirror witness."""
+
     wwid: str
     address: str
+    size_bytes: int = 0
+    sector_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

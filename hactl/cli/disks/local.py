@@ -14,7 +14,8 @@ import click
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, wait_until
-from hactl.cli.options import DiskName, confirm, json_option, yes_option
+from hactl.cli.options import DiskName, confirm, json_option, say, yes_option
+from hactl.config.local_disks import PORT
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.disks import ClaimDisk, ClaimedDisk, GetDisks
@@ -84,28 +85,40 @@ def require_usable_nodes(disks: Sequence[NodeDisk], state: ClusterStatus, *, tak
             fail(f"{disk.node} is unreachable. Nothing was changed", Exit.REFUSED)
 
 
-def check(disks: Sequence[NodeDisk], claim: ClaimDisk) -> list[str]:
-    """Changes nothing. Returns the WWIDs, which are meaningful only for disks that are shared already."""
-    return [_claim(disk, replace(claim, dry_run=True)).wwid for disk in disks]
+def check(disks: Sequence[NodeDisk], claim: ClaimDisk, *, least_bytes: int = 0, sector_bytes: int = 0) -> list[str]:
+    """Changes nothing. Returns the WWIDs, which are meaningful only for disks that are shared already. All devices need
+    the same sector size, which is `sector_bytes` if that is given."""
+    found = [_claim(disk, replace(claim, dry_run=True)) for disk in disks]
+    legs = [(disk, claimed) for disk, claimed in zip(disks, found, strict=True) if disk.device]
+    for disk, claimed in legs:
+        if claimed.sector_bytes != (wanted := sector_bytes or legs[0][1].sector_bytes):
+            what = f"{disk} has sectors of {claimed.sector_bytes} bytes, and the other leg has {wanted}"
+            fail(f"{what}. Nothing was changed", Exit.REFUSED)
+        if claimed.size_bytes < least_bytes:
+            what = f"{disk} is too small: use a device of {-(-least_bytes // 2**20)} MiB or more"
+            fail(f"{what}. Nothing was changed", Exit.REFUSED)
+    return [claimed.wwid for claimed in found]
 
 
 def _claim(disk: NodeDisk, claim: ClaimDisk) -> ClaimedDisk:
     try:
         return call(replace(claim, node=disk.node, device=disk.device), CLAIM_S)
     except RequestRefused as refused:
-        raise RequestRefused(f"{disk.node}: {refused}. Nothing was changed") from refused
+        raise RequestRefused(f"{disk.node}: {refused}{'. Nothing was changed' * claim.dry_run}") from refused
 
 
 @contextmanager
 def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
-    """Yields the devices under which this node sees the disks. If the block fails, those that no volume has taken are
-    withdrawn again. `claim` has the fields that are the same for all disks."""
-    from hactl.volume.offline.disks import visible_disks
+    """Yields the devices under which this node sees the disks. `claim` has the fields that are the same for all
+    disks. After a failure, new disks are withdrawn if no volume can have taken them."""
+    from hactl.volume.offline.disks import has_no_label, visible_disks
 
-    known, wwids = {row.wwid for row in call(GetDisks())}, []
+    known, wwids, offered = {row.wwid for row in call(GetDisks())}, [], []
     try:
         for disk in disks:
             claimed = _claim(disk, claim)
+            if claim.overwrite and disk.device and claimed.wwid not in known:
+                say(f"erased {disk}")
             wwids.append(claimed.wwid)
             share = ShareDisk(wwid=claimed.wwid, on=True, node=disk.node, address=claimed.address)
             call(replace(share, network=claim.network, leg=bool(disk.device)))
@@ -121,13 +134,15 @@ def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
             show=waiting,
             what="the local disks",
             timeout_s=APPEAR_S,
-            hint=lambda devices: "Check that the firewalls pass this port between the nodes",
+            hint=lambda devices: f"Check that the firewalls pass TCP port {PORT} between the nodes",
             slowly=lambda devices: True,
         )
-        yield [devices[wwid] for wwid in wwids]
-    except Exception:
-        with suppress(HaError):
-            withdraw_unused(set(wwids) - known)
+        yield (offered := [devices[wwid] for wwid in wwids])
+    except Exception as error:
+        # The nodes' reports lag behind the labels, so they cannot show that a disk is unused.
+        if not offered or (getattr(error, "code", None) != Exit.UNKNOWN and all(map(has_no_label, offered))):
+            with suppress(HaError):
+                withdraw_unused(set(wwids) - known)
         raise
 
 

@@ -37,7 +37,7 @@ from hactl.protocol.status import ClusterStatus, GetStatus, Wanted
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
-from hactl.volume.offline.create import create_volume, require_security, require_stack
+from hactl.volume.offline.create import create_volume, least_bytes, require_security, require_stack
 from hactl.volume.offline.disks import label_on, visible_disks
 
 XFS_WARNING = (
@@ -159,7 +159,7 @@ def volume_add(
     if own_disks:
         local.require_usable_nodes(own_disks, call(GetStatus()))
         seen = {wwid: device for device, wwid in visible_disks()}
-        devices = [seen[wwid] for wwid in local.check(own_disks, claim) if wwid in seen]
+        devices = [seen[wwid] for wwid in local.check(own_disks, claim, least_bytes=least_bytes(new)) if wwid in seen]
     if len(devices) == len(disks):
         _end_if_created(new, devices)
     refuse_known(name, reuse_name)

@@ -35,7 +35,15 @@ from hactl.protocol.status import ClusterStatus, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, trial
-from hactl.volume.offline.disks import label_on, named_wwid, refuse_misfits, require_joined, served_luns, wwid_or_name
+from hactl.volume.offline.disks import (
+    geometry_of_leg,
+    label_on,
+    named_wwid,
+    refuse_misfits,
+    require_joined,
+    served_luns,
+    wwid_or_name,
+)
 from hactl.volume.offline.recovery import Cancellation, LostLunReplacement
 from hactl.volume.offline.rules import refuse_servable, refuse_startable
 from hactl.volume.storage.changes.mirror_rules import withdrawn_voters
@@ -139,6 +147,9 @@ def volume_replace_lun(
 def _disk_of(old: str, one: VolumeStatus) -> str:
     """Accepts the name of a node for the volume's disk there."""
     wwids = [wwid for wwid, node in one.hosts.items() if node == old.partition(":")[0]]
+    if wwids and ":" in old:
+        node = old.partition(":")[0]
+        fail(f"name the old disk as {node} or by its WWID, because its device name may have changed", Exit.USAGE)
     if len(wwids) > 1:
         fail(f"{old} has two disks of volume {one.name}; name the old one: {' or '.join(wwids)}", Exit.USAGE)
     return wwids[0] if wwids else old
@@ -162,9 +173,13 @@ def _replace_local(
         fail(f"{old} is not a disk of volume {name}; see `hactl volume show {name}`", Exit.USAGE)
     if one.mirror[old].startswith("witness") == bool(new.device):
         fail("a leg is replaced by NODE:DEVICE, and the mirror witness by the name of a node", Exit.USAGE)
-    taken = [] if one.change else [node for wwid, node in one.hosts.items() if wwid != old]
-    local.require_usable_nodes([new], state, taken=taken)
-    local.check([new], claim := replace(claim, avoid=(old,)))
+    local.require_usable_nodes([new], state)
+    if (luns := served_luns(one, state.me)) is None:
+        fail(f"this node cannot read the label of volume {name}; run the command on {one.server}", Exit.REFUSED)
+    least, sector = geometry_of_leg(luns)
+    [same] = local.check([new], claim := replace(claim, avoid=(old,)), least_bytes=least, sector_bytes=sector)
+    staying = [node for wwid, node in one.hosts.items() if wwid not in (old, same, *luns.label.leaving)]
+    local.require_usable_nodes([new], state, taken=staying)
     steps = (
         f"{new.node} shares the new disk",
         f"{one.server} builds it as the replacement for {old}, and releases that",

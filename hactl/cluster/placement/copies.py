@@ -35,6 +35,8 @@ def copies_of(volume: str, facts: ClusterFacts) -> Copies:
     working = {wwid for wwid in states.keys() - silent if wwid not in hosts or _is_alive(hosts[wwid], facts)}
 
     def survives(node: str) -> bool:
+        """A disk that is joining has no vote yet. Counting it errs on the safe side: three of four include two of
+        the three voters."""
         left = {wwid for wwid in working if hosts.get(wwid) != node}
         return 2 * len(left) > len(states) and bool(left & complete)
 

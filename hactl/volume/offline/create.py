@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from fencing._format import format_volume
+from fencing._format import format_volume, least_disk_bytes
 from fencing.acquisition.witness import WITNESS_FS
 from fencing.devices import _discover
 from fencing.label import Label, VolumeSettings
@@ -32,6 +32,10 @@ def require_stack(new: VolumeSettings, devices: tuple[str, ...]) -> None:
         raise InvalidSetting(str(error)) from error
     except FsError as error:
         raise RequestRefused(f"{error}. Nothing was written") from error
+
+
+def least_bytes(new: VolumeSettings) -> int:
+    return least_disk_bytes(new.fstype)
 
 
 def require_security(new: VolumeSettings) -> None:

@@ -12,8 +12,9 @@ from fencing._joining import refuse_misfit
 from fencing.acquisition.acquire import Intent
 from fencing.acquisition.handle import refuse_unfinished
 from fencing.devices import _discover
+from fencing.devices._disk import size_bytes
 from fencing.devices._disk import wwid as wwid_of
-from fencing.devices._partitions import known_data_bytes
+from fencing.devices._partitions import known_data_bytes, room_bytes, sector_bytes
 from fencing.label import Disk, Label
 from fencing.mirror.members import COMPLETE
 from hactl.config.notation import as_wwid, matching_wwids
@@ -94,6 +95,15 @@ def read_disks() -> list[Disk]:
     return seen
 
 
+def has_no_label(device: str) -> bool:
+    """A disk that cannot be read may have one."""
+    try:
+        disk = _discover.look_at(device)
+    except OSError:
+        return False
+    return disk.label is None and not disk.problem
+
+
 def refuse_adopted(device: str) -> None:
     """A disk with adopted data has no label that would protect it from `--force`."""
     if volume := adopted_luns(read_disks()).get(named_wwid(device)):
@@ -144,6 +154,12 @@ def refuse_misfits(volume: VolumeStatus, me: str, devices: Collection[str], leav
     for device in devices:
         if luns is not None and named_wwid(device) not in luns.label.wwids:
             refuse_misfit(device, luns.label, luns.devices, leaving)
+
+
+def geometry_of_leg(luns: LunSet) -> tuple[int, int]:
+    """Returns the least size and the sector size of a disk that is to become a leg of this served mirror."""
+    model = min(luns.devices.values())
+    return size_bytes(model) - room_bytes(model) + luns.label.data_bytes, sector_bytes(model)
 
 
 def refuse_short_partition(mirror: Mapping[str, str], leaving: str) -> None:

@@ -2,10 +2,16 @@
 
 from types import SimpleNamespace
 
+import click
 import pytest
 
+from hactl.cli.client import Exit
+from hactl.cli.disks import local
 from hactl.cli.volume import create
 from hactl.config.local_disks import WWID_PREFIX
+from hactl.errors import CommandFailed, HaError, NoAnswer, RequestRefused
+from hactl.protocol.disks import ClaimDisk, ClaimedDisk, DiskRow, GetDisks
+from hactl.volume.offline import disks
 from tests.hactl.cli.examples import STATE, run
 
 SETTINGS = ("--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--format")
@@ -37,3 +43,50 @@ def test_only_an_unused_disk_is_removed(daemon, volume, code):
     daemon["disks"] = {"ok": True, "result": [{**ROW, "volume": volume, "problems": []}]}
     daemon["share-disk"] = {"ok": True, "result": {"changed": True, "subject": "", "term": 1, "number": 1}}
     assert run("disk", "remove", ROW["wwid"], "--yes").exit_code == code
+
+
+class SharingNodes:
+    """The nodes share what they are asked to, and their reports have not caught up with any label yet."""
+
+    def __init__(self, monkeypatch, geometry=None):
+        self.shared, self.geometry = set(), geometry or {}
+        monkeypatch.setattr(local, "call", self.call)
+        monkeypatch.setattr(disks, "visible_disks", lambda: [(f"/dev/{wwid}", wwid) for wwid in self.shared])
+
+    def call(self, request, timeout_s=0):
+        if isinstance(request, GetDisks):
+            return [DiskRow(**ROW | {"wwid": wwid}, volume=None, problems=()) for wwid in self.shared]
+        if isinstance(request, ClaimDisk):
+            size, sector = self.geometry.get(request.node, (0, 0))
+            return ClaimedDisk(wwid=request.node, address="", size_bytes=size, sector_bytes=sector)
+        return (self.shared.add if request.on else self.shared.remove)(request.wwid)
+
+
+DISKS = [local.NodeDisk("n1", "/dev/sdb"), local.NodeDisk("n2", "/dev/sdb"), local.NodeDisk("n3")]
+CLAIM = ClaimDisk(node="", volume="v1")
+
+
+@pytest.mark.parametrize(
+    ("error", "labelled", "kept"),
+    [
+        (RequestRefused("refused"), (), False),
+        (RequestRefused("refused after the first label"), ("/dev/n1",), True),
+        (NoAnswer("the primary may still write the labels"), (), True),
+        (CommandFailed("timed out", Exit.UNKNOWN), (), True),
+    ],
+)
+def test_new_disks_are_withdrawn_only_if_no_volume_can_have_them(monkeypatch, error, labelled, kept):
+    nodes = SharingNodes(monkeypatch)
+    monkeypatch.setattr(disks, "has_no_label", lambda device: device not in labelled)
+    with pytest.raises(HaError), click.Context(local.disk), local.shared(DISKS, CLAIM):
+        raise error
+    assert nodes.shared == ({"n1", "n2", "n3"} if kept else set())
+
+
+@pytest.mark.parametrize(
+    ("second", "why"), [((2**30, 4096), "sectors of 4096 bytes"), ((2**20, 512), "use a device of 21 MiB")]
+)
+def test_a_device_that_does_not_fit_is_refused_before_any_is_erased(monkeypatch, second, why):
+    SharingNodes(monkeypatch, {"n1": (2**30, 512), "n2": second})
+    with pytest.raises(CommandFailed, match=f"n2:/dev/sdb .*{why}"):
+        local.check(DISKS, CLAIM, least_bytes=20 * 2**20 + 1)

@@ -118,6 +118,12 @@ def label_wwid(device: str) -> str | None:
     return found.label.wwids[found.label.member] if found and found.label.member != NO_MEMBER else None
 
 
+def geometry(device: str) -> tuple[int, int]:
+    """Returns the size and the sector size in bytes. A partition has no sector size of its own in sysfs."""
+    size, sector = run_tool(["blockdev", "--getsize64", "--getss", device]).split()
+    return int(size), int(sector)
+
+
 def _devices() -> list[str]:
     return [f"/dev/{name}" for name in sorted(os.listdir("/sys/class/block"))]
 
@@ -143,7 +149,8 @@ def _stable_name(device: str) -> str:
 
 
 def _is_free(device: str) -> bool:
-    """A mount, swap, md, device-mapper and LIO all hold a device exclusively."""
+    """A mount, swap, md, device-mapper and LIO all hold a device exclusively. Unlike `in_use`, this takes a device that
+    cannot be opened for a used one, because the caller is about to erase it."""
     try:
         os.close(os.open(device, os.O_RDONLY | os.O_EXCL | os.O_NONBLOCK))
     except OSError:

@@ -3,7 +3,6 @@ Functions raise HaError or OSError."""
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 import shutil
@@ -11,20 +10,20 @@ import socket
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache
 from pathlib import Path
 
 from fencing.devices._partitions import missing_tool, run_tool
 from fs.kernel._atomic_file import write_atomic
+from fs.kernel._libc import disconnect, pidfd_getfd
+from hactl.config.local_disks import PORT
 from hactl.errors import HaError
 from hactl.volume.storage.local_disks import plan
-from hactl.volume.storage.local_disks.plan import PORT, TARGET_PREFIX, Login, target_of
+from hactl.volume.storage.local_disks.plan import TARGET_PREFIX, Login, target_of
 
 SESSIONS = Path("/sys/class/iscsi_session")
 RECORDS = (Path("/etc/iscsi/nodes"), Path("/var/lib/iscsi/nodes"))
 """Which of them open-iscsi uses depends on the distribution."""
 MODULES = ("iscsi_tcp", "sd_mod")
-_PIDFD_GETFD = 438
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,36 +92,30 @@ def recorded() -> set[str]:
     return {plan.wwid_of(path.name) for root in RECORDS for path in root.glob(f"{TARGET_PREFIX}*")}
 
 
-def break_connections(addresses: Collection[str]) -> int:
-    """Resets hactl's connections to these addresses, and returns their number. Their commands fail at once, and iscsid
-    keeps trying to reconnect the same sessions.
+def break_connections(addresses: Collection[str]) -> None:
+    """Resets hactl's connections to these addresses. Their commands fail at once, and iscsid keeps trying to reconnect
+    the same sessions.
 
     open-iscsi has no command for this, and not every kernel can destroy sockets, so iscsid's descriptors are used."""
-    count = 0
     for connection in _sockets_of_iscsid():
         with connection, suppress(OSError):  # It is not connected.
             peer = connection.getpeername() if connection.family in (socket.AF_INET, socket.AF_INET6) else ("", 0)
             if peer[0] in addresses and peer[1] == PORT:
-                count += 1
                 connection.shutdown(socket.SHUT_RDWR)  # This wakes a sender that waits for buffer space.
-                _libc().connect(connection.fileno(), bytes(16), 16)  # AF_UNSPEC closes the connection.
+                disconnect(connection)
                 connection.shutdown(socket.SHUT_RDWR)  # It fails, but makes iscsi_tcp look at the new state.
-    return count
-
-
-@cache
-def _libc() -> ctypes.CDLL:
-    return ctypes.CDLL(None, use_errno=True)
 
 
 def _sockets_of_iscsid() -> Iterator[socket.socket]:
     for pid in _iscsid_pids():
         with suppress(FileNotFoundError, ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as process:
             for name in os.listdir(f"/proc/{pid}/fd"):
-                if (copy := _libc().syscall(_PIDFD_GETFD, process.fileno(), int(name), 0)) < 0:
-                    if (error := ctypes.get_errno()) != errno.EBADF:
-                        raise OSError(error, f"the sockets of iscsid cannot be used: {os.strerror(error)}")
-                    continue
+                try:
+                    copy = pidfd_getfd(process.fileno(), int(name))
+                except OSError as error:
+                    if error.errno == errno.EBADF:
+                        continue
+                    raise OSError(error.errno, f"the sockets of iscsid cannot be used: {error.strerror}") from error
                 try:
                     found = socket.socket(fileno=copy)
                 except OSError:  # It is not a socket.

@@ -11,11 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from fencing.devices._partitions import run_tool
-from hactl.config.local_disks import serial_of
+from hactl.config.local_disks import PORT, serial_of
 from hactl.errors import HaError
 from hactl.volume.storage.local_disks.plan import (
     LOOPBACK,
-    PORT,
     TARGET_PREFIX,
     DiskTarget,
     bracketed,

@@ -11,8 +11,6 @@ from hactl.config.local_disks import WWID_PREFIX, LocalDisk
 from hactl.config.settings import Config
 from nodewatch.ipc.view import View
 
-PORT = 9749
-"""The host's own targets and sessions use other ports, so every connection to this one is hactl's."""
 LOOPBACK = "127.0.0.1"
 """A node reaches its own disks here, because a network manager may remove the address of a link without carrier."""
 _IQN = "iqn.2026-11.org.hactl:"

@@ -1,5 +1,5 @@
 """Makes this node's targets and sessions agree with the directives. It goes by what the kernel has, so a restarted
-hactld continues, and repairs what somebody else has removed."""
+hactld continues, and restores what another tool has removed."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from fs.address._floating_ip import host_interfaces
 from hactl.background import Background
 from hactl.cluster.messages import DiskClaim
 from hactl.config.directives import Directives
-from hactl.config.local_disks import LocalDisk, local_disks, withdrawn
+from hactl.config.local_disks import PORT, LocalDisk, local_disks, withdrawn
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.disks import ClaimedDisk
 from hactl.volume.storage.local_disks import _initiator, _target, plan
-from hactl.volume.storage.local_disks._backing import Backing
+from hactl.volume.storage.local_disks._backing import Backing, geometry
 from hactl.volume.storage.local_disks._initiator import IscsiSession
 from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, Login
 from nodewatch._host import NOTICE
@@ -111,7 +111,8 @@ class LocalDisks:
             request.device, request.volume, avoid=avoid, overwrite=request.overwrite, dry_run=request.dry_run
         )
         heartbeats = config.cluster.me(config.me).address
-        return ClaimedDisk(wwid=wwid, address=address or heartbeats)
+        size, sector = geometry(request.device) if request.device else (0, 0)
+        return ClaimedDisk(wwid=wwid, address=address or heartbeats, size_bytes=size, sector_bytes=sector)
 
     async def run(self) -> None:
         """Runs until it is cancelled. A cluster that never had local disks causes no work."""
@@ -165,7 +166,7 @@ class LocalDisks:
         logins = plan.logins(disks.values(), config, key, _own_addresses)
         for wwid, login in sorted(logins.items(), key=lambda item: not item[1].own):
             if login.node in alive and wwid not in troubles:
-                with attempt(wwid, f"the login to {login.node} at {login.address} port {plan.PORT} fails"):
+                with attempt(wwid, f"the login to {login.node} at {login.address} port {PORT} fails"):
                     _connect(login, sessions.get(wwid))
         for wwid in (sessions.keys() - logins.keys()) & {*disks, *gone}:
             with attempt(wwid, "the logout fails"):
