@@ -21,6 +21,7 @@ from fencing.devices import _device_mapper
 from fencing.devices._nvme import NvmePort
 from fencing.devices._nvme_host import controller_state, controllers, host_id
 from fencing.devices._nvme_paths import NvmePaths
+from fencing.devices._queue_depth import one_command_at_a_time
 from fencing.devices._scsi_paths import BlockPaths, path_names, state_of
 from fencing.devices._sgutils import SgPort
 from fencing.devices.multipath import MultipathPort
@@ -135,16 +136,17 @@ class DiskLabels(RawDisk):
 
     @contextmanager
     def quiet(self) -> Iterator[None]:
-        """Wait until no command of this node is on its way to the disk, and keep udev from reading it. Whoever else
-        reads on is not waited for longer than QUIET_S. The labels were read before: a descriptor is there."""
+        """Waits until no command of this node is on its way to the disk, and keeps udev from reading it. Other readers
+        are not waited for longer than QUIET_S. The labels were read before, so a descriptor is open."""
         # not the reader if there is a writer, whose own lock would be in the way
         descriptor, end = self._writer if self._writer >= 0 else self._reader, time.monotonic() + QUIET_S
-        while not (lock_against_udev(descriptor, fcntl.LOCK_EX) and self._idle()) and time.monotonic() < end:
-            time.sleep(0.001)
-        try:
-            yield
-        finally:
-            lock_against_udev(descriptor, fcntl.LOCK_SH if descriptor == self._writer else fcntl.LOCK_UN)
+        with one_command_at_a_time(os.path.basename(self._device)):
+            while not (lock_against_udev(descriptor, fcntl.LOCK_EX) and self._idle()) and time.monotonic() < end:
+                time.sleep(0.001)
+            try:
+                yield
+            finally:
+                lock_against_udev(descriptor, fcntl.LOCK_SH if descriptor == self._writer else fcntl.LOCK_UN)
 
     def _idle(self) -> bool:
         inflight = _device_mapper.attribute(os.path.basename(self._device), "inflight")

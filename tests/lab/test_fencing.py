@@ -19,7 +19,6 @@ DEVICE = "/dev/sda"
 PORTAL = "10.77.2.10:3260"
 TARGET = "iqn.2026-11.org.hactl:san1"
 ROUNDS = 2
-ROUNDS_OF_READS = 5
 SETTLED = "udevadm settle"
 """When a disk that was written to is closed, udev reads its partitions again, and they disappear for a moment."""
 
@@ -43,21 +42,39 @@ true
 """
 # A second LUN whose sectors have 4096 bytes; gone with the target's next power loss. Only the first 25 digits
 # of a serial go into LIO's WWID, so it must not begin like the first LUN's.
-DISK_4K = """
+NEW_LUN = """
 import subprocess
 import rtslib_fb
 
 rtslib_fb.RTSRoot._preferred_dbroot = "/etc/target"
+{store}
+[target] = rtslib_fb.RTSRoot().targets
+[group] = target.tpgs
+unit = rtslib_fb.LUN(group, {number}, store)
+for acl in group.node_acls:
+    rtslib_fb.MappedLUN(acl, {number}, unit)
+"""
+DISK_4K = NEW_LUN.format(
+    number=7,
+    store="""
 subprocess.run(["modprobe", "target_core_file"], check=True)
 serial = "4096c0de0000000000000000000000001"
 store = rtslib_fb.FileIOStorageObject("big", "/root/big.img", size=400 << 20, wwn=serial)
 store.set_attribute("block_size", "4096")
-[target] = rtslib_fb.RTSRoot().targets
-[group] = target.tpgs
-unit = rtslib_fb.LUN(group, 7, store)
-for acl in group.node_acls:
-    rtslib_fb.MappedLUN(acl, 7, unit)
-"""
+""",
+)
+# Reads of its 33rd MiB take 200 ms.
+SLOW_DISK = NEW_LUN.format(
+    number=8,
+    store=r"""
+subprocess.run("modprobe -a loop dm-delay && truncate -s 64M /root/slow.img", shell=True, check=True)
+loop = subprocess.check_output(["losetup", "--find", "--show", "/root/slow.img"], text=True).strip()
+table = f"0 65536 linear {loop} 0\n65536 2048 delay {loop} 65536 200 {loop} 65536 0\n67584 63488 linear {loop} 67584"
+subprocess.run(["dmsetup", "create", "slow"], input=table, text=True, check=True)
+store = rtslib_fb.BlockStorageObject("slow", "/dev/mapper/slow", wwn="5105c0de0000000000000000000000001")
+store.set_attribute("emulate_model_alias", "1")
+""",
+)
 
 
 @pytest.fixture(scope="module")
@@ -224,21 +241,6 @@ def test_a_frozen_owner_with_writes_in_flight_writes_nothing_after_the_takeover(
         volume.ask("n2", "fill", "0")
 
 
-def test_a_taker_that_reads_the_disk_itself_does_not_hang(volume: FencingBench) -> None:
-    """LIO aborts whatever was sent under the old owner's reservation, the taker's own reads, too, and then waits for
-    ever for the thread that it waits in. Here the reader locks the disk as udev does."""
-    read = "dd if=/dev/sda of=/dev/null bs=16k count=100 iflag=direct status=none"
-    for node in ("n1", "n2"):
-        volume.lab.hosts[node].sh(
-            f"systemd-run --unit=reader sh -c 'while flock -s /dev/sda {read}; do sleep 0.01; done'"
-        )
-    for _ in range(ROUNDS_OF_READS):
-        for number in ("1", "2"):
-            volume.ask(f"n{number}", "acquire", number)
-    for node in ("n1", "n2"):
-        volume.lab.hosts[node].sh("systemctl stop reader")
-
-
 def test_owner_and_fenced_node_stay_what_they_are_when_the_target_loses_power(volume: FencingBench) -> None:
     volume.ask("n1", "acquire", "1")
     [owner] = volume.ask("n2", "acquire", "2")
@@ -263,3 +265,22 @@ def test_sectors_of_4096_bytes_make_no_difference(volume: FencingBench) -> None:
     [taken] = volume.ask("n2", "acquire", "2", device=device)
     assert taken["epoch"] == formatted["epoch"] + 1
     assert volume.ask("n1", "scan", device=device)["volume"] == "v1"
+
+
+def test_a_taker_that_reads_the_disk_itself_does_not_hang(volume: FencingBench) -> None:
+    """LIO aborts whatever was sent under the old owner's reservation, the taker's own reads, too, and then waits for
+    ever for the thread that it waits in. These readers take no lock as udev does, and their reads are slow."""
+    volume.lab.hosts["san1"].command.run(["python3", "-c", SLOW_DISK], timeout_s=60)
+    find, taker = "grep -l ^slow /sys/block/sd*/device/model", volume.lab.hosts["n2"]
+    names = {}
+    for node in volume.lab.with_role(HostRole.NODE):
+        node.sh("iscsiadm -m session --rescan")
+        names[node.name] = node.sh(f"for i in $(seq 100); do {find} && exit; sleep 0.1; done; exit 1").split("/")[3]
+    formatted = volume.ask("n1", "format", "1", "ext4", device=f"/dev/{names['n1']}")
+    device, depth = f"/dev/{names['n2']}", f"cat /sys/block/{names['n2']}/device/queue_depth"
+    before = taker.sh(depth)
+    read = f"dd if={device} of=/dev/null bs=4k skip=8192 iflag=direct status=none"
+    taker.sh(f"systemd-run --unit=reader sh -c '{read} & sleep 0.1; {read}'")
+    [taken] = volume.ask("n2", "acquire", "2", device=device)
+    assert taken["epoch"] == formatted["epoch"] + 1 and "settle" not in dict(taken["steps"])
+    assert taker.sh(f"systemctl stop reader && {depth}") == before
