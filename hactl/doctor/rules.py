@@ -91,6 +91,7 @@ class HostFacts:
     target_lacks: tuple[str, ...] = ()
     initiator_lacks: tuple[str, ...] = ()
     """What the host lacks to export a local disk, and to log in to one."""
+    cpus: int = 0
 
 
 Hosts = Mapping[str, HostFacts]
@@ -119,6 +120,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "machine, use kvm-clock or the hypervisor's clock source",
         "gate": "allow bpf(2): check whether the kernel is locked down (`cat /sys/kernel/security/lockdown`) or "
         "older than 5.7. Safety is not affected",
+        "one-cpu": "give every host with a local disk or a mirror witness at least two CPUs",
         "nfs-server": "run `systemctl disable --now nfs-server`, unless you need these exports",
         "iscsi-timeouts": "shorten the timeouts of multipath LUNs and mirror legs: docs/manual/storage.md#timeouts",
         "cloned-client": CLONES_REMEDY,
@@ -318,6 +320,9 @@ def _local_disks(hosts: Hosts, volumes: Collection[VolumeStatus]) -> Iterator[Ho
         if lacks and (used or not shared_disks(hosts)):
             says = f"it cannot share local disks without {', '.join(lacks)}"
             yield _finding(Weight.ERROR if used else Weight.NOTE, "local-disks", [name], says)
+        if used and host.cpus == 1:
+            says = "it has one CPU, so LIO can hang it if two nodes send reservation commands at the same moment"
+            yield _finding(Weight.WARNING, "one-cpu", [name], says)
 
 
 def shared_disks(hosts: Hosts) -> dict[str, dict[str, DiskFacts]]:

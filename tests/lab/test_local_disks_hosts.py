@@ -43,7 +43,8 @@ def test_a_repeated_or_wrong_command_changes_nothing(lab):
         output = n1.sh(ADD.format(f"v2 {words}", 51), timeout_s=120)
         assert why in output and "exit=0" not in output, output
     assert disks(lab) == before and n1.sh("ls /var/lib/hactl/disks").count(".json") == 1
-    assert "nothing is wrong" in n1.sh("hactl doctor", timeout_s=120)
+    found = json.loads(n1.sh("hactl doctor --json", timeout_s=120, check=False))["findings"]
+    assert {each["check"] for each in found if each["weight"] != "note"} == {"one-cpu"}
 
 
 def test_only_the_servers_can_log_in_and_no_report_has_a_secret(lab):

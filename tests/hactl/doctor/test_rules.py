@@ -123,3 +123,10 @@ def test_what_local_disks_need_is_an_error_only_where_they_are_used():
     assert found(without_san, []) == [(Weight.NOTE, "python3-rtslib-fb, open-iscsi")]
     as_witness = replace(VOLUME, hosts={"w": "n1"}, devices={"n2": "/dev/sda", "n3": "/dev/sda"})
     assert found(without_san, [as_witness]) == [(Weight.ERROR, "python3-rtslib-fb")]
+
+
+@pytest.mark.parametrize(
+    ("cpus", "holders", "checks"), [(1, {"w": "n1"}, ["one-cpu"]), (2, {"w": "n1"}, []), (1, {}, [])]
+)
+def test_a_host_with_a_local_disk_needs_two_cpus(cpus, holders, checks):
+    assert [each.check for each in findings(hosts(cpus=cpus), {}, [replace(VOLUME, hosts=holders)])] == checks
