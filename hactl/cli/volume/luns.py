@@ -173,12 +173,13 @@ def _replace_local(
         fail(f"{old} is not a disk of volume {name}; see `hactl volume show {name}`", Exit.USAGE)
     if one.mirror[old].startswith("witness") == bool(new.device):
         fail("a leg is replaced by NODE:DEVICE, and the mirror witness by the name of a node", Exit.USAGE)
-    local.require_usable_nodes([new], state)
+    others = {wwid: node for wwid, node in one.hosts.items() if wwid != old}
+    local.require_usable_nodes([new], state, taken=() if one.change else others.values())
     if (luns := served_luns(one, state.me)) is None:
         fail(f"this node cannot read the label of volume {name}; run the command on {one.server}", Exit.REFUSED)
     least, sector = geometry_of_leg(luns)
     [same] = local.check([new], claim := replace(claim, avoid=(old,)), least_bytes=least, sector_bytes=sector)
-    staying = [node for wwid, node in one.hosts.items() if wwid not in (old, same, *luns.label.leaving)]
+    staying = [node for wwid, node in others.items() if wwid not in (same, *luns.label.leaving)]
     local.require_usable_nodes([new], state, taken=staying)
     steps = (
         f"{new.node} shares the new disk",
