@@ -1,6 +1,6 @@
 """Fencing: the disk decides who may write. Pure names only; the edges are in modules with a leading underscore.
 
-Other programs may import the names in `__all__` (docs/manual/compatibility.md). Each is loaded on first use.
+Other programs may import the names in `__all__` (docs/reference/compatibility.md). Each is loaded on first use.
 """
 
 from importlib import import_module

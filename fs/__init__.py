@@ -1,6 +1,6 @@
 """A volume's file system, NFS server and floating IP. `fs._service.VolumeService` orders the steps of serving it.
 
-Other programs may import the names in `__all__` (docs/manual/compatibility.md). Each is loaded on first use.
+Other programs may import the names in `__all__` (docs/reference/compatibility.md). Each is loaded on first use.
 """
 
 from importlib import import_module

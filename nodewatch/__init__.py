@@ -1,6 +1,6 @@
 """Node watch: who is there, who leads, who may serve. Pure cores here; files that begin with `_` touch the world.
 
-Other programs may import the names in `__all__` (docs/manual/compatibility.md). Each is loaded on first use.
+Other programs may import the names in `__all__` (docs/reference/compatibility.md). Each is loaded on first use.
 """
 
 from importlib import import_module

@@ -34,7 +34,7 @@ def _facts(setting: Setting) -> list[str]:
 def page() -> str:
     blocks = [wrap(paragraph) for paragraph in load("settings.toml")["introduction"]]
     blocks.append(
-        wrap("""[Timing](../manual/timing.md#make-a-cluster-wide-change) shows how to restart the whole
+        wrap("""[Maintenance](../manual/maintenance.md#make-a-cluster-wide-change) shows how to restart the whole
         cluster. See also the [commented example](../examples/hactl.toml) and `man 5 hactl.toml`.""")
     )
     for section in sections():
@@ -71,7 +71,7 @@ def man_page() -> str:
             reason = f"{constraint.applies_to}: {constraint.reason}"
             lines += [".TP", _roff(f"`{constraint.formula}`"), _roff(reason)]
     lines += [".SH FILES", ".TP", ".I /usr/share/doc/hactl/examples/hactl.toml", "A commented example."]
-    lines += [".TP", ".I /usr/share/doc/hactl/manual/timing.md", "How to restart the whole cluster."]
+    lines += [".TP", ".I /usr/share/doc/hactl/manual/maintenance.md", "How to restart the whole cluster."]
     lines += [".SH SEE ALSO", ".BR hactl (1),", r".BR hactl\-init (1),", r".BR hactl\-timing (1)"]
     return "\n".join(lines) + "\n"
 

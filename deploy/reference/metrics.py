@@ -39,7 +39,7 @@ def _one_of(values: Iterable[str]) -> str:
 
 LABELS = {
     "cause": f"""For takeovers: {_one_of(CAUSES)}. For faults and repairs, a cause from the
-        [health checks](../manual/service-health.md): {_one_of([*ServiceFault, DELAYED])}.""",
+        [health checks](../manual/monitoring.md#health-checks): {_one_of([*ServiceFault, DELAYED])}.""",
     "direction": "`read` or `write`.",
     "kind": "The kind of exercise: `reads` or `swaps`.",
     "node": "The name of a node.",

@@ -84,7 +84,9 @@ class Cutover:
             else:
                 yield Difference(f"NFSv{version} is {'now' if version in new else 'no longer'} served")
         if "3" in new and "3" in old:
-            yield Difference("MOUNT, NSM and NLM get fixed ports, which firewalls must pass; see docs/manual/nfsv3.md")
+            yield Difference(
+                "MOUNT, NSM and NLM get fixed ports, which firewalls must pass; see docs/manual/nfs-versions.md"
+            )
 
     def _state(self) -> Iterator[Difference]:
         survey, new = self.survey, self.new

@@ -61,7 +61,7 @@ class Resolver:
     def trouble(self) -> str:
         with self._lock:
             outage = self._cache.outage(time.monotonic())
-        return outage and f"{outage}; earlier answers stay in use, see docs/manual/clients.md"
+        return outage and f"{outage}; earlier answers stay in use, see docs/manual/exports.md"
 
     def untried(self, subjects: Iterable[str]) -> set[str]:
         with self._lock:

@@ -1,6 +1,7 @@
 """JSON fields of release e040837 that later releases name differently. Both names are sent. Pure.
 
-`hactl/cli/aliases.py` has the command lines of that release. docs/manual/compatibility.md lists what could not be kept.
+`hactl/cli/aliases.py` has the command lines of that release.
+docs/reference/compatibility.md lists what could not be kept.
 """
 
 from __future__ import annotations

@@ -304,7 +304,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
     if held is not None and held.lost_the_disk(held.order) and not others:
         problems.append(
             "no node reaches its storage, so it stays where it is and resumes when the storage returns; "
-            "if a LUN is lost permanently, see docs/manual/storage-pauses.md"
+            "if a LUN is lost permanently, see docs/manual/luns.md"
         )
     if wanted == Wanted.STARTED and server and not others:
         problems.append("no other node could take it now")

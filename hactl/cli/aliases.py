@@ -1,7 +1,7 @@
 """Command lines of release e040837 that later releases write differently. They work, and no help text shows them.
 
 `show/history.py` has `history VOLUME`, and `hactl/api/aliases.py` has the JSON fields of that release.
-docs/manual/compatibility.md lists what could not be kept.
+docs/reference/compatibility.md lists what could not be kept.
 """
 
 from __future__ import annotations

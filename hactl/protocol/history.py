@@ -1,4 +1,4 @@
-"""What happened in the cluster: the entries of the history, and the events for applications (docs/manual/events.md)."""
+"""What happened in the cluster: the history's entries, and events for applications (docs/manual/automation.md)."""
 
 from __future__ import annotations
 

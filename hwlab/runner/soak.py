@@ -93,7 +93,7 @@ def choose(rng: random.Random, possible: dict[str, tuple[str, ...]]) -> list[tup
         kind = rng.choice([kind for kind, roles in free.items() if roles])
         chosen[rng.choice(free[kind])] = kind
     if chosen.get(TARGET) == "volatile":
-        # Alone: an old owner that thaws writes to a disk that forgot its fence (docs/manual/limits-storage.md).
+        # Alone: an old owner that thaws writes to a disk that forgot its fence (docs/manual/checks.md).
         return [("volatile", TARGET)]
     if ALL_NODES in chosen:
         return [(chosen[ALL_NODES], ALL_NODES)]

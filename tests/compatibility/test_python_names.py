@@ -70,7 +70,7 @@ def test_no_module_hides_an_exported_name(package):
 
 @pytest.mark.parametrize("package", PACKAGES, ids=lambda package: package.__name__)
 def test_the_manual_lists_the_exported_names(package):
-    manual = (TOP / "docs/manual/compatibility.md").read_text()
+    manual = (TOP / "docs/reference/compatibility.md").read_text()
     rows = re.findall(rf"^\| `{package.__name__}` \|(.*)", manual, re.MULTILINE)
     assert sorted(re.findall(r"`(\w+)`", "".join(rows))) == sorted(package.__all__)
 

@@ -38,7 +38,7 @@ def test_nvmet_of_linux_7_3_keeps_all_but_the_persistence(lab: Lab) -> None:
 @pytest.mark.parametrize("lab", ["6.18"], indirect=True)
 def test_nvmet_of_linux_6_18_is_found_not_to_fence(lab: Lab) -> None:
     """A preempt by the holder reports success and does nothing. (That its preempt-and-abort does not wait for writes in
-    flight shows only where they are slow: docs/manual/limits-storage.md.)"""
+    flight shows only where they are slow: docs/manual/checks.md.)"""
     node, device = lab.hosts["n1"], lab.disks["v1"].device
     code, verdicts, report = preflight(node, device, *OPTIONS)
     assert code == 5, report

@@ -1,4 +1,4 @@
-"""Quotas that are enabled as docs/manual/quotas.md says hold across a planned move and a failover."""
+"""Quotas that are enabled as docs/manual/change-volume.md says hold across a planned move and a failover."""
 
 import pytest
 

@@ -10,7 +10,7 @@
 `outages.py` checks that the status reports every outage.
 
 A disk without persistence that loses its power is open to everybody until it is acquired again
-(docs/manual/limits-storage.md): then the checks of that disk and its data end, and all others continue.
+(docs/manual/checks.md): then the checks of that disk and its data end, and all others continue.
 """
 
 from __future__ import annotations

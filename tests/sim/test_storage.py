@@ -87,7 +87,7 @@ def test_the_status_says_that_no_node_reaches_the_storage() -> None:
         cut(*cluster.hosts.values())
         run(cluster, 7000)
         [line] = [line for line in complaints(server(cluster)) if "no node reaches its storage" in line]
-        assert "lost permanently, see docs/manual/storage-pauses.md" in line
+        assert "lost permanently, see docs/manual/luns.md" in line
 
 
 @pytest.mark.parametrize(("queue_s", "pause_ms"), [(0, 15_000), (20, 20_000), (120, 66_000)])

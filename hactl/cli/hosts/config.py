@@ -126,7 +126,7 @@ def config_set(assignments: tuple[str, ...], timeout_s: float, config: Path) -> 
     """Change timing values on all nodes while clients work.
 
     KEY is heartbeat_ms, overdue_ms, lease_ms, daemon_hang_ms, daemon_restart_ms or head_start_ms. All nodes must be
-    reachable. For other settings, see /usr/share/doc/hactl/manual/timing.md.
+    reachable. For other settings, see /usr/share/doc/hactl/manual/maintenance.md.
 
     Example: hactl config set overdue_ms=1600 lease_ms=2.5s
     """

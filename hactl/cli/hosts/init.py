@@ -94,7 +94,7 @@ def init(
     if ssh != bool(hosts) or (ssh and nodes) or (package and not ssh):
         fail("name the hosts with --ssh, or each node with --node", Exit.USAGE)
     if engine == COROSYNC and not nodes:
-        fail("--engine corosync requires --node; see docs/manual/corosync.md", Exit.USAGE)
+        fail("--engine corosync requires --node; see docs/manual/timing.md", Exit.USAGE)
     witness = tuple(map(wwid_or_name, witness))
     remotes = [over_ssh.Remote(host) for host in hosts or [os.uname().nodename]]
     config, key = directory / "hactl.toml", directory / "cluster.key"
@@ -113,7 +113,7 @@ version = 1
 engine = "{COROSYNC}"
 
 [timing]
-# Longer than corosync needs to form a new membership: `hactl timing`, docs/manual/corosync.md.
+# Longer than corosync needs to form a new membership: `hactl timing`, docs/manual/timing.md.
 lease_ms = {corosync.recommended_timing(token).lease_ms}
 """
     by_itself = not nodes

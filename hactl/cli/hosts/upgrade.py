@@ -47,7 +47,7 @@ def upgrade(package: Path | None, check: bool) -> None:
         for name in order(state):
             host = Remote(name)
             if (present := host.look().version).startswith(FROM_WHEEL):
-                raise HaError(f"{name} was installed with pipx; upgrade it as docs/manual/pipx.md describes")
+                raise HaError(f"{name} was installed with pipx; upgrade it as docs/manual/upgrade.md describes")
             if present == version:
                 click.echo(f"  {name} has hactl {version}")
                 continue

@@ -1,4 +1,4 @@
-"""The history as a stream of events that an application can follow and resume (docs/manual/events.md).
+"""The history as a stream of events that an application can follow and resume (docs/manual/automation.md).
 
 Events are in the order in which their entries reached this node. The numbers of the entries would not do for a cursor,
 because an entry that was made during a network partition arrives after entries with higher numbers.
