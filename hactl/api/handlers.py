@@ -83,6 +83,8 @@ def command_text(request: RootRequest[object]) -> str:
     if "change" in shown:
         for name, value in json.loads(shown.pop("change")).items():
             shown[name] = ",".join(map(str, value)) if isinstance(value, list) else str(value or "")
+    if shown.get("compare") == "show":  # `volume compare` asks for its progress every second.
+        return ""
     words = (
         value if name in ("volume", "node", "nodes") else f"{name}={value}" for name, value in shown.items() if value
     )

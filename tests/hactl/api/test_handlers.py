@@ -179,6 +179,7 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Hac
         carry_out(SetVolume(node="n1", change='{"volume": "v1", "grace_s": 20, "clients": null}'))
         carry_out(RescanDisks(volume="v1", after="volume remove", removed="5b0c"))
         carry_out(RescanDisks())
+        carry_out(SetVolume(node="n1", change='{"volume": "v1", "compare": "show"}'))
         carry_out(AddNode(node="n4", number=4, addresses=("192.0.2.14",), votes_only=False, force=True))
     entries = [made.args[1] for made in record.call_args_list]
     assert [(entry["command"], entry["by"], entry["cause"]) for entry in entries] == [
