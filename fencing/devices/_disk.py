@@ -21,8 +21,7 @@ from fencing.devices import _device_mapper
 from fencing.devices._nvme import NvmePort
 from fencing.devices._nvme_host import controller_state, controllers, host_id
 from fencing.devices._nvme_paths import NvmePaths
-from fencing.devices._queue_depth import one_command_at_a_time
-from fencing.devices._scsi_paths import BlockPaths, path_names, state_of
+from fencing.devices._scsi_paths import BlockPaths, one_command_at_a_time, path_names, state_of
 from fencing.devices._sgutils import SgPort
 from fencing.devices.multipath import MultipathPort
 from fencing.errors import CONFLICT, LabelError, NotDelivered, OutcomeUnknown, Refused, is_shortage

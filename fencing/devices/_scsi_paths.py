@@ -16,13 +16,13 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures import TimeoutError as FutureTimeout
 from pathlib import Path
 from typing import Any, TypeVar
 
-from fencing.devices._device_mapper import SYS_BLOCK, attribute
+from fencing.devices._device_mapper import SYS_BLOCK, attribute, paths_of
 from fencing.devices._sgutils import SgPort
 from fencing.errors import NotDelivered, OutcomeUnknown
 from fencing.model import show_key
@@ -35,6 +35,9 @@ RETIRE_S = 3.0
 _PATH = re.compile(r"sd[a-z]+")
 _REFUSING = ("cancel", "deleted")
 """States of a SCSI device in which the kernel carries nothing to it, and which it never leaves."""
+_LIO = "LIO-ORG"
+_USUAL_DEPTH = "32"
+"""The default of open-iscsi. It replaces a queue depth of 1, which a process that was killed could have left."""
 
 T = TypeVar("T")
 
@@ -242,3 +245,21 @@ def _transport_up(host: str) -> bool:
     """Of iSCSI: a scan through a lost session only waits. Other transports fail at once, or scan by themselves."""
     sessions = list(Path(f"/sys/class/scsi_host/host{host}/device").glob("session*/iscsi_session/session*/state"))
     return all(session.read_text().strip() == "LOGGED_IN" for session in sessions)
+
+
+@contextlib.contextmanager
+def one_command_at_a_time(name: str) -> Iterator[None]:
+    """Keeps this node's further commands for a LIO disk away from a PREEMPT AND ABORT. LIO would abort them too, and
+    then wait forever for the session's thread, in which it runs itself. Any program may read a disk at any moment."""
+    with contextlib.ExitStack() as restore:
+        for path in paths_of(name) or [name]:
+            if (SYS_BLOCK / path).exists() and attribute(path, "device/vendor") == _LIO:
+                depth = attribute(path, "device/queue_depth")
+                restore.callback(_set_depth, path, _USUAL_DEPTH if depth == "1" else depth)
+                _set_depth(path, "1")
+        yield
+
+
+def _set_depth(path: str, depth: str) -> None:
+    with contextlib.suppress(OSError):  # The path is gone, or its driver has a fixed depth.
+        (SYS_BLOCK / path / "device/queue_depth").write_text(depth)
