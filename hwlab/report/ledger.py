@@ -87,10 +87,4 @@ def sums(entries: Sequence[Table]) -> str:
         faults = sum(number for entry in mine for number in entry["faults"].values())
         runs, failures = sum(entry["runs"] for entry in mine), sum(entry["failures"] for entry in mine)
         rows.append(f"| {what} | {len(mine)} | {runs} | {sum(e['hours'] for e in mine):.1f} | {faults} | {failures} |")
-    for title, kinds in (("simulation", (SIMULATION,)), ("lab", (DRILL, SOAK))):
-        total: Counter[str] = Counter()
-        for entry in entries:
-            total.update(entry["faults"] if entry["what"] in kinds else {})
-        shown = ", ".join(f"{kind} {number}" for kind, number in sorted(total.items())) or "none yet"
-        rows += ["", f"Faults by kind, {title}: {shown}."]
     return "\n".join(rows) + "\n"
