@@ -22,6 +22,11 @@ LOST_BY = (
 then nobody is left who could hold requests back before the kernel lets the address expire
 (docs/manual/applications.md)."""
 IN_ORDER = ("stop-node", "stop-daemon", "reboot", "shut-down", "hang-controller")
+_SILENCING = (
+    *("cut", "cut-in", "cut-out", "cut-from-nodes", "kill", "pause", "hang-daemon", "kill-nodewatch"),
+    *("stop-node", "reboot", "shut-down"),
+)
+"""Faults after which a node no longer renews the lease of another."""
 REGRACE_MS = 1500
 """nfsd is restarted once its floating IP has been blocked for this long (REGRACE_MS in
 nodewatch/config/timing.py)."""
@@ -68,7 +73,7 @@ def replacements(history: RunHistory) -> Iterator[tuple[float, float]]:
             cause = cause_of(history, server, since_ms, after.at_ms)
             since_ms = after.at_ms
             if cause is not None:
-                killed = cause.what.startswith("kill ") and not takes_the_disk(history, cause)
+                killed = cause.what == f"kill {server}"
                 dead_ms = cause.until_ms if killed else None
                 yield (dead_ms or after.at_ms) + error_ms, after.since_ms - error_ms
 
@@ -123,7 +128,19 @@ def cause_of(history: RunHistory, server: str, since_ms: float, until_ms: float)
     if last is not None and (last.what.partition(" ")[0] in LOST_BY or _fences(last, server)):
         return last
     kills = (mark for mark in done if mark.what == f"kill {server}")
-    return next((kill for kill in kills if not served_again(history, kill, until_ms)), None)
+    killed = next((kill for kill in kills if not served_again(history, kill, until_ms)), None)
+    return killed or _loss_of_quorum(history, server, since_ms, until_ms)
+
+
+def _loss_of_quorum(history: RunHistory, server: str, since_ms: float, until_ms: float) -> Mark | None:
+    """The fault that took the last of the other nodes away. The server is then cut off as by a fault of its own."""
+    others, away = set(history.nodes.values()) - {server}, set[str]()
+    for mark in sorted(history.marks, key=lambda mark: mark.at_ms) if len(others) > 1 else ():
+        if mark.node in others and mark.kind == "fault" and mark.at_ms <= until_ms:
+            away = away | {mark.node} if mark.what.partition(" ")[0] in _SILENCING else away - {mark.node}
+            if away == others and mark.at_ms > since_ms:
+                return mark
+    return None
 
 
 def _fences(mark: Mark, server: str) -> bool:

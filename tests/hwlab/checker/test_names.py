@@ -153,6 +153,14 @@ def test_a_server_that_was_cut_off_and_begins_anew_has_forgotten_its_answers(his
     assert (found.name_errors, found.name_errors_excused) == (0, 1)
 
 
+@pytest.mark.parametrize(
+    ("faults", "wrong"), [(("cut n2", "kill n3"), 0), (("cut n2",), 1), (("cut n2", "heal n2", "kill n3"), 1)]
+)
+def test_a_server_that_loses_both_other_nodes_is_cut_off_too(history, faults, wrong):
+    marks = [Mark(at_ms=FAULT_MS + n, what=what, kind="fault", node=what[-2:]) for n, what in enumerate(faults)]
+    assert len(list(judge_names(replace(cut_and_back(history), marks=tuple(marks)), Judgement()))) == wrong
+
+
 @pytest.mark.parametrize(("before_first_reply_ms", "wrong"), [(50, 0), (150, 1)])
 def test_a_restarted_server_may_answer_a_client_before_the_next_arp_request(history, before_first_reply_ms, wrong):
     run = cut_and_back(history)
