@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from hwlab.cluster.commands import query
-from hwlab.cluster.setup import serve, status, wait_until, wait_until_serving
+from hwlab.cluster.setup import CONFIG, KEY, serve, status, wait_until, wait_until_serving
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
 from hwlab.image.package import RELEASES
@@ -27,7 +27,7 @@ from hwlab.image.preconditions import preconditions
 from hwlab.machines.guests import lun_file
 from hwlab.machines.open import open_lab, remove_lab
 from hwlab.machines.protocols import Host, Lab
-from hwlab.machines.topology import HostRole
+from hwlab.machines.topology import LAN, HostRole
 from hwlab.paths import state_dir
 from hwlab.runner.drillfile import FaultStep, load_drill
 from hwlab.runner.series import DrillExit, run_drill
@@ -123,6 +123,16 @@ def power_cycle(host: Host) -> None:
     host.power.off()
     host.power.on()
     host.command.wait_reachable(120)
+
+
+def prepare_node(by: Host, new: Host, number: int) -> tuple[str, ...]:
+    """What an administrator does on the new host; returns the arguments of `node add`."""
+    arguments = (new.name, "--number", str(number), "--address", new.addresses[LAN])
+    config = by.command.run(["hactl", "node", "add", *arguments, "--prepare"], timeout_s=60).stdout
+    new.command.put({CONFIG: config})
+    new.command.put({KEY: by.command.run(["cat", KEY]).stdout}, mode=0o600)
+    new.sh("systemctl --quiet enable hactl-nodewatch hactld && systemctl restart hactl-nodewatch hactld", timeout_s=150)
+    return arguments
 
 
 def server(lab: Lab) -> Host:

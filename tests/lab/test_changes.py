@@ -7,9 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from hwlab.cluster.setup import CONFIG, KEY, status, wait_until
+from hwlab.cluster.setup import KEY, status, wait_until
 from hwlab.machines.protocols import Host, Lab
-from hwlab.machines.topology import LAN
 from tests.lab.labs import (
     WritingClient,
     assert_all_there,
@@ -19,6 +18,7 @@ from tests.lab.labs import (
     grow_volume,
     lapses,
     locks,
+    prepare_node,
     served_lab,
     total_bytes,
 )
@@ -47,17 +47,6 @@ def run(host: Host, *argv: str) -> None:
     print(host.command.run(argv, timeout_s=150).text)
 
 
-def prepare(by: Host, new: Host, number: int) -> tuple[str, ...]:
-    """What an administrator does on the new host; returns the arguments of `node add`."""
-    arguments = (new.name, "--number", str(number), "--address", new.addresses[LAN])
-    config = by.command.run(["hactl", "node", "add", *arguments, "--prepare"], timeout_s=60).stdout
-    new.command.put({CONFIG: config})
-    new.command.put({KEY: by.command.run(["cat", KEY]).stdout}, mode=0o600)
-    run(new, "systemctl", "--quiet", "enable", "hactl-nodewatch", "hactld")
-    run(new, "systemctl", "restart", "hactl-nodewatch", "hactld")
-    return arguments
-
-
 def wait_for_ready(host: Host, count: int) -> None:
     def ready() -> bool:
         nodes = status([host])["nodes"]
@@ -74,7 +63,7 @@ def test_nodes_and_the_key_change_while_a_client_writes(own_lab: Lab) -> None:
     writer = WritingClient(lab.hosts["c1"])
     lapses_before = lapses(primary)
 
-    arguments = prepare(primary, n4, 4)
+    arguments = prepare_node(primary, n4, 4)
     run(primary, "hactl", "node", "add", *arguments)
     wait_for_ready(primary, 4)
     run(primary, "hactl", "node", "remove", "n4")
@@ -83,7 +72,7 @@ def test_nodes_and_the_key_change_while_a_client_writes(own_lab: Lab) -> None:
     refused = primary.command.run(["hactl", "node", "add", *arguments], check=False, timeout_s=60)
     assert refused.status == 1 and b"belonged to another node" in refused.stderr
 
-    arguments = prepare(primary, n4, 5)
+    arguments = prepare_node(primary, n4, 5)
     busy = (status([primary])["leader"], primary.name)
     replaced = next(lab.hosts[name] for name in ("n3", "n2", "n1") if name not in busy)
     run(primary, "hactl", "node", "replace", replaced.name, *arguments)

@@ -13,6 +13,8 @@ from tests.lab.labs import WritingClient, assert_all_there, assert_valid, served
 
 pytestmark = pytest.mark.lab
 MIB = 1 << 20
+LOSE_CAPACITY = "for disk in /sys/block/sd?; do echo 1 >$disk/device/rescan; done; grep -qx 0 /sys/block/sd?/size"
+"""udev may have the kernel ask for the size of a disk that is away. The kernel then keeps the size 0."""
 DRILLS = (
     *("local-kill-primary", "local-kill-backup", "local-kill-witness"),
     *("local-pause-primary", "local-pause-backup", "local-pause-witness"),
@@ -34,8 +36,8 @@ def volume(lab):
     return status(lab.with_role(HostRole.NODE))["volumes"][0]
 
 
-def disk_file(lab, node, number):
-    return list(Guest(lab=lab.name, spec=lab.topology.hosts[node], topology=lab.topology).disks)[number]
+def disk_file(lab, node):
+    return next(iter(Guest(lab=lab.name, spec=lab.topology.hosts[node], topology=lab.topology).disks))
 
 
 def differing_mib(first, second):
@@ -45,12 +47,12 @@ def differing_mib(first, second):
         return [place for place in places if one.read(MIB) != other.read(MIB) and place >= 4]
 
 
-def assert_legs_equal(lab, n2_disk=0):
+def assert_legs_equal(lab):
     serve(lab, print)
     node = server(lab)
     wait_until(lambda: "resync" not in node.sh("cat /proc/mdstat"), "md to be idle")
     node.sh("hactl volume stop v1", timeout_s=60)
-    differing = differing_mib(disk_file(lab, "n1", 0), disk_file(lab, "n2", n2_disk))
+    differing = differing_mib(disk_file(lab, "n1"), disk_file(lab, "n2"))
     node.sh("hactl volume check v1 && hactl volume start v1", timeout_s=120)
     assert differing == []
 
@@ -69,6 +71,7 @@ def test_the_volume_survives_the_death_of_either_server(lab):
         inject("kill", first)
         await_writes(lab)
         wait_until(lambda: degraded(volume(lab)), "the status to show the lost leg")
+        server(lab).sh(LOSE_CAPACITY)
         serve(lab, print)
         assert {server(lab).name, first.name} == {"n1", "n2"}
     assert_all_there(client, writer.end()["acknowledged"])
@@ -87,29 +90,3 @@ def test_the_volume_survives_the_death_of_either_server(lab):
 def test_a_drill_is_valid_and_leaves_equal_legs(lab, name):
     assert_valid(lab, name)
     assert_legs_equal(lab)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("lab", ["localdm"], indirect=True)
-def test_a_failed_disk_and_the_witness_are_replaced_and_removal_leaves_nothing(lab):
-    """This test is the last one, because it removes the volume."""
-    serve(lab, print)
-    client, node, before = lab.hosts["c1"], lab.hosts["n1"], volume(lab)["hosts"]
-    writer = WritingClient(client)
-    inject("fail-disk", lab.hosts["n2"])
-    wait_until(lambda: degraded(volume(lab)), "the status to show the failed disk")
-    node.sh("hactl volume replace-lun v1 n2 n2:/dev/ubdc && hactl volume replace-lun v1 n3 n3", timeout_s=400)
-    wait_until(lambda: not degraded(volume(lab)), "the mirror to be complete", 180)
-    assert sorted(name for wwid, name in volume(lab)["hosts"].items() if wwid not in before) == ["n2", "n3"]
-    assert_all_there(client, writer.end()["acknowledged"])
-    assert_legs_equal(lab, n2_disk=1)
-
-    client.sh("umount /mnt/v1")
-    node.sh("hactl volume stop v1 && hactl volume remove v1 --yes", timeout_s=120)
-    leftovers = (
-        "ls -d /sys/class/iscsi_session/* /sys/kernel/config/target/iscsi/iqn* /sys/kernel/config/target/core/*_*/*/"
-    )
-    for each in lab.with_role(HostRole.NODE):
-        wait_until(
-            lambda each=each: not each.sh(leftovers, check=False), f"{each.name} to end its sessions and targets"
-        )

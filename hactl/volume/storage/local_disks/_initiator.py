@@ -31,6 +31,8 @@ class IscsiSession:
     number: str
     working: bool
     device: str | None
+    has_capacity: bool
+    """The kernel sets the size of a disk to 0 if it happens to ask for it while the connection is down."""
     secret: str = field(repr=False)
 
 
@@ -40,10 +42,12 @@ def sessions() -> dict[str, IscsiSession]:
     for session in SESSIONS.glob("session*"):
         with suppress(OSError):  # The session is being created or removed.
             if (target := (session / "targetname").read_text().strip()).startswith(TARGET_PREFIX):
+                disk = next(session.glob("device/target*/*/block/*"), None)
                 found[plan.wwid_of(target)] = IscsiSession(
                     number=session.name.removeprefix("session"),
                     working=(session / "state").read_text().strip() == "LOGGED_IN",
-                    device=next((f"/dev/{disk.name}" for disk in session.glob("device/target*/*/block/*")), None),
+                    device=f"/dev/{disk.name}" if disk else None,
+                    has_capacity=disk is not None and (disk / "size").read_text().strip() != "0",
                     secret=(session / "password").read_text().strip(),
                 )
     return found
@@ -76,6 +80,11 @@ def log_in(login: Login) -> None:
     for path in records:
         write_atomic(path, plan.edited_record(path.read_text(), plan.session_settings(login)), stable=True, mode=0o600)
     run_tool([*node, "--login"])
+
+
+def rescan(session: IscsiSession) -> None:
+    """Finds the session's disk, and reads its size again."""
+    run_tool(["iscsiadm", "--mode", "session", "--sid", session.number, "--rescan"])
 
 
 def log_out(wwid: str, session: IscsiSession) -> None:

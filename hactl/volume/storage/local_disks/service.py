@@ -188,6 +188,8 @@ def _connect(login: Login, session: IscsiSession | None) -> None:
         if session.secret == login.credentials.secret or (
             session.working and session.device and in_use(session.device)
         ):
+            if session.working and not session.has_capacity:
+                _initiator.rescan(session)
             return
         _initiator.log_out(login.wwid, session)
     _initiator.log_in(login)
