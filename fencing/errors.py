@@ -130,16 +130,17 @@ class NoEffect(PortError):
 class LabelProblem(Enum):
     """What is wrong with a label; the value is what to do about it."""
 
-    DAMAGED = "if the disk is a volume of this cluster, see docs/internals/disk-format.md; otherwise leave it alone"
+    DAMAGED = "if the disk is a volume of this cluster, see `hactl volume import --help`; otherwise leave it alone"
     UNREADABLE = "check the device and the kernel log"
     NEWER_FORMAT = "upgrade hactl on this node"
     BLANK = "add a volume with `hactl volume add`"
     WRONG_CLUSTER = "check the cluster uuid in hactl.toml, and whether this node should have access to this disk"
     WRONG_SET = "make all disks of the volume visible to this node"
     TWO_OWNERS = (
-        "find out which cluster owns the disk and unmap it from the other; hactl will not write to it until then"
+        "repeat an interrupted `hactl volume import`; otherwise find out which cluster owns the disk, and unmap it "
+        "from the other"
     )
-    COPIED = "unmap the copy from the nodes, or restore the LUN's WWID; hactl will not use it until then"
+    COPIED = "unmap the copy from the nodes, restore the LUN's WWID, or see `hactl volume import --help`"
     SHRANK = "restore the LUN's original size; until then the data beyond its end is missing"
     RESTORED = "undo the restore, or see `hactl volume accept-restore --help`"
     UNFINISHED = "repeat `hactl volume adopt`, or give the adoption up with `hactl volume remove`"

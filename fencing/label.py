@@ -279,6 +279,14 @@ class FoundLabel:
         return 1 - self.slot
 
 
+class TwoOwners(LabelError):
+    """Both copies are valid, and belong to different clusters or volumes."""
+
+    def __init__(self, what: str, found: FoundLabel, *, device: str) -> None:
+        super().__init__(what, device=device, problem=LabelProblem.TWO_OWNERS)
+        self.found = found
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disk:
     """A disk as one node sees it. `wwid` is "" if it gives none (`problem` says so). `label` is None on a disk
@@ -375,25 +383,27 @@ def newest(copies: Sequence[bytes | None], *, device: str = "label") -> FoundLab
         if damage:
             raise damage[0]
         return None
-    _check_one_owner([label for label in valid if label is not None], device)
     slot = max(ranked)[1]
     label = valid[slot]
     assert label is not None
-    return FoundLabel(label=label, slot=slot, copies=tuple(valid), damage=damage[0].what if damage else "")
+    found = FoundLabel(label=label, slot=slot, copies=tuple(valid), damage=damage[0].what if damage else "")
+    _check_one_owner(found, device)
+    return found
 
 
-def _check_one_owner(valid: Sequence[Label], device: str) -> None:
-    """Formatting blanks both copies first; so copies of different volumes were written by two clusters at a time."""
+def _check_one_owner(found: FoundLabel, device: str) -> None:
+    """Formatting blanks both copies first. Different owners therefore mean two clusters that wrote at the same time, or
+    an import that was interrupted."""
     owners = {
         (
             label.cluster_uuid,
             label.volume_uuid,
         ): f'volume {label.volume} ({label.volume_uuid}) of cluster "{label.cluster_name}" ({label.cluster_uuid})'
-        for label in valid
+        for label in filter(None, found.copies)
     }
     if len(owners) > 1:
         what = f"the two copies of its label belong to different volumes: {' and '.join(owners.values())}"
-        raise LabelError(what, device=device, problem=LabelProblem.TWO_OWNERS)
+        raise TwoOwners(what, found, device=device)
 
 
 def check_member(label: Label, wwid: str, size_bytes: int = 0) -> None:

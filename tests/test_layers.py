@@ -28,7 +28,8 @@ PURE_HACTL = (
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
     "storage_checks/preflight", "volume/health/backoff", "volume/health/full_pool",
     "volume/health/reach", "volume/health/verdict", "volume/storage/sets",
-    "storage_checks/keys", "volume/offline/rules", "volume/settings", "volume/state_machine",
+    "storage_checks/keys", "volume/offline/rules", "volume/offline/import_rules", "volume/settings",
+    "volume/state_machine",
 )  # fmt: skip
 
 

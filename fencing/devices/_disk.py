@@ -80,6 +80,11 @@ class RawDisk:
             got = os.preadv(self._reader, [buffer], offset)
             return bytes(buffer[:got])
 
+    def read_unaligned(self, offset: int, length: int) -> bytes:
+        skipped = offset % BLOCK_BYTES
+        whole_blocks = -(-(skipped + length) // BLOCK_BYTES) * BLOCK_BYTES
+        return self.read_at(offset - skipped, whole_blocks)[skipped : skipped + length]
+
     def write_at(self, offset: int, data: bytes) -> int:
         """How many bytes were written."""
         with mmap.mmap(-1, len(data)) as buffer, RawDisk.around_io(self.writer(), len(data), True):
@@ -131,6 +136,9 @@ class DiskLabels(RawDisk):
         """Blank both copies, and the records beside them: for a disk that is about to become something else."""
         for slot in range(COPIES):
             self._write_block(bytes(LABEL_BYTES_MAX), slot)
+        self.erase_records()
+
+    def erase_records(self) -> None:
         self._write(RECORDS_OFFSET, bytes(RECORDS_END - RECORDS_OFFSET))
 
     @contextmanager

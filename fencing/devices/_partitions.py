@@ -41,11 +41,7 @@ def partition_disk(device: str, *, with_data: bool, at_least: int = 0) -> None:
     path = os.path.realpath(device)
     name = os.path.basename(path)
     wipe(path)
-    sector = sector_bytes(path)
-    table = _LABEL_PARTITION.format(first=MIB // sector, size=(LABEL_AREA_END - MIB) // sector)
-    if with_data:
-        size = max(room_bytes(path) & -MIB, at_least)
-        table += _DATA_PARTITION.format(first=LABEL_AREA_END // sector, size=-(-size // sector))
+    table = _table(sector_bytes(path), max(room_bytes(path) & -MIB, at_least) if with_data else None)
     mapped = _device_mapper.is_multipath(name)
     quiet = ["--no-reread", "--no-tell-kernel"] if mapped else []
     run_tool([*_SFDISK, *quiet, path], stdin=table)
@@ -56,6 +52,23 @@ def partition_disk(device: str, *, with_data: bool, at_least: int = 0) -> None:
         _wait_for(data)
         # an earlier volume's file system began at the same place
         wipe(data)
+
+
+def restore_partitions(device: str, at_least: int) -> None:
+    """Writes the partition table again if it is lost, and has the kernel read it. The data partition gets `at_least`
+    bytes or more. Nothing inside the partitions is written. OSError if that fails."""
+    path = os.path.realpath(device)
+    if not _table_data_bytes(path):
+        run_tool(["blockdev", "--flushbufs", path])
+        run_tool([*_SFDISK_IN_USE, "--wipe", "never", path], stdin=_table(sector_bytes(path), room_bytes(path)))
+    extend_data(path, at_least)
+
+
+def _table(sector: int, data: int | None) -> str:
+    table = _LABEL_PARTITION.format(first=MIB // sector, size=(LABEL_AREA_END - MIB) // sector)
+    if data is not None:
+        table += _DATA_PARTITION.format(first=LABEL_AREA_END // sector, size=-(-data // sector))
+    return table
 
 
 def sector_bytes(device: str) -> int:

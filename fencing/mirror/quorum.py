@@ -75,7 +75,7 @@ def read_label(lun: Lun, known: Label) -> Label | None:
     found = lun.labels.read()
     if found is None and lun.wwid in known.joining:
         return None
-    if found is None or found.label.volume_uuid != known.volume_uuid:
+    if found is None or (found.label.cluster_uuid, found.label.volume_uuid) != (known.cluster_uuid, known.volume_uuid):
         raise LabelError(f"it has no label of volume {known.volume}", device=lun.wwid, problem=LabelProblem.WRONG_SET)
     check_member(found.label, lun.wwid, lun.size_bytes())
     return found.label

@@ -464,6 +464,7 @@ class DiskClaim(FromAnyRelease):
     network: str
     avoid: tuple[str, ...]
     overwrite: bool
+    keep: bool
     dry_run: bool
 
 

@@ -30,6 +30,8 @@ class ClaimDisk(RootRequest[ClaimedDisk]):
     avoid: tuple[str, ...] = ()
     """The WWIDs of disks that are being replaced."""
     overwrite: bool = False
+    keep: bool = False
+    """The device is shared with its contents, for an import."""
     dry_run: bool = False
 
 

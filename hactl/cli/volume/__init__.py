@@ -1,7 +1,7 @@
 """`hactl volume` and its commands."""
 
 from hactl.cli.client import CommandGroup
-from hactl.cli.volume import adopt, change, create, luns, mirror, snapshot, start_stop, stopped, survey
+from hactl.cli.volume import adopt, change, create, imports, luns, mirror, snapshot, start_stop, stopped, survey
 
 volume = CommandGroup(
     "volume",
@@ -10,6 +10,7 @@ volume = CommandGroup(
         create.volume_add,
         survey.volume_survey,
         adopt.volume_adopt,
+        imports.volume_import,
         change.volume_list,
         change.volume_show,
         change.volume_move,

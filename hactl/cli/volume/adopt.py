@@ -213,7 +213,7 @@ def volume_adopt(
         fail(f"{why}. Nothing was changed; see docs/manual/migrate.md", Exit.REFUSED)
     adoption.carry_out(label, released, say)
     call(RescanDisks(volume=name, after="volume adopt"))
-    click.echo(f"volume {name} is adopted, and served by {_wait_until_served(name)}")
+    click.echo(f"volume {name} is adopted, and served by {wait_until_served(name)}")
 
 
 def _checked_scope(scope: str | None) -> str:
@@ -286,7 +286,7 @@ def _show_plan(adoption: Adoption, label: Label, state: Path | None, *, probe: b
         fail(f"{why}, so it cannot be adopted yet. All other checks have passed", Exit.REFUSED)
 
 
-def _wait_until_served(name: str) -> str | None:
+def wait_until_served(name: str) -> str | None:
     def read() -> VolumeStatus | None:
         return next((each for each in call(GetStatus()).volumes if each.name == name), None)
 

@@ -129,7 +129,7 @@ def volume_add(
     """
     cluster = load(config)
     settings.check_name(name)
-    own_disks = _local_mirror(disks, witness, stack, network, cluster.me)
+    own_disks = local_mirror(disks, witness, stack, network, cluster.me)
     stack = MIRROR if own_disks else stack
     if export == "none" and options["clients"]:
         fail("--clients cannot be used with --export none", Exit.USAGE)
@@ -182,7 +182,7 @@ def volume_add(
         click.echo(f"on a client: {settings.mount_command(new.address)}")
 
 
-def _local_mirror(
+def local_mirror(
     disks: Sequence[str | NodeDisk], witness: str | NodeDisk | None, stack: str | None, network: str, me: str
 ) -> list[NodeDisk]:
     """Returns the two legs and the mirror witness, or nothing for a volume on shared storage."""

@@ -15,6 +15,7 @@ from fencing.devices import _discover
 from fencing.devices._disk import size_bytes
 from fencing.devices._disk import wwid as wwid_of
 from fencing.devices._partitions import known_data_bytes, room_bytes, sector_bytes
+from fencing.errors import LabelProblem
 from fencing.label import Disk, Label
 from fencing.mirror.members import COMPLETE
 from hactl.config.notation import as_wwid, matching_wwids
@@ -96,12 +97,14 @@ def read_disks() -> list[Disk]:
 
 
 def has_no_label(device: str) -> bool:
-    """A disk that cannot be read may have one."""
+    """Returns whether the disk has no label that was written for its WWID. One that cannot be read may have one."""
     try:
         disk = _discover.look_at(device)
     except OSError:
         return False
-    return disk.label is None and not disk.problem
+    if isinstance(disk.label, Label):
+        return disk.wwid not in disk.label.wwids
+    return disk.label is None or getattr(disk.label, "problem", None) is LabelProblem.DAMAGED
 
 
 def refuse_adopted(device: str) -> None:

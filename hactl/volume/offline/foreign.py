@@ -15,7 +15,6 @@ from pathlib import Path
 from fencing.devices import _device_mapper
 from fencing.devices._disk import RawDisk, size_bytes
 from fencing.devices._partitions import run_tool
-from fencing.label import BLOCK_BYTES
 from fs.adoption import lvm_report
 from fs.adoption.layout import SECTOR_BYTES, DataLayout, LunPlace, MapSegment
 from fs.mount import superblock
@@ -86,10 +85,8 @@ class ForeignData:
     def _read(self, first: int, count: int) -> bytes:
         data = b""
         for place, sectors in self.layout.pieces(first, count):
-            skipped, length = place.sector * SECTOR_BYTES % BLOCK_BYTES, sectors * SECTOR_BYTES
             with closing(RawDisk(self.devices[place.wwid], place.wwid)) as disk:
-                whole_blocks = -(-(skipped + length) // BLOCK_BYTES) * BLOCK_BYTES
-                data += disk.read_at(place.sector * SECTOR_BYTES - skipped, whole_blocks)[skipped : skipped + length]
+                data += disk.read_unaligned(place.sector * SECTOR_BYTES, sectors * SECTOR_BYTES)
         return data
 
 

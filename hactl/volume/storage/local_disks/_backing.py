@@ -49,7 +49,9 @@ class Backing:
                 found[path.stem] = Note(**json.loads(path.read_text()))
         return found
 
-    def claim(self, device: str, volume: str, *, avoid: Collection[str], overwrite: bool, dry_run: bool) -> str:
+    def claim(
+        self, device: str, volume: str, *, avoid: Collection[str], may_have_data: bool, erase: bool, dry_run: bool
+    ) -> str:
         """Returns the WWID for this device, or for a mirror witness if `device` is empty. A repeated command gets the
         same one, unless that is in `avoid`."""
         notes = self.notes()
@@ -66,8 +68,8 @@ class Backing:
         same = (wwid for wwid, note in notes.items() if (note.device, note.volume) == (device, volume))
         wwid = next((wwid for wwid in same if wwid not in avoid), None)
         if device and (wwid is None or _is_free(device)):
-            _require_unused(device, overwrite=overwrite)
-            if overwrite and not dry_run:
+            _require_unused(device, may_have_data=may_have_data)
+            if erase and not dry_run:
                 blank(device)
                 _reread_partitions(device)
         wwid = wwid or WWID_PREFIX + secrets.token_hex(RANDOM_DIGITS // 2)
@@ -158,8 +160,8 @@ def _is_free(device: str) -> bool:
     return True
 
 
-def _require_unused(device: str, *, overwrite: bool) -> None:
+def _require_unused(device: str, *, may_have_data: bool) -> None:
     if not _is_free(device):
         raise RequestRefused(f"{device} is in use; `lsblk {device}` and `hactl disk list` may show by what")
-    if not overwrite and (found := contents(device)):
+    if not may_have_data and (found := contents(device)):
         raise RequestRefused(f"{device} is not empty ({', '.join(found)}); --force overwrites it")

@@ -108,7 +108,12 @@ class LocalDisks:
             _initiator.require_prerequisites()
         avoid = {*gone, *request.avoid}
         wwid = self.backing().claim(
-            request.device, request.volume, avoid=avoid, overwrite=request.overwrite, dry_run=request.dry_run
+            request.device,
+            request.volume,
+            avoid=avoid,
+            may_have_data=request.overwrite or request.keep,
+            erase=request.overwrite,
+            dry_run=request.dry_run,
         )
         heartbeats = config.cluster.me(config.me).address
         size, sector = geometry(request.device) if request.device else (0, 0)

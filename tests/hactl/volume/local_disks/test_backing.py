@@ -27,9 +27,8 @@ def host(tmp_path, monkeypatch):
 
 def claim(host, device="", volume="v1", *, boot="first", avoid=(), overwrite=False, dry_run=False):
     backing = Backing(directory=host / "disks", boot=boot)
-    return backing.claim(
-        device and str(host / "dev" / device), volume, avoid=avoid, overwrite=overwrite, dry_run=dry_run
-    )
+    path = device and str(host / "dev" / device)
+    return backing.claim(path, volume, avoid=avoid, may_have_data=overwrite, erase=overwrite, dry_run=dry_run)
 
 
 def locate(host, wwid, boot):
