@@ -1,7 +1,7 @@
 """The files that a host needs besides the Python modules, if hactl was installed from a wheel.
 
-The Debian package installs deploy/systemd and deploy/udev as they are. Here their paths are replaced by those of the
-Python environment.
+The Debian packages install their units and udev rules as they are. Here their paths are replaced by those of the Python
+environment.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ import hactl
 UNITS = Path("/usr/local/lib/systemd/system")
 RULES = Path("/etc/udev/rules.d")
 PATH_GATE = Path("/usr/local/lib/hactl/path-gate")
+CLIENT_UNITS = ("debian/hactl-clerk.service", "probe/hactl-probe.service")
+"""These have Debian packages of their own, but the wheel contains their programs."""
 COMMAND = Path("/usr/local/bin/hactl")
 PIPX = "PIPX_HOME=/opt/pipx PIPX_BIN_DIR=/usr/local/bin pipx install"
 IN_SYSTEM_PYTHON = (
@@ -48,6 +50,7 @@ class WheelInstallation:
         """Returns the text that each file must have."""
         deploy = self.prefix / "share/hactl/deploy"
         sources = {PATH_GATE: deploy / "bin/path-gate"}
+        sources |= {UNITS / Path(unit).name: deploy / unit for unit in CLIENT_UNITS}
         for target, directory in ((UNITS, deploy / "systemd"), (RULES, deploy / "udev")):
             sources |= {target / path.relative_to(directory): path for path in directory.rglob("*") if path.is_file()}
         return {target: self._adapted(source.read_text()) for target, source in sorted(sources.items())}
@@ -55,6 +58,7 @@ class WheelInstallation:
     def _adapted(self, text: str) -> str:
         places = {
             "Environment=PYTHONPATH=/usr/lib/hactl\n": "",
+            "Environment=PYTHONPATH=/usr/lib/hactl-probe\n": "",
             "PYTHONPATH=/usr/lib/hactl ": "",
             "/usr/lib/hactl/path-gate": str(PATH_GATE),
             "/usr/bin/python3": f"{self.prefix}/bin/python",

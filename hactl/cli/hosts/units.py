@@ -20,7 +20,8 @@ def install_units() -> None:
     """Install the systemd units of a pipx installation.
 
     The command also installs the udev rules, and links /usr/local/bin/hactl. `hactl init` and `hactl join` run it for
-    you. Run it yourself after an upgrade with pipx, and on a node to which you copy hactl.toml.
+    you. Run it yourself after an upgrade with pipx, on a node to which you copy hactl.toml, and on a client that is to
+    run hactl-clerk or hactl-probe. It enables no unit.
     """
     if not ensure_units():
         unchanged("the units are up to date")

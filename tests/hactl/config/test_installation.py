@@ -23,6 +23,15 @@ def test_no_file_refers_to_a_path_of_the_debian_package(tmp_path):
     assert [path for path, text in files.items() if any(word in text for word in debian)] == []
 
 
+def test_the_clerk_and_the_probe_get_units_that_run_from_the_environment(tmp_path):
+    (tmp_path / "share").mkdir()
+    (tmp_path / "share/hactl").symlink_to(TOP)
+    files = WheelInstallation(tmp_path).files()
+    assert f"ExecStart={tmp_path}/bin/hactl-clerk run" in files[installation.UNITS / "hactl-clerk.service"]
+    probe = files[installation.UNITS / "hactl-probe.service"]
+    assert f"ExecStart={tmp_path}/bin/python -P -m hactl.monitor.probe" in probe
+
+
 def test_an_environment_that_others_can_change_is_refused(tmp_path):
     (tmp_path / "bin").mkdir()
     tmp_path.chmod(0o777)
