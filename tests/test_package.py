@@ -42,6 +42,10 @@ def test_the_runbook_of_every_alert_is_where_its_mail_points(package: Path) -> N
     assert pages and [page for page in pages if not (package / page).is_file()] == []
 
 
+def test_the_changelog_is_installed_where_the_manual_says(package: Path) -> None:
+    assert (package / "usr/share/doc/hactl/CHANGELOG.md").read_text() == (TOP / "CHANGELOG.md").read_text()
+
+
 def test_the_monitoring_files_are_not_compressed(package: Path) -> None:
     installed = package / "usr/share/doc/hactl/prometheus"
     assert {path.name for path in installed.iterdir()} == {path.name for path in PROMETHEUS.iterdir()}
