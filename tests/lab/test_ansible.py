@@ -84,7 +84,7 @@ class Site:
         self._environment, self._work = environment, work
         self.output = ""
 
-    def play(self, *options, volumes=VOLUMES, fails=False, **keywords):
+    def play(self, *options, volumes=VOLUMES, **keywords):
         """Returns the names of the tasks that report a change."""
         login = {"ansible_python_interpreter": "/usr/bin/python3", "ansible_ssh_private_key_file": str(self._key)}
         hosts = {node.name: {"ansible_host": node.addresses[MGMT], **login} for node in self.nodes}
@@ -108,7 +108,7 @@ class Site:
             code = subprocess.run(argv, cwd=self._work, env=self._environment, timeout=900, **streams).returncode
         self.output = (self._work / "output").read_text()
         print(options, f"{time.monotonic() - began:.0f} s", self.output.rpartition("PLAY RECAP")[2][-500:])
-        assert bool(code) == fails, self.output[-6000:]
+        assert code == 0, self.output[-6000:]
         tasks = re.findall(r"^TASK \[hactl : (.*?)\] \*(.*?)(?=^TASK|\Z)", self.output, re.MULTILINE | re.DOTALL)
         changed = {name for name, text in tasks if "\nchanged: [" in text}
         assert bool(changed) == bool(re.search(r" changed=[1-9]", self.output))
@@ -154,6 +154,31 @@ def test_the_role_passes_ansible_lint(environment, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.parametrize(
+    ("others", "volume", "message"),
+    [
+        (["absent"], {}, "must run on exactly the hosts"),
+        ([], {"settings": ["--force"]}, "must not have --force"),
+        ([], {"add_options": ["--clients=0.0.0.0/0"]}, "must not have --force or --clients"),
+        ([], {"export": ["/ *(rw)"]}, "Supported parameters include"),
+    ],
+)
+def test_a_wrong_declaration_is_refused(environment, tmp_path, others, volume, message):
+    """The play runs on this machine, in check mode."""
+    names = [os.uname().nodename.partition(".")[0], *others]
+    variables = {
+        "hactl_cluster": "demo",
+        "hactl_package": "hactl.deb",
+        "hactl_nodes": [{"name": name, "number": 1, "addresses": ["127.0.0.1"]} for name in names],
+        "hactl_volumes": [VOLUMES[0] | volume],
+    }
+    play = {"hosts": "localhost", "gather_facts": False, "roles": ["hactl"], "vars": variables}
+    (tmp_path / "site.json").write_text(json.dumps([play]))
+    argv = ["ansible-playbook", "--check", "site.json"]
+    done = subprocess.run(argv, cwd=tmp_path, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    assert done.returncode == 2 and message in done.stdout, done.stdout + done.stderr
+
+
 def test_check_mode_works_on_hosts_without_hactl(site):
     before = site.state()
     assert site.play("--check") == {
@@ -195,12 +220,6 @@ def test_check_mode_reports_a_new_declaration_and_a_run_applies_it(site):
     assert (site.state(), site.commands()) == (before, commands)
     assert site.play(volumes=volumes) == expected
     assert site.exported("v1") == ["/home"] and status(site.nodes)["volumes"][0]["threads"] == 16
-
-
-def test_a_part_of_the_nodes_and_the_option_force_are_refused(site):
-    assert site.play("--limit=n1", fails=True) == set() and "exactly the hosts" in site.output
-    forced = [VOLUMES[0] | {"settings": ["--force"]}]
-    assert site.play(volumes=forced, fails=True) == set() and "must not have --force" in site.output
 
 
 def test_a_first_node_that_lost_its_configuration_rejoins_and_creates_no_cluster(site):
