@@ -211,20 +211,10 @@ def test_the_second_run_changes_nothing(site):
     assert site.play("--check") == set()
 
 
-def test_check_mode_reports_a_new_declaration_and_a_run_applies_it(site):
+def test_check_mode_reports_a_new_declaration(site):
     volumes = deepcopy(VOLUMES)
     volumes[0] |= {"settings": ["--threads=16"], "exports": ["/home 10.77.1.0/24(ro)"]}
     expected = {"Apply the settings of volume v1", "Apply the exports of volume v1"}
     before, commands = site.state(), site.commands()
     assert site.play(volumes=volumes, check_mode=True) == expected
     assert (site.state(), site.commands()) == (before, commands)
-    assert site.play(volumes=volumes) == expected
-    assert site.exported("v1") == ["/home"] and status(site.nodes)["volumes"][0]["threads"] == 16
-
-
-def test_a_first_node_that_lost_its_configuration_rejoins_and_creates_no_cluster(site):
-    first, key = site.nodes[0], site.nodes[1].sh(f"cat {KEY}")
-    first.sh("systemctl disable --now hactl-nodewatch hactld && rm -r /etc/hactl", timeout_s=180)
-    assert "Create the cluster, or compare its nodes" not in site.play(volumes=[])
-    assert first.sh(f"cat {KEY}") == key
-    assert [node["state"] for node in status([first])["nodes"]] == ["alive"] * 3

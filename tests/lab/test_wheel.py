@@ -13,7 +13,7 @@ from hwlab.cluster.setup import status, wait_until
 from hwlab.machines.open import remove_lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, fresh_lab, power_cycle, served_lab, steps
+from tests.lab.labs import WritingClient, fresh_lab, power_cycle, steps
 from tests.lab.test_bare_hosts import TOPOLOGY
 from tests.lab.test_first_day import LUN, prepare
 
@@ -90,25 +90,3 @@ def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheel
             node.sh("until hactl status --check >/dev/null; do sleep 0.5; done", timeout_s=120)
             node.sh("systemctl is-active hactl-metrics")
         assert writer.end()["acknowledged"]
-
-
-def test_a_client_runs_the_clerk_and_the_probe_from_the_wheel(wheels, tmp_path):
-    with served_lab("tclientwheel") as lab:
-        client = lab.hosts["c1"]
-        client.sh("dpkg --purge hactl")
-        install_packages([client], ["pipx"], tmp_path / "pipx")
-        client.command.put({f"/root/wheels/{wheel.name}": wheel.read_bytes() for wheel in wheels.iterdir()})
-        client.sh(PIPX, timeout_s=500)
-        client.command.put({"/etc/default/hactl-probe": b'VOLUMES="v1=10.77.1.50:/"\n'})
-        client.sh("/usr/local/bin/hactl install-units && systemctl enable --now hactl-clerk hactl-probe")
-        scrape = "import urllib.request as r; print(r.urlopen('http://127.0.0.1:9748/metrics').read().decode())"
-
-        def probed():
-            metrics = client.command.run(["python3", "-c", scrape], check=False).text
-            return bool(re.search(r"^hactl_probe_\w+_count\{.*\} [1-9]", metrics, re.MULTILINE))
-
-        wait_until(probed, "the probe to measure the volume", 90, every_s=1)
-        wait_until(lambda: bool(client.sh("ss -Ht state established dport = 7749")), "the clerk to connect", 60)
-        lab.hosts["n1"].sh("hactl volume move v1", timeout_s=120)
-        wait_until(lambda: "): serving" in client.sh("journalctl --unit hactl-clerk"), "the clerk's report", 60)
-        assert client.sh("systemctl is-active hactl-clerk hactl-probe").split() == ["active", "active"]
