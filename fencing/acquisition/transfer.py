@@ -76,7 +76,7 @@ def transfer(
     label, empty = decide()
     if label.epoch >= handle.epoch or set(label.all_wwids) != {lun.wwid for lun in luns}:
         raise LostRace("a node has just used the volume", device=label.volume)
-    wanted, label = label.wanted, replace(label, wanted="stopped", epoch=handle.epoch, seq=label.seq + 1)
+    wanted, label = label.wanted, replace(label, wanted="stopped", epoch=handle.epoch, seq=label.seq + 1, round=0)
     for is_empty in (False, True):
         group = [lun for lun in handle.luns if lun.labelled and (lun.wwid in empty) == is_empty]
         for lun in group:

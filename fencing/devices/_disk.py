@@ -144,7 +144,9 @@ class DiskLabels(RawDisk):
     @contextmanager
     def quiet(self) -> Iterator[None]:
         """Waits until no command of this node is on its way to the disk, and keeps udev from reading it. Other readers
-        are not waited for longer than QUIET_S. The labels were read before, so a descriptor is open."""
+        are not waited for longer than QUIET_S."""
+        if self._reader < 0:
+            self._reader = self._open(os.O_RDONLY)
         # not the reader if there is a writer, whose own lock would be in the way
         descriptor, end = self._writer if self._writer >= 0 else self._reader, time.monotonic() + QUIET_S
         with one_command_at_a_time(os.path.basename(self._device)):
@@ -197,11 +199,6 @@ class NoLabels(DiskLabels):
 
     def writer(self) -> int:
         raise OSError(errno.EROFS, "the disk holds the data of an adopted volume")
-
-    def quiet(self) -> AbstractContextManager[None]:  # type: ignore[override]
-        if self._reader < 0:
-            self._reader = self._open(os.O_RDONLY)
-        return super().quiet()
 
 
 def label_on(labels: LabelStore) -> tuple[Label | None, str]:

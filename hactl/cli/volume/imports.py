@@ -43,7 +43,7 @@ from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
 from hactl.volume.offline.create import require_security, require_stack
-from hactl.volume.offline.disks import named_wwid, wwid_or_name
+from hactl.volume.offline.disks import device_named, named_wwid, wwid_or_name
 from hactl.volume.offline.import_rules import ImportPlan, ImportRequest, NamedDisk, finished_import, plan_import
 from hactl.volume.offline.importing import ImportedDisks, data_devices
 
@@ -99,7 +99,7 @@ def volume_import(
     config: Path,
     **options: Unpack[SettingOptions],
 ) -> None:
-    """Take a volume of another cluster, or a copy of one, into this cluster.
+    """Take over a volume of another cluster, or a copy of one.
 
     Name all LUNs of the volume. Its data, exports and other settings are kept, unless options override them. The old
     cluster can never write to these LUNs again. If the command is interrupted, repeat it.
@@ -176,7 +176,7 @@ def _checked(typed: ChangeSettings, found: Sequence[NamedDisk], cluster: Config)
 
 def _refuse_conflicts(plan: ImportPlan, found: Sequence[NamedDisk], state: ClusterStatus, *, reuse_name: bool) -> None:
     """An interrupted import may have left the volume in the cluster's list."""
-    label, devices = plan.label, {disk.device for disk in found}
+    label, devices = plan.label, {device_named(disk.wwid) for disk in found}
     same = [volume for volume in state.volumes if volume.uuid == label.volume_uuid]
     if plan.resumed and all(volume.name == label.volume and not volume.is_served for volume in same):
         if not same:

@@ -413,7 +413,7 @@ def command(site: Site, monkeypatch: pytest.MonkeyPatch, *words: str) -> Result:
     monkeypatch.setattr(cli, "load", lambda path: config)
     monkeypatch.setattr(cli, "_checked_in_cluster", lambda new, adoption: new)
     monkeypatch.setattr(cli, "accepted_risk", lambda *_, **__: "")
-    for name in ("refuse_known", "call", "_wait_until_served"):
+    for name in ("refuse_known", "call", "wait_until_served"):
         monkeypatch.setattr(cli, name, lambda *_: None)
     monkeypatch.setattr(adopt, "in_use", lambda device: "")
     monkeypatch.setattr("hactl.volume.offline.disks.visible_disks", lambda: [("m", "m")])

@@ -110,7 +110,7 @@ class Site:
 
 
 SETTINGS = {"address": "10.77.1.50/24", "exports": EXPORTS}
-LVM = served("a", "b", stack="lvm")
+LVM = served("a", "b", stack="lvm", round=9)
 SITES = {
     "one LUN": lambda: Site(served("a"), {"a": "a"}),
     "a copy": lambda: Site(served("a"), {"x": "a"}),
@@ -249,7 +249,7 @@ def test_the_copy_of_an_adopted_volume_never_takes_the_original_data():
 
 
 def test_luns_from_different_moments_are_refused():
-    site = Site(replace(LVM, round=9), {"x": "a", "y": "b"})
+    site = Site(LVM, {"x": "a", "y": "b"})
     site.put("y", replace(LVM, round=5).on("b"))
     with pytest.raises(HaError, match="/dev/y has older data"):
         site.plan()
