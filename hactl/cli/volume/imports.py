@@ -230,5 +230,5 @@ def _steps(plan: ImportPlan, names: dict[str, str]) -> Iterator[str]:
     yield from (f"it exports {export}" for export in (*(f"/ to {rule}" for rule in label.clients), *label.exports))
     if old is None and not label.clients:
         yield "it has no export until you run `hactl export import`"
-    clients = "clients stay mounted" if plan.keeps_clients else "clients must mount it anew"
+    clients = "clients stay mounted" if plan.keeps_clients else "clients must mount it again"
     yield f"{'a node serves it' if label.wanted == 'started' else 'it stays stopped'} on {label.address}; {clients}"
