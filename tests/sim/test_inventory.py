@@ -235,6 +235,20 @@ def test_a_volume_without_labels_is_forgotten_only_if_an_administrator_removed_i
     alone.until(lambda: alone.reports(alone.n1) == {})
 
 
+def test_a_new_volume_is_served_under_the_name_of_one_that_was_stopped_and_removed(alone):
+    alone.serve()
+    alone.outages.may_be_stopped = lambda volume: True
+    alone.call(alone.n1, StopVolume(volume="v1"))
+    alone.until(lambda: alone.reports(alone.n1)["v1"].phase == "standby")
+    label = alone.label(alone.unit)
+    alone.unit.blocks.clear()
+    alone.call(alone.n1, RescanDisks(removed="uuid-v1"))
+    alone.until(lambda: alone.reports(alone.n1) == {})
+    seed_label(alone.unit, replace(label, volume_uuid="another", wanted="started"))
+    alone.until(lambda: alone.server("v1"))
+    assert not alone.has_logged("this node is revoked")
+
+
 def test_a_volume_that_was_renamed_elsewhere_uses_no_epoch_of_its_old_name_again(monkeypatch):
     with scenario(nodes=1) as cluster:
         disks = Descriptors(cluster, monkeypatch)

@@ -35,7 +35,7 @@ def decide(plan: PlacementPlan, facts: ClusterFacts) -> PlacementPlan:
     if plan.term != facts.term:
         plan = begin(facts.term, facts)
     volumes = facts.volumes()
-    plan = _weigh(_forget_renamed(plan, volumes, facts), facts)
+    plan = _weigh(_forget_removed(_forget_renamed(plan, volumes, facts), volumes, facts), facts)
     plan = replace(plan, power=frozenset(), revokes=(), stalls=stall_timers(plan, facts))
     plan = replace(plan, pauses=note_pauses(plan, facts))
     blocked: dict[str, str] = {}
@@ -55,9 +55,24 @@ def _forget_renamed(plan: PlacementPlan, volumes: list[str], facts: ClusterFacts
     gone = plan.table.keys() - set(volumes)
     if not gone:
         return plan
-    present = {each.uuid for node in facts.nodes.values() if node.report for each in node.report.volumes.values()}
+    present = _reported_uuids(facts)
     table = {name: each for name, each in plan.table.items() if name not in gone or each.uuid not in present}
     return replace(plan, table=table)
+
+
+def _forget_removed(plan: PlacementPlan, volumes: list[str], facts: ClusterFacts) -> PlacementPlan:
+    """Without the stop of a removed volume whose name another one has now. No node follows that order, so the leader
+    would wait for its last primary, and then revoke it."""
+    stops = {name: each.uuid for name in volumes if (each := plan.table.get(name)) and each.stop and each.uuid}
+    present = _reported_uuids(facts) if stops else set()
+    removed = {name for name, uuid in stops.items() if uuid not in present}
+    if not removed:
+        return plan
+    return replace(plan, table={name: each for name, each in plan.table.items() if name not in removed})
+
+
+def _reported_uuids(facts: ClusterFacts) -> set[str]:
+    return {each.uuid for node in facts.nodes.values() if node.report for each in node.report.volumes.values()}
 
 
 def _weigh(plan: PlacementPlan, facts: ClusterFacts) -> PlacementPlan:
