@@ -24,11 +24,13 @@ def release_too_early(keeper: MirrorKeeper) -> None:
 def lose_bitmap(kernel: Kernel, *arguments: object) -> None:
     ASSEMBLE(kernel, *arguments)
     kernel.needed.clear()
+    kernel.to_copy.clear()
 
 
 def forget_missing_leg(kernel: Kernel, *arguments: object) -> None:
     GROW(kernel, *arguments)
     kernel.needed.clear()
+    kernel.to_copy.clear()
     for array in kernel.world.arrays.values():
         array.bits, array.size = set(), kernel.size
 
