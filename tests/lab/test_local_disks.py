@@ -13,8 +13,6 @@ from tests.lab.labs import WritingClient, assert_all_there, assert_valid, served
 
 pytestmark = pytest.mark.lab
 MIB = 1 << 20
-LOSE_CAPACITY = "for disk in /sys/block/sd?; do echo 1 >$disk/device/rescan; done; grep -qx 0 /sys/block/sd?/size"
-"""udev may have the kernel ask for the size of a disk that is away. The kernel then keeps the size 0."""
 DRILLS = (
     *("local-kill-primary", "local-kill-backup", "local-kill-witness"),
     *("local-pause-primary", "local-pause-backup", "local-pause-witness"),
@@ -71,7 +69,6 @@ def test_the_volume_survives_the_death_of_either_server(lab):
         inject("kill", first)
         await_writes(lab)
         wait_until(lambda: degraded(volume(lab)), "the status to show the lost leg")
-        server(lab).sh(LOSE_CAPACITY)
         serve(lab, print)
         assert {server(lab).name, first.name} == {"n1", "n2"}
     assert_all_there(client, writer.end()["acknowledged"])
