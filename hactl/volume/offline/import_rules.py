@@ -52,13 +52,16 @@ class NamedDisk:
     @property
     def former_wwid(self) -> str:
         """The WWID for which its label was written."""
-        return self.label.wwids[max(self.label.member, 0)] if self.label else self.wwid
+        return _written_for(self.label) if self.label else self.wwid
 
-    def is_owned(self, label: Label | None, identity: Identity) -> bool:
+    def is_owned(self, label: Label, identity: Identity) -> bool:
         """Returns whether that label was written for this very disk, by this cluster."""
-        if label is None or label.cluster_uuid != identity.cluster_uuid:
-            return False
-        return label.wwids[max(label.member, 0)] == self.wwid
+        return label.cluster_uuid == identity.cluster_uuid and _written_for(label) == self.wwid
+
+
+def _written_for(label: Label) -> str:
+    """A label of format 1 has one LUN, and does not say which member it is."""
+    return label.wwids[max(label.member, 0)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -197,11 +200,11 @@ def _rebuilt(disks: Sequence[NamedDisk], request: ImportRequest) -> Label:
 def _taken(old: Label, disks: Sequence[NamedDisk], request: ImportRequest) -> ImportPlan:
     if unfinished(old):
         _refuse(f"the adoption of volume {old.volume} was never finished: use `hactl volume adopt`")
-    seen: dict[str, str] = {}
+    devices: dict[str, str] = {}
     for disk in (disk for disk in disks if disk.label):
         if disk.former_wwid not in old.wwids:
             _refuse(f"{disk.device} is no longer a part of volume {old.volume}")
-        if (other := seen.setdefault(disk.former_wwid, disk.device)) != disk.device:
+        if (other := devices.setdefault(disk.former_wwid, disk.device)) != disk.device:
             _refuse(f"{other} and {disk.device} are copies of the same LUN, {disk.former_wwid}")
         if disk.size_bytes < (size := old.size_of(disk.former_wwid)):
             _refuse(f"{disk.device} has {disk.size_bytes} bytes, but the LUN of volume {old.volume} had {size}")
