@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection
 from ipaddress import IPv4Address
 
 from fs.address import frames
+from fs.kernel import _libc
 from fs.kernel._background import BackgroundThread
 
 _log = logging.getLogger(__name__)
@@ -21,7 +22,6 @@ INTERVAL_S = 0.05
 """Between two announcements, however often somebody claims the address."""
 REPEAT_MS = 300
 """Announced once more after this: the claimant may have gone on after the first time."""
-_FRAME_BYTES = 128
 _FRAMES_MAX = 64
 """Read at once; the rest wakes the thread again."""
 
@@ -45,17 +45,21 @@ class Defence:
         self._announce = announce
         self._now_s = now_s
         self._last_s = float("-inf")
+        self._listening: tuple[object, ...] = ()
 
     def listen(self, link: socket.socket, macs: Collection[bytes], addresses: tuple[IPv4Address, ...]) -> None:
         """`link` receives the ARP packets of the served networks, and does not block. `macs`: this node's
         there. May be called again."""
-        self._background.watch(link.fileno(), lambda: self._read(link, macs, addresses))
+        if self._listening != (link, macs, addresses):
+            _libc.attach_filter(link, frames.only_from(addresses))
+            self._background.watch(link.fileno(), lambda: self._read(link, macs, addresses))
+            self._listening = link, macs, addresses
 
     def _read(self, link: socket.socket, macs: Collection[bytes], addresses: tuple[IPv4Address, ...]) -> None:
         claimant, claimed = b"", ""
         for _ in range(_FRAMES_MAX):
             try:
-                frame = link.recv(_FRAME_BYTES)
+                frame = link.recv(frames.FRAME_BYTES)
             except OSError:
                 break  # all are read, or the link went down
             for address in addresses:

@@ -6,7 +6,7 @@ ARP: RFC 826, gratuitous forms as in RFC 5227. Neighbour discovery: RFC 4861. TC
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address, IPv6Address
 
 _BROADCAST = b"\xff" * 6
@@ -20,7 +20,9 @@ _SOURCE_MAC_OPTION, _TARGET_MAC_OPTION = b"\1\1", b"\2\1"
 _DO_NOT_FRAGMENT = 0x4000
 _REQUEST, _REPLY = 1, 2
 _ACK = 0x10
+_LOAD_WORD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 
+FRAME_BYTES = 128
 ANSWERED_AT = {4: slice(28, 32), 6: slice(62, 78)}
 """Where an ARP reply and a neighbour advertisement have the address for which they answer."""
 
@@ -85,6 +87,17 @@ def neighbour_answer(frame: bytes, own_mac: bytes) -> tuple[IpAddress, bytes] | 
     if kind == ETH_IPV6 and len(frame) >= 78 and (frame[20], frame[54]) == (ICMPV6, ADVERTISEMENT):
         return IPv6Address(frame[ANSWERED_AT[6]]), frame[6:12]
     return None
+
+
+def only_from(senders: Iterable[IpAddress]) -> list[tuple[int, int, int, int]]:
+    """Returns a socket filter for ARP packets or advertisements, which compares the last four bytes of the address.
+    Other traffic then neither wakes the reader nor crowds a frame out."""
+    program: list[tuple[int, int, int, int]] = []
+    for sender in senders:
+        last_word_at = ANSWERED_AT[sender.version].stop - 4
+        program += [(_LOAD_WORD, 0, 0, last_word_at), (_IF_EQUAL, 0, 1, int(sender) & 0xFFFFFFFF)]
+        program += [(_RETURN, 0, 0, FRAME_BYTES)]
+    return [*program, (_RETURN, 0, 0, 0)]
 
 
 def neighbour_advertisement(mac: bytes, address: IPv6Address) -> bytes:

@@ -21,10 +21,8 @@ from fs.address.links import _interfaces, _kinds
 from fs.kernel import _libc
 from fs.model import LinkAnswers
 
-_FRAME_BYTES = 128
 _FRAMES_MAX = 256
 _CLIENTS_MAX = 64
-_LOAD_WORD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +61,7 @@ class Neighbours:
             kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
             with _kinds.visiting(_kinds.HOST_NAMESPACE):
                 receiver = socket.socket(socket.AF_PACKET, kind, 0)
-            _receive_only_from(receiver, ())
+            _libc.attach_filter(receiver, frames.only_from(()))
             self._sockets = socket.socket(socket.AF_PACKET, kind, 0), receiver
         return self._sockets
 
@@ -88,7 +86,7 @@ class Neighbours:
         targets = [ip for ip in map(ipaddress.ip_address, addresses) if ip in link.interfaces[0].network]
         with contextlib.suppress(OSError):
             if (wanted := frozenset(targets)) != self._filtered:
-                _receive_only_from(receiver, wanted)
+                _libc.attach_filter(receiver, frames.only_from(wanted))
                 self._filtered = wanted
             own_mac = receiver.getsockname()[4]
             for target in targets:
@@ -102,7 +100,7 @@ class Neighbours:
         arrived = []
         with contextlib.suppress(OSError):  # All frames are read, or the parent went down.
             for _ in range(_FRAMES_MAX) if self._sockets else ():
-                arrived.append(self._open()[1].recv(_FRAME_BYTES))
+                arrived.append(self._open()[1].recv(frames.FRAME_BYTES))
         if asked is None:
             return None
         attachment, own_mac, targets = asked
@@ -113,13 +111,3 @@ class Neighbours:
             host=str(attachment.own),
             macs={str(target): self._macs.get(target, b"").hex(":") for target in targets},
         )
-
-
-def _receive_only_from(receiver: socket.socket, targets: Iterable[IpAddress]) -> None:
-    """The kernel compares the last four bytes of the answered address, so other traffic cannot crowd an answer out."""
-    program: list[tuple[int, int, int, int]] = []
-    for target in targets:
-        last_word_at = frames.ANSWERED_AT[target.version].stop - 4
-        program += [(_LOAD_WORD, 0, 0, last_word_at), (_IF_EQUAL, 0, 1, int(target) & 0xFFFFFFFF)]
-        program += [(_RETURN, 0, 0, _FRAME_BYTES)]
-    _libc.attach_filter(receiver, [*program, (_RETURN, 0, 0, 0)])

@@ -1,5 +1,6 @@
 """Defending the served address against a station that also claims it."""
 
+import select
 import socket
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address
@@ -27,7 +28,7 @@ class Network:
         defence.listen(link, [OWN], (IPv4Address("10.77.1.49"), ADDRESS))
 
     def watch(self, fd: int, readable: Callable[[], None]) -> None:
-        self.readable = readable
+        self.fd, self.readable = fd, readable
 
     def later(self, delay_ms: float, callback: Callable[[], object]) -> None:
         self.delayed.append((delay_ms, callback))
@@ -86,6 +87,12 @@ def test_an_address_of_another_node_is_not_announced(network: Network) -> None:
 )
 def test_other_packets_are_no_claim(network: Network, frame: bytes) -> None:
     assert network.deliver(frame) == 0 and network.delayed == []
+
+
+def test_only_a_packet_from_the_floating_ip_wakes_the_thread(network):
+    for address, woken in ((IPv4Address("10.77.1.51"), []), (ADDRESS, [network.fd])):
+        network.wire.send(arp_from(OTHER, address))
+        assert select.select([network.fd], [], [], 0)[0] == woken
 
 
 def test_a_flood_of_claims_is_not_answered_one_by_one(network: Network) -> None:
