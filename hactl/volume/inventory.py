@@ -10,7 +10,6 @@ that does not answer neither hides a volume that this node holds, nor keeps one 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
@@ -96,8 +95,7 @@ class Inventory:
     async def watch(self) -> None:
         """Find volumes that came or changed. For ever."""
         while True:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self.node.scan_due.wait(), SCAN_EVERY_S)
+            await self.node.turns.rest(self.node.scan_due, SCAN_EVERY_S)
             self.node.scan_due.clear()
             await self.scan()
 

@@ -69,7 +69,7 @@ class VolumeRuntime:
     resumed_ms: int | None = None
     """When the last overdue interruption or long fault ended."""
     _timer: asyncio.TimerHandle | None = None
-    _queued: bool = False
+    queued: bool = False
     """A step waits for its turn."""
     _unrecorded: bool = False
     """The order to leave the volume could not be recorded."""
@@ -95,7 +95,7 @@ class VolumeRuntime:
 
     def progress(self) -> int:
         """For the leader (`messages.VolumeReport`)."""
-        if self._queued:
+        if self.queued:
             return self.machine.progress + self.turns.given
         return self.machine.progress + (0 if self.machine.stuck else self.executor.progress(self.machine.running))
 
@@ -193,9 +193,9 @@ class VolumeRuntime:
         if run.delayed:
             await asyncio.sleep(SPACE_RETRY_MS / 1000)
         if run.step in FIRST_STEPS:
-            self._queued = True
+            self.queued = True
             await self.turns.take(self.executor)
-            self._queued = False
+            self.queued = False
         try:
             why = await self.forbid(self.name, run.step)
         except Exception as failed:

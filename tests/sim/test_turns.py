@@ -2,7 +2,9 @@
 
 import pytest
 
+from hactl.volume.inventory import Inventory
 from hactl.volume.state_machine import VolumePhase
+from hactl.volume.steps.turns import Turns
 
 from .test_storage import run, running
 
@@ -40,3 +42,33 @@ def test_volumes_whose_disks_hang_delay_the_others_by_one_turn():
         lost.crash()
         run(cluster, 4000)
         assert last in served(cluster) and not set(hanging) & set(served(cluster))
+
+
+def test_a_node_that_starts_volumes_checks_only_those_in_service_and_scans_only_on_demand(monkeypatch):
+    with running(volumes=3) as cluster:
+        host, done = cluster.server("v1"), set()
+        inventory = host.daemon.node.volumes
+
+        def note(owner, method, name):
+            real = getattr(owner, method)
+            monkeypatch.setattr(owner, method, lambda *arguments: done.add(name) or real(*arguments))
+
+        def work_within(ms):
+            done.clear()
+            run(cluster, ms)
+            return done
+
+        for runtime in runtimes(host):
+            note(runtime.executor, "check_service", runtime.name)
+        scan = Inventory.scan
+        monkeypatch.setattr(Inventory, "scan", lambda self: (self is inventory and done.add("scan")) or scan(self))
+        held = {runtime.name for runtime in runtimes(host) if runtime.machine.holding}
+        assert held < set(cluster.volumes)
+        with monkeypatch.context() as starting:
+            starting.setattr(Turns, "busy", True)
+            run(cluster, 100)
+            assert work_within(6000) == held
+            host.daemon.loop.call_soon(inventory.rescan)
+            host.daemon.loop.call_soon(inventory.check_health)
+            assert work_within(100) == {*cluster.volumes, "scan"}
+        assert work_within(6000) == {*cluster.volumes, "scan"}

@@ -38,9 +38,13 @@ class HealthMonitor:
             self._woken.clear()
             with self.runtime.background.attempt(f"checking the health of volume {self.runtime.name}"):
                 await self._check()
-            due = asyncio.get_running_loop().call_later(self.health.next_check_ms / 1000, self.wake)
-            await self._woken.wait()
-            due.cancel()
+            await self.runtime.turns.rest(self._woken, self.health.next_check_ms / 1000, can_wait=self._can_wait)
+
+    def _can_wait(self) -> bool:
+        """Before a volume starts here, only the network is checked. A change of an interface still wakes the check,
+        and the result of the link test expires by itself."""
+        unused = self.runtime.queued or self.runtime.machine.phase is VolumePhase.STANDBY
+        return unused and not self.health.faults and not self.health.blocker
 
     def wake(self) -> None:
         """Has the next check run now."""

@@ -33,6 +33,23 @@ class Turns:
     def busy(self) -> bool:
         return self._wanted > 0 and asyncio.get_running_loop().time() < self._wanted_since_s + BUSY_S
 
+    async def rest(self, woken: asyncio.Event, period_s: float, *, can_wait: Callable[[], bool] = lambda: True) -> None:
+        """Returns when `woken` is set, or after one period. Work that can wait skips periods while volumes start."""
+        later = asyncio.get_running_loop().call_later
+
+        def expire() -> None:
+            nonlocal timer
+            if self.busy and can_wait():
+                timer = later(period_s, expire)
+            else:
+                woken.set()
+
+        timer = later(period_s, expire)
+        try:
+            await woken.wait()
+        finally:
+            timer.cancel()
+
     async def take(self, holder: object) -> None:
         self.end(holder)
         if not self._wanted:
