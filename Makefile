@@ -25,7 +25,7 @@ help:
 	@echo "make test-all    run everything, including the long lab tests; takes hours"
 	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
-	@echo "make lab-tests-resume   run the long lab tests that have not passed on this build yet, and record the results"
+	@echo "make lab-tests-resume   run the long lab tests that have not passed for this release yet, and record the results"
 	@echo "make check    run the linter, type and import checks, and unit tests; does not need root"
 	@echo "make reference   regenerate docs/reference/, hactl.toml(5) and the example from the code"
 	@echo "make deb      build the Debian package in build/deb/"

@@ -1,4 +1,4 @@
-"""A pytest plugin that lets the long lab tests of one build run in several parts. See docs/testing/release.md.
+"""A pytest plugin that lets the long lab tests of one release run in several parts. See docs/testing/release.md.
 
 The unit is a whole file, because its tests share a lab and may depend on their order. A test with the mark
 `independent` is a unit of its own.
@@ -6,6 +6,7 @@ The unit is a whole file, because its tests share a lab and may depend on their 
 
 import hashlib
 import json
+import runpy
 import subprocess
 from collections import defaultdict
 from datetime import date
@@ -34,8 +35,9 @@ def unit_of(node_id, keywords):
 
 
 class Resume:
-    def __init__(self, root):
-        self._root, self._record = root, root / RECORD
+    def __init__(self, root, again):
+        self._root, self._record, self._again = root, root / RECORD, again
+        self._build = digest(root, *PRODUCT)
         self._runs = {}
         """For each selected unit, what identifies its run."""
         self._left = defaultdict(list)
@@ -44,23 +46,24 @@ class Resume:
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, items):
-        build = digest(self._root, *PRODUCT)
+        release = runpy.run_path(str(self._root / "hactl/__init__.py"))["__version__"].partition(".dev")[0]
         for item in items:
             self._left[unit_of(item.nodeid, item.keywords)].append(item.nodeid)
         for unit, tests in self._left.items():
             code = digest(self._root, unit.partition("::")[0])
             source = hashlib.sha256(repr((code, sorted(tests))).encode()).hexdigest()[:12]
-            self._runs[unit] = {"file": unit, "build": build, "source": source, "tests": len(tests)}
-        done = {unit for unit, run in self._runs.items() if self._has_passed(run)}
+            self._runs[unit] = {"file": unit, "release": release, "source": source, "tests": len(tests)}
+        done = {unit for unit, run in self._runs.items() if not self._again and self._has_passed(run)}
         for item in items:
             if unit_of(item.nodeid, item.keywords) in done:
-                item.add_marker(pytest.mark.skip(reason=f"passed on build {build}"))
+                item.add_marker(pytest.mark.skip(reason=f"passed for release {release}"))
         for unit in done:
             del self._runs[unit]
 
     def _has_passed(self, run):
         entries = map(json.loads, self._record.read_text().splitlines()) if self._record.exists() else ()
-        return any(run.items() <= entry.items() and NOT_APPLICABLE.issuperset(entry["not_passed"]) for entry in entries)
+        results = [entry["not_passed"] for entry in entries if run.items() <= entry.items()]
+        return bool(results) and NOT_APPLICABLE.issuperset(results[-1])
 
     def pytest_runtest_logreport(self, report):
         unit = unit_of(report.nodeid, report.keywords)
@@ -72,8 +75,9 @@ class Resume:
             self._left[unit].remove(report.nodeid)
         if unit in self._runs and not self._left[unit]:
             result = {"not_passed": sorted(self._not_passed[unit]), "seconds": round(self._seconds[unit])}
+            entry = {"date": str(date.today()), **self._runs[unit], "build": self._build, **result}
             with self._record.open("a") as record:
-                print(json.dumps({"date": str(date.today()), **self._runs[unit], **result}), file=record)
+                print(json.dumps(entry), file=record)
 
     def pytest_sessionfinish(self, session):
         """pytest itself counts a skipped test as a success."""
@@ -82,7 +86,11 @@ class Resume:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
+def pytest_addoption(parser):
+    parser.addoption("--again", action="store_true", help="Also run the selected tests that have passed.")
+
+
 def pytest_configure(config):
     if config.getoption("numprocesses", None):
         raise pytest.UsageError("tests.resume does not work with -n")
-    config.pluginmanager.register(Resume(config.rootpath))
+    config.pluginmanager.register(Resume(config.rootpath, config.getoption("again")))

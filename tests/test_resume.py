@@ -1,4 +1,4 @@
-"""A file of long tests is skipped only if all of it has passed on the same build."""
+"""A file of long tests is skipped only if all of it has passed for the same release."""
 
 import os
 import subprocess
@@ -21,6 +21,7 @@ def run(tmp_path):
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     for folder in ("records", "hactl"):
         (tmp_path / folder).mkdir()
+    (tmp_path / "hactl/__init__.py").write_text("__version__ = '1.dev0'")
     env = {"PATH": os.environ["PATH"], "PYTHONPATH": Path(__file__).parents[1], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     argv = [sys.executable, "-m", "pytest", "-s", "-p", "tests.resume"]
     return lambda *options: subprocess.run([*argv, *options], cwd=tmp_path, env=env, capture_output=True, text=True)
@@ -33,7 +34,14 @@ def test_a_test_that_is_not_applicable_may_skip_but_not_fail(tmp_path, run, outc
     assert (run().returncode, run().returncode) == (exit_code, exit_code)
 
 
-def test_only_files_that_passed_whole_on_this_build_are_skipped(tmp_path, run):
+def test_a_failed_repetition_cancels_an_earlier_pass(tmp_path, run):
+    (tmp_path / "test_it.py").write_text(TESTS.format(name="it", body="import os; assert not os.path.exists('bug')"))
+    assert run().returncode == 0
+    (tmp_path / "bug").touch()
+    assert (run("--again").returncode, run().returncode) == (1, 1)
+
+
+def test_only_files_that_passed_whole_for_this_release_are_skipped(tmp_path, run):
     for name, body in BODIES.items():
         (tmp_path / f"test_{name}.py").write_text(TESTS.format(name=name, body=body))
 
@@ -45,10 +53,11 @@ def test_only_files_that_passed_whole_on_this_build_are_skipped(tmp_path, run):
     assert ran("-k", "first") == ran() == list(BODIES)
     assert (run("test_good.py").returncode, run("test_skipped.py").returncode) == (0, 1)
     (tmp_path / "hactl/__init__.py").write_text("__version__ = '1'")
+    (tmp_path / "hactl/node.py").write_text("FIXED = True")
     assert ran() == ["bad", "skipped"]
-    for changed in ("hactl/node.py", "test_good.py"):
+    for changed in ("hactl/__init__.py", "test_good.py"):
         with (tmp_path / changed).open("a") as file:
-            file.write("\n")
+            file.write("\n__version__ = '2.dev0'\n")
         assert ran() == list(BODIES)
     with (tmp_path / "test_bad.py").open("a") as file:
         file.write("pytestmark = pytest.mark.independent\n")
