@@ -17,6 +17,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 SILENCE_S = 20.0
+WAITING = ("tests/nodewatch/test_processes.py", "tests/hwlab/runner/test_run.py", "tests/hactl/doctor/test_reach.py")
+"""These tests wait for real timers. They start first, so that other tests use the CPUs meanwhile."""
 
 # Hypothesis judges the time of one example by the wall clock, which a busy machine stretches.
 settings.register_profile("hactl", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -54,6 +56,10 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
         gc.freeze()
         gc.set_threshold(20_000)
         gc.enable()
+
+
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: not item.nodeid.startswith(WAITING))
 
 
 @pytest.fixture

@@ -39,7 +39,8 @@ def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
 
 @pytest.mark.parametrize(("topology", "missing"), [("local", {"fail-disk"}), ("localdm", set())])
 def test_a_round_on_local_disks_needs_no_target_and_ends_with_a_complete_mirror(topology, missing):
-    drills = [soak.draw(1, number, local_disks=load(topology).volume.local_disks) for number in ROUNDS]
+    legs = load(topology).volume.local_disks
+    drills = [soak.draw(1, number, local_disks=legs) for number in ROUNDS]
     drawn = {(step.fault, *step.on) for drill in drills for step in drill.step if isinstance(step, FaultStep)}
     assert set(soak.ONLY_LOCAL) - {kind for kind, _ in drawn} == missing
     assert {("kill", "third"), ("shut-down", "third")} <= drawn

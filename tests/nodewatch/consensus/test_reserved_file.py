@@ -20,7 +20,8 @@ def small_disk(request, tmp_path):
     directory.mkdir()
     commands = {
         "tmpfs": f"mount -t tmpfs -o size=256k tmpfs {directory}",
-        "ext4": f"truncate -s 16M {image} && mkfs.ext4 -q -b 4096 {image} && mount -o loop {image} {directory}",
+        # With barriers, each fsync of `fill` would wait for the real disk.
+        "ext4": f"mkfs.ext4 -q -b 4096 {image} 16M && mount -o loop,nobarrier {image} {directory}",
     }
     mounted = subprocess.run(["sh", "-c", commands[request.param]], capture_output=True, text=True, check=False)
     if mounted.returncode:
