@@ -10,7 +10,7 @@ core with the target and the client, so CPU time counts in full. A guest on the 
 
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from statistics import median
 
@@ -21,7 +21,7 @@ from hwlab.errors import LabError
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole, LabVolume
 
-HACTL, PLAIN = "hactl", "plain"
+HACTL, PLAIN, UNDELEGATED = "hactl", "plain", "plain without delegations"
 PAIRS_PER_RUN = 4
 LOADS = {
     "write": "Sequential write, MiB/s",
@@ -136,9 +136,10 @@ def _primary(lab: Lab, volume: LabVolume) -> str:
     raise LabError(f"volume {volume.name} is not served")
 
 
-def turns(pair: int) -> tuple[str, str]:
-    """Each server goes first in every second pair, which cancels a drift."""
-    return (PLAIN, HACTL) if pair % 2 else (HACTL, PLAIN)
+def turns(pair: int, servers: Collection[str]) -> list[str]:
+    """hactl's turn is next to that of each other server. The order alternates, which cancels a drift."""
+    order = [server for server in (UNDELEGATED, HACTL, PLAIN) if server in servers]
+    return order[::-1] if pair % 2 else order
 
 
 def compare(measurement: Measurement, name: str, lab: Lab) -> None:
@@ -146,6 +147,8 @@ def compare(measurement: Measurement, name: str, lab: Lab) -> None:
     if _primary(lab, volume) == node.name:  # The volume must not be mounted there while the plain server starts.
         node.sh('hactl volume move "$1"', volume.name)
     mounts = {HACTL: volume.mount_point, PLAIN: start_plain_server(lab, node, lab.disks[PLAIN].device)}
+    if "create" in VOLUMES[name].loads:
+        mounts[UNDELEGATED] = mounts[PLAIN]
     node.sh('hactl volume move "$1" "$2"', volume.name, node.name)
     take_turns(measurement, name, VOLUMES[name].loads, node, client, mounts)
     if _primary(lab, volume) != node.name:
@@ -155,7 +158,7 @@ def compare(measurement: Measurement, name: str, lab: Lab) -> None:
 def take_turns(
     measurement: Measurement, name: str, loads: Sequence[str], node: Host, client: Host, mounts: Mapping[str, str]
 ) -> None:
-    """Both servers run on `node`. `mounts` has the client's mount points of HACTL and PLAIN."""
+    """All servers run on `node`. `mounts` has the client's mount point of each."""
 
     def run(server: str) -> dict[str, float]:
         if server == PLAIN:
@@ -169,7 +172,7 @@ def take_turns(
     for server in mounts:  # The first run pays for nfsd's threads, and for memory that the guests have not touched yet.
         run(server)
     for pair in range(PAIRS_PER_RUN * measurement.runs):
-        for server in turns(pair):
+        for server in turns(pair, mounts):
             rates = run(server)
             measurement.log(f"{name}, {server}: {', '.join(f'{load} {rate:.0f}' for load, rate in rates.items())}")
             for load, rate in rates.items():
@@ -201,6 +204,10 @@ def table(record: BenchRecord) -> list[str]:
     lines = ["| Load | File system | hactl | Plain server | Ratio |", "|---|---|---|---|---|"]
     for name in VOLUMES:
         for load, ours in record.values.get(f"{name}: {HACTL}", {}).items():
-            plain = record.of(f"{name}: {PLAIN}", load)
-            lines.append(f"| {load} | {name} | {spread(ours)} | {spread(plain)} | {paired_ratio(ours, plain)} |")
+            references = {load: PLAIN}
+            if load == LOADS["create"]:
+                references = {load: UNDELEGATED, "The same, if the plain server grants delegations": PLAIN}
+            for title, server in references.items():
+                plain = record.of(f"{name}: {server}", load)
+                lines.append(f"| {title} | {name} | {spread(ours)} | {spread(plain)} | {paired_ratio(ours, plain)} |")
     return lines

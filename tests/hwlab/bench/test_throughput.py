@@ -7,11 +7,19 @@ from pathlib import Path
 
 from hwlab.bench import throughput
 from hwlab.bench.measurement import BenchRecord
-from hwlab.bench.throughput import HACTL, PLAIN
+from hwlab.bench.throughput import HACTL, PLAIN, UNDELEGATED
 
 
 def test_the_servers_take_turns_in_going_first() -> None:
-    assert [throughput.turns(pair) for pair in range(3)] == [(HACTL, PLAIN), (PLAIN, HACTL), (HACTL, PLAIN)]
+    assert [throughput.turns(pair, {HACTL, PLAIN}) for pair in range(2)] == [[HACTL, PLAIN], [PLAIN, HACTL]]
+    assert throughput.turns(1, {HACTL, PLAIN, UNDELEGATED}) == [PLAIN, HACTL, UNDELEGATED]
+
+
+def test_file_creation_is_compared_without_delegations_and_with_them():
+    rates = {HACTL: 100, UNDELEGATED: 125, PLAIN: 200}
+    values = {f"ext4: {server}": {throughput.LOADS["create"]: [rate]} for server, rate in rates.items()}
+    without, granted = throughput.table(BenchRecord(part="", date="", commit="", machine="", values=values))[2:]
+    assert without.endswith("| 0.80 |") and granted.endswith("| 0.50 |") and "grants delegations" in granted
 
 
 def test_the_table_compares_within_pairs_and_survives_an_incomplete_record() -> None:
