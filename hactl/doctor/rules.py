@@ -103,6 +103,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "module": _INSTALL_MODULE,
         "nsm-hostnames": _RESET_NSM,
         "local-disks": "install that; see docs/manual/local-disks.md",
+        "one-cpu": "give every host with a local disk or a mirror witness at least two CPUs",
         "program": "{what}",
         "state-directory": "free up space there, or repair the file system; until then this node cannot take a volume",
         "multipath-queue": "set `no_path_retry 24` (for a mirror, `fail`) in the section `overrides` of "
@@ -120,7 +121,6 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "machine, use kvm-clock or the hypervisor's clock source",
         "gate": "allow bpf(2): check whether the kernel is locked down (`cat /sys/kernel/security/lockdown`) or "
         "older than 5.7. Safety is not affected",
-        "one-cpu": "give every host with a local disk or a mirror witness at least two CPUs",
         "nfs-server": "run `systemctl disable --now nfs-server`, unless you need these exports",
         "iscsi-timeouts": "shorten the timeouts of multipath LUNs and mirror legs: docs/manual/storage.md#timeouts",
         "cloned-client": CLONES_REMEDY,
@@ -322,7 +322,7 @@ def _local_disks(hosts: Hosts, volumes: Collection[VolumeStatus]) -> Iterator[Ho
             yield _finding(Weight.ERROR if used else Weight.NOTE, "local-disks", [name], says)
         if used and host.cpus == 1:
             says = "it has one CPU, so LIO can hang it if two nodes send reservation commands at the same moment"
-            yield _finding(Weight.WARNING, "one-cpu", [name], says)
+            yield _finding(Weight.ERROR, "one-cpu", [name], says)
 
 
 def shared_disks(hosts: Hosts) -> dict[str, dict[str, DiskFacts]]:

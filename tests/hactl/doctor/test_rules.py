@@ -129,4 +129,5 @@ def test_what_local_disks_need_is_an_error_only_where_they_are_used():
     ("cpus", "holders", "checks"), [(1, {"w": "n1"}, ["one-cpu"]), (2, {"w": "n1"}, []), (1, {}, [])]
 )
 def test_a_host_with_a_local_disk_needs_two_cpus(cpus, holders, checks):
-    assert [each.check for each in findings(hosts(cpus=cpus), {}, [replace(VOLUME, hosts=holders)])] == checks
+    found = findings(hosts(cpus=cpus), {}, [replace(VOLUME, hosts=holders)])
+    assert [(each.weight, each.check) for each in found] == [(Weight.ERROR, check) for check in checks]
