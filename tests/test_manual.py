@@ -136,6 +136,11 @@ def test_every_document_that_a_file_names_exists() -> None:
     assert missing == []
 
 
+def test_no_row_of_a_table_is_wrapped():
+    rows = (row for path in PAGES for row in re.findall(r"(?m)^ *\| .*", path.read_text()))
+    assert [row for row in rows if not row.endswith("|")] == []
+
+
 def test_no_page_of_the_manual_is_too_long() -> None:
     words = {path.name: Page.read(path).words() for path in (TOP / "docs/manual").rglob("*.md")}
     assert words
