@@ -22,7 +22,7 @@ SHARED, LOCAL = "v1", "local"
 FAILOVER, MOVE = "shared LUN: failover", "shared LUN: planned move"
 PRIMARY_DIES, BACKUP_DIES = "local disks: the primary is killed", "local disks: the backup node is killed"
 PRIMARY_STOPS, BACKUP_STOPS = "local disks: the primary shuts down", "local disks: the backup node shuts down"
-RETURN = "local disks: the backup node boots and catches up"
+RETURN, LOCAL_MOVE = "local disks: the backup node boots and catches up", "local disks: planned move"
 GOALS = {
     PRIMARY_DIES: (FAILOVER, 2.0),
     BACKUP_DIES: (FAILOVER, 2.0),
@@ -70,6 +70,8 @@ def _serve_only(cluster: BenchCluster, name: str) -> None:
 
 
 def _measure_pauses(measurement: Measurement, cluster: BenchCluster) -> None:
+    with cluster.loaded([LOCAL]) as feed:
+        cluster.move(LOCAL_MOVE, LOCAL, feed)
     cluster.fail_over(PRIMARY_DIES, [LOCAL])
     before = cluster.settled()[LOCAL]
     with cluster.loaded([LOCAL]) as feed:
@@ -128,7 +130,7 @@ def check_drbd(primary: Host) -> None:
 
 
 def table(record: BenchRecord) -> list[str]:
-    lines = cases.table(record, (FAILOVER, MOVE, *GOALS), GOALS)
+    lines = cases.table(record, (FAILOVER, MOVE, LOCAL_MOVE, *GOALS), GOALS)
     lines += ["", "| Load | hactl | DRBD | Ratio | Goal |", "|---|---|---|---|---|"]
     for load, ours in record.values.get(f"{WRITES}: {throughput.HACTL}", {}).items():
         drbd = record.of(f"{WRITES}: {throughput.PLAIN}", load)
