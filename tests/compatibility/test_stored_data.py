@@ -1,10 +1,12 @@
 """Data that a release stored still opens. The code of each release wrote its samples in `stored/`; never edit them."""
 
 import asyncio
+import gzip
 import json
 import shutil
 from dataclasses import asdict
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,16 +14,20 @@ from fencing import label
 from fs import peers
 from fs.adoption.layout import DataLayout
 from fs.kernel import record
+from fs.mount.mirror import Bitmap
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
 from hactl.config.directives import MAINTENANCE, Directives, drain_of
+from hactl.config.local_disks import local_disks
 from hactl.protocol.codec import encode
 from hactl.storage_checks.exercise import ExerciseRecord
 from hactl.storage_checks.results import PreflightResults
 from hactl.volume.record import Records
+from hactl.volume.storage.local_disks import plan
+from hactl.volume.storage.local_disks._backing import Backing
 from nodewatch.config.parser import parse_config
 from nodewatch.consensus import stable
 from nodewatch.consensus.membership import change_from
@@ -29,7 +35,8 @@ from nodewatch.decode import structure
 from tests.hactl.conftest import PromptFiles
 
 STORED = Path(__file__).parent / "stored"
-FIRST, SECOND, THIRD = (STORED / release for release in ("e040837", "8e4190b", "0.2.0"))
+FIRST, SECOND, THIRD, FOURTH = (STORED / release for release in ("e040837", "8e4190b", "0.2.0", "0.3.0"))
+LOCAL_WWID = "naa.60014054ac710ac19c0ad692afbdb511"
 LABELS = sorted(STORED.glob("*/label-*.bin"))
 
 
@@ -83,6 +90,31 @@ def test_drains_and_maintenance_mode_stay_in_force():
     end_ms = 1798500000000
     assert [directives[drain_of(number)].in_force(end_ms) for number in (1, 2)] == [False, True]
     assert [directives[MAINTENANCE].in_force(now_ms) for now_ms in (end_ms - 1, end_ms)] == [True, False]
+
+
+def test_local_disks_keep_their_hosts_and_devices():
+    state = FOURTH / "var-lib-hactl"
+    disks = local_disks(Directives(state / "directives.json", PromptFiles()).known, {"n1": 1, "n2": 2, "n3": 3})
+    assert [(disk.node, disk.leg) for disk in disks.values()] == [("n1", True), ("n2", True), ("n3", False)]
+    assert (disks[LOCAL_WWID].address, disks[LOCAL_WWID].network) == ("10.77.2.11", "10.77.2.0/24")
+    note = Backing(directory=state / "disks", boot="").notes()[LOCAL_WWID]
+    assert (note.device, note.volume) == ("/dev/disk/by-id/dm-name-fallible", "v1")
+
+
+def test_local_disks_keep_the_names_and_secrets_that_lio_and_open_iscsi_have_stored():
+    config = SimpleNamespace(cluster=SimpleNamespace(uuid="CU"), numbers={"n1": 1})
+    assert plan.target_of(LOCAL_WWID) == "iqn.2026-11.org.hactl:disk-0ac19c0ad692afbdb511"
+    assert plan.credentials(config, bytes(32), LOCAL_WWID, "n1") == plan.Credentials(
+        initiator="iqn.2026-11.org.hactl:cu.1",
+        secret="1d5be121b5606f2e033faaacf47469ea",
+        target_secret="4a4e79b933662e00251f670824c26804",
+    )
+
+
+def test_the_bitmap_of_a_large_mirror_marks_the_same_regions():
+    bitmap = Bitmap.best_for(8 << 40)
+    marked = bitmap.decode(gzip.decompress((FOURTH / "bitmap-8tib.bin.gz").read_bytes()))
+    assert (bitmap.chunk_bytes, marked.bit_count(), marked >> 2_000_000, marked & 63) == (4 << 20, 2, 1, 32)
 
 
 def test_started_volumes_withdrawals_and_the_last_boot_are_kept(tmp_path):
