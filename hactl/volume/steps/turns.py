@@ -36,6 +36,7 @@ class Turns:
     async def rest(self, woken: asyncio.Event, period_s: float, *, can_wait: Callable[[], bool] = lambda: True) -> None:
         """Returns when `woken` is set, or after one period. Work that can wait skips periods while volumes start."""
         later = asyncio.get_running_loop().call_later
+        timer: asyncio.TimerHandle
 
         def expire() -> None:
             nonlocal timer
