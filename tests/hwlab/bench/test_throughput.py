@@ -11,7 +11,8 @@ from hwlab.bench.throughput import HACTL, PLAIN, UNDELEGATED
 
 
 def test_the_servers_take_turns_in_going_first() -> None:
-    assert [throughput.turns(pair, {HACTL, PLAIN}) for pair in range(2)] == [[HACTL, PLAIN], [PLAIN, HACTL]]
+    orders = [throughput.turns(pair, {HACTL, PLAIN}) for pair in range(3)]
+    assert orders == [[HACTL, PLAIN], [PLAIN, HACTL], [HACTL, PLAIN]]
     assert throughput.turns(1, {HACTL, PLAIN, UNDELEGATED}) == [PLAIN, HACTL, UNDELEGATED]
 
 
