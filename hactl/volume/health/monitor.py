@@ -42,7 +42,7 @@ class HealthMonitor:
 
     def _can_wait(self) -> bool:
         """Before a volume starts here, only the network is checked. A change of an interface still wakes the check,
-        and the result of the link test expires by itself."""
+        and the result of the link test expires automatically."""
         unused = self.runtime.queued or self.runtime.machine.phase is VolumePhase.STANDBY
         return unused and not self.health.faults and not self.health.blocker
 
