@@ -75,7 +75,7 @@ def test_a_failed_disk_and_the_mirror_witness_are_replaced(lab, n1):
 def test_a_dead_server_is_replaced_by_a_new_node(lab, n1):
     inject("kill", lab.hosts["n2"])
     wait_until(lambda: volume(lab)["server"] == "n1" and degraded(volume(lab)), "n1 to serve alone")
-    n1.command.run(["hactl", "node", "add", *prepare_node(n1, lab.hosts["n4"], 4)], timeout_s=150)
+    n1.command.run(["hactl", "node", "add", "--force", *prepare_node(n1, lab.hosts["n4"], 4)], timeout_s=150)
     wait_until(lambda: status([n1])["nodes"][-1]["ready"], "n4 to be ready")
     n1.sh("hactl volume replace-lun v1 n2 n4:/dev/ubdb && hactl node remove n2 --yes", timeout_s=500)
     wait_until(lambda: "n4" in volume(lab)["ready"], "n4 to be a backup node")
