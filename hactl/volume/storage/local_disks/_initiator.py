@@ -30,6 +30,8 @@ MODULES = ("iscsi_tcp", "sd_mod")
 class IscsiSession:
     number: str
     working: bool
+    port: str
+    """The local TCP port, which distinguishes the successive connections of a session. It is empty between them."""
     device: str | None
     has_capacity: bool
     """The kernel sets the size of a disk to 0 if it happens to ask for it while the connection is down."""
@@ -46,11 +48,19 @@ def sessions() -> dict[str, IscsiSession]:
                 found[plan.wwid_of(target)] = IscsiSession(
                     number=session.name.removeprefix("session"),
                     working=(session / "state").read_text().strip() == "LOGGED_IN",
+                    port=_local_port(session),
                     device=f"/dev/{disk.name}" if disk else None,
                     has_capacity=disk is not None and (disk / "size").read_text().strip() != "0",
                     secret=(session / "password").read_text().strip(),
                 )
     return found
+
+
+def _local_port(session: Path) -> str:
+    with suppress(OSError):  # It is not connected.
+        for port in session.glob("device/connection*/iscsi_connection/*/local_port"):
+            return port.read_text().strip()
+    return ""
 
 
 def require_prerequisites() -> None:
@@ -83,7 +93,7 @@ def log_in(login: Login) -> None:
 
 
 def rescan(session: IscsiSession) -> None:
-    """Finds the session's disk, and reads its size again."""
+    """Finds the session's disk, and reads its size and its cache mode again."""
     run_tool(["iscsiadm", "--mode", "session", "--sid", session.number, "--rescan"])
 
 

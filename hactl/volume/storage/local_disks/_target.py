@@ -86,6 +86,8 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
         for address in sorted(addresses):
             rtslib.NetworkPortal(group, address, PORT)
         if not group.enable:
+            # LIO offers FUA but ignores it if the device has none. Without the offer, initiators flush instead.
+            store.set_attribute("emulate_fua_write", "0")
             group.enable = True
 
 

@@ -56,6 +56,7 @@ class LocalDisks:
     _dead: frozenset[str] = frozenset()
     _looked_at: tuple[Mapping[str, LocalDisk], Collection[str]] | None = None
     _applied: dict[str, DiskTarget] = field(default_factory=dict)
+    _scanned: dict[str, IscsiSession] = field(default_factory=dict)
     _sessions: Mapping[str, IscsiSession] = field(default_factory=dict)
 
     def known(self) -> dict[str, LocalDisk]:
@@ -172,7 +173,7 @@ class LocalDisks:
         for wwid, login in sorted(logins.items(), key=lambda item: not item[1].own):
             if login.node in alive and wwid not in troubles:
                 with attempt(wwid, f"the login to {login.node} at {login.address} port {PORT} fails"):
-                    _connect(login, sessions.get(wwid))
+                    self._connect(login, sessions.get(wwid))
         for wwid in (sessions.keys() - logins.keys()) & {*disks, *gone}:
             with attempt(wwid, "the logout fails"):
                 _initiator.log_out(wwid, sessions[wwid])
@@ -185,19 +186,21 @@ class LocalDisks:
                 _log.log(NOTICE, "local disk %s is no longer shared", wwid)
         return troubles
 
+    def _connect(self, login: Login, session: IscsiSession | None) -> None:
+        """A session reconnects with the secret that it began with. After a change of the cluster key it is therefore
+        replaced, as soon as no volume depends on it.
 
-def _connect(login: Login, session: IscsiSession | None) -> None:
-    """A session reconnects with the secret that it began with. After a change of the cluster key it is therefore
-    replaced, as soon as no volume depends on it."""
-    if session is not None:
-        if session.secret == login.credentials.secret or (
-            session.working and session.device and in_use(session.device)
-        ):
-            if session.working and not session.has_capacity:
-                _initiator.rescan(session)
-            return
-        _initiator.log_out(login.wwid, session)
-    _initiator.log_in(login)
+        Each new connection is rescanned: the kernel would never flush a disk that has gained a write cache."""
+        if session is not None:
+            if session.secret == login.credentials.secret or (
+                session.working and session.device and in_use(session.device)
+            ):
+                if session.working and (not session.has_capacity or session != self._scanned.get(login.wwid)):
+                    _initiator.rescan(session)
+                    self._scanned[login.wwid] = session
+                return
+            _initiator.log_out(login.wwid, session)
+        _initiator.log_in(login)
 
 
 def _own_addresses() -> list[Interface]:
