@@ -31,6 +31,7 @@ import fcntl
 import hashlib
 import mmap
 import os
+import select
 import struct
 import threading
 import time
@@ -67,6 +68,7 @@ _CLEAR_S = 5
 """How often md clears the bits of chunks that are no longer written."""
 _BUSY_S = 3.0
 """md refuses changes until its own thread has seen the last one, which takes time on a busy host."""
+_BUSY_POLL_S = 0.002
 _SET_ARRAY_INFO = 0x40480923
 _VERSION_1_NOT_PERSISTENT = struct.pack("=i32xi32x", 1, 1)
 """With version 0, which external metadata have at first, md refuses to be told where its bitmap is."""
@@ -141,14 +143,19 @@ class MirrorDevice:
             Path("/sys/block", os.path.basename(data), "queue/stable_writes").write_text("1")
             os.symlink(data, self.data)
 
-    def disassemble(self) -> None:
-        """Whatever there is of it."""
+    def stop(self) -> None:
+        """Afterwards nothing writes to the legs. Their devices stay, because removing them takes much longer."""
         with self._changing:
             for link, part in ((self.data, "data"), (self.records, "records")):
                 Path(link).unlink(missing_ok=True)
                 self._remove(part)
             if self._get("array_state") not in ("", "clear"):
                 self._set("array_state", "clear")
+
+    def disassemble(self) -> None:
+        """Whatever there is of it."""
+        self.stop()
+        with self._changing:
             for part in ("leg", "guard", "void", "zero", "error"):
                 self._remove(part)
             self._synced.clear()
@@ -213,6 +220,14 @@ class MirrorDevice:
         """md also waits for its metadata after each change of a leg, and after each copy."""
         if self._get("array_state") == "write-pending":
             self._set("array_state", "active")
+
+    def await_first_write(self, within_s: float) -> None:
+        """md holds the first write after an assembly until `resume`, and announces it in sysfs."""
+        with FileIO(self._md / "array_state") as state:
+            if state.read().strip() == b"clean":
+                change = select.poll()
+                change.register(state, select.POLLPRI)
+                change.poll(within_s * 1000)
 
     # -- catching up ----------------------------------------------------------------------------------------------
 
@@ -391,7 +406,7 @@ class MirrorDevice:
                 raise OSError(errno.EBUSY, "md does not become idle", str(self._md))
             self._set("bitmap/location", sector, within_s=0)
 
-        retry_busy(attempt, _BUSY_S)
+        retry_busy(attempt, _BUSY_S, _BUSY_POLL_S)
 
     def _start_copy(self, chunks: int) -> None:
         """md clears the other bits that it has read, without a copy."""
@@ -439,7 +454,7 @@ class MirrorDevice:
         """A buffered file would repeat a refused write when it is closed, and hide that the second one succeeded."""
         try:
             with FileIO(self._md / name, "w") as file:
-                retry_busy(lambda: file.write(str(value).encode()), within_s)
+                retry_busy(lambda: file.write(str(value).encode()), within_s, _BUSY_POLL_S)
         except OSError as error:
             error.filename = f"{self._md / name} = {value}"
             raise

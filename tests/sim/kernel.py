@@ -476,7 +476,7 @@ class SimVolumeService(FakeService):
         self._kernel.tracked.discard(self._name)
 
     def seal(self) -> bool:
-        """Sometimes it fails, as it always does for LVM and mirrors."""
+        """Sometimes it fails, as it always does for LVM."""
         mount = self._kernel.mounts.get(self._name)
         if mount is None or mount.queued or mount.broken or self._host.world.random.random() < 0.3:
             return False

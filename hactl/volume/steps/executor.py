@@ -177,8 +177,7 @@ class Executor:
             case VolumeStep.SEAL:
                 await self.finish_long_calls()
                 with self.timeline.time(run.step):
-                    writes_later = self.disk.writes_after_unmount
-                    return not writes_later and await self.on_service(lambda service: service.file_system.seal())
+                    return await self.on_service(lambda service: self.disk.seal(service.file_system))
             case VolumeStep.UNMOUNT:
                 if run.sealed:
                     await asyncio.sleep(SEALED_REST_S)

@@ -28,6 +28,7 @@ from fencing.model import PROBE_EPOCH, Identity, Key
 from fencing.port import Lun
 from fencing.preflight.device_check import probe_pr_out
 from fencing.preflight.promises import StoragePromise, is_accepted
+from fs.mount._file_system import FileSystem
 from fs.mount.mirror import CopyProgress
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records
@@ -226,6 +227,10 @@ class FencedDisk:
     def assemble(self) -> None:
         """Before the mount, on its thread. A mirror and an adopted volume make their device here."""
 
+    def seal(self, file_system: FileSystem) -> bool:
+        """Ends this node's writes in a planned move. Returns False if the next owner must wait for `forget`."""
+        return not self.writes_after_unmount and file_system.seal()
+
     def disassemble(self) -> None:
         """After the unmount."""
 
@@ -253,7 +258,7 @@ class FencedDisk:
 
     @property
     def writes_after_unmount(self) -> bool:
-        """Whether `disassemble` or `forget` may write to the LUNs, so that the next owner must wait for them."""
+        """Whether `forget` may write to the LUNs, so that the next owner must wait for it."""
         label = self.label
         return label is not None and kind_of(label).uses_drained and is_accepted(StoragePromise.ABORT, label.risk)
 

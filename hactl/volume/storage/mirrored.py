@@ -18,7 +18,7 @@ from fencing.acquisition.ownership import Lost
 from fencing.acquisition.timing import StepTime
 from fencing.devices._disk import LABEL_AREA_END, RECORDS_END, RECORDS_OFFSET
 from fencing.devices._partitions import ask_for_size, partition_disk
-from fencing.errors import LabelError, LabelProblem, LostRace
+from fencing.errors import FencingError, LabelError, LabelProblem, LostRace
 from fencing.label import COPIES, Label, MemberState
 from fencing.mirror import members
 from fencing.mirror._lanes import Lanes
@@ -26,7 +26,7 @@ from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts, ask_majority,
 from fencing.model import Key
 from fencing.port import Lun
 from fs.kernel.record import Room
-from fs.mount._file_system import MirrorDevice
+from fs.mount._file_system import FileSystem, MirrorDevice
 from fs.mount.mirror import Comparison, CopyProgress
 from fs.stack import Stack
 from hactl.background import Background
@@ -43,6 +43,7 @@ _log = logging.getLogger(__name__)
 
 GUARD_EVERY_S = 0.1
 TEND_EVERY_S = 0.5
+FIRST_WRITE_S = 1.0
 
 
 def device_of(label: Label) -> MirrorDevice:
@@ -185,21 +186,34 @@ class MirroredDisk(FencedDisk):
     def note(self, change: Callable[[Label], Label]) -> Label:
         return self.update(change)
 
-    @property
-    def writes_after_unmount(self) -> bool:
-        return True
-
     def assemble(self) -> None:
         self.keeper.assemble()
+        threading.Thread(target=self._admit_first_write, args=[self.keeper], daemon=True).start()
+
+    def _admit_first_write(self, keeper: MirrorKeeper) -> None:
+        """Spares the mount the wait for the guard's next round, which also handles any error."""
+        with suppress(FencingError, OSError):
+            self.device.await_first_write(FIRST_WRITE_S)
+            keeper.guard()
+
+    def seal(self, file_system: FileSystem) -> bool:
+        """md writes its bitmap until it is stopped, and that requires an unmount."""
+        file_system.deactivate(force=file_system.damaged())
+        self.device.stop()
+        self._close_keeper()
+        return True
 
     def disassemble(self) -> None:
         self.device.disassemble()
 
     def forget(self, *, drained: bool = False) -> None:
+        self._close_keeper()
+        super().forget()
+
+    def _close_keeper(self) -> None:
         keeper, self._keeper, self.copy, self.difference = self._keeper, None, None, ""
         if keeper is not None:
             keeper.close()
-        super().forget()
 
     def check(self) -> Label:
         if self._twin is not None:

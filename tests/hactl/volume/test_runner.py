@@ -23,7 +23,7 @@ from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, RunStep, StepDone, StepFailed, Volume, VolumePhase, VolumeStep
 from hactl.volume.steps import departure, executor
 from hactl.volume.steps.executor import Executor
-from hactl.volume.storage.fenced_disk import HandleLost
+from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import HostClock, Timeline
 from tests.fencing.conftest import label_for
 from tests.hactl.conftest import PromptFiles
@@ -172,7 +172,9 @@ class Ports(FakeService):
     def stop_tracking(self) -> None:
         self._call("stop-tracking")
 
-    def seal(self):
+    def seal(self, file_system=None):
+        if file_system:
+            return FencedDisk.seal(self, file_system)
         self._call("seal")
         return True
 
@@ -266,11 +268,11 @@ def test_a_takeover_runs_in_order_and_every_step_is_recorded() -> None:
     asyncio.run(go())
 
 
-@pytest.mark.parametrize("mirror", [False, True])
-def test_a_move_is_reported_before_the_unmount_unless_a_mirror_must_be_taken_apart(mirror):
+@pytest.mark.parametrize("writes_later", [False, True])
+def test_a_move_is_reported_before_the_unmount_unless_the_label_must_still_be_written(writes_later):
     async def go():
         rig, released = Rig(), []
-        rig.ports.writes_after_unmount = mirror
+        rig.ports.writes_after_unmount = writes_later
         rig.runtime.feed(LeaseChanged(held=True))
         rig.assign(1)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
@@ -278,7 +280,7 @@ def test_a_move_is_reported_before_the_unmount_unless_a_mirror_must_be_taken_apa
         rig.runtime.changed = lambda: rig.runtime.machine.holding or released.append(timeline.left)
         rig.assign(2, mine=False)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
-        assert "unexport" in released[0] and ("unmount" in released[0]) is mirror and timeline.sealed
+        assert "unexport" in released[0] and ("unmount" in released[0]) is writes_later and timeline.sealed
 
     asyncio.run(go())
 
@@ -302,7 +304,7 @@ def test_the_unmount_is_put_off_only_if_the_next_primary_does_not_wait_for_it(se
 
     monkeypatch.setattr("hactl.volume.steps.executor.SEALED_REST_S", rest_s)
     monkeypatch.setattr(asyncio, "sleep", noting_the_rest)
-    rig.ports.seal = lambda: sealed
+    rig.ports.seal = lambda _: sealed
     asyncio.run(go())
     calls = [call for call in rig.ports.calls if call in {"holding", "rest", "unmount", "force-unmount"}]
     assert calls == (["rest", "force-unmount"] if sealed else ["unmount"])

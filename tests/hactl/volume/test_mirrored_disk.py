@@ -1,0 +1,72 @@
+"""The handover of a mirror. tests/lab/test_mirror.py has the real devices."""
+
+import asyncio
+import errno
+import threading
+
+import pytest
+
+from hactl.volume.storage.fenced_disk import HandleLost
+from hactl.volume.storage.mirrored import MirroredDisk
+
+
+class Node:
+    """Stands in for the file system, the array and the keeper, each of which may write to the legs."""
+
+    def __init__(self):
+        self.writers, self.busy = {"file system", "array", "keeper"}, False
+        self.writing, self.admitted = threading.Event(), threading.Event()
+
+    def damaged(self):
+        return False
+
+    def deactivate(self, force):
+        assert "keeper" in self.writers, "nobody would release a held write"
+        if self.busy:
+            raise OSError(errno.EBUSY, "a process uses the mount")
+        self.writers.remove("file system")
+
+    def stop(self):
+        assert self.writers == {"array", "keeper"}
+        self.writers.remove("array")
+
+    def close(self):
+        self.writers.remove("keeper")
+
+    def assemble(self):
+        pass
+
+    def await_first_write(self, within_s):
+        self.writing.wait(60)
+
+    def guard(self):
+        if self.writing.is_set():
+            self.admitted.set()
+
+
+@pytest.fixture
+def disk():
+    async def make(node):
+        unused = dict.fromkeys(("find", "identity", "records", "machine", "clock", "known", "listed", "open"))
+        return MirroredDisk(volume="v1", site="", device=node, _keeper=node, **unused)
+
+    return asyncio.run(make(Node()))
+
+
+def test_a_sealed_mirror_writes_neither_data_nor_labels(disk):
+    assert disk.seal(disk.device) and not disk.device.writers
+    with pytest.raises(HandleLost):
+        disk.update(lambda label: label)
+
+
+def test_a_mirror_that_cannot_be_unmounted_stays_guarded(disk):
+    disk.device.busy = True
+    with pytest.raises(OSError, match="uses the mount"):
+        disk.seal(disk.device)
+    assert disk.keeper.writers == {"file system", "array", "keeper"}
+
+
+def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
+    disk.assemble()
+    disk.device.writing.set()
+    assert disk.device.admitted.wait(30)
