@@ -16,6 +16,7 @@ from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, NotPossible, Tolerated
 from fs.kernel import _device, _io_stats, _libc, mountinfo
+from fs.kernel._directory import ensure_directory
 from fs.model import Mounted, Usage, VolumeSpec
 from fs.mount import superblock
 from fs.mount._ext4_errors import CONTINUE, Ext4Errors
@@ -260,10 +261,7 @@ class MountPoint:
                 self._make_export(top)
 
     def _make_export(self, top: int) -> None:
-        with contextlib.suppress(FileExistsError):
-            os.mkdir(self.export.name, 0o755, dir_fd=top)
-            if (owner := new_owner(self.spec.access)) != (0, 0):
-                os.chown(self.export.name, *owner, dir_fd=top, follow_symlinks=False)
+        ensure_directory(top, self.export.name, new_owner(self.spec.access))
         if not stat.S_ISDIR(os.stat(self.export.name, dir_fd=top, follow_symlinks=False).st_mode):
             raise NotPossible(
                 self.spec.name,

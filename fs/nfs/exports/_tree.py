@@ -22,6 +22,7 @@ from posixpath import basename, dirname
 
 from fs.errors import NotConfirmed, NotPossible, Tolerated
 from fs.kernel import _libc
+from fs.kernel._directory import ensure_directory
 from fs.kernel.words import quote, split
 from fs.model import Exportable
 from fs.nfs.exports.channel import ServedExports, handle_key
@@ -212,15 +213,8 @@ class ExportTree:
 
 
 def _create(parent: int, directory: str, table: ExportTable) -> None:
-    """A new directory is durable before a client gets a file handle that contains its inode number."""
-    try:
-        os.mkdir(basename(directory), 0o755, dir_fd=parent)
-    except FileExistsError:
-        return
     owner = new_owner([rule for export in table.exports if export.directory == directory for rule in export.access])
-    with _libc.Descriptor(os.open(basename(directory), _DIRECTORY & ~os.O_PATH, dir_fd=parent)) as made:
-        os.fchown(made, *owner)
-        os.fsync(made)
+    ensure_directory(parent, basename(directory), owner)
 
 
 def _by_descriptor(fd: int) -> str:
