@@ -271,6 +271,9 @@ class Changes:
         alive, needed = len(_alive(view) - cluster.non_voters), majority(after.votes)
         if alive < needed:
             what = f"only {alive} nodes are reachable, and {needed} are needed with the new one"
+            if down := ", ".join(sorted(view.nodes.keys() - _alive(view) - cluster.non_voters)):
+                why = f"the cluster would stop, because a new node cannot vote until it has reached {down}"
+                raise RequestRefused(f"{what}: {why}. Start {down}, or use `hactl node replace`")
             raise RequestRefused(f"{what}: the cluster would stop until it starts. Use --force if it is ready")
         return change
 
@@ -299,7 +302,7 @@ class Changes:
         if left < majority(votes):
             raise RequestRefused(f"only {left} of the other {count} nodes are reachable: the cluster would stop")
         if votes <= 2 and not force:
-            raise RequestRefused(f"{count} nodes cannot survive a failure; add a node first, or use --force")
+            raise RequestRefused(f"{count} nodes cannot survive a failure; use `hactl node replace`, or --force")
         return self._next_change(remove=self.files.config.numbers[name])
 
     def _new_key(self, view: View) -> Change:

@@ -7,8 +7,8 @@ import pytest
 
 from hwlab.cluster.client import degraded
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import status, wait_until
-from tests.lab.labs import WritingClient, assert_all_there, prepare_node, served_lab, total_bytes
+from hwlab.cluster.setup import CONFIG, KEY, start_daemons, status, wait_until
+from tests.lab.labs import WritingClient, assert_all_there, served_lab, total_bytes
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 ENLARGE = (
@@ -75,9 +75,16 @@ def test_a_failed_disk_and_the_mirror_witness_are_replaced(lab, n1):
 def test_a_dead_server_is_replaced_by_a_new_node(lab, n1):
     inject("kill", lab.hosts["n2"])
     wait_until(lambda: volume(lab)["server"] == "n1" and degraded(volume(lab)), "n1 to serve alone")
-    n1.command.run(["hactl", "node", "add", "--force", *prepare_node(n1, lab.hosts["n4"], 4)], timeout_s=150)
+    n4, epoch = lab.hosts["n4"], volume(lab)["epoch"]
+    new = f"n4 --number 4 --address {n4.addresses['lan']}"
+    assert "use `hactl node replace`" in n1.sh(f"! hactl node add {new} 2>&1")
+    n1.sh(f"hactl node replace n2 {new}", timeout_s=150)
+    n4.command.put({path: n1.command.run(["cat", path]).stdout for path in (CONFIG, KEY)}, mode=0o600)
+    start_daemons(n4)
     wait_until(lambda: status([n1])["nodes"][-1]["ready"], "n4 to be ready")
-    n1.sh("hactl volume replace-lun v1 n2 n4:/dev/ubdb && hactl node remove n2 --yes", timeout_s=500)
+    [lost] = (wwid for wwid, state in volume(lab)["mirror"].items() if state.startswith("stale"))
+    n1.sh(f"hactl volume replace-lun v1 {lost} n4:/dev/ubdb", timeout_s=500)
+    assert volume(lab)["epoch"] == epoch
     wait_until(lambda: "n4" in volume(lab)["ready"], "n4 to be a backup node")
     n1.sh("hactl volume move v1 n4", timeout_s=90)
     assert sorted(volume(lab)["hosts"].values()) == ["n1", "n3", "n4"]
