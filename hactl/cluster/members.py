@@ -358,9 +358,8 @@ def node_reasons(node: MemberFacts) -> list[str]:
     if node.report.scanning:
         reasons.append("its hactld has not read all its disks yet")
     for volume, report in sorted(node.report.volumes.items()):
-        # A node cannot take a volume back while it hangs with it, although it is not revoked for that (P5).
-        hangs = not report.may_serve and report.phase != VolumePhase.LEAVING
-        unready = (hangs if report.holding else not report.ready) and report.wanted == "started"
+        # A node cannot take a volume back until it has left it, although it is not revoked for that (P5).
+        unready = not (report.may_serve if report.holding else report.ready) and report.wanted == "started"
         if unready and (report.why or not node.report.unfit):
             reasons.append(f"{volume}: {report.why or 'not ready'}")
     return reasons

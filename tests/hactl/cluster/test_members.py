@@ -237,5 +237,6 @@ def test_a_restarted_leader_lets_nfsd_answer_before_it_revokes_a_node_without_ha
 
 def test_a_node_that_hangs_with_a_withdrawn_volume_is_not_ready():
     assert node_reasons(reporting_node(volume("suspended", may_serve=False, why="no disk"))) == ["v1: no disk"]
-    for working in (volume("leaving", may_serve=False), volume("serving")):
+    assert node_reasons(reporting_node(volume("leaving", may_serve=False))) == ["v1: not ready"]
+    for working in (volume("leaving", may_serve=True), volume("serving")):
         assert node_reasons(reporting_node(working)) == []
