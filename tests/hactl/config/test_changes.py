@@ -265,6 +265,7 @@ def test_what_would_be_unsafe_or_foolish_is_refused_with_the_way_out(sim: Shippe
     assert "not valid" in refused(sim, "node-add", node="n4", number="4", addresses="nowhere")
     sim.hosts[3].power_off()
     sim.run_until(sim.now + 3000)
+    assert "until it has reached n3" in refused(sim, "node-add", node="n4", number="4", addresses="10.0.0.4")
     assert "lock it out" in refused(sim, "key-rotate")
     assert "would stop" in refused(sim, "node-remove", node="n2", force="yes")
     sim.hosts[2].power_off()
