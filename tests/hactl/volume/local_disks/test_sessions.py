@@ -1,4 +1,4 @@
-"""A session that works is kept, and its disk is rescanned if the kernel has lost it or its size."""
+"""A session that works is kept. Its disk is rescanned after a reconnection, or if the kernel has lost its size."""
 
 from types import SimpleNamespace
 
@@ -10,18 +10,34 @@ from hactl.volume.storage.local_disks import _initiator, plan, service
 WWID = WWID_PREFIX + "a" * 20
 
 
-@pytest.mark.parametrize(
-    ("state", "size", "rescanned"),
-    [("LOGGED_IN", "2097152", False), ("LOGGED_IN", "0", True), ("LOGGED_IN", None, True), ("FREE", "0", False)],
-)
-def test_a_disk_without_capacity_is_rescanned_when_its_session_works(tmp_path, monkeypatch, state, size, rescanned):
-    files = {"targetname": plan.target_of(WWID), "state": state, "password": "secret"}
-    files |= {"device/target1:0:0/1:0:0:0/block/sdb/size": size} if size else {}
-    for name, text in files.items():
-        (path := tmp_path / "session7" / name).parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(f"{text}\n")
-    commands = []
+@pytest.fixture
+def rescans(tmp_path, monkeypatch):
+    """Returns a function that shows hactld the session in this state, and counts the resulting rescans."""
+    unused = dict.fromkeys(("config", "key", "directives", "backing", "background", "changed", "rescan"))
+    disks = service.LocalDisks(**unused)
+    login = SimpleNamespace(wwid=WWID, credentials=SimpleNamespace(secret="secret"))
     monkeypatch.setattr(_initiator, "SESSIONS", tmp_path)
-    monkeypatch.setattr(_initiator, "run_tool", commands.append)
-    service._connect(SimpleNamespace(credentials=SimpleNamespace(secret="secret")), _initiator.sessions()[WWID])
-    assert commands == [["iscsiadm", "--mode", "session", "--sid", "7", "--rescan"]] * rescanned
+
+    def look(state="LOGGED_IN", size="2097152", port=40000):
+        files = {"targetname": plan.target_of(WWID), "state": state, "password": "secret"}
+        files |= {"device/connection7:0/iscsi_connection/connection7:0/local_port": port}
+        files |= {"device/target1:0:0/1:0:0:0/block/sdb/size": size} if size else {}
+        for name, text in files.items():
+            (path := tmp_path / "session7" / name).parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(f"{text}\n")
+        commands = []
+        monkeypatch.setattr(_initiator, "run_tool", commands.append)
+        disks._connect(login, _initiator.sessions()[WWID])
+        assert all(command == ["iscsiadm", "--mode", "session", "--sid", "7", "--rescan"] for command in commands)
+        return len(commands)
+
+    return look
+
+
+@pytest.mark.parametrize(("state", "size", "count"), [("LOGGED_IN", "0", 1), ("LOGGED_IN", None, 1), ("FREE", "0", 0)])
+def test_a_disk_without_capacity_is_rescanned_when_its_session_works(rescans, state, size, count):
+    assert [rescans(state, size), rescans(state, size)] == [count, count]
+
+
+def test_each_connection_is_rescanned_once(rescans):
+    assert [rescans(port=port) for port in (40000, 40000, 40001, 40001)] == [1, 0, 1, 0]
