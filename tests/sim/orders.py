@@ -141,7 +141,8 @@ class Orders(Observer):
             primary = self._cluster.observers.primaries.get(volume)
             if primary is None or not self._in_service(primary, volume):
                 self._served_since[volume] = now
-            if not self._note_standing_order(volume, primary) and placements and self.is_settled(volume):
+            ordered = self._note_standing_order(volume, primary)
+            if not ordered and placements and self.is_settled(volume) and not self._move_waits(primary, volume):
                 placements[:] = [each for each in placements if each.leaves or now - each.answered_at < SPREAD_MS]
             for each in placements:
                 if self.possible(Kind.STOP, volume) or (each.target and self._restricted(each.target)):
@@ -154,6 +155,12 @@ class Orders(Observer):
         """Returns whether a calm cluster has served the volume, outside a grace period, for `SPREAD_MS` since then."""
         served_ms = self._world.now - max(since, self._served_since.get(volume, math.inf))
         return min(served_ms, self._conditions.calm_ms()) >= SPREAD_MS
+
+    def _move_waits(self, host: Host | None, volume: str) -> bool:
+        """The volume is still served while its move waits for idle lock holders."""
+        lock = self._cluster.locks.get(volume)
+        nfsd = lock.nfsd_on(host) if lock and host else None
+        return bool(nfsd and nfsd.withholds)
 
     def _in_service(self, host: Host, volume: str) -> bool:
         lock = self._cluster.locks.get(volume)

@@ -45,6 +45,16 @@ def test_a_move_waits_for_an_idle_holder_while_other_clients_are_served():
         assert pause_ms < 1000 and named == {lock.owner.name}
 
 
+def test_a_move_that_a_drain_began_is_completed_after_the_node_was_resumed():
+    with idle_holder() as (cluster, lock, old):
+        owner = lock.owner
+        cluster.command("set-drained", node=old.name, on="yes")
+        run(cluster, 1000)
+        cluster.command("set-drained", node=old.name, on="no")
+        run(cluster, 10_000)
+        assert server(cluster) is not old and lock.owner is owner
+
+
 def test_an_urgent_move_does_not_wait():
     with idle_holder() as (cluster, lock, _):
         pause_ms, named = pause_of_move(cluster, lock, now="yes")
