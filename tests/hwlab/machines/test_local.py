@@ -189,7 +189,8 @@ def test_the_target_keeps_reservations_and_acknowledged_writes_over_its_power_lo
     node.command.wait_reachable(120)
     wait_for_disks(pair, [node])
     assert node.sh(f"dd if={device} bs=4096 skip=100 count=1 iflag=direct").startswith("landed")
-    node.sh(f"{persist} --clear")
+    # The new session may have another ISID, and is then not registered.
+    node.sh(f"{persist} --register-ignore --param-sark={key} && {persist} --clear")
 
 
 def test_status_and_exec_on_the_command_line(pair: Lab) -> None:
