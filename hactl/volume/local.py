@@ -86,7 +86,7 @@ class LocalVolume:
     claims: dict[str, str]
     """Every volume of this name that is seen: UUID -> its LUNs."""
     checked_s: float
-    """When the last check that has ended began."""
+    """When the last finished check asked the disk."""
     awaits: str = ""
     """What the check under way waits for."""
     waiting: bool = False

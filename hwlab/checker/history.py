@@ -318,6 +318,8 @@ class ClusterStatus:
     """A leg of the mirror is being resynchronized."""
     present: tuple[str, ...] = ()
     """The nodes that are not `absent`."""
+    reasons: tuple[str, ...] = ()
+    """Why nodes are not ready, each as "NODE: REASON". It is kept as evidence, and not judged."""
 
 
 DrillRole = Literal[

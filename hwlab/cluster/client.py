@@ -69,6 +69,7 @@ def parse_status(table: dict[str, Any], volume: str) -> ClusterStatus:
         following=mine.get("next") or "",
         degraded=degraded(mine),
         ready=tuple(node["name"] for node in nodes if node.get("ready")),
+        reasons=tuple(f"{node['name']}: {reason}" for node in nodes for reason in node.get("reasons", ())),
         absent=tuple(node["name"] for node in nodes if _absent(node)),
         copying=bool(mine.get("copy")),
         present=tuple(node["name"] for node in nodes if not _absent(node)),

@@ -5,6 +5,7 @@ Scenarios of whole clusters, in virtual time.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -13,6 +14,7 @@ import pytest
 
 from fencing.testing.fake import seed_label
 from hactl.cluster.messages import VolumeReport
+from hactl.volume.steps.executor import Executor
 
 from .cluster import Cluster, seams
 from .files import Refusal
@@ -193,3 +195,25 @@ def test_a_silent_disk_that_is_no_volume_does_not_keep_a_restarted_node_from_bei
         restarted.paths[FOREIGN_DEVICE].cut("silent", None)
         cluster.restart_hactld(restarted)
         cluster.until(lambda: all(node.ready for node in status_on(primary).nodes) and cluster.is_ready(restarted))
+
+
+@pytest.mark.parametrize("prepare_s", [0.9, 2.5, 3.9])
+def test_a_backup_stays_ready_after_a_slow_preparation(monkeypatch, prepare_s):
+    prepare, delays = Executor.prepare, [prepare_s]
+
+    async def slow_once(executor):
+        if executor is volume.runtime.executor and delays:
+            await asyncio.sleep(delays.pop())
+        await prepare(executor)
+        prepared.append(executor)
+
+    with cluster_of_three() as cluster:
+        _, (backup, _) = settled(cluster)
+        volume, prepared, ready = backup.daemon.node.volumes.seen["v1"], [], []
+        monkeypatch.setattr(Executor, "prepare", slow_once)
+        for _ in range(180):
+            was_prepared = volume.runtime.executor in prepared
+            cluster.world.run_until(cluster.world.now + 50)
+            if was_prepared:
+                ready.append(not volume.unready())
+        assert set(ready) == {True}

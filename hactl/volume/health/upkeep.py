@@ -24,6 +24,7 @@ POLL_EVERY_S = 2.0
 TIMEOUTS_EVERY_S = 60.0
 TAKING = frozenset({VolumePhase.MOUNTING, VolumePhase.EXPORTING, VolumePhase.WAITING})
 """Phases with a handle in which the state machine does not check the disk."""
+_SILENT_DISK = "its disk has not answered"
 
 
 async def poll(volume: LocalVolume) -> None:
@@ -68,7 +69,7 @@ async def _check_readiness(volume: LocalVolume) -> None:
     node, executor = volume.node, volume.runtime.executor
     began_s, label, blocker = node.clock.monotonic_s(), None, None
     try:
-        volume.awaits = "its disk has not answered"
+        volume.awaits = _SILENT_DISK
         found = await executor.on_disk(volume.storage.disk.check)
         if found.volume != volume.runtime.name:
             node.scan_due.set()
@@ -77,7 +78,12 @@ async def _check_readiness(volume: LocalVolume) -> None:
             node.scan_due.set()
         volume.awaits = "preparing its export has not finished"
         if volume.readiness_blocker or not node.turns.busy:  # Starting volumes need the CPU more.
+            preparing_s = node.clock.monotonic_s()
             await executor.prepare()
+            if node.clock.monotonic_s() - preparing_s > OVERDUE_S:
+                # The disk's answer would expire before the next check, so that readiness would flap.
+                began_s, volume.awaits = node.clock.monotonic_s(), _SILENT_DISK
+                await executor.on_disk(volume.storage.disk.check)
         label = found
     except Exception as error:
         blocker = str(error) or None

@@ -75,9 +75,10 @@ def test_the_lock_contender_counts_only_as_a_client_of_its_own() -> None:
 
 def test_status_of_a_volume_that_is_not_served_names_no_server() -> None:
     volume = {"name": "v1", "state": "down", "server": "n1", "next": None, "problems": ["p"]}
-    nodes = [{"name": "n1", "ready": False}, {"name": "n2", "ready": True}]
+    nodes = [{"name": "n1", "ready": False, "reasons": ["unreachable"]}, {"name": "n2", "ready": True}]
     status = parse_status({"leader": None, "nodes": nodes, "volumes": [volume]}, "v1")
     assert (status.server, status.following, status.ready, status.leader) == ("", "", ("n2",), "")
+    assert status.reasons == ("n1: unreachable",)
     served = parse_status({"nodes": nodes, "volumes": [{**volume, "state": "serving"}]}, "v1")
     assert served.server == "n1"
 
