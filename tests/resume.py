@@ -1,7 +1,7 @@
 """A pytest plugin that lets the long lab tests of one release run in several parts. See docs/testing/release.md.
 
 The unit is a whole file, because its tests share a lab and may depend on their order. A test with the mark
-`independent` is a unit of its own.
+`independent` is a unit of its own. Of a unit that has run to its end, only the tests that did not pass are repeated.
 """
 
 import hashlib
@@ -53,27 +53,30 @@ class Resume:
             code = digest(self._root, unit.partition("::")[0])
             source = hashlib.sha256(repr((code, sorted(tests))).encode()).hexdigest()[:12]
             self._runs[unit] = {"file": unit, "release": release, "source": source, "tests": len(tests)}
-        done = {unit for unit, run in self._runs.items() if not self._again and self._has_passed(run)}
+            if not self._again and (due := self._to_repeat(self._runs[unit])) is not None:
+                tests[:] = [test for test in tests if test.partition("::")[2] in due]
+                self._runs[unit]["repeated"] = sorted(due)
         for item in items:
-            if unit_of(item.nodeid, item.keywords) in done:
+            if item.nodeid not in self._left[unit_of(item.nodeid, item.keywords)]:
                 item.add_marker(pytest.mark.skip(reason=f"passed for release {release}"))
-        for unit in done:
-            del self._runs[unit]
 
-    def _has_passed(self, run):
+    def _to_repeat(self, run):
+        """Returns the names of the tests that did not pass in the newest run, or None if there was no run."""
         entries = map(json.loads, self._record.read_text().splitlines()) if self._record.exists() else ()
         results = [entry["not_passed"] for entry in entries if run.items() <= entry.items()]
-        return bool(results) and NOT_APPLICABLE.issuperset(results[-1])
+        return {name.removesuffix(" failed") for name in set(results[-1]) - NOT_APPLICABLE} if results else None
 
     def pytest_runtest_logreport(self, report):
         unit = unit_of(report.nodeid, report.keywords)
+        if report.nodeid not in self._left[unit]:
+            return
         self._seconds[unit] += report.duration
         if not report.passed:
             name = report.nodeid.partition("::")[2]
             self._not_passed[unit].add(f"{name} failed" if report.failed and name in NOT_APPLICABLE else name)
         if report.when == "teardown":
             self._left[unit].remove(report.nodeid)
-        if unit in self._runs and not self._left[unit]:
+        if not self._left[unit]:
             result = {"not_passed": sorted(self._not_passed[unit]), "seconds": round(self._seconds[unit])}
             entry = {"date": str(date.today()), **self._runs[unit], "build": self._build, **result}
             with self._record.open("a") as record:

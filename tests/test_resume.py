@@ -1,4 +1,4 @@
-"""A file of long tests is skipped only if all of it has passed for the same release."""
+"""A long test is skipped only if it has passed for the same release, in a run of its whole file."""
 
 import os
 import subprocess
@@ -39,9 +39,12 @@ def test_a_failed_repetition_cancels_an_earlier_pass(tmp_path, run):
     assert run().returncode == 0
     (tmp_path / "bug").touch()
     assert (run("--again").returncode, run().returncode) == (1, 1)
+    (tmp_path / "bug").unlink()
+    assert "1 passed, 1 skipped" in run().stdout
+    assert "2 skipped" in run().stdout
 
 
-def test_only_files_that_passed_whole_for_this_release_are_skipped(tmp_path, run):
+def test_only_tests_that_passed_for_this_release_are_skipped(tmp_path, run):
     for name, body in BODIES.items():
         (tmp_path / f"test_{name}.py").write_text(TESTS.format(name=name, body=body))
 
@@ -54,7 +57,7 @@ def test_only_files_that_passed_whole_for_this_release_are_skipped(tmp_path, run
     assert (run("test_good.py").returncode, run("test_skipped.py").returncode) == (0, 1)
     (tmp_path / "hactl/__init__.py").write_text("__version__ = '1'")
     (tmp_path / "hactl/node.py").write_text("FIXED = True")
-    assert ran() == ["bad", "skipped"]
+    assert "1 failed, 5 skipped" in run().stdout
     for changed in ("hactl/__init__.py", "test_good.py"):
         with (tmp_path / changed).open("a") as file:
             file.write("\n__version__ = '2.dev0'\n")
