@@ -198,6 +198,17 @@ class Node:
 
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
+        self._renew_report()
+        if self.leads:
+            self._lead(repeat)
+
+    def report_now(self) -> None:
+        """Messages keep their order, so whoever gets a reply after this call has also got the present report."""
+        if self._reported is not None:  # The first report must wait until all volumes are adopted.
+            self._renew_report()
+            self._publish()
+
+    def _renew_report(self) -> None:
         report = self._report()
         if report != self._reported:
             before, self._reported = self._reported, report
@@ -206,8 +217,6 @@ class Node:
                 self._publish()
             elif self._held is None:
                 self._held = asyncio.get_running_loop().call_later(HOLD_S, self._publish_held)
-        if self.leads:
-            self._lead(repeat)
 
     def _publish(self) -> None:
         if self._held is not None:

@@ -180,7 +180,9 @@ class Router:
             case LeaderRequest():
                 return self._lead(message)
             case VolumeChange():
-                return await admin.change(self.node.volumes.served(message.volume), message.request())
+                result = await admin.change(self.node.volumes.served(message.volume), message.request())
+                self.node.report_now()  # The command follows the change in the status of its own node.
+                return result
             case SnapshotRequest():
                 return await admin.snapshot(self.node.volumes.served(message.volume), message)
             case ClientsRequest():

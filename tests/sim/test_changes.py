@@ -95,3 +95,17 @@ def test_a_volume_gets_snapshots_only_if_every_node_could_release_it(monkeypatch
         else:
             cluster.call(primary, request)
         assert cluster.label(cluster.unit).snapshots is (obstacle is None)
+
+
+def test_the_node_that_asked_for_a_change_knows_its_effect_when_the_reply_arrives():
+    async def change(host, weight):
+        request = SetVolume(node=primary.name, change=to_json(ChangeSettings(volume="v1", weight=weight)))
+        await host.daemon.handlers.verbs()[SetVolume](request)
+        return host.daemon.node.facts().reports_of("v1")[primary.name].weight
+
+    with scenario() as cluster:
+        primary, backups = cluster.serve()
+        for weight, host in enumerate([*backups, primary], start=2):
+            task = host.daemon.loop.create_task(change(host, weight))
+            cluster.until(task.done)
+            assert task.result() == weight
