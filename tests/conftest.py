@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+pytest_plugins = ["pytester"]
+
 SILENCE_S = 20.0
 WAITING = ("tests/nodewatch/test_processes.py", "tests/hwlab/runner/test_run.py", "tests/hactl/doctor/test_reach.py")
 """These tests wait for real timers. They start first, so that other tests use the CPUs meanwhile."""

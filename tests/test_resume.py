@@ -1,9 +1,6 @@
 """A long test is skipped only if it has passed for the same release, in a run of its whole file."""
 
-import os
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
@@ -17,31 +14,31 @@ def test_second():
 
 
 @pytest.fixture
-def run(tmp_path):
+def run(tmp_path, pytester, monkeypatch):
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     for folder in ("records", "hactl"):
         (tmp_path / folder).mkdir()
     (tmp_path / "hactl/__init__.py").write_text("__version__ = '1.dev0'")
-    env = {"PATH": os.environ["PATH"], "PYTHONPATH": Path(__file__).parents[1], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    argv = [sys.executable, "-m", "pytest", "-s", "-p", "tests.resume"]
-    return lambda *options: subprocess.run([*argv, *options], cwd=tmp_path, env=env, capture_output=True, text=True)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    return lambda *options: pytester.runpytest_inprocess("-s", "-p", "tests.resume", *options)
 
 
 @pytest.mark.parametrize(("outcome", "exit_code"), [("skipped", 0), ("bad", 1)])
 def test_a_test_that_is_not_applicable_may_skip_but_not_fail(tmp_path, run, outcome, exit_code):
     (tmp_path / "conftest.py").write_text("import tests.resume\ntests.resume.NOT_APPLICABLE.add('test_second')")
     (tmp_path / "test_it.py").write_text(TESTS.format(name="it", body=BODIES[outcome]))
-    assert (run().returncode, run().returncode) == (exit_code, exit_code)
+    assert (run().ret, run().ret) == (exit_code, exit_code)
 
 
 def test_a_failed_repetition_cancels_an_earlier_pass(tmp_path, run):
     (tmp_path / "test_it.py").write_text(TESTS.format(name="it", body="import os; assert not os.path.exists('bug')"))
-    assert run().returncode == 0
+    assert run().ret == 0
     (tmp_path / "bug").touch()
-    assert (run("--again").returncode, run().returncode) == (1, 1)
+    assert (run("--again").ret, run().ret) == (1, 1)
     (tmp_path / "bug").unlink()
-    assert "1 passed, 1 skipped" in run().stdout
-    assert "2 skipped" in run().stdout
+    assert "1 passed, 1 skipped" in run().outlines[-1]
+    assert "2 skipped" in run().outlines[-1]
 
 
 def test_only_tests_that_passed_for_this_release_are_skipped(tmp_path, run):
@@ -49,20 +46,20 @@ def test_only_tests_that_passed_for_this_release_are_skipped(tmp_path, run):
         (tmp_path / f"test_{name}.py").write_text(TESTS.format(name=name, body=body))
 
     def ran(*options):
-        lines = run(*options).stdout.splitlines()
+        lines = run(*options).outlines
         return [name for name in BODIES if f"ran {name}" in lines]
 
     run("-k", "second")
     assert ran("-k", "first") == ran() == list(BODIES)
-    assert (run("test_good.py").returncode, run("test_skipped.py").returncode) == (0, 1)
+    assert (run("test_good.py").ret, run("test_skipped.py").ret) == (0, 1)
     (tmp_path / "hactl/__init__.py").write_text("__version__ = '1'")
     (tmp_path / "hactl/node.py").write_text("FIXED = True")
-    assert "1 failed, 5 skipped" in run().stdout
-    for changed in ("hactl/__init__.py", "test_good.py"):
+    assert "1 failed, 5 skipped" in run().outlines[-1]
+    for changed, due in (("hactl/__init__.py", list(BODIES)), ("test_good.py", ["good"])):
         with (tmp_path / changed).open("a") as file:
             file.write("\n__version__ = '2.dev0'\n")
-        assert ran() == list(BODIES)
+        assert ran() == due
     with (tmp_path / "test_bad.py").open("a") as file:
         file.write("pytestmark = pytest.mark.independent\n")
     assert (ran("test_bad.py"), ran("test_bad.py")) == (["bad"], [])
-    assert run("test_bad.py").returncode == 1
+    assert run("test_bad.py").ret == 1

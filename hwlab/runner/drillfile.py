@@ -124,11 +124,14 @@ DrillStep = (
 )
 
 
+_STEP_KINDS = {fields(kind)[0].name: kind for kind in get_args(DrillStep)}
+"""Each kind of step has a key of its own: its first field."""
+
+
 def _step(table: Any, _: Any) -> Any:
-    """Each kind of step has a key of its own: its first field."""
-    kinds = [kind for kind in get_args(DrillStep) if isinstance(table, dict) and fields(kind)[0].name in table]
+    kinds = [kind for key, kind in _STEP_KINDS.items() if isinstance(table, dict) and key in table]
     if not kinds:
-        raise ValueError(f"needs one of the keys {', '.join(fields(kind)[0].name for kind in get_args(DrillStep))}")
+        raise ValueError(f"needs one of the keys {', '.join(_STEP_KINDS)}")
     return CONVERTER.structure(table, kinds[0])
 
 

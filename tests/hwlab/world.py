@@ -17,6 +17,8 @@ from hwlab.scripts.seen_disk import lio_wwid
 NEXUS = {1: "iqn.2026-11.org.hactl:n1,i,0x1", 2: "iqn.2026-11.org.hactl:n2,i,0x2"}
 TYPE = "SPC-3 Reservation Type: Write Exclusive Access, Registrants Only\n"
 STALL_S = 0.7
+PYTHON = (sys.executable, "-S")
+"""The scripts need only the standard library."""
 
 
 def key(node: int, epoch: int) -> str:
@@ -106,7 +108,7 @@ class World:
         if watches_target:
             argv = [*argv[:-1], json.dumps({**json.loads(argv[-1]), "core": str(self.folder / "core")})]
         pipe = subprocess.PIPE
-        started = subprocess.Popen([sys.executable, *argv[1:]], stdin=pipe, stdout=pipe, stderr=pipe)
+        started = subprocess.Popen([*PYTHON, *argv[1:]], stdin=pipe, stdout=pipe, stderr=pipe)
         if watches_target:
             self.target_watches.append(started)
         if "-writer.log" in argv[-1]:

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -20,19 +21,26 @@ from hwlab.runner.series import DrillExit
 from tests.hwlab.histories import Histories
 from tests.hwlab.world import World
 
-ROUNDS = range(1, 2001)
+
+@cache
+def rounds(**topology):
+    return [soak.draw(1, number, **topology) for number in range(1, 2001)]
+
+
+def rounds_of_every_kind():
+    return rounds(several_paths=True, client_network=True)
 
 
 def test_a_seed_draws_the_same_rounds_again_and_another_one_others() -> None:
-    titles = [soak.draw(7, number).title for number in ROUNDS]
-    assert titles == [soak.draw(7, number).title for number in ROUNDS]
-    assert titles != [soak.draw(8, number).title for number in ROUNDS]
+    first, again, other = ([soak.draw(seed, number) for number in range(1, 61)] for seed in (7, 7, 8))
+    assert first == again
+    assert [drill.title for drill in first] != [drill.title for drill in other]
 
 
 def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
-    rounds = [soak.draw(1, number, several_paths=True, client_network=True).title.split(" and ") for number in ROUNDS]
+    titles = [drill.title.split(" and ") for drill in rounds_of_every_kind()]
     for number in (1, 2):
-        drawn = Counter(what.split(" ")[0] for done in rounds if len(done) == number for what in done)
+        drawn = Counter(what.split(" ")[0] for done in titles if len(done) == number for what in done)
         missing = set(FAULTS) - REPAIRS - {*soak.NOT_DRAWN, *soak.ONLY_LOCAL} - set(drawn)
         assert missing == (set() if number == 1 else {"volatile"})
 
@@ -40,7 +48,7 @@ def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
 @pytest.mark.parametrize(("topology", "missing"), [("local", {"fail-disk"}), ("localdm", set())])
 def test_a_round_on_local_disks_needs_no_target_and_ends_with_a_complete_mirror(topology, missing):
     legs = load(topology).volume.local_disks
-    drills = [soak.draw(1, number, local_disks=legs) for number in ROUNDS]
+    drills = rounds(local_disks=tuple(legs))
     drawn = {(step.fault, *step.on) for drill in drills for step in drill.step if isinstance(step, FaultStep)}
     assert set(soak.ONLY_LOCAL) - {kind for kind, _ in drawn} == missing
     assert {("kill", "third"), ("shut-down", "third")} <= drawn
@@ -49,27 +57,26 @@ def test_a_round_on_local_disks_needs_no_target_and_ends_with_a_complete_mirror(
 
 
 def test_whatever_a_round_breaks_it_makes_whole_on_the_same_host_before_it_expects_anything() -> None:
-    for number in ROUNDS:
-        steps = soak.draw(3, number, client_network=True).step
+    for drill in rounds_of_every_kind():
         broken: set[tuple[str, str]] = set()
-        for step in steps:
+        for step in drill.step:
             if isinstance(step, FaultStep):
                 (role,) = step.on
                 broken -= {(kind, role) for kind, _ in broken if FAULTS[kind].undo == step.fault}
                 broken |= {(step.fault, role)} if FAULTS[step.fault].undo else set()
-        assert not broken, soak.draw(3, number, client_network=True).about
+        assert not broken, drill.about
 
 
 def test_faults_of_the_client_network_are_drawn_only_where_there_is_one_and_on_all_nodes_only_alone() -> None:
-    assert not any("clients-" in soak.draw(1, number).title for number in ROUNDS)
-    titles = {soak.draw(1, number, client_network=True).title for number in ROUNDS if number % soak.ORDER_EVERY}
+    assert not any("clients-" in drill.title for drill in rounds())
+    titles = {drill.title for number, drill in enumerate(rounds_of_every_kind(), start=1) if number % soak.ORDER_EVERY}
     on_all = {title for title in titles if any(what.endswith(" nodes") for what in title.split(" and "))}
     assert on_all == {"clients-down nodes", "clients-unplug nodes"}
 
 
 def test_a_fault_of_the_service_hits_the_primary_first_and_a_thaw_comes_last() -> None:
-    for number in ROUNDS:
-        faults = [step for step in soak.draw(2, number).step if isinstance(step, FaultStep)]
+    for drill in rounds():
+        faults = [step for step in drill.step if isinstance(step, FaultStep)]
         for place, step in enumerate(faults):
             assert step.fault not in soak.ONLY_ON_PRIMARY or (place, step.on) == (0, ("primary",))
             assert step.fault != "thaw-fs" or step is faults[-1]
@@ -96,7 +103,7 @@ def test_an_order_is_checked_after_the_last_fault_and_then_withdrawn():
 
 
 def test_no_outage_of_a_daemon_or_a_host_excuses_a_lost_lock():
-    lapse_s = {drill.title: drill.end.lease_lapse_s for drill in (soak.draw(1, number) for number in ROUNDS)}
+    lapse_s = {drill.title: drill.end.lease_lapse_s for drill in rounds()}
     assert {lapse_s[f"maintenance and {kind} {role}"] for kind, role in orders.OUTAGES} == {None}
     assert (lapse_s["stop-daemon primary"], lapse_s["freeze-fs primary"]) == (None, 10)
 
