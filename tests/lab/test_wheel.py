@@ -51,7 +51,7 @@ def test_an_installed_hwlab_plays_a_drill(wheels, tmp_path, source):
 
 
 def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheels, tmp_path):
-    (tmp_path / "bare.toml").write_text(TOPOLOGY.format("bookworm"))
+    (tmp_path / "bare.toml").write_text(TOPOLOGY.format("bookworm", "default"))
     with fresh_lab("pipx", str(tmp_path / "bare.toml")) as lab:
         lab.up(print)
         nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
