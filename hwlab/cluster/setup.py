@@ -73,6 +73,11 @@ def start_cluster(lab: Lab, log: LogFunction, release: Release = ensure_package)
     installed, voters = lab.with_role(HostRole.NODE), lab.with_role(HostRole.VOTER)
     nodes = [host for host in installed if host.name not in lab.topology.spare]
     lab.up(log)
+    if lab.topology.standby:
+        # A disk's link leads to a single path until udev has read its multipath map. If that map began with the
+        # standby path, the read waits until multipathd gives up on udev and adds the other paths.
+        settle = "systemctl is-system-running --wait; udevadm settle --timeout=90"
+        in_parallel(lambda node: node.sh(settle, timeout_s=150), nodes)
     undo_commands(lab)
     install([*installed, *voters], log, release)
     wait_for_disks(lab, installed)
