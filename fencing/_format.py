@@ -335,7 +335,10 @@ def refuse_full(device: str, lun: Lun, needed: int, *, force: bool = False) -> L
     size = size_bytes(device)
     if size < needed:
         raise _refused(device, f"it has only {size // MIB} MiB", f"use a disk of {-(-needed // MIB)} MiB or more")
-    found = contents(device)
+    try:
+        found = contents(device)
+    except OSError as error:
+        raise _refused(device, f"it cannot be read ({error})", "check the disk and its paths") from error
     old, what = label_on(lun.labels)
     if (found or what) and not force:
         raise _refused(

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fencing import _joining
+from fencing import _format, _joining
 from fencing._joining import refuse_misfit
 from fencing.devices import _partitions
 from fencing.devices._disk import LABEL_AREA_END, MIB
@@ -164,3 +164,13 @@ def test_a_node_that_did_not_make_the_partitions_learns_of_both(host: Host, miss
     del host.sizes[missing]
     follow_growth(A, SMALL)
     assert host.tools == ["blockdev", "partx"]
+
+
+def test_a_disk_that_cannot_be_read_is_refused_by_name(monkeypatch):
+    def unreadable(device):
+        raise OSError(5, "Input/output error")
+
+    monkeypatch.setattr(_format, "size_bytes", lambda device: LARGE)
+    monkeypatch.setattr(_format, "contents", unreadable)
+    with pytest.raises(FormatRefused, match=f"{A}.*cannot be read.*Input/output error"):
+        _format.refuse_full(A, None, SMALL, force=True)
