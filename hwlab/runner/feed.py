@@ -51,8 +51,9 @@ class Feed:
         self.complaint = ""
         self._process = process
         self._changed = threading.Condition()
-        for read in (self._read_events, self._read_errors):
-            threading.Thread(target=read, daemon=True).start()
+        self._errors = threading.Thread(target=self._read_errors, daemon=True)
+        self._errors.start()
+        threading.Thread(target=self._read_events, daemon=True).start()
 
     def _read_events(self) -> None:
         assert self._process.stdout is not None
@@ -65,6 +66,7 @@ class Feed:
             with self._changed:
                 self.events.append(event)
                 self._changed.notify_all()
+        self._errors.join(1.0)  # The wait is limited, because a child process may keep stderr open.
         with self._changed:
             self.ended = True
             self._changed.notify_all()
