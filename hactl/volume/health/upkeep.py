@@ -80,7 +80,8 @@ async def _check_readiness(volume: LocalVolume) -> None:
         if volume.readiness_blocker or not node.turns.busy:  # Starting volumes need the CPU more.
             preparing_s = node.clock.monotonic_s()
             await executor.prepare()
-            if node.clock.monotonic_s() - preparing_s > OVERDUE_S:
+            slow = node.clock.monotonic_s() - preparing_s > OVERDUE_S
+            if slow and volume.runtime.machine.phase is VolumePhase.STANDBY:
                 # The disk's answer would expire before the next check, so that readiness would flap.
                 began_s, volume.awaits = node.clock.monotonic_s(), _SILENT_DISK
                 await executor.on_disk(volume.storage.disk.check)
