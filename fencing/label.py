@@ -214,12 +214,15 @@ class Label(VolumeSettings):
         least = format_of(self.address, self.clients)
         if self.stack == MIRROR or least > 6:
             return max(least, 6)
-        changing = self.joining or self.leaving or self.loose
-        if (self.weight, self.threads) != (1, THREADS) or self.snapshots or changing or least == 5:
+        if (self.weight, self.threads) != (1, THREADS) or self.snapshots or self.luns_changing or least == 5:
             return 5
         if self.records_apart or self.first_name:
             return 4
         return max(least, 2 if self.sizes or self.stack or self.risk or self.member != NO_MEMBER else 1)
+
+    @property
+    def luns_changing(self) -> bool:
+        return bool(self.joining or self.leaving or self.loose)
 
     @property
     def all_wwids(self) -> tuple[str, ...]:

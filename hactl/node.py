@@ -203,7 +203,7 @@ class Node:
             self._lead(repeat)
 
     def report_now(self) -> None:
-        """Messages keep their order, so a node that gets a reply after this call also has the present report."""
+        """A node that gets a reply after this call also has the present report, unless it has missed an update."""
         if self._reported is not None:  # The first report must wait until all volumes are adopted.
             self._renew_report()
             self._publish()

@@ -1,4 +1,4 @@
-"""A long test is skipped only if it has passed for the same release, in a run of its whole file."""
+"""A long test is skipped only if it has passed for the same release, and its file is unchanged."""
 
 import subprocess
 

@@ -37,6 +37,7 @@ from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, trial
 from hactl.volume.offline.disks import (
     geometry_of_leg,
+    has_unreported_change,
     label_on,
     named_wwid,
     refuse_misfits,
@@ -281,9 +282,7 @@ def _carry_on(name: str) -> None:
     def show(one: VolumeStatus) -> str:
         return one.change.what if one.change else whereabouts(one)
 
-    def read() -> VolumeStatus:
-        return look(name)[1]
-
+    read = partial(_confirmed_status, name)
     while (one := wait_until(settled, read, show, what=f"volume {name}", timeout_s=math.inf)).change:
         assert one.change.next, "a change has settled only if a node can continue it"
         progress(one.change.what)
@@ -296,6 +295,17 @@ def _carry_on(name: str) -> None:
                 raise
         moved = partial(_is_served_after, one.epoch)
         wait_until(moved, read, show, what=f"volume {name}", timeout_s=MOVE_S)
+
+
+def _confirmed_status(name: str) -> VolumeStatus:
+    """A status that is older than the change looks like its end, so the label must agree with it."""
+    return wait_until(
+        lambda seen: not has_unreported_change(seen[1], seen[0].me),
+        read=lambda: look(name),
+        show=lambda seen: f"waiting for {seen[1].server} to report the change",
+        what=f"volume {name}",
+        timeout_s=MOVE_S,
+    )[1]
 
 
 def _is_served_after(epoch: int, one: VolumeStatus) -> bool:

@@ -145,6 +145,15 @@ def served_luns(volume: VolumeStatus, me: str) -> LunSet | None:
     return LunSet(label=disk.label, devices=devices_of(disk.label, [disk] if complete else listed))
 
 
+def has_unreported_change(volume: VolumeStatus, me: str) -> bool:
+    """Returns whether the label shows a change of the LUNs that this status of a served volume does not show."""
+    try:
+        luns = served_luns(volume, me) if volume.is_served and volume.change is None else None
+    except OSError:  # The device is gone.
+        return False
+    return luns is not None and (luns.label.luns_changing or (bool(volume.mirror) and len(luns.label.wwids) == 1))
+
+
 def label_on(volume: VolumeStatus, me: str, devices: Collection[str]) -> Label | None:
     """Returns the label of a volume if all these disks belong to it, and no change of its LUNs is under way."""
     luns = served_luns(volume, me) if volume.change is None else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -10,13 +11,15 @@ import click
 import pytest
 
 from fencing.devices import _discover
+from fencing.label import Disk
 from fs import _units
 from hactl.cli.volume import change as change_commands
 from hactl.cli.volume import luns
 from hactl.cli.volume import stopped as stopped_commands
 from hactl.errors import NoAnswer
 from hactl.protocol.codec import decode
-from hactl.protocol.status import VolumeStatus
+from hactl.protocol.status import ClusterStatus, VolumeStatus
+from tests.fencing.conftest import label_for
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
 
@@ -337,15 +340,37 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
     ]
     asked: list[str] = []
 
-    def look(name: str) -> tuple[dict[str, Any], VolumeStatus]:
+    def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
         epoch, change = seen.pop(0)
-        return STATE, decode(VolumeStatus, {**VOLUME, "epoch": epoch, "change": change})
+        return decode(ClusterStatus, STATE), decode(VolumeStatus, {**VOLUME, "epoch": epoch, "change": change})
 
     monkeypatch.setattr(luns, "look", look)
     monkeypatch.setattr(luns, "call", lambda request: asked.append(f"{request.VERB} {request.node}"))
     with click.Context(luns.volume_grow):
         luns._carry_on("v1")
     assert asked == ["move n2", "move n1"] and not seen
+
+
+@pytest.mark.parametrize(
+    ("fields", "mirror", "code"),
+    [
+        ({}, {}, 0),
+        ({"wwids": ("a", "b"), "leaving": ("b",)}, {}, 3),
+        ({"loose": ("b",)}, {}, 3),
+        ({}, {"a": "complete", "b": "complete", "w": "witness"}, 3),
+    ],
+    ids=["finished", "leaving", "not yet emptied", "last leg"],
+)
+def test_a_change_of_luns_has_ended_only_if_the_label_agrees(daemon, monkeypatch, fields, mirror, code):
+    """The primary's report of the change never arrives here."""
+    disk = Disk(device="/dev/a", wwid="a", size_bytes=1, label=replace(label_for("a"), **fields))
+    monkeypatch.setattr(_discover, "disks", lambda: [disk])
+    monkeypatch.setattr(_discover, "look_at", lambda device: disk)
+    monkeypatch.setattr(luns, "MOVE_S", 0)
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": mirror, "devices": {STATE["me"]: disk.device}}]})
+    monkeypatch.setattr(luns.volume_grow, "callback", lambda name, **options: luns._carry_on(name))
+    result = run("volume", "grow", "v1")
+    assert (result.exit_code, "to report the change" in result.output) == (code, code == 3), result.output
 
 
 @pytest.mark.parametrize("words", [("move", "v1", "n2"), ("start", "v1")], ids=" ".join)

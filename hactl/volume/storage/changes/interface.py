@@ -71,7 +71,7 @@ class LunChanges(ABC):
     def describe(self) -> str:
         """Returns the change that is in progress, or "" if there is none."""
         label = self.storage.disk.label
-        if label is None or not (label.joining or label.leaving or label.loose):
+        if label is None or not label.luns_changing:
             return ""
         said = [f"{some(label.joining)} joins"] if label.joining else []
         said += [f"{some(label.leaving)} leaves"] if label.leaving else []
