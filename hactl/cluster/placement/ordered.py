@@ -37,12 +37,13 @@ def on_standby(name: str, facts: ClusterFacts) -> bool:
 def new_order(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> Directive | None:
     """Returns the pending order for the volume, unless this leader has begun it."""
     order = facts.pending(volume)
-    return order if order is not None and plan.begun.get(volume) != order.serial else None
+    return order if order is not None and plan.begun.get(facts.latest(volume).uuid) != order.serial else None
 
 
-def begin_order(plan: PlacementPlan, volume: str, order: Directive) -> PlacementPlan:
+def begin_order(plan: PlacementPlan, volume: str, order: Directive, facts: ClusterFacts) -> PlacementPlan:
     """Nodes that failed before the order get another try."""
-    return replace(plan, begun={**plan.begun, volume: order.serial}, tried={**plan.tried, volume: {}})
+    begun = {**plan.begun, facts.latest(volume).uuid: order.serial}
+    return replace(plan, begun=begun, tried={**plan.tried, volume: {}})
 
 
 def ended_orders(plan: PlacementPlan, facts: ClusterFacts) -> dict[str, Directive]:

@@ -40,7 +40,8 @@ class PlacementPlan:
     prefer: Mapping[str, str] = field(default_factory=dict)
     """The node that is to get a volume whose primary asked for a handover."""
     begun: Mapping[str, tuple[int, int]] = field(default_factory=dict)
-    """The serial of the last start or move that this leader began, so that it begins each only once."""
+    """The serial of the last start or move that this leader began, so that it begins each only once. The key is the
+    volume's UUID, because the orders of a later volume with the same name have the same serials."""
     tried: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     """Which nodes failed since the volume was last served, and when."""
     withdrawn: Mapping[str, int] = field(default_factory=dict)

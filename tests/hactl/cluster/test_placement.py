@@ -185,6 +185,16 @@ def test_what_was_assigned_to_an_earlier_volume_of_the_name_does_not_count() -> 
     assert (given.node, given.uuid, given.cause) == ("n1", "new", "found serving")
 
 
+def test_a_move_is_not_mistaken_for_that_of_an_earlier_volume_of_the_name() -> None:
+    """The orders of each volume are numbered separately."""
+    leader = moving()
+    leader.command("stop", volume="v1")
+    backup = node(volume(uuid="new"))
+    leader.decide(facts(n1=node(volume("serving", uuid="new")), n2=backup, n3=backup))
+    release = leader.command("move", volume="v1", node="n3").table["v1"]
+    assert (release.uuid, release.source, release.node) == ("new", "n1", "")
+
+
 def test_a_target_that_dies_during_a_move_is_replaced_by_the_old_holder() -> None:
     leader = moving()
     leader.decide(facts(n1=node(volume("leaving")), n2=node(), n3=node()))
