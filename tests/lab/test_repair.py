@@ -43,7 +43,8 @@ def hactl(node: Host, words: str, code: int = 0) -> str:
 
 
 def volume(node: Host, name: str) -> dict[str, Any]:
-    return next((each for each in status([node])["volumes"] if each["name"] == name), {"state": "unknown"})
+    volumes = status([node]).get("volumes", ())  # hactld may be restarting.
+    return next((each for each in volumes if each["name"] == name), {"state": "unknown"})
 
 
 def wait_for(node: Host, name: str, *states: str) -> dict[str, Any]:
