@@ -36,8 +36,10 @@ class Assembly:
         self._ready = not stack.kind
 
     def assembled(self) -> bool:
-        """Always, if there is nothing to assemble."""
-        return not self.stack.kind or device_number(self.stack.device) is not None
+        """Always, if there is nothing to assemble. The link to a logical volume is no proof: see `_remove_link`."""
+        if self.stack.kind and device_number(self.stack.device) is None:
+            return False
+        return not self.stack.lvm or self.stack.dm_name in self._there()
 
     def prepare(self) -> None:
         """Long before a takeover: checks the tools, loads modules, and makes sure that udev would not assemble it."""
@@ -91,6 +93,7 @@ class Assembly:
 
     def _activate_group(self) -> str:
         """Returns a note if that needed LVM's own tools, as it does after a rename or during a move of data."""
+        self._remove_link()
         try:
             activate(self.stack)
             return ""
@@ -294,13 +297,20 @@ class Assembly:
             try:
                 for command in self.stack.disassemble(there):
                     run(self.stack.volume, *command)
-                return
+                break
             except FsError as error:
                 if self._there() and time.monotonic() > deadline:
                     if is_free(self.stack.device) is False:
                         raise busy(self.stack.volume, self.stack.device, Path("/srv") / self.stack.volume) from error
                     raise
             time.sleep(_POLL_S)
+        if self.stack.lvm:
+            self._remove_link()
+
+    def _remove_link(self) -> None:
+        """udev leaves the link if the logical volume was removed before udev had seen it. The link would then lead to
+        the next device that gets the same number."""
+        Path(self.stack.device).unlink(missing_ok=True)
 
     def _there(self) -> tuple[str, ...]:
         """What has to go: of an LVM volume all that device-mapper has of it and its snapshots."""

@@ -198,9 +198,12 @@ def test_other_changes_of_a_volume_work_with_snapshots_or_are_refused(lab: Lab) 
     hactl(node, "volume", "rename", "v1", "w1")
     assert [row["name"] for row in listed(server(lab, "w1"), "w1")] == before
     hactl(server(lab, "w1"), "volume", "rename", "w1", "v1")
+    link = server(lab).sh("ls /dev/mapper/hactl_v1_*-data")
     hactl(node, "volume", "stop", "v1")
     hactl(node, "volume", "check", "v1")
     assert not node.sh("ls /dev/mapper | grep hactl", check=False)
+    for each in lab.with_role(HostRole.NODE):  # This is what a process leaves that is killed during the disassembly.
+        each.sh('ln -s "$1" "$2"', lab.disks["v1a"].device, link)
     hactl(node, "volume", "start", "v1")
     assert [row["name"] for row in listed(server(lab))] == before
 

@@ -30,7 +30,7 @@ def activate(stack: Stack) -> None:
 
 
 def _link(device: str, link: str) -> None:
-    """udev creates the same link later, and removes it with the device."""
+    """udev creates the same link later."""
     with contextlib.suppress(FileExistsError):
         os.symlink(os.path.relpath(device, os.path.dirname(link)), link)
     if os.path.realpath(link) != device:

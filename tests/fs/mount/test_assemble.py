@@ -65,6 +65,18 @@ def test_it_is_assembled_once_and_taken_apart(monkeypatch: pytest.MonkeyPatch) -
     assert tools.ran == ["lvm version", "lvm vgchange", "dmsetup remove"]
 
 
+@pytest.mark.parametrize("step", [Assembly.assemble, Assembly.disassemble])
+def test_a_link_that_outlived_its_logical_volume_is_not_trusted(monkeypatch, tmp_path, step):
+    tools, assembly, link = Tools(monkeypatch), Assembly(stack("lvm")), tmp_path / "data"
+    link.symlink_to("dm-of-another-volume")
+    monkeypatch.setattr(Stack, "device", str(link))
+    monkeypatch.setattr(_assemble, "device_number", lambda device: "254:3")
+    monkeypatch.setattr(_assemble, "activate", lambda stack: setattr(tools, "there", not link.is_symlink()))
+    assert not assembly.assembled()
+    step(assembly)
+    assert (link.is_symlink(), tools.there) == (False, step is Assembly.assemble)
+
+
 def test_members_that_somebody_else_uses_are_not_assembled(monkeypatch: pytest.MonkeyPatch) -> None:
     tools, assembly = Tools(monkeypatch, used="/dev/sdc2"), Assembly(stack("md"))
     with pytest.raises(FsError, match="/dev/sdc2 is in use"):
