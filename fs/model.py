@@ -217,3 +217,5 @@ class GraceStatus:
     locks: LockRecovery = LockRecovery()
     cloned: tuple[str, ...] = ()
     """Names each identity that several hosts use, with their addresses."""
+    unfinished: tuple[str, ...] = ()
+    """Names the clients that have returned and have yet to send RECLAIM_COMPLETE. NFSv4.0 has no such request."""

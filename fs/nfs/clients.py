@@ -86,6 +86,8 @@ def status(
     """`before`: what the previous server knew. One of the `evicted` that comes back was alive, and counts again."""
     back = {client.name for client in clients if client.confirmed}
     known = recorded.may_reclaim.keys() - (set(evicted) - back) if recorded else frozenset[bytes]()
+    with_session = {client.name for client in clients if client.confirmed and client.version != "4.0"}
+    unfinished = (known & with_session) - recorded.done.keys() if recorded else ()
     return GraceStatus(
         active=active,
         known=len(known),
@@ -95,6 +97,7 @@ def status(
         states=sum(client.opens + client.locks for client in clients),
         states_before=sum(each.opens + each.locks for name, each in before.items() if name in known),
         awaited=tuple(sorted(_called(name, before) for name in known - back)),
+        unfinished=tuple(sorted(_called(name, before) for name in unfinished)),
         all_done=bool(evicted) and recorded is not None and known <= recorded.done.keys(),
     )
 

@@ -8,6 +8,8 @@ when it renews its lease, after up to two thirds of it.
 Rules:
 - Grace lasts `grace_s`, at least one lease, so that idle clients are in time.
 - It goes on while clients reclaim, until `QUIET_S` after one last reclaimed something.
+- A client that has returned and is known to be unfinished gets `grace_s` instead of `QUIET_S`. It has a new lease, and
+  after a few lost packets TCP pauses for longer than `QUIET_S`.
 - It ends after `longest_s` at the latest, by the kernel's own timer, even if hactld does not run.
 """
 
@@ -58,6 +60,7 @@ class Reclaiming:
     began_s: float
     progress_s: float
     seen: tuple[int, ...] = ()
+    unfinished: bool = False
 
     @staticmethod
     def begin(now_s: float) -> Reclaiming:
@@ -65,8 +68,9 @@ class Reclaiming:
 
     def look(self, status: GraceStatus, now_s: float) -> Reclaiming:
         seen = (status.returned, status.reclaimed, status.states)
-        return self if seen == self.seen else replace(self, seen=seen, progress_s=now_s)
+        progress_s = self.progress_s if seen == self.seen else now_s
+        return replace(self, seen=seen, progress_s=progress_s, unfinished=bool(status.unfinished))
 
     def left_s(self, now_s: float, grace_s: int) -> float:
         """Until it is over if no client makes progress any more."""
-        return max(self.began_s + grace_s, self.progress_s + QUIET_S) - now_s
+        return max(self.began_s + grace_s, self.progress_s + (grace_s if self.unfinished else QUIET_S)) - now_s

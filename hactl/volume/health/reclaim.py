@@ -45,6 +45,8 @@ class ReclaimWatch:
             )
             if left_s > 0 and not status.all_done:
                 return False
+            late = (*status.awaited, *status.unfinished)[:AWAITED_NAMED]
+            self.clients = replace(self.clients, back=status.returned - len(status.unfinished), awaited=late)
             service.nfs.end_grace()
             return not service.nfs.grace_status().active
         if self._reclaiming is not None and self.clients is not None and self.clients.grace_left_s:

@@ -1,5 +1,7 @@
 """The times of a volume, and when a grace period is over."""
 
+from dataclasses import replace
+
 import pytest
 
 from fs.model import GraceStatus
@@ -34,6 +36,12 @@ def test_grace_goes_on_while_clients_take_back_what_they_had() -> None:
     assert ends_after_s(slow) == 58 + QUIET_S
     many = {second: status(returned=second) for second in range(1, 40)}
     assert ends_after_s(many) == 39 + QUIET_S
+
+
+def test_a_client_that_stalls_in_the_middle_of_its_recovery_gets_a_whole_grace_period() -> None:
+    stalled = replace(status(4, 3, 20), unfinished=("c4",))
+    assert ends_after_s({9: stalled}) == 9 + GRACE_S
+    assert ends_after_s({9: stalled, 14: status(4, 4, 25)}) == 14 + QUIET_S
 
 
 def test_times_that_hold_are_left_alone() -> None:
