@@ -99,6 +99,24 @@ def test_a_client_that_died_keeps_neither_its_locks_nor_the_others_waiting(lab: 
     many.end(lab)
 
 
+def test_a_slow_client_that_stalls_after_the_regular_grace_period_keeps_its_state(lab: Lab) -> None:
+    many, node = Clients(lab, count=2, opens=150, locks=1), server(lab)
+    netem = "tc qdisc replace dev many1 root netem"
+
+    def volume():
+        return status([node])["volumes"][0]
+
+    many.on(1, *f"{netem} delay 200ms".split())
+    node.sh("hactl volume move v1 --now", timeout_s=60)
+    # The other client has 151 opens and locks. Sixty more take 12 s, which is longer than grace_s.
+    wait_until(lambda: 211 <= (volume()["nfs"] or {}).get("states", 0) < 280, "a part of the slow client's reclaims")
+    many.on(1, "sh", "-c", f"{netem} loss 100%; sleep 4; tc qdisc delete dev many1 root")
+    wait_until(lambda: volume()["state"] == "serving", "the end of the grace period")
+    assert sum(row["errors"] + row["stolen"] for row in many.check()) == 0
+    assert "2 of 2 clients, 302 opens and locks" in server(lab).sh("hactl history --json")
+    many.end(lab)
+
+
 CLONES = f"""
 set -e
 link=$(ip -o route get {ADDRESS} | cut -d' ' -f3)
