@@ -8,8 +8,7 @@ when it renews its lease, after up to two thirds of it.
 Rules:
 - Grace lasts `grace_s`, at least one lease, so that idle clients are in time.
 - It goes on while clients reclaim, until `QUIET_S` after one last reclaimed something.
-- A client that has returned and is known to be unfinished gets `grace_s` instead of `QUIET_S`. It has a new lease, and
-  after a few lost packets TCP pauses for longer than `QUIET_S`.
+- A client that has returned and is known to be unfinished gets `UNFINISHED_S` instead of `QUIET_S`.
 - It ends after `longest_s` at the latest, by the kernel's own timer, even if hactld does not run.
 """
 
@@ -23,6 +22,8 @@ TIME_S_MIN, TIME_S_MAX = 10, 3600
 """What nfsd accepts (__nfsd4_write_time, fs/nfsd/nfsctl.c)."""
 QUIET_S = 3.0
 """A slow client reclaims something once per round trip, or after a lost segment was sent again."""
+UNFINISHED_S = 20.0
+"""Linux pauses its recovery for 15 s after some replies of a busy server (NFS4_POLL_RETRY_MAX, fs/nfs/nfs4proc.c)."""
 _LONGEST = 6
 
 
@@ -73,4 +74,4 @@ class Reclaiming:
 
     def left_s(self, now_s: float, grace_s: int) -> float:
         """Until it is over if no client makes progress any more."""
-        return max(self.began_s + grace_s, self.progress_s + (grace_s if self.unfinished else QUIET_S)) - now_s
+        return max(self.began_s + grace_s, self.progress_s + (UNFINISHED_S if self.unfinished else QUIET_S)) - now_s

@@ -38,9 +38,9 @@ def test_grace_goes_on_while_clients_take_back_what_they_had() -> None:
     assert ends_after_s(many) == 39 + QUIET_S
 
 
-def test_a_client_that_stalls_in_the_middle_of_its_recovery_gets_a_whole_grace_period() -> None:
+def test_a_client_that_stalls_in_the_middle_of_its_recovery_is_awaited() -> None:
     stalled = replace(status(4, 3, 20), unfinished=("c4",))
-    assert ends_after_s({9: stalled}) == 9 + GRACE_S
+    assert ends_after_s({9: stalled}) == 29
     assert ends_after_s({9: stalled, 14: status(4, 4, 25)}) == 14 + QUIET_S
 
 

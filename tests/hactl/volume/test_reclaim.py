@@ -23,7 +23,7 @@ class Server:
 
 @pytest.mark.parametrize(
     ("minor", "end_s", "history"),
-    [(2, 19, "0 of 1 clients, 0 opens and locks; NOT BACK: c1"), (0, 12, "1 of 1 clients, 0 opens and locks")],
+    [(2, 29, "0 of 1 clients, 0 opens and locks; NOT BACK: c1"), (0, 12, "1 of 1 clients, 0 opens and locks")],
 )
 def test_it_is_awaited_and_named_unless_its_version_cannot_report_the_end(minor, end_s, history):
     watch, service = ReclaimWatch(), SimpleNamespace(nfs=Server(), spec=SimpleNamespace(grace_s=10))
