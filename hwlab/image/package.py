@@ -21,7 +21,7 @@ KEPT = 30
 INSTALL_S = 180.0
 """On a machine that has little time for the lab. It restarts the daemons."""
 PREVIOUS = "f94137ab80d784b18cb53178e252e21fd91ce908"
-"""The latest release, 0.2.0. The drill rolling-upgrade starts from it."""
+"""The previous release, 0.2.0. The drill rolling-upgrade starts from it."""
 OLDEST = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
 """The oldest release that can share a cluster with this one, as the drill rolling-upgrade-oldest proves."""
 _DOWNGRADE = """[ ! -e /etc/hactl/hactl.toml ] || sed -i '/^floating_ip_link/d' /etc/hactl/hactl.toml
@@ -82,7 +82,7 @@ def _source_tree(work: Path) -> Path:
 
 
 def ensure_previous(log: LogFunction) -> Package:
-    """Returns the package of the latest release."""
+    """Returns the package of the previous release."""
     return _ensure_released(PREVIOUS, log)
 
 
