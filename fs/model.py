@@ -219,3 +219,5 @@ class GraceStatus:
     """Names each identity that several hosts use, with their addresses."""
     unfinished: tuple[str, ...] = ()
     """Names the clients that have returned and have yet to send RECLAIM_COMPLETE. NFSv4.0 has no such request."""
+    record_unreadable: bool = False
+    """During a grace period, the tracking database cannot be read, so any client may be unfinished."""

@@ -8,7 +8,8 @@ when it renews its lease, after up to two thirds of it.
 Rules:
 - Grace lasts `grace_s`, at least one lease, so that idle clients are in time.
 - It goes on while clients reclaim, until `QUIET_S` after one last reclaimed something.
-- A client that has returned and is known to be unfinished gets `UNFINISHED_S` instead of `QUIET_S`.
+- A client that has returned and is unfinished gets `UNFINISHED_S` instead of `QUIET_S`. So do all clients while the
+  tracking database, which tells who has finished, cannot be read.
 - It ends after `longest_s` at the latest, by the kernel's own timer, even if hactld does not run.
 """
 
@@ -70,8 +71,13 @@ class Reclaiming:
     def look(self, status: GraceStatus, now_s: float) -> Reclaiming:
         seen = (status.returned, status.reclaimed, status.states)
         progress_s = self.progress_s if seen == self.seen else now_s
-        return replace(self, seen=seen, progress_s=progress_s, unfinished=bool(status.unfinished))
+        unfinished = bool(status.unfinished) or status.record_unreadable
+        return replace(self, seen=seen, progress_s=progress_s, unfinished=unfinished)
 
     def left_s(self, now_s: float, grace_s: int) -> float:
         """Until it is over if no client makes progress any more."""
         return max(self.began_s + grace_s, self.progress_s + (UNFINISHED_S if self.unfinished else QUIET_S)) - now_s
+
+    def near_limit(self, now_s: float, grace_s: int) -> bool:
+        """Whether the kernel's timer may have run out. It starts with nfsd, shortly before the first look."""
+        return now_s >= self.began_s + longest_s(grace_s) - QUIET_S

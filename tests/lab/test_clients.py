@@ -110,6 +110,8 @@ def test_a_slow_client_that_stalls_after_the_regular_grace_period_keeps_its_stat
     node.sh("hactl volume move v1 --now", timeout_s=60)
     # The other client has 151 opens and locks. Sixty more take 12 s, which is longer than grace_s.
     wait_until(lambda: 211 <= (volume()["nfs"] or {}).get("states", 0) < 280, "a part of the slow client's reclaims")
+    nfs = volume()["nfs"]
+    assert (nfs["back"], len(nfs["awaited"])) == (1, 1)
     many.on(1, "sh", "-c", f"{netem} loss 100%; sleep 4; tc qdisc delete dev many1 root")
     wait_until(lambda: volume()["state"] == "serving", "the end of the grace period")
     assert sum(row["errors"] + row["stolen"] for row in many.check()) == 0

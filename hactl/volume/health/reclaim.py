@@ -34,10 +34,11 @@ class ReclaimWatch:
         if status.active:
             self._reclaiming = (self._reclaiming or Reclaiming.begin(now_s)).look(status, now_s)
             left_s = self._reclaiming.left_s(now_s, service.spec.grace_s)
+            late = status.unfinished if now_s >= self._reclaiming.began_s + service.spec.grace_s else ()
             self.clients = ClientCounts(
                 known=status.known,
-                back=status.returned,
-                awaited=status.awaited[:AWAITED_NAMED],
+                back=status.returned - len(late),
+                awaited=(*status.awaited, *late)[:AWAITED_NAMED],
                 states=status.states,
                 states_before=status.states_before,
                 grace_left_s=max(math.ceil(left_s), 0),
@@ -45,14 +46,13 @@ class ReclaimWatch:
             )
             if left_s > 0 and not status.all_done:
                 return False
-            late = (*status.awaited, *status.unfinished)[:AWAITED_NAMED]
-            self.clients = replace(self.clients, back=status.returned - len(status.unfinished), awaited=late)
             service.nfs.end_grace()
             return not service.nfs.grace_status().active
         if self._reclaiming is not None and self.clients is not None and self.clients.grace_left_s:
-            # The kernel ended it, since all are done.
-            known = self.clients.known
-            self.clients = replace(self.clients, back=known, awaited=(), states=status.states, grace_left_s=0)
+            # The kernel has ended it: at its time limit, or else because all clients are done.
+            self.clients = replace(self.clients, states=status.states, grace_left_s=0)
+            if not self._reclaiming.near_limit(now_s, service.spec.grace_s):
+                self.clients = replace(self.clients, back=self.clients.known, awaited=())
         elif self.clients is None:  # before the first look
             self.clients = _counts_after_grace(status)
         self._reclaiming = None
