@@ -10,6 +10,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 
 import click
@@ -37,12 +38,12 @@ from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, trial
 from hactl.volume.offline.disks import (
     geometry_of_leg,
-    has_unreported_change,
     label_on,
     named_wwid,
     refuse_misfits,
     require_joined,
     served_luns,
+    why_unconfirmed,
     wwid_or_name,
 )
 from hactl.volume.offline.recovery import Cancellation, LostLunReplacement
@@ -74,7 +75,7 @@ def volume_grow(
     """
     if disks and snapshot_percent is not None:
         fail("--snapshot-space cannot be combined with DISKS; run two commands", Exit.USAGE)
-    state, before = look(name)
+    state, before = confirmed_status(name) if disks else look(name)
     if disks and label_on(before, state.me, disks):
         unchanged(f"volume {name} already uses {', '.join(disks)}")
     if disks:
@@ -123,7 +124,7 @@ def volume_replace_lun(
 
     Example: hactl volume replace-lun v1 /dev/sdb /dev/sdd
     """
-    state, one = look(name)
+    state, one = confirmed_status(name)
     old = _disk_of(old, one)
     if isinstance(new, NodeDisk):
         _replace_local(state, one, old, new, overwrite=force, planning=planning, config=config)
@@ -282,7 +283,9 @@ def _carry_on(name: str) -> None:
     def show(one: VolumeStatus) -> str:
         return one.change.what if one.change else whereabouts(one)
 
-    read = partial(_confirmed_status, name)
+    def read() -> VolumeStatus:
+        return confirmed_status(name, must_read=True)[1]
+
     while (one := wait_until(settled, read, show, what=f"volume {name}", timeout_s=math.inf)).change:
         assert one.change.next, "a change has settled only if a node can continue it"
         progress(one.change.what)
@@ -297,15 +300,17 @@ def _carry_on(name: str) -> None:
         wait_until(moved, read, show, what=f"volume {name}", timeout_s=MOVE_S)
 
 
-def _confirmed_status(name: str) -> VolumeStatus:
-    """A status that is older than the change looks like its end, so the label must agree with it."""
-    return wait_until(
-        lambda seen: not has_unreported_change(seen[1], seen[0].me),
-        read=lambda: look(name),
-        show=lambda seen: f"waiting for {seen[1].server} to report the change",
-        what=f"volume {name}",
-        timeout_s=MOVE_S,
-    )[1]
+def confirmed_status(name: str, *, must_read: bool = False) -> tuple[ClusterStatus, VolumeStatus]:
+    """A status that is older than a change of the LUNs looks like its end, so the label must agree with it.
+
+    A command starts without `must_read`, because its purpose may be to replace the disk that cannot be read."""
+
+    def read() -> tuple[ClusterStatus, VolumeStatus, str]:
+        state, volume = look(name)
+        return state, volume, why_unconfirmed(volume, state.me, must_read=must_read)
+
+    doubt = itemgetter(2)
+    return wait_until(lambda reading: not doubt(reading), read, doubt, what=f"volume {name}", timeout_s=MOVE_S)[:2]
 
 
 def _is_served_after(epoch: int, one: VolumeStatus) -> bool:
@@ -346,7 +351,7 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
     The volume keeps its previous LUNs, and the new ones are emptied. This also works for an LVM or md volume that is
     stopped, or that is suspended or down because the new LUN failed. If the command is interrupted, repeat it.
     """
-    state, one = look(name)
+    state, one = confirmed_status(name, must_read=True)
     if not one.is_served:
         new = _cancel_unserved(one, yes=yes, planning=planning, config=config)
     elif one.change is None:

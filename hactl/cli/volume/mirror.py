@@ -12,7 +12,7 @@ from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, megabytes, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.create import refuse_older_nodes
-from hactl.cli.volume.luns import change_mirror
+from hactl.cli.volume.luns import change_mirror, confirmed_status
 from hactl.cli.volume.plan import Plan, backups, plan_option, planned_move, stall_of_move
 from hactl.config.settings import load
 from hactl.protocol.changes import Compared, CompareLegs, TuneMirror
@@ -40,7 +40,7 @@ def volume_add_leg(name: str, disk: str, witness: str, planning: bool, config: P
 
     Example: hactl volume add-leg v1 /dev/sdc --witness /dev/sdd
     """
-    state, before = look(name)
+    state, before = confirmed_status(name)
     if before.mirror and label_on(before, state.me, (disk, witness)):
         unchanged(f"volume {name} is already a mirror on {disk}")
     if not before.mirror and not before.change:  # else the command is repeated, perhaps since a node failed
@@ -63,6 +63,8 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
     The leg DISK and the mirror witness are emptied. Clients keep working.
     """
     before = look(name)[1]
+    if not before.mirror:  # A mirror is not read here, because the leg that is to leave may hang.
+        before = confirmed_status(name, must_read=True)[1]
     if before.is_served and not before.mirror and not before.change:  # the command is repeated
         unchanged(f"volume {name} is not a mirror with a witness: there is nothing to remove")
     if wwid_or_name(disk) not in before.mirror and not before.change:

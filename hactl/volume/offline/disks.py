@@ -15,7 +15,7 @@ from fencing.devices import _discover
 from fencing.devices._disk import size_bytes
 from fencing.devices._disk import wwid as wwid_of
 from fencing.devices._partitions import known_data_bytes, room_bytes, sector_bytes
-from fencing.errors import LabelProblem
+from fencing.errors import FencingError, LabelProblem
 from fencing.label import Disk, Label
 from fencing.mirror.members import COMPLETE
 from hactl.config.notation import as_wwid, matching_wwids
@@ -133,25 +133,39 @@ def seen_luns(name: str, cluster: Config) -> tuple[LunSet, set[str]]:
     return mine[0], {disk.wwid for disk in seen if disk.label is None}
 
 
-def served_luns(volume: VolumeStatus, me: str) -> LunSet | None:
-    """The label of a served volume and its LUNs on this node; of a mirror, one complete leg. None if this node cannot
-    read the label. Only one LUN is read, since others may not answer."""
+def _read_one_lun(volume: VolumeStatus, me: str) -> LunSet | FencingError | None:
     listed = _discover.disks()
     complete = [disk.device for disk in listed if volume.mirror.get(disk.wwid) == COMPLETE]
     first = complete[0] if complete else volume.devices.get(me, "").partition(", ")[0]
-    disk = _discover.look_at(first) if first in [disk.device for disk in listed] else None
-    if disk is None or not isinstance(disk.label, Label):
+    if first not in [disk.device for disk in listed]:
         return None
+    disk = _discover.look_at(first)
+    if not isinstance(disk.label, Label):
+        return disk.label
     return LunSet(label=disk.label, devices=devices_of(disk.label, [disk] if complete else listed))
 
 
-def has_unreported_change(volume: VolumeStatus, me: str) -> bool:
-    """Returns whether the label shows a change of the LUNs that this status of a served volume does not show."""
+def served_luns(volume: VolumeStatus, me: str) -> LunSet | None:
+    """The label of a served volume and its LUNs on this node; of a mirror, one complete leg. None if this node cannot
+    read the label. Only one LUN is read, since others may not answer."""
+    luns = _read_one_lun(volume, me)
+    return luns if isinstance(luns, LunSet) else None
+
+
+def why_unconfirmed(volume: VolumeStatus, me: str, *, must_read: bool) -> str:
+    """Returns why the LUNs of a served volume may be changing although this status shows no change, or "".
+
+    A node that does not see the disks has to trust the status. Without `must_read`, so does one whose read fails."""
+    luns: LunSet | Exception | None
     try:
-        luns = served_luns(volume, me) if volume.is_served and volume.change is None else None
-    except OSError:  # The device is gone.
-        return False
-    return luns is not None and (luns.label.luns_changing or (bool(volume.mirror) and len(luns.label.wwids) == 1))
+        luns = _read_one_lun(volume, me) if volume.is_served and volume.change is None else None
+    except OSError as error:
+        luns = error
+    if isinstance(luns, Exception):
+        return f"cannot read the label back: {luns}" if must_read else ""
+    if luns is not None and (luns.label.luns_changing or (volume.mirror and len(luns.label.wwids) == 1)):
+        return f"waiting for {volume.server} to report the change"
+    return ""
 
 
 def label_on(volume: VolumeStatus, me: str, devices: Collection[str]) -> Label | None:

@@ -11,6 +11,7 @@ import click
 import pytest
 
 from fencing.devices import _discover
+from fencing.errors import PortError
 from fencing.label import Disk
 from fs import _units
 from hactl.cli.volume import change as change_commands
@@ -351,6 +352,38 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
     assert asked == ["move n2", "move n1"] and not seen
 
 
+def unreported(daemon, monkeypatch, label, mirror):
+    """The disk has this label, and the primary's report of a change never arrives."""
+    disk = Disk(device="/dev/a", wwid="a", size_bytes=1, label=label)
+    monkeypatch.setattr(_discover, "disks", lambda: [disk])
+    monkeypatch.setattr(_discover, "look_at", lambda device: disk)
+    monkeypatch.setattr("hactl.volume.offline.disks.wwid_of", lambda device: "a")
+    monkeypatch.setattr(luns, "MOVE_S", 0)
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": mirror, "devices": {STATE["me"]: disk.device}}]})
+
+
+@pytest.mark.parametrize(("loose", "code"), [((), 0), (("b",), 3)], ids=["finished", "not yet emptied"])
+@pytest.mark.parametrize(
+    "command",
+    ["grow v1 /dev/a", "replace-lun v1 c /dev/a", "add-leg v1 /dev/a --witness /dev/a", "remove-leg v1 b",
+     "cancel-change v1"],
+)  # fmt: skip
+def test_a_repeated_command_has_nothing_to_do_only_if_the_label_agrees(daemon, monkeypatch, command, loose, code):
+    mirror = {"a": "complete"} if "add-leg" in command else {}
+    unreported(daemon, monkeypatch, replace(label_for("a", "w"), loose=loose), mirror)
+    result = run("volume", *command.split())
+    assert (result.exit_code, "to report the change" in result.output) == (code, code == 3), result.output
+
+
+@pytest.mark.parametrize("command", ["grow v1", "remove-leg v1 b", "cancel-change v1"])
+def test_an_unreadable_label_lets_a_change_begin_but_does_not_confirm_its_end(daemon, monkeypatch, command):
+    unreported(daemon, monkeypatch, PortError("I/O error", device="/dev/a", operation="read label"), {})
+    assert luns.confirmed_status("v1")[1].is_served
+    monkeypatch.setattr(luns.volume_grow, "callback", lambda name, **options: luns._carry_on(name))
+    result = run("volume", *command.split())
+    assert result.exit_code == 3 and "cannot read the label back" in result.output, result.output
+
+
 @pytest.mark.parametrize(
     ("fields", "mirror", "code"),
     [
@@ -362,12 +395,7 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
     ids=["finished", "leaving", "not yet emptied", "last leg"],
 )
 def test_a_change_of_luns_has_ended_only_if_the_label_agrees(daemon, monkeypatch, fields, mirror, code):
-    """The primary's report of the change never arrives here."""
-    disk = Disk(device="/dev/a", wwid="a", size_bytes=1, label=replace(label_for("a"), **fields))
-    monkeypatch.setattr(_discover, "disks", lambda: [disk])
-    monkeypatch.setattr(_discover, "look_at", lambda device: disk)
-    monkeypatch.setattr(luns, "MOVE_S", 0)
-    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": mirror, "devices": {STATE["me"]: disk.device}}]})
+    unreported(daemon, monkeypatch, replace(label_for("a"), **fields), mirror)
     monkeypatch.setattr(luns.volume_grow, "callback", lambda name, **options: luns._carry_on(name))
     result = run("volume", "grow", "v1")
     assert (result.exit_code, "to report the change" in result.output) == (code, code == 3), result.output
