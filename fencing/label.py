@@ -316,7 +316,8 @@ def encode(label: Label) -> bytes:
 
 def to_json(label: Label) -> str:
     """`from_json` gives the label back."""
-    members = {name: getattr(label, name) for name in _fields_of(label.format)} | {"format": label.format}
+    version = label.format
+    members = {name: getattr(label, name) for name in _fields_of(version)} | {"format": version}
     return json.dumps(members, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
 
 
@@ -490,7 +491,8 @@ def _names(wwids: Iterable[str]) -> str:
     return ", ".join(sorted(wwids))
 
 
-def _fields_of(version: int) -> dict[str, object]:
+@lru_cache(maxsize=FORMAT)
+def _fields_of(version: int) -> Mapping[str, object]:
     """Name -> type of each field, without `format` and the header's `round`."""
     return {each.name: each.type for each in fields(Label) if each.compare and SINCE.get(each.name, 1) <= version}
 
