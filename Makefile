@@ -62,7 +62,7 @@ check: setup-dev
 	$(PY) -m mypy
 	$(PY) -m mypy -p deploy.reference
 	$(dir $(PY))lint-imports --no-cache
-	$(PY) -m pytest -m "not lab and not sim" -n 4 --dist worksteal
+	$(PY) -m pytest -m "not lab and not sim" --ignore tests/lab -n 4 --dist worksteal
 
 reference: setup-dev
 	$(PY) -m deploy.reference

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 import gc
 import logging
 import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator
 from pathlib import Path
 
 import pytest
@@ -19,8 +17,10 @@ from hypothesis import HealthCheck, settings
 pytest_plugins = ["pytester"]
 
 SILENCE_S = 20.0
-WAITING = ("tests/nodewatch/test_processes.py", "tests/hwlab/runner/test_run.py", "tests/hactl/doctor/test_reach.py")
-"""These tests wait for real timers. They start first, so that other tests use the CPUs meanwhile."""
+WAITING = ("tests/nodewatch/test_processes.py", "tests/hwlab/runner/test_run.py")
+"""These tests wait for real timers. They start first, so that other tests use the CPUs meanwhile.
+
+One worker runs them in turn, so together they must take less time than the whole run."""
 
 # Hypothesis judges the time of one example by the wall clock, which a busy machine stretches.
 settings.register_profile("hactl", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -32,36 +32,41 @@ sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 
-@contextmanager
-def _first_worker_alone(config: pytest.Config) -> Iterator[None]:
-    """The first worker of `pytest -n N` fills the bytecode cache while the others wait, so that only one compiles."""
-    if not hasattr(config, "workerinput"):
-        yield
-        return
-    with (Path(config.option.basetemp).parent / "collection.lock").open("a") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if os.fstat(lock.fileno()).st_size:
-            fcntl.flock(lock, fcntl.LOCK_UN)
-        else:
-            print("taken", file=lock, flush=True)
-        yield
+def _worker(config):
+    """Returns the number of this process among the workers of `pytest -n N`, and N."""
+    given = getattr(config, "workerinput", {"workerid": "gw0", "workercount": 1})
+    return int(given["workerid"].removeprefix("gw")), given["workercount"]
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
+def pytest_make_collect_report(collector):
+    """Each worker starts elsewhere in a directory, so that they share the work of filling the bytecode cache."""
+    report = yield
+    if isinstance(collector, pytest.Directory):
+        number, count = _worker(collector.config)
+        start = len(report.result) * number // count
+        report.result = report.result[start:] + report.result[:start]
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Modules and collected tests live until the end, so the garbage collector need not search them."""
     gc.disable()
     try:
-        with _first_worker_alone(session.config):
-            return (yield)
+        return (yield)
     finally:
         gc.freeze()
         gc.set_threshold(20_000)
         gc.enable()
 
 
-def pytest_collection_modifyitems(items):
-    items.sort(key=lambda item: not item.nodeid.startswith(WAITING))
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config, items):
+    """Gives all workers the same order again, before other plugins see it."""
+    if _worker(config)[1] > 1:
+        items.sort(key=lambda item: ([not item.nodeid.startswith(file) for file in WAITING], item.path.parts))
+    return (yield)
 
 
 @pytest.fixture

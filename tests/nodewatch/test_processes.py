@@ -167,12 +167,12 @@ Story = Callable[[Cluster], Awaitable[None]]
 
 
 @pytest.fixture
-def play(tmp_path: Path) -> Iterator[Callable[[Story], None]]:
-    async def tell(story: Story) -> None:
-        async with running(tmp_path) as cluster:
+def play(tmp_path: Path) -> Iterator[Callable[..., None]]:
+    async def tell(story: Story, **options) -> None:
+        async with running(tmp_path, **options) as cluster:
             await story(cluster)
 
-    yield lambda story: asyncio.run(tell(story))
+    yield lambda story, **options: asyncio.run(tell(story, **options))
 
 
 def test_a_killed_process_is_barred_confirmed_and_comes_back(play: Callable[[Story], None]) -> None:
@@ -266,8 +266,14 @@ def test_hung_gone_and_new_daemons_are_told_apart(play: Callable[[Story], None])
     play(story)
 
 
-def test_messages_reach_the_daemons_of_the_others(play: Callable[[Story], None]) -> None:
+def test_both_links_come_up_and_each_message_reaches_the_other_daemons_once(play) -> None:
     async def story(cluster: Cluster) -> None:
+        def links_up() -> int:
+            peers = [peer for node in cluster.nodes for name, peer in node.view.nodes.items() if name != node.name]
+            return sum(link.state == "up" and bool(link.hears_us) for peer in peers for link in peer.links)
+
+        await cluster.until("both links up between all nodes", lambda: links_up() == 3 * 2 * 2)
+        assert not any(node.view.drops for node in cluster.nodes)
         long = "x" * 50_000
         cluster["n1"].client.send("*", {"long": long})
         for number in range(30):
@@ -278,7 +284,7 @@ def test_messages_reach_the_daemons_of_the_others(play: Callable[[Story], None])
         with pytest.raises(ValueError, match="60000"):
             cluster["n1"].client.send("n2", {"long": "x" * 60_000})
 
-    play(story)
+    play(story, links=2)
 
 
 def waits_to_write(pid: int) -> bool:
@@ -364,7 +370,7 @@ PATIENT = "[timing]\noverdue_ms = 2400\nlease_ms = 3500\n"
 """For a story without a failure: on a busy machine, a process may get no turn for a second."""
 
 
-def test_the_configuration_changes_in_place_with_a_new_key_and_without_a_node(tmp_path: Path) -> None:
+def test_the_configuration_changes_in_place_with_a_new_key_and_without_a_node(play) -> None:
     async def story(cluster: Cluster) -> None:
         third = next(node for node in reversed(cluster.nodes) if node is not cluster.leader())
         home = third.config.parent
@@ -392,11 +398,7 @@ def test_the_configuration_changes_in_place_with_a_new_key_and_without_a_node(tm
             assert node.view.generation == generations[node.name]
             assert all(view.lease_left_ms > 0 and view.leader for view in node.views), "a lease lapsed"
 
-    async def tell() -> None:
-        async with running(tmp_path, timing=PATIENT) as cluster:
-            await story(cluster)
-
-    asyncio.run(tell())
+    play(story, timing=PATIENT)
 
 
 def all_at(cluster: Cluster, version: int) -> bool:
@@ -455,19 +457,3 @@ def test_a_start_that_cannot_be_right_is_refused_in_one_line(tmp_path: Path) -> 
     refused("copy it from another node", "--node", "n1")
     assert not (tmp_path / "s").exists(), "nothing was changed"
     assert cluster.nodes
-
-
-def test_two_links_are_both_listened_on_and_seen(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path, links=2) as cluster:
-            for node in cluster.nodes:
-                others = [other.name for other in cluster.nodes if other is not node]
-
-                def heard(node: Node = node, others: list[str] = others) -> bool:
-                    links = [link for name in others for link in node.view.nodes[name].links]
-                    return len(links) == 4 and all(link.state == "up" and link.hears_us for link in links)
-
-                await cluster.until("both links up", heard)
-            assert not any(node.view.drops for node in cluster.nodes)
-
-    asyncio.run(story())

@@ -8,7 +8,6 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-import pytest
 from greenlet import getcurrent, greenlet
 
 from fencing.acquisition import acquire as acquisition
@@ -20,6 +19,7 @@ from fencing.model import Key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun
 from fencing.testing.faulty import Fault, faulty_lun
 from tests.fencing.conftest import at_once
+from tests.seeds import with_seeds
 from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 T = TypeVar("T")
@@ -143,7 +143,7 @@ def prepared(new_cluster: Any, dice: random.Random) -> Any:
     return cluster
 
 
-@pytest.mark.parametrize("seed", range(200))
+@with_seeds(200)
 def test_nodes_that_race_for_a_set_in_parallel_end_with_one_owner_of_all(new_cluster: Any, seed: int) -> None:
     dice = random.Random(seed)
     cluster = prepared(new_cluster, dice)
@@ -158,7 +158,7 @@ def test_nodes_that_race_for_a_set_in_parallel_end_with_one_owner_of_all(new_clu
         assert racer.handle or isinstance(racer.error, LostRace), racer.error
 
 
-@pytest.mark.parametrize("seed", range(200))
+@with_seeds(200)
 def test_whatever_ends_in_a_parallel_race_the_next_acquisition_owns_all(new_cluster: Any, seed: int) -> None:
     dice = random.Random(seed)
     cluster = prepared(new_cluster, dice)

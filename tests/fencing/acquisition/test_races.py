@@ -11,6 +11,7 @@ from fencing.model import Key
 from fencing.testing.fake import FakeLogicalUnit, own
 from fencing.testing.faulty import Fault
 from tests.fencing.acquisition.tape import Contender, Moves, Units, visible
+from tests.seeds import with_seeds
 from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 
@@ -97,7 +98,7 @@ def test_an_owner_that_acquires_again_while_it_is_taken_over_ends_with_one_owner
     assert states > 300 and ends > 3, (states, ends)
 
 
-@pytest.mark.parametrize("seed", range(100))
+@with_seeds(100)
 def test_nodes_that_race_for_many_devices_end_with_one_owner_of_all(new_cluster, seed: int) -> None:
     dice = random.Random(seed)
     cluster = new_cluster(units=dice.randrange(1, 6), nodes=4)
@@ -113,7 +114,7 @@ def test_nodes_that_race_for_many_devices_end_with_one_owner_of_all(new_cluster,
     assert_one_owns_all(cluster.units, contenders)
 
 
-@pytest.mark.parametrize("seed", range(150))
+@with_seeds(150)
 def test_whatever_goes_wrong_in_a_race_the_next_acquisition_owns_all(new_cluster, seed: int) -> None:
     dice = random.Random(seed)
     cluster = new_cluster(units=dice.randrange(1, 4), nodes=4)

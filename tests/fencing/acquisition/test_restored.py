@@ -22,6 +22,7 @@ from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_lab
 from fencing.testing.faulty import Crash
 from tests.fencing.acquisition.tape import Units, copied
 from tests.fencing.conftest import Cluster, Node, label_for
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 
 @pytest.fixture

@@ -30,6 +30,7 @@ from fencing.port import Lun, ReservationPort
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, own, seed_label
 from fencing.testing.faulty import Fault, FaultyPort
 from tests.fencing.conftest import CLUSTER, at_once, label_for
+from tests.seeds import with_seeds
 from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 K1, K2, FOREIGN = 0x3A79000100000001, 0x3A79000200000002, 0x1
@@ -559,7 +560,7 @@ class Latecomers:
         }
 
 
-@pytest.mark.parametrize("seed", range(500))
+@with_seeds(500)
 def test_late_commands_of_any_node_at_any_time_make_no_second_writer(seed: int) -> None:
     world = Latecomers(seed)
     for _ in range(12):
@@ -577,7 +578,7 @@ def test_late_commands_of_any_node_at_any_time_make_no_second_writer(seed: int) 
 # -- at random -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(300))
+@with_seeds(300)
 def test_whoever_owns_writes_down_every_path_it_may_use_and_nobody_else_down_any(seed: int) -> None:
     """Two nodes, two paths each, that lose commands and answers, in turns; then the one invariant."""
     dice = random.Random(seed)

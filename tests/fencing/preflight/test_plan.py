@@ -20,6 +20,7 @@ from fencing.preflight.scratch_area import BLOCKS, count_stamps, only_stamps, st
 from fencing.preflight.shared_device import ActResult, NodeAct, SharedDevice
 from fencing.testing.fake import FakeLogicalUnit, FakePort, own
 from tests.fencing.preflight.fake_disk import FIRST_BLOCK, FakeDisk
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 TAG = 0xABCDE
 WWID = "naa.6001"

@@ -34,6 +34,7 @@ from tests.hactl.volume.test_lun_change import (
     take,
 )
 from tests.hactl.volume.test_lun_change import storage as storage
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 Patch = pytest.MonkeyPatch
 crashes = pytest.mark.parametrize("after", [False, True], ids=["before", "after"])

@@ -37,6 +37,7 @@ from hactl.volume.storage.sets import LunSet, gather
 from hactl.volume.timeline import HostClock
 from tests.fencing.conftest import CLUSTER, label_for
 from tests.hactl.volume.fake_service import FakeService
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 T = TypeVar("T")
 SIZE = 1 << 30

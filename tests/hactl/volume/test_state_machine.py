@@ -29,6 +29,8 @@ from hactl.volume.state_machine import VolumePhase as Phase
 from hactl.volume.state_machine import VolumeStep as Step
 from hactl.volume.state_machine.phases import Checked, InGrace
 from tests.hactl.volume.test_state_diagram import reachable
+from tests.seeds import with_seeds
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 
 def order(number: int, term: int = 1) -> OrderNumber:
@@ -668,7 +670,7 @@ class World:
             self.verified_since_lease = self.looking
 
 
-@pytest.mark.parametrize("seed", range(300))
+@with_seeds(300)
 def test_random_histories_keep_the_order_of_handle_mount_and_address(seed: int) -> None:
     rng = random.Random(seed)
     volume, world, number, now, closing = Volume(name="v1"), World(), 0, 0, False

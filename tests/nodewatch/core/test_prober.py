@@ -279,8 +279,9 @@ def test_without_probes_the_same_loss_does_make_nodes_overdue(monkeypatch: pytes
     monkeypatch.setattr(prober, "deadline_ms", lambda state: FAR_MS)
     sim = settled(0)
     sim.network.drop = 0.2
-    sim.run_until(125_000)
-    assert any("alive->overdue" in line for line in sim.transcript)
+    while not any("alive->overdue" in line for line in sim.transcript):
+        assert sim.now < 125_000
+        sim.run_until(sim.now + 1000)
 
 
 def test_a_request_of_a_confused_peer_is_dropped() -> None:

@@ -12,6 +12,7 @@ from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
 from nodewatch.lease.closures import RECOVERY_MS
 from tests.nodewatch.cluster_sim import cluster
+from tests.sim.conftest import take_shortcuts  # noqa: F401
 
 
 class Host:
