@@ -303,7 +303,7 @@ def _carry_on(name: str) -> None:
 def confirmed_status(name: str, *, must_read: bool = False) -> tuple[ClusterStatus, VolumeStatus]:
     """A status that is older than a change of the LUNs looks like its end, so the label must agree with it.
 
-    A command starts without `must_read`, because its purpose may be to replace the disk that cannot be read."""
+    Reporting the end needs `must_read`. Beginning a change does not, since it may replace the unreadable disk."""
 
     def read() -> tuple[ClusterStatus, VolumeStatus, str]:
         state, volume = look(name)

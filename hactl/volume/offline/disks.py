@@ -171,7 +171,9 @@ def why_unconfirmed(volume: VolumeStatus, me: str, *, must_read: bool) -> str:
 def label_on(volume: VolumeStatus, me: str, devices: Collection[str]) -> Label | None:
     """Returns the label of a volume if all these disks belong to it, and no change of its LUNs is under way."""
     luns = served_luns(volume, me) if volume.change is None else None
-    return luns.label if luns is not None and set(map(named_wwid, devices)) <= set(luns.label.wwids) else None
+    if luns is None or luns.label.joining or luns.label.leaving:  # Between two primaries, no node reports the change.
+        return None
+    return luns.label if set(map(named_wwid, devices)) <= set(luns.label.wwids) else None
 
 
 def refuse_misfits(volume: VolumeStatus, me: str, devices: Collection[str], leaving: str) -> None:

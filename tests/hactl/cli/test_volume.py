@@ -352,14 +352,14 @@ def test_a_change_of_luns_moves_the_volume_until_nothing_is_under_way(
     assert asked == ["move n2", "move n1"] and not seen
 
 
-def unreported(daemon, monkeypatch, label, mirror):
+def unreported(daemon, monkeypatch, label, mirror, **volume):
     """The disk has this label, and the primary's report of a change never arrives."""
     disk = Disk(device="/dev/a", wwid="a", size_bytes=1, label=label)
     monkeypatch.setattr(_discover, "disks", lambda: [disk])
     monkeypatch.setattr(_discover, "look_at", lambda device: disk)
     monkeypatch.setattr("hactl.volume.offline.disks.wwid_of", lambda device: "a")
     monkeypatch.setattr(luns, "MOVE_S", 0)
-    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": mirror, "devices": {STATE["me"]: disk.device}}]})
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, **volume, "mirror": mirror, "devices": {STATE["me"]: "/dev/a"}}]})
 
 
 @pytest.mark.parametrize(("loose", "code"), [((), 0), (("b",), 3)], ids=["finished", "not yet emptied"])
@@ -373,6 +373,12 @@ def test_a_repeated_command_has_nothing_to_do_only_if_the_label_agrees(daemon, m
     unreported(daemon, monkeypatch, replace(label_for("a", "w"), loose=loose), mirror)
     result = run("volume", *command.split())
     assert (result.exit_code, "to report the change" in result.output) == (code, code == 3), result.output
+
+
+def test_a_repeated_command_does_not_succeed_while_no_node_serves_the_changing_volume(daemon, monkeypatch):
+    unreported(daemon, monkeypatch, replace(label_for("a", "b"), joining=("a",)), {}, state="down", server=None)
+    result = run("volume", "grow", "v1", "/dev/a")
+    assert result.exit_code == 1 and "not served" in result.output, result.output
 
 
 @pytest.mark.parametrize("command", ["grow v1", "remove-leg v1 b", "cancel-change v1"])
