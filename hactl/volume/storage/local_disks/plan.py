@@ -91,13 +91,21 @@ def exports(disks: Collection[LocalDisk], config: Config, key: bytes) -> dict[st
     }
 
 
+def used_disks(disks: Collection[LocalDisk], me: str, own: Callable[[], Iterable[Interface]]) -> list[LocalDisk]:
+    """Returns the disks to which this node logs in. `own` returns the addresses of this host."""
+    if me not in _servers(disks):
+        return []
+    networks = {disk.network for disk in disks if disk.node == me and disk.leg}
+    return [
+        disk
+        for disk in disks
+        if disk.node and (not disk.network or disk.network in networks or address_in(disk.network, own()))
+    ]
+
+
 def logins(
     disks: Collection[LocalDisk], config: Config, key: bytes, own: Callable[[], Iterable[Interface]]
 ) -> dict[str, Login]:
-    """`own` returns the addresses of this host."""
-    if config.me not in _servers(disks):
-        return {}
-    networks = {disk.network for disk in disks if disk.node == config.me and disk.leg}
     return {
         disk.wwid: Login(
             wwid=disk.wwid,
@@ -105,8 +113,7 @@ def logins(
             address=LOOPBACK if disk.node == config.me else disk.address,
             credentials=credentials(config, key, disk.wwid, config.me),
         )
-        for disk in disks
-        if disk.node and (not disk.network or disk.network in networks or address_in(disk.network, own()))
+        for disk in used_disks(disks, config.me, own)
     }
 
 
