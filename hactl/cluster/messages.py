@@ -65,6 +65,8 @@ class ClientCounts(FromAnyRelease):
     """The first of the NFSv3 hosts that have not acknowledged that they must reclaim."""
     cloned: tuple[str, ...] = ()
     """The first of the client identities that several hosts use, each with their addresses."""
+    none_returned: tuple[str, ...] = ()
+    """The first of the awaited clients, if none has returned in time (`Absence` in `volume/health/reclaim.py`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
