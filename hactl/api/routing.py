@@ -52,6 +52,9 @@ from hactl.protocol.volumes import (
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, PreflightRelay
 from hactl.volume import admin
 from hactl.volume.clients import Clients
+from hactl.volume.health.expected import unreported
+from hactl.volume.storage.erasure.rules import NeededDisks, needed_by_labels, with_local_disks
+from hactl.volume.storage.sets import LunSet
 from nodewatch.decode import structure
 
 R = TypeVar("R")
@@ -190,12 +193,26 @@ class Router:
             case AddressProbe():
                 return await self.errands.probe_address(message.address)
             case DiskClaim():
-                return await self.node.local_disks.claim(message)
+                return await self.node.local_disks.claim(message, self._needed_disks(message))
             case RecordStop():
                 await self.errands.record_stop(message.volume, message.force)
                 return None
             case PreflightRequest():
                 return await self.preflights.carry_out(message)
+
+    def _needed_disks(self, claim: DiskClaim) -> NeededDisks:
+        node, facts = self.node, self.node.facts()
+        current = node.view.quorum and node.freshness.view_is_current(facts.now_ms)
+        if claim.overwrite and not (current and all(report is not None for _, report in facts.working())):
+            raise RequestRefused("it has no current view of the cluster, so it cannot tell which disks are needed")
+        seen, cluster = node.volumes.seen, node.config.cluster
+        volumes = [
+            LunSet(label=volume.label, devices={} if volume.gone else volume.storage.luns.devices)
+            for volume in seen.values()
+        ]
+        unseen = unreported(node.expected.uuids, facts)
+        needed = needed_by_labels(cluster.uuid, volumes, witness=cluster.witness, unseen=unseen)
+        return with_local_disks(needed, facts, exported=set(filter(node.local_disks.is_own, node.local_disks.known())))
 
     def place(self, request: PlacementRequest) -> PlacementReply:
         """Carries out a request of the leader's own hactld."""

@@ -15,6 +15,8 @@ class ClaimedDisk(Payload):
     address: str
     size_bytes: int = 0
     sector_bytes: int = 0
+    erased: str | None = None
+    """What `overwrite` destroys. It is None if the node's release does not check whether a volume needs the disk."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,7 @@ from hactl.config.local_disks import is_local
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.storage_checks.results import PreflightResults
-from hactl.volume.offline.disks import STABLE, Say, named_wwid, refuse_adopted
+from hactl.volume.offline.disks import STABLE, Say, named_wwid
 
 _ACCEPT = "use other storage, repair it, or accept the risk permanently with --accept-risk"
 
@@ -25,8 +25,6 @@ def check_disk(device: str, cluster: Config, overwrite: bool = False) -> list[Ch
     """Tests the reservation commands of a disk. It is reserved for that only if it is empty, or if the administrator
     has agreed to `overwrite` it: another host may be using it without reservations, and its writes would fail."""
     name = CheckResult(name="unique name", ok=True, detail=named_wwid(device))
-    if overwrite:
-        refuse_adopted(device)
     with closing(open_lun(device)) as lun:
         blocker = lun.in_use() or (None if overwrite else _not_empty(device, lun))
         return [name, *check_device(lun.port, cluster.identity.key(PROBE_EPOCH), blocker)]

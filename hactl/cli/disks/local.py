@@ -14,6 +14,7 @@ import click
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, wait_until
+from hactl.cli.disks.overwrite import erasure
 from hactl.cli.options import DiskName, confirm, json_option, say, yes_option
 from hactl.config.local_disks import PORT
 from hactl.errors import HaError, RequestRefused
@@ -85,19 +86,37 @@ def require_usable_nodes(disks: Sequence[NodeDisk], state: ClusterStatus, *, tak
             fail(f"{disk.node} is unreachable. Nothing was changed", Exit.REFUSED)
 
 
-def check(disks: Sequence[NodeDisk], claim: ClaimDisk, *, least_bytes: int = 0, sector_bytes: int = 0) -> list[str]:
-    """Changes nothing. Returns the WWIDs, which are meaningful only for disks that are shared already. All devices need
-    the same sector size, which is `sector_bytes` if that is given."""
+def check(
+    disks: Sequence[NodeDisk], claim: ClaimDisk, *, least_bytes: int = 0, sector_bytes: int = 0
+) -> list[ClaimedDisk]:
+    """Changes nothing. The WWIDs are meaningful only for disks that are shared already. All devices need the
+    same sector size, which is `sector_bytes` if that is given."""
     found = [_claim(disk, replace(claim, dry_run=True)) for disk in disks]
     legs = [(disk, claimed) for disk, claimed in zip(disks, found, strict=True) if disk.device]
     for disk, claimed in legs:
+        if claim.overwrite and claimed.erased is None:
+            _require_empty(disk, claim)
         if claimed.sector_bytes != (wanted := sector_bytes or legs[0][1].sector_bytes):
             what = f"{disk} has sectors of {claimed.sector_bytes} bytes, and the other leg has {wanted}"
             fail(f"{what}. Nothing was changed", Exit.REFUSED)
         if claimed.size_bytes < least_bytes:
             what = f"{disk} is too small: use a device of {-(-least_bytes // 2**20)} MiB or more"
             fail(f"{what}. Nothing was changed", Exit.REFUSED)
-    return [claimed.wwid for claimed in found]
+    return found
+
+
+def erasures(disks: Sequence[NodeDisk], found: Sequence[ClaimedDisk]) -> list[str]:
+    return [erasure(disk, claimed.erased) for disk, claimed in zip(disks, found, strict=True) if claimed.erased]
+
+
+def _require_empty(disk: NodeDisk, claim: ClaimDisk) -> None:
+    try:
+        _claim(disk, replace(claim, overwrite=False, dry_run=True))
+    except RequestRefused as error:
+        raise RequestRefused(
+            f"{disk} is not empty, and hactld on {disk.node} or on this node is too old to tell whether a volume needs "
+            "it. Upgrade that node first. Nothing was changed"
+        ) from error
 
 
 def _claim(disk: NodeDisk, claim: ClaimDisk) -> ClaimedDisk:
@@ -117,8 +136,8 @@ def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
     try:
         for disk in disks:
             claimed = _claim(disk, claim)
-            if claim.overwrite and disk.device and claimed.wwid not in known:
-                say(f"erased {disk}")
+            if claimed.erased:
+                say(f"erased {disk}, which contained: {claimed.erased}")
             wwids.append(claimed.wwid)
             share = ShareDisk(wwid=claimed.wwid, on=True, node=disk.node, address=claimed.address)
             call(replace(share, network=claim.network, leg=bool(disk.device)))

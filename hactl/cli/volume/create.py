@@ -17,6 +17,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.disks import local
 from hactl.cli.disks.local import ANY_DISK, NodeDisk, storage_network_option
+from hactl.cli.disks.overwrite import checked_erasures
 from hactl.cli.options import (
     clients_option,
     config_option,
@@ -159,13 +160,16 @@ def volume_add(
     if own_disks:
         local.require_usable_nodes(own_disks, call(GetStatus()))
         seen = {wwid: device for device, wwid in visible_disks()}
-        devices = [seen[wwid] for wwid in local.check(own_disks, claim, least_bytes=least_bytes(new)) if wwid in seen]
+        checked = local.check(own_disks, claim, least_bytes=least_bytes(new))
+        devices = [seen[disk.wwid] for disk in checked if disk.wwid in seen]
     if len(devices) == len(disks):
         _end_if_created(new, devices)
     refuse_known(name, reuse_name)
     servers = new.nodes or [disk.node for disk in own_disks if disk.device]
     new = checked_in_cluster(new, call(GetStatus()), probe=not no_probe, servers=servers)
     with local.shared(own_disks, claim) if own_disks else nullcontext(names) as devices:
+        for line in checked_erasures(devices, cluster, None if own_disks else call(GetStatus())) if force else ():
+            say(line)
         new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
         label = create_volume(
             devices,

@@ -169,7 +169,7 @@ def _replace_local(
     claim = ClaimDisk(node="", volume=name, network=network, overwrite=overwrite)
     if new.node in one.hosts.values() and new.device and not one.change:
         with suppress(RequestRefused):
-            if one.mirror.get(local.check([new], claim)[0]) in ("complete", "copying"):
+            if one.mirror.get(local.check([new], claim)[0].wwid) in ("complete", "copying"):
                 unchanged(f"volume {name} already uses {new}")
     if old not in one.mirror:
         fail(f"{old} is not a disk of volume {name}; see `hactl volume show {name}`", Exit.USAGE)
@@ -181,9 +181,10 @@ def _replace_local(
         fail(f"this node cannot read the label of volume {name}; run the command on {one.server}", Exit.REFUSED)
     least, sector = geometry_of_leg(luns)
     [same] = local.check([new], claim := replace(claim, avoid=(old,)), least_bytes=least, sector_bytes=sector)
-    staying = [node for wwid, node in others.items() if wwid not in (same, *luns.label.leaving)]
+    staying = [node for wwid, node in others.items() if wwid not in (same.wwid, *luns.label.leaving)]
     local.require_usable_nodes([new], state, taken=staying)
     steps = (
+        *local.erasures([new], [same]),
         f"{new.node} shares the new disk",
         f"{one.server} builds it as the replacement for {old}, and releases that",
     )

@@ -27,7 +27,7 @@ class Copies:
 def copies_of(volume: str, facts: ClusterFacts) -> Copies:
     if not any(report.members for report in facts.reports_of(volume).values()):
         return Copies()
-    report, disks = _newest(volume, facts), local_disks(facts.orders.directives, facts.orders.numbers)
+    report, disks = newest_report(volume, facts), local_disks(facts.orders.directives, facts.orders.numbers)
     states = report.members
     hosts = {wwid: disks[wwid].node for wwid in states if wwid in disks and disks[wwid].node}
     complete = {wwid for wwid, state in states.items() if state == MemberState.COMPLETE}
@@ -48,7 +48,7 @@ def copies_of(volume: str, facts: ClusterFacts) -> Copies:
     )
 
 
-def _newest(volume: str, facts: ClusterFacts) -> VolumeReport:
+def newest_report(volume: str, facts: ClusterFacts) -> VolumeReport:
     """The primary reports the label that it has committed, which the others read only later."""
     holder = next((name for name in facts.holders(volume) if facts.nodes[name].alive), None)
     return facts.reports_of(volume)[holder] if holder else facts.latest(volume)
@@ -60,7 +60,7 @@ def _is_alive(name: str, facts: ClusterFacts) -> bool:
 
 def volume_on(wwid: str, facts: ClusterFacts) -> str | None:
     """Returns the volume whose newest label names this local disk."""
-    return next((volume for volume in facts.volumes() if wwid in _newest(volume, facts).members), None)
+    return next((volume for volume in facts.volumes() if wwid in newest_report(volume, facts).members), None)
 
 
 def removal_blocker(node: str, facts: ClusterFacts, *, force: bool) -> str | None:

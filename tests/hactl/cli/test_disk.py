@@ -50,6 +50,7 @@ def add(daemon: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(disks, "wwid_of", lambda device: "naa.1")
     monkeypatch.setattr(create, "require_stack", lambda new, disks: None)
     monkeypatch.setattr(offline_create, "format_volume", format_volume)
+    monkeypatch.setattr(create, "checked_erasures", lambda *arguments: [])
     monkeypatch.setattr(fitness, "check_disk", lambda *arguments: [CheckResult(name="a", ok=True, detail="")])
     monkeypatch.setattr("os.uname", lambda: SimpleNamespace(nodename="n1"))
 

@@ -30,6 +30,7 @@ from fencing.testing.faulty import Crash, Fault, faulty_lun, run_with
 from fs.adoption._old_server import OldClients
 from fs.adoption.layout import DataLayout, LunPlace, MapSegment
 from fs.mount.superblock import SuperBlock
+from hactl.cli.disks import overwrite
 from hactl.cli.volume import adopt as cli
 from hactl.cli.volume import start_stop
 from hactl.cluster.messages import ORDER_NONE
@@ -37,13 +38,13 @@ from hactl.doctor import _host
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.volumes import StopState
-from hactl.storage_checks import fitness
 from hactl.volume import admin
 from hactl.volume.offline import adopt, disks, stopped
 from hactl.volume.offline.adopt import Adoption
 from hactl.volume.offline.foreign import ForeignData
 from hactl.volume.offline.stopped import StoppedVolume
 from hactl.volume.storage import interface
+from hactl.volume.storage.erasure.rules import DiskContents
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.sets import gather
 from hactl.volume.wiring import make_volume
@@ -354,12 +355,15 @@ def test_disks_of_somebody_else_are_refused(site: Site) -> None:
     assert not site.units["m"].registrations
 
 
-def test_adopted_luns_cannot_be_used_for_anything_else(site: Site) -> None:
+def test_adopted_luns_cannot_be_used_for_anything_else(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.adopt()
     with pytest.raises(RequestRefused, match="belongs to volume v1"):
         site.adopt(name="v2")
+    monkeypatch.setattr(CONFIG.cluster, "witness", (), raising=False)
+    found = DiskContents(device="a", wwids={"a": "a"}, labels={"a": None}, signatures=["ext4"])
+    monkeypatch.setattr(overwrite, "read_contents", lambda device: found)
     with pytest.raises(RequestRefused, match="holds the data of the adopted volume v1"):
-        fitness.check_disk("a", CONFIG, overwrite=True)
+        overwrite.checked_erasures(["a"], CONFIG, None)
 
 
 def test_the_label_store_of_a_data_lun_cannot_write(tmp_path: Path) -> None:

@@ -10,18 +10,20 @@ import json
 import os
 import secrets
 import stat
-from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from fencing.devices._disk import LABEL_OFFSETS, MIB, is_called
-from fencing.devices._partitions import blank, contents, run_tool
-from fencing.errors import FencingError
-from fencing.label import LABEL_BYTES_MAX, NO_MEMBER, newest
+from fencing.devices._disk import MIB, is_called
+from fencing.devices._partitions import blank, run_tool
+from fencing.label import NO_MEMBER, Label
 from fs.kernel._atomic_file import write_atomic
-from hactl.config.local_disks import RANDOM_DIGITS, WWID_PREFIX
+from hactl.cluster.messages import DiskClaim
+from hactl.config.local_disks import RANDOM_DIGITS, WWID_PREFIX, is_local
 from hactl.errors import HaError, RequestRefused
+from hactl.volume.storage.erasure._overlap import overlapping, read_label
+from hactl.volume.storage.erasure.contents import read_contents
+from hactl.volume.storage.erasure.rules import NeededDisks
 
 WITNESS_BYTES = 8 * MIB
 STABLE_NAMES = Path("/dev/disk/by-id")
@@ -49,36 +51,27 @@ class Backing:
                 found[path.stem] = Note(**json.loads(path.read_text()))
         return found
 
-    def claim(
-        self, device: str, volume: str, *, avoid: Collection[str], may_have_data: bool, erase: bool, dry_run: bool
-    ) -> str:
-        """Returns the WWID for this device, or for a mirror witness if `device` is empty. A repeated command gets the
-        same one, unless that is in `avoid`."""
-        notes = self.notes()
+    def claim(self, request: DiskClaim, needed: NeededDisks) -> tuple[str, str]:
+        """Returns the WWID for the device or mirror witness, and a description of the contents that are erased. A
+        repeated command gets the same WWID, unless that is being replaced or was withdrawn."""
+        device, volume, dry_run, erased = request.device, request.volume, request.dry_run, ""
+        avoid = {*request.avoid, *needed.released}
+        notes = {wwid: note for wwid, note in self.notes().items() if note.volume == volume and wwid not in avoid}
         if device:
-            device = _stable_name(_block_device(device))
-            labelled = label_wwid(device) or ""
-            if (
-                labelled in notes
-                and labelled not in avoid
-                and notes[labelled].volume == volume
-                and not _is_free(device)
-            ):
-                return labelled
-        same = (wwid for wwid, note in notes.items() if (note.device, note.volume) == (device, volume))
-        wwid = next((wwid for wwid in same if wwid not in avoid), None)
-        if device and (wwid is None or _is_free(device)):
-            _require_unused(device, may_have_data=may_have_data)
-            if erase and not dry_run:
-                blank(device)
-                _reread_partitions(device)
+            _refuse_own_iscsi_disk(_block_device(device))
+            device = _stable_name(device)
+            if (labelled := label_wwid(device) or "") in notes and not _is_free(device):
+                return labelled, erased
+        wwid = next((wwid for wwid, note in notes.items() if note.device == device), None)
+        if device and (wwid is None or notes[wwid].boot != self.boot or _is_free(device)):
+            erased = _make_available(request, needed)
         wwid = wwid or WWID_PREFIX + secrets.token_hex(RANDOM_DIGITS // 2)
         if not dry_run:
             if not device and not self._file(wwid).exists():
                 write_atomic(self._file(wwid), bytes(WITNESS_BYTES), stable=True, mode=0o600)
             note = Note(device=device, volume=volume, boot=self.boot)
             write_atomic(self.directory / f"{wwid}.json", json.dumps(asdict(note)), stable=True)
-        return wwid
+        return wwid, erased
 
     def locate(self, wwid: str) -> str:
         """Returns the device or file to export."""
@@ -111,13 +104,8 @@ class Backing:
 
 def label_wwid(device: str) -> str | None:
     """Returns the WWID for which the label on this device was written."""
-    try:
-        with open(os.open(device, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as disk:
-            os.posix_fadvise(disk.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # LIO writes past this cache.
-            found = newest([os.pread(disk.fileno(), LABEL_BYTES_MAX, offset) for offset in LABEL_OFFSETS])
-    except (OSError, FencingError):
-        return None
-    return found.label.wwids[found.label.member] if found and found.label.member != NO_MEMBER else None
+    label = read_label(device)
+    return label.wwids[label.member] if isinstance(label, Label) and label.member != NO_MEMBER else None
 
 
 def geometry(device: str) -> tuple[int, int]:
@@ -160,8 +148,28 @@ def _is_free(device: str) -> bool:
     return True
 
 
-def _require_unused(device: str, *, may_have_data: bool) -> None:
+def _refuse_own_iscsi_disk(device: str) -> None:
+    """These disks take the next free `sd` letters, so they are easily mistaken for new ones."""
+    if wwid := next(filter(is_local, overlapping(device).values()), None):
+        raise RequestRefused(
+            f"{device} belongs to hactl's iSCSI disk {wwid}, and is not a disk of this host. "
+            "`lsblk -o NAME,TRAN,SIZE,SERIAL` tells them apart"
+        )
+
+
+def _make_available(request: DiskClaim, needed: NeededDisks) -> str:
+    """Checks the device, and erases it if that was requested. Returns a description of what is erased."""
+    device = request.device
     if not _is_free(device):
         raise RequestRefused(f"{device} is in use; `lsblk {device}` and `hactl disk list` may show by what")
-    if not may_have_data and (found := contents(device)):
-        raise RequestRefused(f"{device} is not empty ({', '.join(found)}); --force overwrites it")
+    if request.keep and not request.overwrite:
+        return ""
+    found = read_contents(device)
+    needed.require_erasable(found, replacing=request.avoid)
+    if found.describe() and not request.overwrite:
+        raise RequestRefused(f"{device} is not empty ({found.describe()}); --force overwrites it")
+    if request.overwrite and not request.dry_run:
+        path = os.path.realpath(device)  # udev may remove the link when the contents change.
+        blank(path)
+        _reread_partitions(path)
+    return found.describe()

@@ -21,6 +21,7 @@ from hactl.config.local_disks import PORT, LocalDisk, local_disks, withdrawn
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.disks import ClaimedDisk
+from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.local_disks import _initiator, _target, plan
 from hactl.volume.storage.local_disks._backing import Backing, geometry
 from hactl.volume.storage.local_disks._initiator import IscsiSession
@@ -90,14 +91,14 @@ class LocalDisks:
         with self.background.attempt(f"ending the iSCSI connections {which}"):
             await asyncio.to_thread(work)
 
-    async def claim(self, request: DiskClaim) -> ClaimedDisk:
+    async def claim(self, request: DiskClaim, needed: NeededDisks) -> ClaimedDisk:
         """Raises HaError or OSError."""
-        return await self._blocking(partial(self._claim, request, self.config(), withdrawn(self.directives.known)))
+        return await self._blocking(partial(self._claim, request, self.config(), needed))
 
     async def _blocking(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
-    def _claim(self, request: DiskClaim, config: Config, gone: Collection[str]) -> ClaimedDisk:
+    def _claim(self, request: DiskClaim, config: Config, needed: NeededDisks) -> ClaimedDisk:
         try:
             address = plan.address_in(request.network, _own_addresses()) if request.network else None
         except ValueError as error:
@@ -107,18 +108,12 @@ class LocalDisks:
         _target.require_prerequisites()
         if request.device:
             _initiator.require_prerequisites()
-        avoid = {*gone, *request.avoid}
-        wwid = self.backing().claim(
-            request.device,
-            request.volume,
-            avoid=avoid,
-            may_have_data=request.overwrite or request.keep,
-            erase=request.overwrite,
-            dry_run=request.dry_run,
-        )
+        wwid, erased = self.backing().claim(request, needed)
         heartbeats = config.cluster.me(config.me).address
         size, sector = geometry(request.device) if request.device else (0, 0)
-        return ClaimedDisk(wwid=wwid, address=address or heartbeats, size_bytes=size, sector_bytes=sector)
+        return ClaimedDisk(
+            wwid=wwid, address=address or heartbeats, size_bytes=size, sector_bytes=sector, erased=erased
+        )
 
     async def run(self) -> None:
         """Runs until it is cancelled. A cluster that never had local disks causes no work."""

@@ -6,8 +6,12 @@ import pytest
 
 from fencing.devices._disk import LABEL_OFFSETS, MIB
 from fencing.label import Disk, encode
+from hactl.cluster.messages import DiskClaim
 from hactl.config.local_disks import is_well_formed
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.codec import convert
+from hactl.protocol.disks import ClaimDisk
+from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.local_disks import _backing
 from hactl.volume.storage.local_disks._backing import Backing
 from hactl.volume.storage.sets import gather
@@ -28,7 +32,8 @@ def host(tmp_path, monkeypatch):
 def claim(host, device="", volume="v1", *, boot="first", avoid=(), overwrite=False, dry_run=False):
     backing = Backing(directory=host / "disks", boot=boot)
     path = device and str(host / "dev" / device)
-    return backing.claim(path, volume, avoid=avoid, may_have_data=overwrite, erase=overwrite, dry_run=dry_run)
+    request = ClaimDisk(node="", volume=volume, device=path, avoid=avoid, overwrite=overwrite, dry_run=dry_run)
+    return backing.claim(convert(DiskClaim, request, ident=""), NeededDisks(cluster_uuid=""))[0]
 
 
 def locate(host, wwid, boot):

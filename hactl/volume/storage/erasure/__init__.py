@@ -1,0 +1,1 @@
+"""Finds out what a disk contains, and whether it may be erased."""
