@@ -300,6 +300,8 @@ class Disk:
     size_bytes: int
     label: Label | FencingError | None
     problem: str = ""
+    foreign: bool = False
+    """Other data lies where the label would be, as on a system disk. `label` calls that damage."""
 
 
 def encode(label: Label) -> bytes:

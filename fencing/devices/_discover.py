@@ -14,10 +14,10 @@ from dataclasses import replace
 import pyudev
 
 from fencing.devices import _device_mapper
-from fencing.devices._disk import DiskLabels, size_bytes, wwid
+from fencing.devices._disk import LABEL_OFFSETS, DiskLabels, size_bytes, wwid
 from fencing.devices._partitions import follow_growth
-from fencing.errors import FencingError
-from fencing.label import Disk
+from fencing.errors import FencingError, LabelError, LabelProblem
+from fencing.label import MAGIC, Disk
 
 _WHOLE_DISKS = re.compile(r"sd[a-z]+|dm-\d+|nvme\d+n\d+")
 
@@ -60,7 +60,7 @@ def look_at(device: str) -> Disk:
     try:
         found = labels.read()
     except FencingError as error:
-        return replace(disk, label=error)
+        return replace(disk, label=error, foreign=_has_other_data(labels, error))
     finally:
         labels.close()
     if not found:
@@ -68,6 +68,13 @@ def look_at(device: str) -> Disk:
     with contextlib.suppress(OSError):  # whoever uses the disk finds that it is too small
         follow_growth(device, found.label.size_of(disk.wwid))
     return replace(disk, label=found.label, problem=found.damage, size_bytes=size_bytes(device))
+
+
+def _has_other_data(labels: DiskLabels, error: FencingError) -> bool:
+    with contextlib.suppress(OSError):
+        if isinstance(error, LabelError) and error.problem is LabelProblem.DAMAGED:
+            return all(labels.read_unaligned(offset, len(MAGIC)) != MAGIC for offset in LABEL_OFFSETS)
+    return False
 
 
 def _may_carry_a_volume(device: pyudev.Device) -> bool:

@@ -61,7 +61,10 @@ def gather(disks: Iterable[Disk], cluster_uuid: str) -> tuple[dict[str, LunSet],
     unused: dict[str, str] = {}
     disks = list(disks)
     adopted = adopted_luns(disk for disk in disks if getattr(disk.label, "cluster_uuid", None) == cluster_uuid)
+    named = {wwid for disk in disks if isinstance(disk.label, Label) for wwid in disk.label.wwids}
     for disk in (disk for disk in disks if disk.wwid not in adopted and not is_backing(disk)):
+        if not disk.wwid or (disk.foreign and disk.wwid not in named):
+            continue  # The host has disks of its own. A volume that lacks a LUN reports that itself.
         label = disk.label
         if disk.problem or isinstance(label, FencingError):
             unused[disk.device] = disk.problem or str(label)

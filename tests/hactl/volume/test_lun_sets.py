@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from fencing.devices import _discover
 from fencing.errors import FencingError, LabelError, LabelProblem, some
-from fencing.label import Disk, Label
+from fencing.label import MAGIC, Disk, Label
 from hactl.volume.storage.sets import LunSet, by_name, gather
 
 CLUSTER = "5d0c9a52-0000-4000-8000-000000000001"
@@ -64,13 +65,27 @@ def test_a_set_of_which_a_disk_is_not_seen_is_known_and_says_which() -> None:
         ),
         (seen("/dev/sdb", "naa.1", label("naa.1", "naa.2")), "are the same LUN"),
         (seen("/dev/sdb", "naa.2", LabelError("damaged", device="x", problem=LabelProblem.DAMAGED)), "damaged"),
-        (seen("/dev/sdb", "", None, problem="the disk gives no unique name"), "no unique name"),
     ],
 )
 def test_a_disk_that_does_not_fit_is_reported_and_its_volume_is_incomplete(odd: Disk, words: str) -> None:
     sets, unused = gather([seen("/dev/sda", "naa.1", label("naa.1", "naa.2")), odd], CLUSTER)
     assert words in unused["/dev/sdb"]
     assert sets["u1"].gone and sets["u1"].devices == {"naa.1": "/dev/sda"}
+
+
+def test_a_disk_without_a_unique_name_is_no_problem() -> None:
+    sets, unused = gather([*disks("naa.1"), seen("/dev/sdz", "", None, problem="no unique name")], CLUSTER)
+    assert not unused and not sets["u1"].gone
+
+
+@pytest.mark.parametrize(
+    ("wwid", "data", "reported"), [("naa.9", b"mkfs.fat", False), ("naa.2", b"mkfs.fat", True), ("naa.9", MAGIC, True)]
+)
+def test_other_data_in_place_of_a_label_is_reported_only_on_a_lun_of_a_volume(monkeypatch, wwid, data, reported):
+    monkeypatch.setattr(_discover, "_listed", lambda device: seen(device, wwid, None))
+    monkeypatch.setattr(_discover.DiskLabels, "read_at", lambda self, offset, length: data.ljust(length, b"\0"))
+    _, unused = gather([seen("/dev/sda", "naa.1", label("naa.1", "naa.2")), _discover.look_at("system")], CLUSTER)
+    assert ("system" in unused) is reported
 
 
 def test_two_volumes_of_one_name_are_two_volumes() -> None:
