@@ -13,7 +13,6 @@ import logging
 import os
 import select
 import signal
-import socket
 import time
 from collections import deque
 from collections.abc import Container
@@ -24,6 +23,7 @@ from typing import Any
 from nodewatch import events as ev
 from nodewatch._host import StartError, clock_ms, enable_realtime, notify_systemd
 from nodewatch.config import keyring
+from nodewatch.config._identity import record_node, this_node
 from nodewatch.config.cluster import COROSYNC, ClusterConfig, ConfigError, NodeConfig
 from nodewatch.config.parser import parse_config
 from nodewatch.config.text import BYTES_MAX, BadText, decoded
@@ -66,13 +66,13 @@ def read_keys(path: str, wanted: tuple[str, ...]) -> tuple[bytes, ...]:
         raise StartError(f"cluster key {path}: {error}; copy it from a node that is in the cluster") from error
 
 
-def read_config(path: str, node: str | None) -> tuple[ClusterConfig, NodeConfig]:
+def read_config(path: str, node: str | None, state: str) -> tuple[ClusterConfig, NodeConfig]:
     """The configuration and which node this is. Raises StartError."""
     try:
         with open(path, "rb") as file:
             config = parse_config(decoded(file.read(BYTES_MAX + 1)))
         if node is None:
-            return config, config.me(socket.gethostname())
+            return config, this_node(config, Path(state))
         me = config.node(node)
         if me is None:
             raise StartError(f"{path}: there is no [[node]] {node!r}")
@@ -86,7 +86,7 @@ def read_config(path: str, node: str | None) -> tuple[ClusterConfig, NodeConfig]
 class Service:
     def __init__(self, config_path: str, node: str | None, socket_path: str, state: str) -> None:
         """Everything that may be refused is tried here, before a packet is sent. Raises StartError."""
-        config, me = read_config(config_path, node)
+        config, me = read_config(config_path, node, state)
         key, *other_keys = read_keys(config.key_file, config.keys)
         file = StableFile(state)
         # From here on no older node watch of this host runs: what the start's time means in the proof of lease/own.py.
@@ -94,6 +94,10 @@ class Service:
         self._config, self._me = config, me
         self._engine = self._open_engine()
         stored = file.begin_generation(loaded, int(time.time() * 1000))
+        try:
+            record_node(config, me, Path(state))
+        except OSError as error:
+            _log.warning("this node will not start if its host name changes, because of %s: %s", state, error.strerror)
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._writer = StableWriter(file, self._wake_fd, _log.warning)
         self._watchdog = HostWatchdog(config, Path(socket_path).with_name("watchdog-armed"))

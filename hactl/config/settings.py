@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 
 from fencing.model import Identity
 from hactl.errors import ConfigFileError
+from nodewatch.config._identity import this_node
 from nodewatch.config.cluster import ClusterConfig, ConfigError
 from nodewatch.config.parser import parse_config
 from nodewatch.config.text import BYTES_MAX, BadText, decoded
@@ -76,11 +76,11 @@ def read_cluster(path: Path) -> ClusterConfig:
         raise ConfigFileError(f"{path}: {wrong}") from wrong
 
 
-def load(path: Path) -> Config:
+def load(path: Path, stable: Path = Paths.stable) -> Config:
     """As `read_cluster`; also refuses a host that is no node."""
     cluster = read_cluster(path)
     try:
-        me = cluster.me(os.uname().nodename)
+        me = this_node(cluster, stable)
     except ConfigError as wrong:
         raise ConfigFileError(f"{path}: {wrong}") from wrong
     return Config(cluster=cluster, me=me.name, number=me.number)

@@ -45,7 +45,7 @@ def upgrade(package: Path | None, check: bool) -> None:
         version = here.run(shlex.join(["dpkg-deb", "--field", str(package.resolve()), "Version"])).strip()
         _check_downgrade(version, order(state))
         for name in order(state):
-            host = Remote(name)
+            host = here if name == state.me else Remote(name)
             if (present := host.look().version).startswith(FROM_WHEEL):
                 raise HaError(f"{name} was installed with pipx; upgrade it as docs/manual/upgrade.md describes")
             if present == version:
