@@ -92,12 +92,13 @@ class Remote:
     def install(self, package: Path) -> None:
         """Also an older release than the one that is there.
 
-        Only a new host, which may have no lists of packages yet, asks its mirror: an upgrade must not wait for that.
+        The lists of packages are updated only if a dependency cannot be downloaded with the present ones, so that an
+        upgrade without new dependencies needs no mirror. Outdated lists name files that the mirror has deleted.
         """
         script = (
             "cat >/run/hactl.deb && export DEBIAN_FRONTEND=noninteractive && "
-            "install='apt-get install --yes --quiet --allow-downgrades /run/hactl.deb' && "
-            "{ $install --simulate >/dev/null 2>&1 || apt-get update --quiet; } && $install && rm /run/hactl.deb"
+            "install='apt-get install --yes --quiet --allow-downgrades -o DPkg::Lock::Timeout=120 /run/hactl.deb' && "
+            "{ $install --download-only >/dev/null 2>&1 || apt-get update --quiet; } && $install && rm /run/hactl.deb"
         )
         self.run(script, stdin=package.read_bytes(), timeout_s=INSTALL_S)
 

@@ -98,3 +98,19 @@ def test_a_path_stays_text(tmp_path, monkeypatch):
     path = tmp_path / "a b;touch marker;/$(touch marker)"
     Remote("n1").put(path, "x")
     assert path.read_text() == "x" and not (tmp_path / "marker").exists()
+
+
+@pytest.mark.parametrize(("lists", "expected"), [("current", ["installed"]), ("outdated", ["updated", "installed"])])
+def test_the_package_lists_are_updated_only_if_a_dependency_cannot_be_downloaded(tmp_path, lists, expected):
+    class Confined(Remote):
+        def run(self, script, stdin=b"", timeout_s=60.0):
+            return super().run(script.replace("/run/", f"{tmp_path}/"), stdin, timeout_s)
+
+    (tmp_path / lists).touch()
+    (tmp_path / "bin/apt-get").write_text(
+        f'#!/bin/sh\ncd {tmp_path}\ncase "$*" in update*) touch current; echo updated >>log;; *--simulate) ;;\n'
+        "*--download-only) test -e current;; *) test -e current && echo installed >>log;; esac\n"
+    )
+    (tmp_path / "bin/apt-get").chmod(0o755)
+    Confined("n1").install(Path(__file__))
+    assert (tmp_path / "log").read_text().split() == expected

@@ -9,7 +9,7 @@
 
 - name: Determine the missing packages
   ansible.builtin.set_fact:
-    hactl_missing: "{{ (['hactl'] + hactl_dependencies) | difference(hactl_installed) }}"
+    hactl_missing: "{{ (['hactl'] + hactl_extra_packages) | difference(hactl_installed) }}"
   vars:
     hactl_installed: "{{ hactl_dpkg.stdout | regex_findall('(?m)^installed (.+)$') }}"
 
@@ -19,7 +19,7 @@
   changed_when: true
   when: hactl_checking and hactl_missing | length > 0
 
-- name: Install the dependencies
+- name: Update the package lists, and install the extra packages
   ansible.builtin.apt:
     name: "{{ hactl_missing | difference(['hactl']) }}"
     update_cache: true
