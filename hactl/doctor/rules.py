@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import partial
 
@@ -159,14 +159,13 @@ def findings(
     for name, host in hosts.items():
         found += _host(name, host)
     found += _versions(hosts)
-    found += _twins(hosts)
     found += _links(hosts)
     found += _addresses(hosts, volumes)
     found += _lock_monitoring(hosts, volumes)
     found += _idle_clients(volumes)
     found += _cloned_clients(volumes)
     found += _short_timeouts(volumes)
-    found += _disks(hosts)
+    found += _shared_storage(hosts, volumes)
     found += _local_disks(hosts, volumes)
     found += _busy_volumes(blockers or {})
     return worst_first(found)
@@ -231,6 +230,17 @@ def _versions(hosts: Hosts) -> Iterator[HostFinding]:
     if len(by_version) > 1:
         each = "; ".join(f"{version} on {', '.join(names)}" for version, names in sorted(by_version.items()))
         yield _finding(Weight.WARNING, "versions", hosts, f"the nodes have different versions of hactl: {each}")
+
+
+def _shared_storage(hosts: Hosts, volumes: Collection[VolumeStatus]) -> Iterator[HostFinding]:
+    """Cloned virtual machines often have the same initiator name, and separate disks with the same WWID. Local disks
+    use neither of these names."""
+    only_local = all(volume.hosts for volume in volumes) if volumes else not shared_disks(hosts)
+    for finding in (*_twins(hosts), *_disks(hosts)):
+        if only_local and finding.weight is not Weight.NOTE:
+            yield replace(finding, weight=Weight.NOTE, to_do=f"nothing for local disks; for a SAN, {finding.to_do}")
+        else:
+            yield finding
 
 
 def _twins(hosts: Hosts) -> Iterator[HostFinding]:

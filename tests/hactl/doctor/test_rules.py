@@ -131,3 +131,11 @@ def test_what_local_disks_need_is_an_error_only_where_they_are_used():
 def test_a_host_with_a_local_disk_needs_two_cpus(cpus, holders, checks):
     found = findings(hosts(cpus=cpus), {}, [replace(VOLUME, hosts=holders)])
     assert [(each.weight, each.check) for each in found] == [(Weight.ERROR, check) for check in checks]
+
+
+def test_the_names_of_cloned_hosts_and_disks_are_only_notes_without_a_san():
+    system_disk, names = replace(DISK, contents=""), {"iSCSI initiator name": ("iqn.template",)}
+    clone, without_disks = replace(HEALTHY, names=names, disks=(system_disk,)), replace(HEALTHY, names=names, disks=())
+    found = findings({"n1": clone, "n2": clone, "n3": without_disks}, {}, [replace(VOLUME, hosts={"naa.1": "n1"})])
+    assert {finding.check: finding.weight for finding in found} == {"twins": Weight.NOTE, "disk-not-seen": Weight.NOTE}
+    assert [finding.weight for finding in findings({"n1": without_disks, "n2": without_disks}, {}, [])] == [Weight.NOTE]
