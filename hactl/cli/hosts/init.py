@@ -16,6 +16,7 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts import over_ssh
+from hactl.cli.hosts.timing_profiles import PROFILES, timing_section, virtual_machine_advice
 from hactl.cli.hosts.units import ensure_units
 from hactl.cli.options import config_option, milliseconds
 from hactl.config.files import node_table, write_file
@@ -63,6 +64,11 @@ _directory = partial(
     show_default=True,
     help="ipvlan uses the host's MAC address; macvlan adds one.",
 )
+@click.option(
+    "--timing",
+    type=click.Choice(list(PROFILES)),
+    help="physical (the default) fails over soonest, virtual tolerates pauses of 2 s, and slow suits emulated CPUs.",
+)
 @_directory(default=Path("/etc/hactl"))
 @changing
 def init(
@@ -76,6 +82,7 @@ def init(
     engine: str,
     token: int,
     floating_ip_link: str,
+    timing: str | None,
     directory: Path,
 ) -> None:
     """Create a cluster.
@@ -95,6 +102,8 @@ def init(
         fail("name the hosts with --ssh, or each node with --node", Exit.USAGE)
     if engine == COROSYNC and not nodes:
         fail("--engine corosync requires --node; see docs/manual/timing.md", Exit.USAGE)
+    if engine == COROSYNC and timing:
+        fail("with --engine corosync, --token chooses the timing; see docs/manual/timing.md", Exit.USAGE)
     witness = tuple(map(wwid_or_name, witness))
     remotes = [over_ssh.Remote(host) for host in hosts or [os.uname().nodename]]
     config, key = directory / "hactl.toml", directory / "cluster.key"
@@ -116,6 +125,7 @@ engine = "{COROSYNC}"
 # Longer than corosync needs to form a new membership: `hactl timing`, docs/manual/timing.md.
 lease_ms = {corosync.recommended_timing(token).lease_ms}
 """
+    text += timing_section(timing)
     by_itself = not nodes
     members = [_node(each) for each in nodes]
     if _is_created(config, cluster, members, witness, remotes if by_itself else []):
@@ -139,6 +149,8 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         fail(f"{wrong.field}: {wrong.problem}; {wrong.action}", Exit.USAGE)
     if sum(each.voter for each in members) % 2 == 0 and not witness:
         click.echo(EVEN.format(len(members)), err=True)
+    if timing is None and (advice := virtual_machine_advice(remotes, corosync=engine == COROSYNC)):
+        click.echo(advice, err=True)
     secret = secrets.token_bytes(KEY_BYTES).hex() + "\n"
     if by_itself:
         try:

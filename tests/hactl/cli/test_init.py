@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
+from hactl.cli.hosts.timing_profiles import PROFILES
 from nodewatch.config.parser import parse_config
+from nodewatch.config.timing import LIVE_SETTINGS, Timing
 from nodewatch.engines.corosync import recommended, violations
 from tests.hactl.cli.examples import INIT, run
 
@@ -35,6 +37,25 @@ def test_init_names_the_luns_of_the_witness_and_refuses_two(tmp_path: Path) -> N
     assert result.exit_code == 2
     assert "could each claim half" in result.output
     assert not (tmp_path / "other").exists()
+
+
+@pytest.mark.parametrize("profile", PROFILES)
+def test_init_writes_the_chosen_timing(tmp_path: Path, profile: str) -> None:
+    words = (*INIT, "--timing", profile, "--dir", str(tmp_path))
+    assert run(*words, "--engine", "corosync").exit_code == 2
+    assert "virtual machine" not in run(*words, "--witness", "naa.6001").output
+    assert parse_config((tmp_path / "hactl.toml").read_text()).timing == Timing(**PROFILES[profile])
+
+
+@pytest.mark.parametrize("virtual", [True, False])
+def test_a_virtual_machine_gets_advice_and_scripts_can_still_append_their_timing(tmp_path, monkeypatch, virtual):
+    (tmp_path / "systemd-detect-virt").symlink_to("/bin/true" if virtual else "/bin/false")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    output = run(*INIT, "--dir", str(tmp_path)).output
+    advised = output.partition("hactl config set ")[2].partition("\n")[0].split()
+    assert {word.partition("=")[0] for word in advised} <= set(LIVE_SETTINGS)
+    text = "\n".join([(tmp_path / "hactl.toml").read_text(), "[timing]", *advised])
+    assert parse_config(text).timing == (Timing(**PROFILES["virtual"]) if virtual else Timing())
 
 
 def test_init_takes_an_address_for_each_link(tmp_path: Path) -> None:
