@@ -114,6 +114,10 @@ class VolumeService:
         self.address.wake_clients(self.nfs.clients.previous, self.nfs.dormant)
         self.nfs.nfs3.opened()
 
+    def call_clients(self, awaited: Collection[bytes]) -> None:
+        """Must be called regularly, and only while the gate is open. The grace period waits for the `awaited` ones."""
+        self.address.call_again(self.nfs.clients.previous, self.nfs.dormant, awaited)
+
     def save_peers(self) -> GraceStatus:
         """Records the clients for the next server. Without the floating IP, their connections would seem gone."""
         self.file_system.count_io()  # A tuning tool may have switched the statistics off.

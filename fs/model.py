@@ -221,3 +221,6 @@ class GraceStatus:
     """Names the clients that have returned and have yet to send RECLAIM_COMPLETE. NFSv4.0 has no such request."""
     record_unreadable: bool = False
     """During a grace period, the tracking database cannot be read, so any client may be unfinished."""
+    awaited_ids: frozenset[bytes] = frozenset()
+    connected_ids: frozenset[bytes] = frozenset()
+    """These two have the identities of the `awaited` and the `connected` clients."""

@@ -11,7 +11,9 @@ import contextlib
 import errno
 import ipaddress
 import socket
+import time
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -27,6 +29,7 @@ from fs.address._link_events import watch_links
 from fs.address._namespace import Link, Namespace, change_link
 from fs.address._peer_file import PeerFile, connected
 from fs.address._probe import host_interfaces, who_has
+from fs.address.calls import Calls
 from fs.address.links._follower import HostFollower
 from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import HOST_NAMESPACE, visiting
@@ -41,6 +44,8 @@ __all__ = ["FloatingAddress", "Namespace", "host_interfaces", "watch_links", "wh
 # A lost frame costs the client seconds of TCP backoff, and a repeated one costs nothing.
 _ANNOUNCE_AGAIN_MS = (100, 400)
 _TICKLE_MS = (0, 150, 500)
+_SO_SNDBUFFORCE, _TICKLE_BUFFER_BYTES = 32, 16 << 20
+"""Tickles for dead hosts occupy the socket's buffer until ARP gives up, and must leave room for the others."""
 _PROBES = 2
 _PROBE_S = 0.04
 FOREVER = 0xFFFFFFFF
@@ -63,6 +68,7 @@ class FloatingAddress:
         self._peers: frozenset[TcpPeer] = frozenset()
         self._peers_before: frozenset[TcpPeer] = frozenset()
         """The peers of one look earlier, because the last look may have come after nfsd closed all connections."""
+        self._calls = Calls()
         self._background = background
         self._defence = Defence(spec.name, background, is_here=self.is_here, announce=self.announce)
         self._gate_socket: socket.socket | None = None
@@ -119,7 +125,9 @@ class FloatingAddress:
             self._background_netlink = NetlinkSocket()
             # IPPROTO_RAW: `tickle` writes the IP header, so the address need not be there yet, and the socket receives
             # nothing (a TCP one would get a copy of every segment of the clients).
-            self._ip = socket.socket(self.family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_RAW)
+            self._ip = socket.socket(self.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW)
+            with Tolerated(errno.EPERM):  # A user namespace keeps the default size.
+                self._ip.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _TICKLE_BUFFER_BYTES)
             self._packets = _packet_socket()
             self._arp = _packet_socket(frames.ETH_ARP if self._arp_addresses else 0)
             self._arp.setblocking(False)
@@ -235,9 +243,35 @@ class FloatingAddress:
         self.network.open(peer.host for peer in peers)
         self.announce()
         for delay_ms in _ANNOUNCE_AGAIN_MS:
-            self._background.later(delay_ms, self.announce)
-        for (at_ms, wave), again_ms in product(waves(peers, known, dormant), _TICKLE_MS):
-            self._background.later(at_ms + again_ms, partial(self.tickle, wave))
+            self._background.later(delay_ms, self._announce_if_here)
+        now_s = time.monotonic()
+        self._calls = Calls(missing=peers, opened_s=now_s, called_s=now_s)
+        self._tickle_missing(known, dormant, _TICKLE_MS)
+
+    def call_again(
+        self, known: Mapping[bytes, NfsClient], dormant: Collection[bytes], awaited: Collection[bytes]
+    ) -> None:
+        """Repeats `wake_clients` for the clients that are not back, if that is due (`calls.py`)."""
+        now_s = time.monotonic()
+        if not (awaited or self._calls.missing) or not self._calls.due(now_s) or self.left_s() is None:
+            return
+        self._calls = self._calls.look(connected(), {known[name].address for name in awaited if name in known}, now_s)
+        if awaited or self._calls.missing:
+            with contextlib.suppress(OSError):  # The health check reports a link that is down or missing.
+                self.announce()
+            self._tickle_missing(known, dormant, (0,))
+
+    def _tickle_missing(
+        self, known: Mapping[bytes, NfsClient], dormant: Collection[bytes], delays_ms: Iterable[int]
+    ) -> None:
+        at_ms = 0
+        for (at_ms, wave), delay_ms in product(waves(self._calls.missing, known, dormant), delays_ms):
+            self._background.later(at_ms + delay_ms, partial(self.tickle, wave))
+        self._calls = replace(self._calls, called_s=self._calls.called_s + at_ms / 1000)
+
+    def _announce_if_here(self) -> None:
+        if self.is_here():
+            self.announce()
 
     def announce(self) -> None:
         """Tells everybody on each link which MAC has the address now."""

@@ -97,6 +97,8 @@ def status(
         states=sum(client.opens + client.locks for client in clients),
         states_before=sum(each.opens + each.locks for name, each in before.items() if name in known),
         awaited=tuple(sorted(_called(name, before) for name in known - back)),
+        awaited_ids=frozenset(known - back),
+        connected_ids=frozenset(back),
         unfinished=tuple(sorted(_called(name, before) for name in unfinished)),
         record_unreadable=bool(active) and recorded is None,
         all_done=bool(evicted) and recorded is not None and known <= recorded.done.keys(),

@@ -7,6 +7,8 @@ when it renews its lease, after up to two thirds of it.
 
 Rules:
 - Grace lasts `grace_s`, at least one lease, so that idle clients are in time.
+- That time counts from the arrival of the first client, which is awaited for `grace_s` plus `UNREACHED_S`. Until then,
+  the network may be keeping all clients away, and none of them would gain from the end of the grace period.
 - It goes on while clients reclaim, until `QUIET_S` after one last reclaimed something.
 - A client that has returned and is unfinished gets `UNFINISHED_S` instead of `QUIET_S`. So do all clients while the
   tracking database, which tells who has finished, cannot be read.
@@ -25,6 +27,8 @@ QUIET_S = 3.0
 """A slow client reclaims something once per round trip, or after a lost segment was sent again."""
 UNFINISHED_S = 20.0
 """Linux pauses its recovery for 15 s after some replies of a busy server (NFS4_POLL_RETRY_MAX, fs/nfs/nfs4proc.c)."""
+UNREACHED_S = 20.0
+"""This is limited, because all clients may be switched off, and commands wait for the end of the grace period."""
 _LONGEST = 6
 
 
@@ -63,20 +67,27 @@ class Reclaiming:
     progress_s: float
     seen: tuple[int, ...] = ()
     unfinished: bool = False
+    reached_after_s: float | None = None
+    """How long it took until the first client arrived."""
 
     @staticmethod
     def begin(now_s: float) -> Reclaiming:
         return Reclaiming(began_s=now_s, progress_s=now_s)
 
-    def look(self, status: GraceStatus, now_s: float) -> Reclaiming:
+    def look(self, status: GraceStatus, now_s: float, *, other_clients: bool = False) -> Reclaiming:
+        """`other_clients` says that hosts are connected which nfsd may not list, because they use NFSv3."""
+        after_s = self.reached_after_s
+        if after_s is None and (status.returned or status.connected or other_clients or not status.known):
+            after_s = max(now_s - self.began_s, 0.0)
         seen = (status.returned, status.reclaimed, status.states)
         progress_s = self.progress_s if seen == self.seen else now_s
         unfinished = bool(status.unfinished) or status.record_unreadable
-        return replace(self, seen=seen, progress_s=progress_s, unfinished=unfinished)
+        return replace(self, seen=seen, progress_s=progress_s, unfinished=unfinished, reached_after_s=after_s)
 
     def left_s(self, now_s: float, grace_s: int) -> float:
         """Until it is over if no client makes progress any more."""
-        return max(self.began_s + grace_s, self.progress_s + (UNFINISHED_S if self.unfinished else QUIET_S)) - now_s
+        waited_s = self.began_s + grace_s + (UNREACHED_S if self.reached_after_s is None else self.reached_after_s)
+        return max(waited_s, self.progress_s + (UNFINISHED_S if self.unfinished else QUIET_S)) - now_s
 
     def near_limit(self, now_s: float, grace_s: int) -> bool:
         """Whether the kernel's timer may have run out. It starts with nfsd, shortly before the first look."""

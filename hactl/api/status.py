@@ -301,6 +301,11 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
     if held is not None and held.nfs is not None:
         problems += [f"{clones_problem(client)}; {CLONES_REMEDY}" for client in held.nfs.cloned]
+        if held.nfs.none_returned:
+            problems.append(
+                f"no awaited client has returned since {server} took over: {', '.join(held.nfs.none_returned)}; "
+                "check that they are running and can reach the floating IP"
+            )
     if held is not None and held.lost_the_disk(held.order) and not others:
         problems.append(
             "no node reaches its storage, so it stays where it is and resumes when the storage returns; "

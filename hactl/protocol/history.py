@@ -37,6 +37,7 @@ class HistoryEntry(Payload):
     leader: str = ""
     fenced: str = ""
     stall_ms: int | None = None
+    no_client_returned: bool = False
     steps: tuple[TimedStep, ...] = ()
     # An entry about a node or a leader has these.
     node: str = ""

@@ -148,6 +148,7 @@ class Timeline:
             fenced=assignment.fenced,
             unix_ms=round(begun_ms) - (assignment.outage_ms or 0),
             stall_ms=stall_ms,
+            no_client_returned=self._nobody_back,
             steps=(*_leader_steps(assignment), *own_steps),
         )
 

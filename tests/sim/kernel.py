@@ -402,7 +402,12 @@ class SimVolumeService(FakeService):
         if self._kernel.connected and not self._kernel.vlan:
             self._host.cluster.clients.announced(self._host, self._name)
             if self._lock is not None:
+                self._lock.called()
                 self._host.world.after(1, self._lock.send_requests)
+
+    def call_clients(self, awaited: frozenset[bytes]) -> None:
+        if awaited and self._lock is not None and self._kernel.connected and not self._kernel.vlan:
+            self._lock.called()
 
     def gate(self) -> GateMessages:
         self.prepare()

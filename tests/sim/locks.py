@@ -12,6 +12,8 @@ The server follows knfsd (fs/nfsd/nfs4state.c):
 The clients follow Linux. One holds the lock, and the other polls for it, as with F_SETLK. When both are waiting for the
 server, the contender's request arrives first. The owner may lose the lock in one case only, as on any NFS server: its
 NFS lease or the grace period runs out on a server from which a wrong VLAN has cut it off.
+
+Sometimes the owner misses the first announcements of a new primary, and stays away until it hears a later one.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ LEASE_S = GRACE_S = 10
 LEASE_MS = LEASE_S * 1000
 POLL_MS = 200
 IDLE_MS = 3000
+DEAF_MS = 2000
 RENEW_AGAIN_MS = 5000
 """The shortest time of a Linux client's renewal timer (nfs4_schedule_state_renewal)."""
 
@@ -48,6 +51,8 @@ class LockClient:
     worked_at: float = 0.0
     """When it last sent more than a renewal."""
     withheld_by: Nfsd | None = None
+    deaf_until: float | None = None
+    """It sends to the old primary's MAC address until it is called after this time."""
 
 
 class Nfsd:
@@ -83,7 +88,15 @@ class Nfsd:
         known, back = len(self._may_reclaim), len(self._may_reclaim) - len(awaited)
         states = int(self._owner is not None)
         return GraceStatus(
-            active=self.in_grace, known=known, returned=back, reclaimed=back, states=states, awaited=tuple(awaited)
+            active=self.in_grace,
+            known=known,
+            returned=back,
+            reclaimed=back,
+            states=states,
+            connected=len(self._renewed_ms),
+            awaited=tuple(awaited),
+            awaited_ids=frozenset(name.encode() for name in awaited),
+            connected_ids=frozenset(client.name.encode() for client in self._renewed_ms),
         )
 
     def awaited(self) -> tuple[str, ...]:
@@ -137,12 +150,20 @@ class ContendedLock:
         self._decided_at = 0.0
         self._busy = self._dice.choice((0.0, 0.02, 0.5, 0.5))
         """The probability that the owner does I/O in one interval of `POLL_MS`."""
+        self.misses_announcements = random.Random(f"deaf {volume} {cluster.world.seed}").random() < 0.2
 
     def start(self) -> None:
         self._world.after(self._dice.uniform(0, POLL_MS), self._turn)
 
     def nfsd_started(self, host: Host) -> None:
+        if self.misses_announcements and self.owner in self.recorded and self._newest.host is not host:
+            self.owner.deaf_until = self._world.now + DEAF_MS
         self._newest = self._servers[host] = Nfsd(host, self)
+
+    def called(self) -> None:
+        for client in self.clients:
+            if client.deaf_until is not None and self._world.now >= client.deaf_until:
+                client.deaf_until = None
 
     def nfsd_on(self, host: Host) -> Nfsd | None:
         return self._servers.get(host) if self.volume in host.kernel.exported else None
@@ -199,6 +220,8 @@ class ContendedLock:
             return
         nfsd = self._servers[self._newest.host if self._newest.host in hosts else hosts[0]]
         for client in sorted(self.clients, key=lambda client: client.holds):
+            if client.deaf_until is not None:
+                continue
             now, late = self._world.now, client.withheld_by is nfsd
             if not client.waits or (late and nfsd.withholds) or not (late or nfsd.renew(client)):
                 continue

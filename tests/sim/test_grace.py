@@ -110,3 +110,12 @@ def test_an_idle_owner_keeps_its_lock_through_a_short_outage_just_before_its_ren
                 cluster.world.after(cut_ms, lambda way=way: cluster.network.heal(way))
         run(cluster, 6000)
         assert lock.owner is owner and primary.kernel.admits("v1")
+
+
+def test_an_owner_that_misses_the_first_announcements_is_called_again_and_keeps_its_lock():
+    with running(locks=True) as cluster:
+        lock = cluster.locks["v1"]
+        lock.misses_announcements, owner, reclaims = True, lock.owner, lock.reclaims
+        server(cluster).freeze()
+        run(cluster, 16_000)
+        assert lock.owner is owner and lock.reclaims == reclaims + 1

@@ -2,6 +2,7 @@
 
 import pytest
 
+from hactl.cli.show.history import table
 from hactl.volume.health.reach import PRIMARY_ROUNDS, ROUND_MS
 
 from .cluster import Cluster, seams
@@ -92,8 +93,11 @@ def test_the_last_node_takes_over_although_it_was_cut_off_and_the_history_claims
     run(cluster, FOUND_MS)
     assert status_on(old).volumes[0].next is None
     old.crash()
-    run(cluster, 20_000)
+    run(cluster, 40_000)
     assert server(cluster) is backup and pauses_ms(cluster)[-1] is None
+    assert any("no awaited client has returned" in problem for problem in status_on(backup).volumes[0].problems)
+    history = backup.daemon.node.history
+    assert table(list(map(history.entry, history.known()))).count("NO CLIENT RETURNED") == 1
     old.boot()
     run(cluster, 2 * FOUND_MS)
-    assert server(cluster) is old and pauses_ms(cluster)[-1] > 20_000
+    assert server(cluster) is old and pauses_ms(cluster)[-1] > 40_000

@@ -134,6 +134,7 @@ def row(entry: HistoryEntry) -> dict[str, str]:
         case "takeover":
             failed = "" if entry.verdict == "serving" else " FAILED"
             what, by = f"{entry.volume}: {entry.from_ or '-'} -> {entry.to}{failed}", entry.leader
+            what += " NO CLIENT RETURNED" if entry.no_client_returned else ""
         case "node":
             what = f"{entry.node} {entry.state}"
         case "boot":

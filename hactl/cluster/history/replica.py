@@ -69,6 +69,6 @@ def _log_entry(entry: Mapping[str, object]) -> None:
     left_out = ("kind", "number", "unix_ms", "steps")
     words = (f"{name}={value}" for name, value in entry.items() if name not in left_out and value not in ("", None))
     failed, gone = entry.get("verdict") == "failed", entry.get("state") in ("lost", "revoked", "stopped")
-    level = logging.ERROR if failed else logging.WARNING if gone else NOTICE
+    level = logging.ERROR if failed else logging.WARNING if gone or entry.get("no_client_returned") else NOTICE
     fields = {name: entry[name] for name in FIELDS if name in entry}
     _log.log(level, "event=%s %s", entry["kind"], " ".join(words), extra=fields)

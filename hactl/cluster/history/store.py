@@ -62,6 +62,8 @@ class Takeover:
     """When clients lost their server, by the clock of `target`."""
     stall_ms: int | None = None
     """How long nobody served the volume; None = not known."""
+    no_client_returned: bool = False
+    """The grace period waited for clients, and ended without any of them."""
     steps: tuple[TimedStep, ...] = field(default_factory=tuple)
 
     def as_json(self) -> dict[str, Any]:
@@ -69,6 +71,8 @@ class Takeover:
         body = asdict(self)
         body["from"], body["to"] = body.pop("source"), body.pop("target")
         body["key"] = f"0x{self.key:016x}"
+        if not self.no_client_returned:
+            del body["no_client_returned"]
         return body
 
 

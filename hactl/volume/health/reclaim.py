@@ -13,6 +13,21 @@ from nodewatch.config.timing import REGRACE_MS
 
 AWAITED_NAMED = 5
 """How many of the clients that are not back are named in reports."""
+ABSENCE_S, ABSENCE_WITH_CLIENTS_S = 600.0, 60.0
+"""How long after the grace period an `Absence` is reported. Other clients prove that the floating IP is reachable."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Absence:
+    """None of the awaited clients has returned within `grace_s`."""
+
+    ids: frozenset[bytes]
+    names: tuple[str, ...]
+    awaited_until_s: float
+
+    def is_over(self, status: GraceStatus, now_s: float) -> bool:
+        limit_s = ABSENCE_WITH_CLIENTS_S if status.connected else ABSENCE_S
+        return bool(self.ids & status.connected_ids) or now_s >= self.awaited_until_s + limit_s
 
 
 @dataclass(slots=True)
@@ -20,7 +35,10 @@ class ReclaimWatch:
     """Lives as long as one nfsd."""
 
     clients: ClientCounts | None = None
+    awaited: frozenset[bytes] = frozenset()
+    """The clients for which the grace period waited at the last look."""
     _reclaiming: Reclaiming | None = None
+    _absence: Absence | None = None
 
     def reopened(self) -> None:
         """Extends a running grace period by the longest closure that does not expire the gate."""
@@ -31,10 +49,16 @@ class ReclaimWatch:
     def out_of_grace(self, service: VolumeService, now_s: float) -> bool:
         """Runs on the service's thread, and only while the gate is open."""
         status = service.nfs.grace_status()
+        self.awaited = status.awaited_ids
         if status.active:
-            self._reclaiming = (self._reclaiming or Reclaiming.begin(now_s)).look(status, now_s)
-            left_s = self._reclaiming.left_s(now_s, service.spec.grace_s)
-            late = status.unfinished if now_s >= self._reclaiming.began_s + service.spec.grace_s else ()
+            reclaiming, spec = self._reclaiming or Reclaiming.begin(now_s), service.spec
+            others = spec.nfs3 and reclaiming.reached_after_s is None and service.address.clients_of(spec.interfaces)
+            self._reclaiming = reclaiming.look(status, now_s, other_clients=bool(others))
+            left_s = self._reclaiming.left_s(now_s, spec.grace_s)
+            overdue = now_s >= reclaiming.began_s + spec.grace_s
+            late = status.unfinished if overdue else ()
+            absence = Absence(ids=status.awaited_ids, names=status.awaited[:AWAITED_NAMED], awaited_until_s=now_s)
+            self._absence = absence if overdue and not status.returned else None
             self.clients = ClientCounts(
                 known=status.known,
                 back=status.returned - len(late),
@@ -43,11 +67,14 @@ class ReclaimWatch:
                 states_before=status.states_before,
                 grace_left_s=max(math.ceil(left_s), 0),
                 lock_grace_left_s=status.locks.left_s,
+                none_returned=self._absent(status, now_s),
             )
             if left_s > 0 and not status.all_done:
                 return False
             service.nfs.end_grace()
-            return not service.nfs.grace_status().active
+            if (status := service.nfs.grace_status()).active:
+                return False
+            self.clients = replace(self.clients, grace_left_s=0)
         if self._reclaiming is not None and self.clients is not None and self.clients.grace_left_s:
             # The kernel has ended it: at its time limit, or else because all clients are done.
             self.clients = replace(self.clients, states=status.states, grace_left_s=0)
@@ -55,12 +82,18 @@ class ReclaimWatch:
                 self.clients = replace(self.clients, back=self.clients.known, awaited=())
         elif self.clients is None:  # before the first look
             self.clients = _counts_after_grace(status)
-        self._reclaiming = None
+        self.clients = replace(self.clients, none_returned=self._absent(status, now_s))
+        self._reclaiming, self.awaited = None, frozenset()
         return True
 
-    def count(self, status: GraceStatus) -> None:
+    def count(self, status: GraceStatus, now_s: float) -> None:
         if status.active is False and self._reclaiming is None:
-            self.clients = _counts_after_grace(status)
+            self.clients = replace(_counts_after_grace(status), none_returned=self._absent(status, now_s))
+
+    def _absent(self, status: GraceStatus, now_s: float) -> tuple[str, ...]:
+        if self._absence is not None and self._absence.is_over(status, now_s):
+            self._absence = None
+        return self._absence.names if self._absence else ()
 
 
 def _counts_after_grace(status: GraceStatus) -> ClientCounts:

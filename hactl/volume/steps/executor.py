@@ -21,7 +21,7 @@ from fs._service import VolumeService
 from fs._units import Units
 from fs.address._floating_ip import FloatingAddress
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.model import Usage
+from fs.model import GraceStatus, Usage
 from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
 from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
@@ -385,13 +385,23 @@ class Executor:
 
     def _out_of_grace(self, service: VolumeService) -> bool:
         """Clients cannot reclaim behind a closed gate, so no grace period may be ended there."""
-        return self._gate.admits(self._volume) and self._reclaim.out_of_grace(service, self._now_s())
+        over = self._gate.admits(self._volume) and self._reclaim.out_of_grace(service, self._now_s())
+        self._call_clients(service)
+        return over
+
+    def _call_clients(self, service: VolumeService) -> None:
+        if self._gate.admits(self._volume):
+            service.call_clients(self._reclaim.awaited)
+
+    def _record_clients(self, service: VolumeService) -> GraceStatus | None:
+        self._call_clients(service)
+        return service.save_peers() if self._gate.admits(self._volume) else None
 
     async def tend_clients(self) -> None:
-        """Records them for the next server, and counts them."""
+        """Records them for the next server, counts them, and calls those that are not back."""
         await self.on_service(lambda _: self.disk.tend_labels())
-        if status := await self.on_service(lambda service: self._gate.admits(self._volume) and service.save_peers()):
-            self._reclaim.count(status)
+        if status := await self.on_service(self._record_clients):
+            self._reclaim.count(status, self._now_s())
 
     async def inspect(self) -> tuple[str, int, Usage | None]:
         """Of a volume that is served: what is wrong with its services or snapshots, when the newest snapshot was made,

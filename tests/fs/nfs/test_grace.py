@@ -18,7 +18,7 @@ def status(returned: int = 0, reclaimed: int = 0, states: int = 0) -> GraceStatu
 def ends_after_s(changes: dict[int, GraceStatus]) -> int:
     """Looked at once a second; `changes`: what is seen from then on."""
     watched, seen = Reclaiming.begin(100.0), status()
-    for second in range(1, 1000):
+    for second in range(1000):
         seen = changes.get(second, seen)
         watched = watched.look(seen, 100.0 + second)
         if watched.left_s(100.0 + second, GRACE_S) <= 0:
@@ -27,8 +27,18 @@ def ends_after_s(changes: dict[int, GraceStatus]) -> int:
 
 
 def test_dead_and_idle_clients_do_not_make_grace_longer() -> None:
-    assert ends_after_s({}) == GRACE_S
-    assert ends_after_s({1: status(4, 3, 20), 7: status(5, 4, 21)}) == GRACE_S
+    assert ends_after_s({0: status(4, 4, 20)}) == GRACE_S
+    assert ends_after_s({0: status(4, 3, 20), 7: status(5, 4, 21)}) == GRACE_S
+
+
+def test_a_server_that_no_client_reaches_waits_longer() -> None:
+    assert ends_after_s({}) == GRACE_S + grace.UNREACHED_S
+
+
+@pytest.mark.parametrize("second", [0, 9, 29])
+@pytest.mark.parametrize("first", [status(1, 1), replace(status(), connected=1)])
+def test_the_others_get_the_whole_time_after_the_first_client_has_arrived(first: GraceStatus, second: int) -> None:
+    assert ends_after_s({second: first}) == second + GRACE_S
 
 
 def test_grace_goes_on_while_clients_take_back_what_they_had() -> None:
@@ -41,7 +51,7 @@ def test_grace_goes_on_while_clients_take_back_what_they_had() -> None:
 def test_a_client_that_stalls_in_the_middle_of_its_recovery_is_awaited() -> None:
     stalled = replace(status(4, 3, 20), unfinished=("c4",))
     assert ends_after_s({9: stalled}) == 29
-    assert ends_after_s({9: stalled, 14: status(4, 4, 25)}) == 14 + QUIET_S
+    assert ends_after_s({9: stalled, 19: status(4, 4, 25)}) == 19 + QUIET_S
 
 
 def test_times_that_hold_are_left_alone() -> None:

@@ -11,5 +11,8 @@ class FakeService(SimpleNamespace):
     def enter(self):
         pass
 
+    def call_clients(self, awaited):
+        pass
+
     def since_refusal_s(self):
         return float("inf")

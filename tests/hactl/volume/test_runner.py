@@ -42,7 +42,7 @@ class Ports(FakeService):
         self.writes_after_unmount = False
         self.records_apart = True
         self.has_source = self.inherited_nfsd = False
-        self.spec = SimpleNamespace(grace_s=10)
+        self.spec = SimpleNamespace(grace_s=10, nfs3=False)
 
     def _call(self, name: str) -> None:
         self.calls.append(name)
@@ -637,6 +637,19 @@ def test_no_grace_period_is_ended_behind_a_closed_gate():
         assert not (await rig.runtime.executor.run(look)).settled and "grace" not in rig.ports.calls
         rig.ports.admitting = True
         assert (await rig.runtime.executor.run(look)).settled
+
+    asyncio.run(go())
+
+
+@pytest.mark.parametrize("admitting", [True, False])
+def test_clients_are_called_in_and_after_the_grace_period_but_never_behind_a_closed_gate(admitting):
+    async def go():
+        rig, calls = Rig(), []
+        rig.ports.admitting, rig.ports.call_clients = admitting, calls.append
+        rig.ports.save_peers = rig.ports.tend_labels = lambda: None
+        await rig.runtime.executor.run(RunStep(step=VolumeStep.WATCH_GRACE))
+        await rig.runtime.executor.tend_clients()
+        assert len(calls) == 2 * admitting
 
     asyncio.run(go())
 
