@@ -27,6 +27,7 @@ from hactl.cluster.leader import Leader
 from hactl.cluster.members import ClusterFacts, MemberReports
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
+from hactl.cluster.placement.copies import copies_of
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, standby_of
 from hactl.config.orders import Orders, from_older_leader, orders_in_force
@@ -88,6 +89,10 @@ class Node:
     _resumed: tuple[int, int] = (0, 0)
     """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
     _lease: bool = False
+    _stopping: frozenset[str] = frozenset()
+    """The nodes whose last report announced a shutdown. Their disks outlast their hactld by a moment."""
+    _withheld: frozenset[str] = frozenset()
+    """The volumes that this node does not hold because of a shutdown, even if they are assigned to it."""
 
     @property
     def view(self) -> View:
@@ -141,7 +146,7 @@ class Node:
                 self.replica.heard(sender, message.history)
                 self.directives.learn(message.directives or {})
                 if node is not None and self.members.add(sender, node.generation, message):
-                    self.dirty.set()
+                    self.note_stopping(sender, message.stopping)
             case Assign():
                 self._take_assign(sender, message)
             case Rescan():
@@ -173,7 +178,30 @@ class Node:
         other = assigned.uuid not in ("", self.volumes.seen[name].label.volume_uuid)
         if assigned.node or not other:
             source = self.view.nodes.get(assigned.source)
-            runtime.assigned(assigned, assigned.node == self.config.me, quick_source=bool(source and source.quick))
+            mine = assigned.node == self.config.me and name not in self._withheld
+            runtime.assigned(assigned, mine, quick_source=bool(source and source.quick))
+
+    def note_stopping(self, name: str, stopping: bool) -> None:
+        self._stopping = self._stopping | {name} if stopping else self._stopping - {name}
+        self.dirty.set()
+
+    def _follow_shutdowns(self) -> None:
+        """Releases a volume while the host that it cannot do without still runs. A node may always stop serving, so
+        this needs neither the leader nor a quorum. The assignment stays, and so the volume returns without an order."""
+        before, names = self._withheld, frozenset(self.volumes.seen)
+        if self.config.me in self._stopping:
+            self._withheld = names
+        elif any(name in self._stopping and node.state == "alive" for name, node in self.view.nodes.items()):
+            facts = self.facts()
+            self._withheld = frozenset(name for name in names if self._stopping & set(copies_of(name, facts).needed))
+        else:
+            self._withheld = frozenset()
+        for name in sorted(names & (before | self._withheld)):
+            runtime = self.volumes.seen[name].runtime
+            if name in self._withheld:
+                runtime.release()
+            elif self._assign is not None and self._assign.term >= self.view.term:
+                self._follow(self._assign, name, runtime)
 
     def on_volume_found(self, name: str, runtime: VolumeRuntime) -> None:
         """A volume is new on this node, or has a new name."""
@@ -198,6 +226,7 @@ class Node:
 
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
+        self._follow_shutdowns()
         self._renew_report()
         if self.leads:
             self._lead(repeat)
@@ -274,6 +303,7 @@ class Node:
             scanning=self.volumes.is_scanning(misses_volumes=bool(unseen)),
             directives=self.directives.known,
             directives_stored=self.directives.are_stored,
+            stopping=self.config.me in self._stopping,
             disk_troubles=self.local_disks.troubles,
         )
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from hactl.cli.hosts.shutdown import PRIMARY_S, RELEASE_S
 from hactl.volume.steps.departure import FINISH_S, UNITS_S
 from hwlab.image.package import ensure_package
 from nodewatch.config.parser import parse_config
@@ -59,14 +60,14 @@ def test_the_man_page_and_the_example_of_the_configuration_are_installed(package
 
 
 def drain_timeout_s(text: str) -> float:
-    [timeout] = re.findall(r"node drain --timeout (\d+)", text)
+    [timeout] = re.findall(r"(?:node drain|shutdown) --timeout (\d+)", text)
     return float(timeout)
 
 
 def test_stopping_the_drain_unit_waits_until_services_had_their_time(package: Path) -> None:
     unit = (package / "usr/lib/systemd/system/hactl-drain.service").read_text()
     [stop_s] = re.findall(r"^TimeoutStopSec=(\d+)$", unit, re.MULTILINE)
-    assert UNITS_S + FINISH_S < drain_timeout_s(unit) < float(stop_s)
+    assert UNITS_S + FINISH_S < drain_timeout_s(unit) < float(stop_s) - RELEASE_S - PRIMARY_S
 
 
 def test_an_upgrade_from_a_release_with_a_short_drain_waits_for_services(package: Path, tmp_path: Path) -> None:

@@ -46,6 +46,7 @@ from hactl.protocol.nodes import (
     SetMaintenance,
     ShareDisk,
     StartWithout,
+    StopNode,
 )
 from hactl.protocol.placement import Explain, PlacementRequest
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
@@ -110,6 +111,7 @@ class Handlers:
             GetStopState: self.stop_state,
             RescanDisks: self.rescan,
             DrainNode: self.stand_by,
+            StopNode: self.stand_by,
             ResumeNode: self.stand_by,
             ForceWitness: self.force_witness,
             StartWithout: self.start_without,
@@ -271,8 +273,10 @@ class Handlers:
         self.node.rescan(request.removed)
         self.router.messenger.send("*", Rescan(removed=request.removed))
 
-    async def stand_by(self, request: DrainNode | ResumeNode) -> None:
-        self.node.stand_by(isinstance(request, DrainNode))
+    async def stand_by(self, request: DrainNode | StopNode | ResumeNode) -> None:
+        self.node.stand_by(not isinstance(request, ResumeNode))
+        if not isinstance(request, DrainNode):
+            self.node.note_stopping(self.node.config.me, isinstance(request, StopNode))
 
     async def force_witness(self, request: ForceWitness) -> None:
         if not self.node.view.witness:

@@ -237,6 +237,10 @@ class Report(FromAnyRelease):
     """It is on standby because its node watch has lost its state, which is not an order."""
     disk_troubles: dict[str, str] | None = None
     """Why it cannot export or reach a local disk, by WWID. None if its release has no local disks."""
+    stopping: bool = False
+    """Its host is about to shut down, and takes its local disks with it."""
+    kept_secrets: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
+    """The CHAP secrets of its sessions that began under an earlier cluster key and must last, by WWID."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -81,6 +81,12 @@ class DrainNode(RootRequest[None]):
     VERB = "drain"
 
 
+class StopNode(RootRequest[None]):
+    """Like `DrainNode`, but the volumes that cannot be served without this host are released as well."""
+
+    VERB = "stop-node"
+
+
 class ResumeNode(RootRequest[None]):
     VERB = "resume"
 

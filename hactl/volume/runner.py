@@ -166,6 +166,15 @@ class VolumeRuntime:
             )
         )
 
+    def release(self) -> None:
+        """Leaves the volume without an order of the leader, because a host that it needs is shutting down."""
+        self.executor.departure.idle_wait.wanted = False
+        if self.machine.mine:
+            _log.log(NOTICE, "volume=%s is released, because a host that it needs is shutting down", self.name)
+            if self.machine.holding:
+                self._record_withdrawal(self.machine.order)
+            self.feed(Assigned(order=self.machine.order, mine=False))
+
     def _record_withdrawal(self, order: OrderNumber) -> None:
         """BEFORE the order is reported as followed: a restarted hactld must not go on where this one had to stop. If it
         cannot be recorded the volume is left all the same, and no other node gets it before that is done."""
