@@ -199,6 +199,7 @@ class Hactld:
                 background=background,
                 changed=lambda: self.node.dirty.set(),
                 rescan=context.scan_due.set,
+                held=lambda: self.node.held_labels(),
             ),
         )
 

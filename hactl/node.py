@@ -40,7 +40,7 @@ from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import LeaseChanged, VolumeStep
+from hactl.volume.state_machine import LeaseChanged, VolumePhase, VolumeStep
 from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
@@ -146,6 +146,7 @@ class Node:
                 self.replica.heard(sender, message.history)
                 self.directives.learn(message.directives or {})
                 if node is not None and self.members.add(sender, node.generation, message):
+                    self.local_disks.on_kept_secrets(sender, message.kept_secrets)
                     self.note_stopping(sender, message.stopping)
             case Assign():
                 self._take_assign(sender, message)
@@ -305,6 +306,7 @@ class Node:
             directives_stored=self.directives.are_stored,
             stopping=self.config.me in self._stopping,
             disk_troubles=self.local_disks.troubles,
+            kept_secrets=self.local_disks.kept_secrets,
         )
 
     def restore(self, name: str) -> None:
@@ -356,6 +358,12 @@ class Node:
         """The table of the present leader; empty without one."""
         assign = self._assign
         return assign.volumes if assign is not None and self.view.leader and assign.term == self.view.term else {}
+
+    def held_labels(self) -> list[label.Label]:
+        """Returns the labels of the volumes that this node holds or is taking. Any thread may call this."""
+        volumes = list(self.volumes.seen.values())
+        held = (volume for volume in volumes if volume.runtime.machine.phase is not VolumePhase.STANDBY)
+        return [volume.storage.disk.label or volume.label for volume in held]
 
     def all_read_labels(self, format: int) -> bool | None:
         return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)

@@ -18,6 +18,7 @@ import hactl
 
 UNITS = Path("/usr/local/lib/systemd/system")
 RULES = Path("/etc/udev/rules.d")
+MULTIPATH = Path("/etc/multipath/conf.d/hactl.conf")
 PATH_GATE = Path("/usr/local/lib/hactl/path-gate")
 CLIENT_UNITS = ("debian/hactl-clerk.service", "probe/hactl-probe.service")
 """These have Debian packages of their own, but the wheel contains their programs."""
@@ -49,7 +50,7 @@ class WheelInstallation:
     def files(self) -> dict[Path, str]:
         """Returns the text that each file must have."""
         deploy = self.prefix / "share/hactl/deploy"
-        sources = {PATH_GATE: deploy / "bin/path-gate"}
+        sources = {PATH_GATE: deploy / "bin/path-gate", MULTIPATH: deploy / "multipath/hactl.conf"}
         sources |= {UNITS / Path(unit).name: deploy / unit for unit in CLIENT_UNITS}
         for target, directory in ((UNITS, deploy / "systemd"), (RULES, deploy / "udev")):
             sources |= {target / path.relative_to(directory): path for path in directory.rglob("*") if path.is_file()}

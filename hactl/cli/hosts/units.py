@@ -42,5 +42,7 @@ def ensure_units() -> bool:
     for path in outdated:
         write_file(path, files[path], mode=0o755 if path == installation.PATH_GATE else 0o644)
     Remote(os.uname().nodename).run("systemctl daemon-reload && udevadm control --reload")
+    if installation.MULTIPATH in outdated:
+        Remote(os.uname().nodename).run("systemctl try-reload-or-restart multipathd.service 2>/dev/null || true")
     click.echo(f"  installed the systemd units and udev rules for {wheel.prefix}")
     return True

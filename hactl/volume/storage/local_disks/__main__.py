@@ -1,7 +1,6 @@
 """Retires this node's disks at shutdown (`hactl-disks.service`), after its volumes have moved and hactld has stopped.
 
-Closing the connections makes the primary drop the leg at once. A volume that no other node could take is still mounted
-here, and keeps its disks.
+Closing the connections makes the primary drop the leg at once. A volume that is still mounted here keeps its disks.
 """
 
 from __future__ import annotations

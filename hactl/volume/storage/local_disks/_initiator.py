@@ -36,6 +36,7 @@ class IscsiSession:
     has_capacity: bool
     """The kernel sets the size of a disk to 0 if it happens to ask for it while the connection is down."""
     secret: str = field(repr=False)
+    target_secret: str = field(repr=False)
 
 
 def sessions() -> dict[str, IscsiSession]:
@@ -52,6 +53,7 @@ def sessions() -> dict[str, IscsiSession]:
                     device=f"/dev/{disk.name}" if disk else None,
                     has_capacity=disk is not None and (disk / "size").read_text().strip() != "0",
                     secret=(session / "password").read_text().strip(),
+                    target_secret=(session / "password_in").read_text().strip(),
                 )
     return found
 
@@ -70,7 +72,6 @@ def require_prerequisites() -> None:
 
 
 def log_in(login: Login) -> None:
-    """The secrets go into the node record directly, because other users can read the arguments of iscsiadm."""
     require_prerequisites()
     target = target_of(login.wwid)
     node = [
@@ -84,12 +85,19 @@ def log_in(login: Login) -> None:
     ]
     forget(login.wwid)
     run_tool([*node, "--op", "new"])
-    records = [path for root in RECORDS for path in (root / target).glob("*/*")]
-    if not records:
+    if not update_record(login):
         raise HaError(f"iscsiadm keeps its node records neither in {' nor in '.join(map(str, RECORDS))}")
-    for path in records:
-        write_atomic(path, plan.edited_record(path.read_text(), plan.session_settings(login)), stable=True, mode=0o600)
     run_tool([*node, "--login"])
+
+
+def update_record(login: Login) -> bool:
+    """Returns whether there is a node record. It is written directly, because other users can read the arguments of
+    iscsiadm. A session keeps its secrets regardless, even when iscsid restarts."""
+    records = [path for root in RECORDS for path in (root / target_of(login.wwid)).glob("*/*")]
+    for path in records:
+        if (text := plan.edited_record(path.read_text(), plan.session_settings(login))) != path.read_text():
+            write_atomic(path, text, stable=True, mode=0o600)
+    return bool(records)
 
 
 def rescan(session: IscsiSession) -> None:

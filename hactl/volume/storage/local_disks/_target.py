@@ -4,6 +4,7 @@ OSError, and those that change something may wait for a disk."""
 from __future__ import annotations
 
 import os
+import re
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -18,6 +19,7 @@ from hactl.volume.storage.local_disks.plan import (
     TARGET_PREFIX,
     DiskTarget,
     bracketed,
+    store_of,
     target_of,
     wwid_of,
 )
@@ -27,14 +29,21 @@ MODULES = ("target_core_mod", "target_core_iblock", "target_core_file", "iscsi_t
 _DEPTHS = ("128", "127")
 _PARAMETERS = {"InitialR2T": "No", "FirstBurstLength": "262144", "DefaultTime2Wait": "0", "AuthMethod": "CHAP"}
 _NO_RESERVATIONS = "No Registrations or Reservations\n"
+_OPTIMAL_BYTES = 1 << 20
+"""By default, LIO calls the largest possible transfer the optimal one, and initiators read twice that much ahead."""
+_DATA_OUT_S = 60
+"""LIO ends a connection if the data of a write takes longer. The thread that receives the data also submits writes, so
+a busy disk can exceed the default of 3 s."""
 
 
-def exported() -> dict[str, bool]:
-    """Returns whether each existing target is enabled, by WWID."""
+def exported() -> dict[str, int]:
+    """Returns a number for each target by WWID. It is 0 if the target is disabled, and changes if it is recreated."""
     found = {}
     for target in TARGETS.glob(f"{TARGET_PREFIX}*"):
-        enable = target / "tpgt_1/enable"
-        found[wwid_of(target.name)] = enable.exists() and enable.read_text().strip() == "1"
+        found[wwid_of(target.name)] = 0
+        with suppress(FileNotFoundError):  # It is being created or removed.
+            if (target / "tpgt_1/enable").read_text().strip() == "1":
+                found[wwid_of(target.name)] = target.stat().st_ino
     return found
 
 
@@ -49,6 +58,7 @@ def _lio() -> Iterator[Any]:
     os.makedirs(rtslib_fb.RTSRoot._preferred_dbroot, exist_ok=True)
     try:
         with warnings.catch_warnings(action="ignore"):  # The host's own targets may have chosen another directory.
+            rtslib_fb.RTSRoot().invalidate_caches()  # Another process may have added or removed backstores.
             yield rtslib_fb
     except rtslib_fb.RTSLibError as error:
         raise HaError(f"LIO: {error}") from error
@@ -77,6 +87,7 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
             acl = rtslib.NodeACL(group, admitted.initiator)
             acl.chap_userid, acl.chap_password = admitted.initiator, admitted.secret
             acl.chap_mutual_userid, acl.chap_mutual_password = target_of(wanted.wwid), admitted.target_secret
+            acl.set_attribute("dataout_timeout", str(_DATA_OUT_S))
             if not list(acl.mapped_luns):
                 rtslib.MappedLUN(acl, 0, lun)
         addresses = {LOOPBACK, bracketed(wanted.address)}
@@ -91,12 +102,28 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
             group.enable = True
 
 
-def _name(wwid: str) -> str:
-    return f"hactl-{serial_of(wwid)}"
+def remove_impostor(wwid: str, locate: Callable[[], str]) -> None:
+    """Removes the target unless it is known to export the right device. A configuration that targetcli saved opens
+    whichever device has the old name. The reservations stay."""
+    with _lio() as rtslib:
+        if (store := _store(rtslib, wwid)) is None:
+            return
+        try:
+            genuine = _has_opened(store, locate())
+        except HaError:  # `export` reports why the device is not found.
+            genuine = False
+        if not genuine:
+            _delete(rtslib, wwid)
+
+
+def _has_opened(store: Any, path: str) -> bool:
+    if number := re.search(r"Major: (\d+) Minor: (\d+)", Path(store.path, "info").read_text()):
+        return os.stat(path).st_rdev == os.makedev(int(number[1]), int(number[2]))
+    return bool(store.udev_path == path)
 
 
 def _store(rtslib: Any, wwid: str) -> Any:
-    return next((store for store in rtslib.RTSRoot().storage_objects if store.name == _name(wwid)), None)
+    return next((store for store in rtslib.RTSRoot().storage_objects if store.name == store_of(wwid)), None)
 
 
 def _reservations_directory(rtslib: Any) -> Path:
@@ -113,17 +140,25 @@ def _make_store(rtslib: Any, wwid: str, path: str) -> Any:
     run_tool(["chattr", "+S", str(saved)])
     run_tool(["sync", str(saved), str(saved.parent), str(saved.parent.parent)])
     if os.path.isfile(path):
-        return rtslib.FileIOStorageObject(_name(wwid), path, os.path.getsize(path), wwn=serial_of(wwid))
-    return rtslib.BlockStorageObject(_name(wwid), path, wwn=serial_of(wwid))
+        store = rtslib.FileIOStorageObject(store_of(wwid), path, os.path.getsize(path), wwn=serial_of(wwid))
+    else:
+        store = rtslib.BlockStorageObject(store_of(wwid), path, wwn=serial_of(wwid))
+    sectors = min(_OPTIMAL_BYTES // int(store.get_attribute("block_size")), int(store.get_attribute("hw_max_sectors")))
+    store.set_attribute("optimal_sectors", str(sectors))  # LIO refuses this once the backstore has a LUN.
+    return store
+
+
+def _delete(rtslib: Any, wwid: str) -> None:
+    if wwid in exported():
+        rtslib.Target(rtslib.FabricModule("iscsi"), target_of(wwid)).delete()
+    if (store := _store(rtslib, wwid)) is not None:
+        store.delete()
 
 
 def remove(wwid: str) -> None:
     """Also forgets its reservations."""
     with _lio() as rtslib:
-        if wwid in exported():
-            rtslib.Target(rtslib.FabricModule("iscsi"), target_of(wwid)).delete()
-        if (store := _store(rtslib, wwid)) is not None:
-            store.delete()
+        _delete(rtslib, wwid)
         (_reservations_directory(rtslib) / f"aptpl_{serial_of(wwid)}").unlink(missing_ok=True)
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import hmac
 import ipaddress
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from hactl.config.local_disks import WWID_PREFIX, LocalDisk
+from fencing.label import Label
+from fencing.mirror import members
+from hactl.config.local_disks import WWID_PREFIX, LocalDisk, serial_of
 from hactl.config.settings import Config
 from nodewatch.ipc.view import View
 
@@ -15,12 +17,19 @@ LOOPBACK = "127.0.0.1"
 """A node reaches its own disks here, because a network manager may remove the address of a link without carrier."""
 _IQN = "iqn.2026-11.org.hactl:"
 TARGET_PREFIX = f"{_IQN}disk-"
+STORE_PREFIX = f"hactl-{serial_of(WWID_PREFIX)}"
 
 Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
+KeptSecrets = dict[str, tuple[str, str]]
+"""The initiator's and the target's secret of each session that has outlasted its cluster key, by WWID."""
 
 
 def target_of(wwid: str) -> str:
     return TARGET_PREFIX + wwid.removeprefix(WWID_PREFIX)
+
+
+def store_of(wwid: str) -> str:
+    return STORE_PREFIX + wwid.removeprefix(WWID_PREFIX)
 
 
 def wwid_of(target: str) -> str:
@@ -65,7 +74,7 @@ class Login:
 
 
 def credentials(config: Config, key: bytes, wwid: str, node: str) -> Credentials:
-    """The secrets follow from the cluster key, so they never travel, and they change with that key."""
+    """The secrets follow from the cluster key, and change with it."""
     initiator = initiator_of(config, node)
     secret, target_secret = (
         hmac.digest(key, f"hactl CHAP {side} {wwid} {initiator}".encode(), "sha256")[:16].hex()
@@ -103,6 +112,18 @@ def used_disks(disks: Collection[LocalDisk], me: str, own: Callable[[], Iterable
     ]
 
 
+def with_kept_secrets(target: DiskTarget, config: Config, kept: Mapping[str, KeptSecrets]) -> DiskTarget:
+    """Admits each node in `kept` with the secrets that it has reported for this disk, if any."""
+    reported = {initiator_of(config, node): kept[node].get(target.wwid) for node in kept if node in config.numbers}
+    admitted = (
+        replace(derived, secret=pair[0], target_secret=pair[1])
+        if (pair := reported.get(derived.initiator))
+        else derived
+        for derived in target.admitted
+    )
+    return replace(target, admitted=tuple(admitted))
+
+
 def logins(
     disks: Collection[LocalDisk], config: Config, key: bytes, own: Callable[[], Iterable[Interface]]
 ) -> dict[str, Login]:
@@ -137,6 +158,13 @@ def dead_nodes(view: View, known: Collection[str]) -> frozenset[str]:
     return frozenset(name for name in silent if name in known or condemned(name))
 
 
+def addresses_to_drop(dead: Collection[LocalDisk], held: Iterable[Label]) -> set[str]:
+    """Returns where to reset the connections to the disks of dead nodes. The only complete leg of a held volume keeps
+    its connection: nothing could continue without it, and its node may only be restarting its daemons."""
+    complete = [members.having(label, members.COMPLETE) for label in held]
+    return {disk.address for disk in dead} - {disk.address for disk in dead if {disk.wwid} in complete}
+
+
 def session_settings(login: Login) -> Mapping[str, object]:
     """Returns the node record of open-iscsi. A lost leg fails at once, because the mirror continues without it. The
     session itself is kept, because reservations belong to it, and a new one would have another ISID."""
@@ -144,7 +172,8 @@ def session_settings(login: Login) -> Mapping[str, object]:
     ping_s, answer_s, queue_s = (5, 10, 10) if login.own else (1, 3, 0)
     return {
         "iface.initiatorname": names.initiator,
-        "node.startup": "manual",
+        # Debian's open-iscsi.service logs such a session neither in when it starts, nor out when it stops.
+        "node.startup": "onboot",
         "node.conn[0].startup": "manual",
         "node.session.scan": "auto",
         "node.session.auth.authmethod": "CHAP",

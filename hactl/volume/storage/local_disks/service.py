@@ -13,6 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from fencing.devices._disk import in_use
+from fencing.label import Label
 from fs.address._floating_ip import host_interfaces
 from hactl.background import Background
 from hactl.cluster.messages import DiskClaim
@@ -25,7 +26,7 @@ from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.local_disks import _initiator, _target, plan
 from hactl.volume.storage.local_disks._backing import Backing, geometry
 from hactl.volume.storage.local_disks._initiator import IscsiSession
-from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, Login
+from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, KeptSecrets, Login
 from nodewatch._host import NOTICE
 from nodewatch.ipc.view import View
 
@@ -49,6 +50,9 @@ class LocalDisks:
     background: Background
     changed: Callable[[], None]
     rescan: Callable[[], None]
+    held: Callable[[], Collection[Label]] = tuple
+    """Returns the labels of the volumes that this node holds or is taking. Any thread may call it."""
+    kept_secrets: KeptSecrets = field(default_factory=dict)
     troubles: dict[str, str] = field(default_factory=dict)
     """Why a disk could not be exported or reached, by WWID."""
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "local-disks"))
@@ -57,6 +61,11 @@ class LocalDisks:
     _dead: frozenset[str] = frozenset()
     _looked_at: tuple[Mapping[str, LocalDisk], Collection[str]] | None = None
     _applied: dict[str, DiskTarget] = field(default_factory=dict)
+    _verified: dict[str, int] = field(default_factory=dict)
+    """The targets that are known to export the right device, as `_target.exported` numbers them."""
+    _kept_by_others: Mapping[str, KeptSecrets] = field(default_factory=dict)
+    _outdated: Collection[str] = ()
+    """The unused sessions that had an old secret at the last look."""
     _scanned: dict[str, IscsiSession] = field(default_factory=dict)
     _sessions: Mapping[str, IscsiSession] = field(default_factory=dict)
 
@@ -72,6 +81,11 @@ class LocalDisks:
         if (self.known(), withdrawn(self.directives.known)) != self._looked_at:
             self._due.set()
 
+    def on_kept_secrets(self, node: str, kept: KeptSecrets) -> None:
+        if kept != self._kept_by_others.get(node, {}):
+            self._kept_by_others = {**self._kept_by_others, node: kept}
+            self._due.set()
+
     def on_view(self, view: View) -> None:
         """A node and its disks are one failure, so nothing waits for the timeouts of iSCSI."""
         alive = frozenset(name for name, node in view.nodes.items() if node.state == "alive")
@@ -80,7 +94,8 @@ class LocalDisks:
             self._due.set()
         self._alive = alive
         if (died := self._dead - before) and (disks := self.known().values()):
-            if addresses := {disk.address for disk in disks if disk.node in died and disk.wwid in self._sessions}:
+            connected = [disk for disk in disks if disk.node in died and disk.wwid in self._sessions]
+            if addresses := plan.addresses_to_drop(connected, self.held()):
                 work: Callable[[], object] = partial(_initiator.break_connections, addresses)
                 self.background.start(self._disconnect("to dead nodes", work))
             for name in died & self.config().numbers.keys():
@@ -133,10 +148,11 @@ class LocalDisks:
 
     async def _look(self, disks: Mapping[str, LocalDisk], gone: Collection[str]) -> float | None:
         """Returns the time until the next look."""
+        kept = self.kept_secrets
         troubles = await self._blocking(partial(self._reconcile, disks, gone, self.config(), self._alive))
         for wwid, why in troubles.items() - self.troubles.items():
             _log.warning("local disk %s: %s", wwid, why)
-        if troubles != self.troubles:
+        if (troubles, kept) != (self.troubles, self.kept_secrets):
             self.troubles = troubles
             self.changed()
         before, self._sessions = self._sessions, await self._blocking(_initiator.sessions)
@@ -159,16 +175,16 @@ class LocalDisks:
                 troubles.setdefault(wwid, f"{what}: {' '.join(str(error).split())}")
 
         key, backing, exported, sessions = self.key(), self.backing(), _target.exported(), _initiator.sessions()
-        for wwid, export in plan.exports(disks.values(), config, key).items():
-            if not exported.get(wwid) or self._applied.get(wwid) != export:
-                with attempt(wwid, "it cannot be exported"):
-                    _target.export(export, partial(backing.locate, wwid))
-                    self._applied[wwid] = export
         logins = plan.logins(disks.values(), config, key, _own_addresses)
+        to_replace = self._review_secrets(logins, sessions)
+        kept = {**self._kept_by_others, config.me: self.kept_secrets}
+        for wwid, export in plan.exports(disks.values(), config, key).items():
+            with attempt(wwid, "it cannot be exported"):
+                self._export(plan.with_kept_secrets(export, config, kept), exported.get(wwid, 0), backing)
         for wwid, login in sorted(logins.items(), key=lambda item: not item[1].own):
             if login.node in alive and wwid not in troubles:
                 with attempt(wwid, f"the login to {login.node} at {login.address} port {PORT} fails"):
-                    self._connect(login, sessions.get(wwid))
+                    self._connect(login, sessions.get(wwid), replace=wwid in to_replace)
         for wwid in (sessions.keys() - logins.keys()) & {*disks, *gone}:
             with attempt(wwid, "the logout fails"):
                 _initiator.log_out(wwid, sessions[wwid])
@@ -181,18 +197,45 @@ class LocalDisks:
                 _log.log(NOTICE, "local disk %s is no longer shared", wwid)
         return troubles
 
-    def _connect(self, login: Login, session: IscsiSession | None) -> None:
-        """A session reconnects with the secret that it began with. After a change of the cluster key it is therefore
-        replaced, as soon as no volume depends on it.
+    def _export(self, wanted: DiskTarget, number: int, backing: Backing) -> None:
+        wwid, locate = wanted.wwid, partial(backing.locate, wanted.wwid)
+        if not number or number != self._verified.get(wwid):
+            _target.remove_impostor(wwid, locate)
+        elif wanted == self._applied.get(wwid):
+            return
+        _target.export(wanted, locate)
+        self._applied[wwid], self._verified[wwid] = wanted, _target.exported().get(wwid, 0)
 
-        Each new connection is rescanned: the kernel would never flush a disk that has gained a write cache."""
+    def _review_secrets(self, logins: Mapping[str, Login], sessions: Mapping[str, IscsiSession]) -> set[str]:
+        """Updates `kept_secrets` after a change of the cluster key, and returns the sessions to replace.
+
+        A session reconnects with the secret that it began with, and a new session would lack the reservation. A used
+        one is therefore kept. An unused one is replaced one look later, when its target expects the new secret."""
+        old = {
+            wwid: session
+            for wwid, session in sessions.items()
+            if wwid in logins and session.secret != logins[wwid].credentials.secret
+        }
+        self.kept_secrets = {
+            wwid: (session.secret, session.target_secret)
+            for wwid, session in old.items()
+            if self._is_used(wwid, session)
+        }
+        before, self._outdated = self._outdated, old.keys() - self.kept_secrets.keys()
+        return set(before).intersection(self._outdated)
+
+    def _is_used(self, wwid: str, session: IscsiSession) -> bool:
+        held = any(wwid in label.wwids for label in self.held())
+        return held or bool(session.working and session.device and in_use(session.device))
+
+    def _connect(self, login: Login, session: IscsiSession | None, *, replace: bool = False) -> None:
+        """Each new connection is rescanned: the kernel would never flush a disk that has gained a write cache."""
         if session is not None:
-            if session.secret == login.credentials.secret or (
-                session.working and session.device and in_use(session.device)
-            ):
+            if not replace or self._is_used(login.wwid, session):
                 if session.working and (not session.has_capacity or session != self._scanned.get(login.wwid)):
                     _initiator.rescan(session)
                     self._scanned[login.wwid] = session
+                    _initiator.update_record(login)  # An earlier release may have written it.
                 return
             _initiator.log_out(login.wwid, session)
         _initiator.log_in(login)

@@ -19,7 +19,7 @@ def rescans(tmp_path, monkeypatch):
     monkeypatch.setattr(_initiator, "SESSIONS", tmp_path)
 
     def look(state="LOGGED_IN", size="2097152", port=40000):
-        files = {"targetname": plan.target_of(WWID), "state": state, "password": "secret"}
+        files = {"targetname": plan.target_of(WWID), "state": state, "password": "secret", "password_in": "other"}
         files |= {"device/connection7:0/iscsi_connection/connection7:0/local_port": port}
         files |= {"device/target1:0:0/1:0:0:0/block/sdb/size": size} if size else {}
         for name, text in files.items():
