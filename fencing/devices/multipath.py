@@ -138,6 +138,10 @@ class MultipathPort:
         """As on one path, on each; Refused if any path refused and none succeeded. An owner's key: see `enter`."""
         if old and not new:
             self._leave(old)
+        elif not new:  # This asks whether the node is unregistered, which must hold for every path.
+            for error in self._on_each(lambda path: path.register(0, 0))[1]:
+                if isinstance(error, Refused) and error.conflict:
+                    raise error
         else:
             joined, _ = self._on_each(lambda path: path.register(old, new))
             self._key, self._joined, self._unsettled = new, joined, False

@@ -14,7 +14,6 @@ from fencing.acquisition import handle as handles
 from fencing.acquisition._threads import Threads
 from fencing.acquisition.handle import Handle
 from fencing.acquisition.in_flight import SETTLE_S
-from fencing.acquisition.nexus import refuse_shared
 from fencing.acquisition.ownership import Lost, foreign_keys
 from fencing.acquisition.restored import ROUND_EVERY_S, next_round, refuse_restored
 from fencing.acquisition.spread import in_turn
@@ -26,8 +25,8 @@ from fencing.foreign import describe_key
 from fencing.label import COPIES, FoundLabel, Label, common_label
 from fencing.model import PROBE_EPOCH, Identity, Key
 from fencing.port import Lun
-from fencing.preflight.device_check import probe_pr_out
 from fencing.preflight.promises import StoragePromise, is_accepted
+from fencing.preflight.readiness import ReadinessProbe
 from fs.mount._file_system import FileSystem
 from fs.mount.mirror import CopyProgress
 from hactl.errors import HaError
@@ -73,6 +72,7 @@ class FencedDisk:
     _twin: SharedNexus | None = None
     """Another node shares this node's registration. Once seen it stays: when that node has been fenced, nothing shows
     it any more, and its late writes would still be accepted."""
+    _probes: dict[str, ReadinessProbe] = field(default_factory=dict)
     _spread: Threads = field(default_factory=Threads)
     _writing_labels: threading.Lock = field(default_factory=threading.Lock)
     _round_due_s: float = 0.0
@@ -296,17 +296,18 @@ class FencedDisk:
             errors[lun.wwid] = error
 
     def _probe(self, lun: Lun) -> None:
-        own_key = self.identity.key(PROBE_EPOCH)
         if busy := lun.in_use():
             raise HaError(f"still in use on this node: {busy}")
-        probe = probe_pr_out(lun.port, own_key)
+        probe = self._probes.get(lun.wwid)
+        if probe is None or probe.lun is not lun:
+            probe = self._probes[lun.wwid] = ReadinessProbe(lun, self.identity.key(PROBE_EPOCH))
         try:
-            refuse_shared(lun, lun.port.read(), own_key)
+            blocker = probe.blocker()
         except SharedNexus as twin:
             self._twin = twin
             raise
-        if not probe.ok:
-            raise HaError(f"{lun.port.device}: {probe.name}: {probe.detail}")
+        if blocker:
+            raise HaError(blocker)
 
     def close(self) -> None:
         self._spread.close()
