@@ -56,6 +56,11 @@ def kernel_name(device: str) -> str:
     return os.path.basename(os.path.realpath(device))
 
 
+def has_write_cache(device: str) -> bool:
+    """The kernel drops every flush for a whole disk or mapping for which this returns False."""
+    return Path("/sys/block", kernel_name(device), "queue/write_cache").read_text().strip() == "write back"
+
+
 def mirror(device: str, sysfs: Path = Path("/sys")) -> tuple[int, int]:
     """How many disks of an md array are up to date, and how many are not; (0, 0) for any other device."""
     array = sysfs / "class/block" / kernel_name(device) / "md"

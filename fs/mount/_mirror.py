@@ -41,10 +41,11 @@ from io import FileIO
 from pathlib import Path
 
 from fs.errors import Tolerated
-from fs.kernel._device import device_number, mapped, retry_busy
+from fs.kernel._device import device_number, has_write_cache, mapped, retry_busy
 from fs.kernel._libc import Descriptor
 from fs.kernel._tools import load_modules
 from fs.mount import _dm, _udev
+from fs.mount._comparison import OwnComparison
 from fs.mount.mirror import (
     BITMAP_BYTES,
     LARGE_BITMAP_BYTES,
@@ -53,7 +54,7 @@ from fs.mount.mirror import (
     Comparison,
     CopyProgress,
     LegCondition,
-    comparison,
+    may_start_copy,
     progress,
     ranges,
 )
@@ -63,6 +64,7 @@ _BITMAP_AT = 4096
 """On a leg device, in bytes. md accepts no bitmap at 0."""
 _LARGE_BITMAP_AT = 32 << 10
 """On a disk, in bytes. The partition table ends at 24 KiB at most."""
+_NOTES = Path("/run/hactl/comparisons")
 _TOP = ("data", "records")
 _CLEAR_S = 5
 """How often md clears the bits of chunks that are no longer written."""
@@ -72,6 +74,7 @@ _BUSY_POLL_S = 0.002
 _SET_ARRAY_INFO = 0x40480923
 _VERSION_1_NOT_PERSISTENT = struct.pack("=i32xi32x", 1, 1)
 """With version 0, which external metadata have at first, md refuses to be told where its bitmap is."""
+_LoadTable = Callable[[str, tuple[int, str]], str]
 
 
 class MirrorDevice:
@@ -93,6 +96,7 @@ class MirrorDevice:
         self._changing = threading.Lock()
         self._cutting = threading.Lock()
         """Keeps `grow` from reloading a guard that is being cut."""
+        self._comparison = OwnComparison(_NOTES / self._name, self._records_bytes >> 9, self._get, self._set)
         self._synced: set[str] = set()
         self._copy_began: tuple[float, int] | None = None
 
@@ -151,6 +155,7 @@ class MirrorDevice:
                 self._remove(part)
             if self._get("array_state") not in ("", "clear"):
                 self._set("array_state", "clear")
+            self._comparison.forget()
 
     def disassemble(self) -> None:
         """Whatever there is of it."""
@@ -246,15 +251,22 @@ class MirrorDevice:
             with self._frozen():
                 self._set("raid_disks", slots)
 
+    def may_start_copy(self) -> bool:
+        """`dirty_all`, `attach` and `grow` must wait until this returns True, or md could read from a stale leg."""
+        slots = {self._get(f"{member.name}/slot"): member.name for member in self._md.glob("dev-*")}
+        in_sync = {int(slot): "in_sync" in self._get(f"{slots[slot]}/state") for slot in slots if slot.isdecimal()}
+        return may_start_copy(in_sync, resyncing=self._resyncing())
+
     def dirty_all(self) -> None:
         """On the disks when this returns."""
-        self._dirty(self._bitmap.everything)
+        with self._frozen():
+            self._mark_missed(self._bitmap.everything)
 
     def attach(self, wwid: str, disk: str) -> None:
         """It gets every write from now on, and a copy of what it may have missed."""
         with self._changing, self._frozen():
             leg, bitmap = self._make_leg(wwid, disk), self._bitmap
-            self._dirty(own := self._read_bitmap(leg, bitmap))
+            self._mark_missed(own := self._read_bitmap(leg, bitmap))
             self._write_bitmap(leg, bitmap, own)  # The leg may have had the other kind of bitmap.
             taken = {each.read_text().strip() for each in self._md.glob("dev-*/slot")}
             self._add(leg, min(slot for slot in range(len(taken) + 1) if str(slot) not in taken))
@@ -263,15 +275,25 @@ class MirrorDevice:
     def confirm(self, wwid: str) -> None:
         """A working leg becomes SYNCED if md has copied all to it."""
         if "in_sync" in self._get(f"{self._member(wwid)}/state"):
-            with open(self._leg(wwid), "rb", buffering=0) as leg:
-                os.fsync(leg)
+            _flush(self._leg(wwid))
             self._synced.add(wwid)
 
+    def pass_flushes(self, wwid: str, disk: str) -> None:
+        """Reloads a leg whose disk has gained a write cache: device-mapper looks at that only when it loads a table."""
+        guard = _dm.status(f"{self._name}-{_part('guard', wwid)}")
+        layers = (guard[0], self._leg(wwid)) if guard and " AA " in guard[2] else ()
+        if not all(map(has_write_cache, layers)) and has_write_cache(disk):
+            with self._changing, self._suspended():
+                _flush(self._reload_leg(wwid, disk))
+
     def tune(self, copy_mb_s: int, far: Mapping[str, bool]) -> None:
-        """`far` legs are read only if no other one has the data."""
+        """`far` legs are read only if no other one has the data. That waits for the end of a resynchronization, in
+        which the flag would make md overwrite the leg that it has been reading from."""
         self._set("sync_speed_max", copy_mb_s * 10**6 >> 10)
         if self._get("sync_action") == "frozen":  # by a change that was interrupted
             self._set("sync_action", "idle")
+        if self._resyncing():
+            return
         for wwid, avoided in far.items():
             state = f"{self._member(wwid)}/state"
             if avoided != ("write_mostly" in self._get(state)):
@@ -291,15 +313,18 @@ class MirrorDevice:
     def start_comparison(self) -> None:
         """md keeps writes out of the region that it is comparing, so a write in flight is no difference. The area in
         front of the file system is left out, because storage checks write to it on single legs."""
-        self._set("sync_min", self._records_bytes >> 9)
-        self._set("sync_action", "check")
+        self._comparison.start()
 
     def cancel_comparison(self) -> None:
         if self.comparison().running:
             self._set("sync_action", "idle")
 
     def comparison(self) -> Comparison:
-        return comparison(self._get)
+        return self._comparison.state()
+
+    def cancel_foreign_action(self) -> str | None:
+        """Cancels a check or repair that another program has started, and returns which it was."""
+        return self._comparison.cancel_foreign()
 
     # -- growth ---------------------------------------------------------------------------------------------------
 
@@ -321,7 +346,7 @@ class MirrorDevice:
             interrupted = self._get("bitmap/location") == "none"
             self._locate_bitmap("none")
             self._make_void((self._data_offset(self._room) + bitmap.size) >> 9)
-            legs = [self._extend_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
+            legs = [self._reload_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
             with self._frozen():
                 for leg in legs:
                     self._set(f"dev-{os.path.basename(leg)}/size", bitmap.size >> 10)
@@ -350,13 +375,14 @@ class MirrorDevice:
         finally:
             self.continue_io()
 
-    def _extend_leg(self, wwid: str, disk: str) -> str:
+    def _reload_leg(self, wwid: str, disk: str) -> str:
         """A new table would make a guard forget that its leg has failed or was cut."""
         with self._cutting:
             guard = _dm.status(f"{self._name}-{_part('guard', wwid)}")
             if guard is None or " AA " not in guard[2]:
                 raise OSError(errno.EIO, "the leg has failed", disk)
-            return self._make_leg(wwid, disk, _dm.load)
+            reloaded = self._make_guard(wwid, disk, _dm.load)
+        return self._cover_guard(wwid, disk, reloaded, _dm.load)  # This waits for a write that the guard holds.
 
     # -- devices --------------------------------------------------------------------------------------------------
 
@@ -364,13 +390,23 @@ class MirrorDevice:
         error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
         _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
 
-    def _make_leg(self, wwid: str, disk: str, make: Callable[[str, tuple[int, str]], str] = _dm.create) -> str:
-        void, sectors, _ = _dm.status(f"{self._name}-void") or ("", 0, "")
-        start = self._records_at - self._data_offset(self._room)
-        place, region = f"{disk} {start >> 9}", 1 << min(sectors.bit_length() - 1, 21)
-        table = f"mirror core 2 {region} nosync 2 {place} {void} 0 1 handle_errors"
-        guard = make(f"{self._name}-{_part('guard', wwid)}", (sectors, table))
-        return make(f"{self._name}-{_part('leg', wwid)}", (sectors, f"delay {place} 0 {guard} 0 0"))
+    def _make_leg(self, wwid: str, disk: str) -> str:
+        return self._cover_guard(wwid, disk, self._make_guard(wwid, disk, _dm.create), _dm.create)
+
+    def _make_guard(self, wwid: str, disk: str, load: _LoadTable) -> str:
+        void, sectors = self._void()
+        region = 1 << min(sectors.bit_length() - 1, 21)
+        table = f"mirror core 2 {region} nosync 2 {self._place(disk)} {void} 0 1 handle_errors"
+        return load(f"{self._name}-{_part('guard', wwid)}", (sectors, table))
+
+    def _cover_guard(self, wwid: str, disk: str, guard: str, load: _LoadTable) -> str:
+        return load(f"{self._name}-{_part('leg', wwid)}", (self._void()[1], f"delay {self._place(disk)} 0 {guard} 0 0"))
+
+    def _void(self) -> tuple[str, int]:
+        return (_dm.status(f"{self._name}-void") or ("", 0, ""))[:2]
+
+    def _place(self, disk: str) -> str:
+        return f"{disk} {(self._records_at - self._data_offset(self._room)) >> 9}"
 
     def _add(self, leg: str, slot: int) -> None:
         member = f"dev-{os.path.basename(leg)}"
@@ -414,6 +450,18 @@ class MirrorDevice:
         self._set("bitmap/time_base", _CLEAR_S)
         self._set("sync_action", "idle")
         self._set("array_state", "active")
+
+    def _resyncing(self) -> bool:
+        """Returns whether the legs that are in sync may still differ, as they do after a crash."""
+        return self._get("resync_start") != "none"
+
+    def _mark_missed(self, chunks: int) -> None:
+        """Marks the chunks that a missing leg needs, in a frozen array. md concludes that the other legs need a
+        resynchronization too, so that is taken back (see `may_start_copy`)."""
+        resyncing = self._resyncing()
+        self._dirty(chunks)
+        if not resyncing:
+            self._set("resync_start", "none")
 
     def _dirty(self, chunks: int) -> None:
         for text in ranges(chunks):
@@ -463,6 +511,11 @@ class MirrorDevice:
 def _part(kind: str, wwid: str) -> str:
     """A WWID may be too long for a name, or have spaces."""
     return f"{kind}-{hashlib.sha256(wwid.encode()).hexdigest()[:12]}"
+
+
+def _flush(leg: str) -> None:
+    with open(leg, "rb", buffering=0) as opened:
+        os.fsync(opened)
 
 
 def _read(leg: str, at: int, length: int) -> bytes:

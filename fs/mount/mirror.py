@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
@@ -63,6 +63,16 @@ def comparison(read: Callable[[str], str]) -> Comparison:
     if sectors and (read("last_sync_action"), read("sync_min"), read("degraded")) == ("check", "0", "0"):
         return Comparison(percent=100, differing_bytes=int(sectors) << 9)
     return Comparison()
+
+
+def may_start_copy(in_sync: Mapping[int, bool], *, resyncing: bool) -> bool:
+    """`in_sync` has the occupied slots. Returns whether chunks may be marked, and a leg put into the first free slot.
+
+    Linux 6.12 and 7.x read a region that awaits resynchronization from the first leg, even if that leg is still being
+    copied (`choose_first_rdev` in raid1.c). Such a leg must then be behind all others. Marking a chunk creates such a
+    region, at least for a moment."""
+    last = max((slot for slot, complete in in_sync.items() if complete), default=0)
+    return all(in_sync.get(slot, not resyncing) for slot in range(last))
 
 
 def progress(first_bytes: int, left_bytes: int, passed_s: float) -> CopyProgress:

@@ -13,6 +13,7 @@ from fencing.port import Lun
 from fs._service import VolumeService
 from fs.address.links.parents import names_on
 from hactl.cluster.messages import OrderNumber
+from hactl.config.local_disks import is_local
 from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
@@ -26,6 +27,7 @@ from hactl.volume.storage.changes.lun_set import LunSetChanges
 from hactl.volume.storage.changes.mirror import MirrorChanges
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.interface import VolumeStorage
+from hactl.volume.storage.local_disks._write_cache import always_flush
 from hactl.volume.storage.mirrored import MirroredDisk, MirrorStorage, device_of
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import Timeline
@@ -142,6 +144,8 @@ def _open(devices: Mapping[str, str], unlabelled: Collection[str] = ()) -> tuple
             opened.callback(lun.close)
             if lun.wwid != wwid:
                 raise OSError(f"{device} was {wwid}, and is {lun.wwid} now")
+            if is_local(wwid):
+                always_flush(device)
             found.append(lun)
         opened.pop_all()
     return tuple(found)

@@ -70,10 +70,10 @@ class Rig:
         """Returns whether md has cleared all bits on both legs."""
         return self.device.idle() and not any(self.device.copied(leg).left_bytes for leg in self.disks)
 
-    def lose_b(self) -> None:
-        self.device.cut(["b"])
-        self.device.unblock("b")
-        self.device.detach("b")
+    def lose(self, leg: str) -> None:
+        self.device.cut([leg])
+        self.device.unblock(leg)
+        self.device.detach(leg)
 
     def return_b(self) -> int:
         """Returns how many MiB were written to it."""
@@ -87,8 +87,14 @@ class Rig:
         self.wait(synced)
         return (self.written_sectors("b") - before) >> 11
 
+    def sysfs(self, leg: str) -> Path:
+        return Path("/sys/block", Path(self.disks[leg]).name)
+
     def written_sectors(self, leg: str) -> int:
-        return int(Path("/sys/block", Path(self.disks[leg]).name, "stat").read_text().split()[6])
+        return int((self.sysfs(leg) / "stat").read_text().split()[6])
+
+    def flushes(self, leg: str) -> int:
+        return int((self.sysfs(leg) / "stat").read_text().split()[15])
 
     def scatter(self, count: int, seed: int, first: int = 0) -> list[int]:
         offsets = [Random(seed + number).randrange(first, self.data_bytes, BLOCK) for number in range(count)]
@@ -137,7 +143,7 @@ def large(folder: Path) -> dict[str, object]:
         rig.wait(rig.clean)
         rig.restart()
         seen["adopted"] = [condition.value for condition in rig.device.legs("ab").values()]
-        rig.lose_b()
+        rig.lose("b")
         offsets = rig.scatter(5, seed=0)
         rig.assemble("a")
         offsets += rig.scatter(5, seed=5)
@@ -156,7 +162,7 @@ def beyond_small(folder: Path) -> dict[str, object]:
         rig.data_bytes += 16 * MIB
         rig.device.grow(rig.disks, rig.data_bytes)
         rig.wait(rig.clean)
-        rig.lose_b()
+        rig.lose("b")
         offsets = rig.scatter(4, seed=0)
         rig.assemble("a")
         return {"copied_mib": rig.return_b(), "missing": rig.missing(offsets)}
@@ -210,6 +216,97 @@ def grow_until(rig: Rig, step: int) -> bool:
         os._exit(code)
 
 
+def stale_first_leg(folder: Path) -> dict[str, object]:
+    """The leg in md's first slot misses writes. They are read while it is copied, as a returning and as a new leg."""
+    rig, seen = Rig(folder, 128 * MIB, 128 * MIB), dict[str, object]()
+    try:
+        rig.assemble()
+        for seed, case in enumerate(("returning", "new")):
+            rig.wait(rig.device.idle)
+            rig.scatter(20, seed=1000)
+            rig.lose("a")
+            offsets = rig.scatter(20, seed=100 * seed, first=64 * MIB)
+            rig.device.tune(1, {})
+            if case == "new":
+                rig.device.dirty_all()
+            rig.device.attach("a", rig.disks["a"])
+            stale = sum(read(rig.device.data, at) != block_for(at) for at in offsets)
+            copying = not rig.device.idle()
+            rig.device.tune(1000, {})
+            rig.wait(rig.device.idle)
+            seen[case] = {"stale_reads": stale, "during_copy": copying, "missing": rig.missing(offsets)}
+        return seen
+    finally:
+        rig.close()
+
+
+def torn_write(folder: Path) -> dict[str, object]:
+    """A crash has left a write only on the first leg, which is the far one of the next owner."""
+    rig, at, far = Rig(folder, 128 * MIB, 128 * MIB), 120 * MIB, {"a": True, "b": False}
+    try:
+        write(rig.disks["a"], SMALL_BITMAP_AT, rig.small.encode(rig.small.everything))
+        write(rig.disks["a"], DATA_AT + at, block_for(at))
+        rig.assemble()
+        rig.device.tune(1, {})
+        values = {read(rig.device.data, at)}
+        rig.device.tune(1, far)
+        values.add(read(rig.device.data, at))
+        copying = not rig.device.idle()
+        rig.device.tune(1000, far)
+        rig.wait(rig.device.idle)
+        rig.device.tune(1000, far)
+        values.add(read(rig.device.data, at))
+        return {"values": len(values), "during_copy": copying, "avoided": Path("/proc/mdstat").read_text().count("(W)")}
+    finally:
+        rig.close()
+
+
+def gained_cache(folder: Path) -> dict[str, object]:
+    """Both disks get a write cache after the assembly. Returns their flushes during 100 synchronous writes."""
+    rig = Rig(folder, 8 * MIB, 8 * MIB)
+    try:
+        for leg in rig.disks:
+            (rig.sysfs(leg) / "queue/write_cache").write_text("write through")
+        rig.assemble()
+        for leg, disk in rig.disks.items():
+            (rig.sysfs(leg) / "queue/write_cache").write_text("write back")
+            rig.device.pass_flushes(leg, disk)
+        before = {leg: rig.flushes(leg) for leg in rig.disks}
+        output("dd", "if=/dev/zero", f"of={rig.device.data}", "bs=4k", "count=100", "oflag=direct,dsync")
+        return {leg: rig.flushes(leg) - before[leg] for leg in rig.disks}
+    finally:
+        rig.close()
+
+
+def foreign_check(folder: Path) -> dict[str, object]:
+    """Another program starts md's actions as checkarray does, on legs that differ in one block."""
+    rig = Rig(folder, 64 * MIB, 64 * MIB)
+    try:
+        write(rig.disks["a"], DATA_AT + 60 * MIB, block_for(0))
+        rig.assemble()
+        [action] = Path("/sys/block").glob(f"md_hactl_{rig.uuid[:8]}*/md/sync_action")
+        results, cancelled = [], []
+        for case in ("unnoticed", "own", "check", "repair"):
+            rig.wait(rig.device.idle)
+            rig.device.tune(1, {})
+            if case == "own":
+                rig.device.start_comparison()
+            else:
+                action.write_text("repair" if case == "repair" else "check")
+            rig.wait(lambda: "/" in action.with_name("sync_completed").read_text())
+            rig.restart()
+            if case != "unnoticed":
+                cancelled.append(rig.device.cancel_foreign_action())
+            rig.device.tune(1000, {})
+            rig.wait(rig.device.idle)
+            results.append(rig.device.comparison().differing_bytes)
+        return {"results": results, "cancelled": cancelled, "repaired": any(read(rig.disks["b"], DATA_AT + 60 * MIB))}
+    finally:
+        rig.close()
+
+
+SCENARIOS = (large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, foreign_check)
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(dir="/var/tmp") as made:
-        print(json.dumps({"large": large, "beyond_small": beyond_small, "killed": killed}[sys.argv[1]](Path(made))))
+        print(json.dumps({scenario.__name__: scenario for scenario in SCENARIOS}[sys.argv[1]](Path(made))))

@@ -127,6 +127,10 @@ class Kernel:
     def resize(self, slots: int) -> None:
         self.slots = slots
 
+    def may_start_copy(self) -> bool:
+        """The model has no order of slots, so it assumes the one that makes a leg wait."""
+        return self.idle()
+
     def dirty_all(self) -> None:
         self.dirty(CHUNKS)
 
@@ -149,7 +153,7 @@ class Kernel:
 
     def nothing(self, *_: object) -> None: ...
 
-    unblock = resume = tune = copied = nothing
+    unblock = resume = tune = copied = pass_flushes = nothing
 
     def _live(self) -> dict[str, Leg]:
         return {wwid: leg for wwid, leg in self.attached.items() if leg.condition is not LegCondition.CUT}

@@ -127,14 +127,17 @@ class MirrorKeeper:
                 device.confirm(wwid)
         if {FAILED, CUT}.intersection(legs.values()):
             return None
+        for wwid in sorted(legs):
+            device.pass_flushes(wwid, self.disk(wwid))
         device.resize(len(members.legs(label)))
         near = {wwid for wwid, each in members.of(label).items() if self.site and each.site == self.site}
         near = set(filter(self.is_own, legs)) or near
         device.tune(label.copy_mb_s, {wwid: bool(near.intersection(legs)) and wwid not in near for wwid in legs})
         if device.data_bytes() >= label.data_bytes:
             for wwid in sorted(_to_copy(label, STALE, COPYING, BLANK) & handle.current - handle.failing - legs.keys()):
-                self._bring_back(wwid, members.of(label)[wwid].state)
-        elif device.idle():
+                if device.may_start_copy():
+                    self._bring_back(wwid, members.of(label)[wwid].state)
+        elif device.idle() and device.may_start_copy():
             device.grow({wwid: self.disk(wwid) for wwid in legs}, label.data_bytes)
         copying = members.having(label, COPYING).intersection(legs)
         return device.copied(min(members.having(label, COMPLETE))) if copying else None

@@ -30,11 +30,13 @@ from fs.mount._file_system import FileSystem, MirrorDevice
 from fs.mount.mirror import Comparison, CopyProgress
 from fs.stack import Stack
 from hactl.background import Background
+from hactl.config.local_disks import is_local
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.keeper import MirrorKeeper
 from hactl.volume.storage.kinds import MIRRORED
+from hactl.volume.storage.local_disks._write_cache import always_flush, drops_flushes
 from hactl.volume.storage.sets import LunSet
 from nodewatch._host import NOTICE
 
@@ -113,7 +115,10 @@ class MirroredDisk(FencedDisk):
 
     def _fenced_disk(self, wwid: str) -> str:
         """Its device, which has that WWID now."""
-        return self._disk(self._lun(wwid).wwid)
+        device = self._disk(self._lun(wwid).wwid)
+        if is_local(wwid) and drops_flushes(device):
+            always_flush(device)
+        return device
 
     def _record(self, label: Label) -> None:
         held = self.records.held().get(self.volume)
@@ -267,6 +272,9 @@ class MirroredDisk(FencedDisk):
 
         def look_after(keeper: MirrorKeeper) -> CopyProgress | None:
             self.follow_comparison()
+            if action := self.device.cancel_foreign_action():
+                line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
+                _log.log(NOTICE, line, self.volume, action)
             return keeper.tend()
 
         async def tend(keeper: MirrorKeeper) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fs.mount.mirror import BITMAP_BYTES, MOVED, Bitmap, Comparison, comparison, progress, ranges
+from fs.mount.mirror import BITMAP_BYTES, MOVED, Bitmap, Comparison, comparison, may_start_copy, progress, ranges
 
 
 @pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])
@@ -65,3 +65,13 @@ def test_only_a_comparison_of_both_legs_to_their_end_has_a_result(
     attributes: dict[str, str], expected: Comparison
 ) -> None:
     assert comparison((FINISHED | attributes).__getitem__) == expected
+
+
+@pytest.mark.parametrize(
+    ("slots", "when_idle", "when_resyncing"),
+    [("S", True, True), ("SS", True, True), ("Sc", True, True), ("-S", True, False), ("cS", False, False)],
+)
+def test_no_copy_starts_if_md_could_read_from_its_target(slots: str, when_idle: bool, when_resyncing: bool) -> None:
+    """A slot is empty, in sync (S), or being copied (c)."""
+    in_sync = {slot: state == "S" for slot, state in enumerate(slots) if state != "-"}
+    assert [may_start_copy(in_sync, resyncing=resyncing) for resyncing in (False, True)] == [when_idle, when_resyncing]
