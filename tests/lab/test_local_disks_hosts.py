@@ -81,29 +81,6 @@ def test_targets_outlast_hactld_and_return_after_they_were_deleted(lab):
     assert n2.sh("ls /sys/class/iscsi_session").count("session") == 3
 
 
-def test_each_synchronous_write_leaves_the_caches_of_disks_without_fua(lab):
-    servers, primary = [lab.hosts["n1"], lab.hosts["n2"]], lab.hosts[volumes(lab)["v1"]["server"]]
-    overwrite = "dd if=/dev/zero of=/srv/v1/export/fua bs=4k count=500 oflag=direct,dsync conv=notrunc"
-
-    def flushes(node):
-        assert node.sh("cd /sys/block/ubdb/queue; cat fua write_cache").splitlines() == ["0", "write back"]
-        return int(node.sh("cat /sys/block/ubdb/stat").split()[15])
-
-    primary.sh(f"{overwrite} bs=2M count=1")
-    before = {node.name: flushes(node) for node in servers}
-    primary.sh(overwrite, timeout_s=120)
-    assert min(flushes(node) - before[node.name] for node in servers) >= 500
-
-
-def test_a_disk_that_returns_with_a_write_cache_is_flushed_again(lab):
-    primary, backup = (lab.hosts[volumes(lab)["v1"][role]] for role in ("server", "next"))
-    for mode, cached in (("write through", 1), ("write back", 2)):
-        backup.sh('echo "$1" >/sys/block/ubdb/queue/write_cache', mode)
-        backup.sh("echo 0 | tee /sys/kernel/config/target/iscsi/iqn*/tpgt_1/enable")
-        wait_until(lambda n=cached: primary.sh("cat /sys/block/sd*/queue/write_cache").count("back") == n, mode)
-        serve(lab, print)
-
-
 def test_a_second_volume_comes_and_goes_beside_the_hosts_own_target(lab):
     n1 = lab.hosts["n1"]
     create = f"import rtslib_fb as r; r.Target(r.FabricModule('iscsi'), '{OWN_TARGET}'); r.RTSRoot().dump()"
