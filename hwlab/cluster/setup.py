@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from hwlab.cluster import host_faults, local_disks, service_faults, users
+from hwlab.cluster import host_faults, local_disks, service_faults, stock_hosts, users
 from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
 from hwlab.cluster.faults import DAEMON, NODEWATCH, without_lag
@@ -80,6 +80,7 @@ def start_cluster(lab: Lab, log: LogFunction, release: Release = ensure_package)
         in_parallel(lambda node: node.sh(settle, timeout_s=150), nodes)
     undo_commands(lab)
     install([*installed, *voters], log, release)
+    stock_hosts.log_in_to_targets(lab)
     wait_for_disks(lab, installed)
     local_disks.create_fallible_disks(lab)
     configure(lab, [*nodes, *voters], log)

@@ -1,9 +1,8 @@
 #!/bin/sh
-# Prepares a stock host: systemd-networkd manages the interfaces that boot.sh named, and the host has an export.
+# Prepares a stock host: systemd-networkd manages the interfaces that boot.sh named.
 set -eu
 
-mkdir -p /run/systemd/network /srv/host
-chmod 1777 /srv/host
+mkdir -p /run/systemd/network
 
 read -r cmdline </proc/cmdline
 for item in $cmdline; do

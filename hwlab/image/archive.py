@@ -35,13 +35,16 @@ class Archive:
         """Names of the packages that begin so."""
         return self._apt("apt-cache", "pkgnames", prefix).split()
 
-    def unpacked(self, packages: Sequence[str]) -> Path:
-        """A directory with the files of these packages, and of none that they depend on."""
+    def downloaded(self, packages: Sequence[str]) -> list[Path]:
         debs = self._work / "debs"
         debs.mkdir()
         self._apt("apt-get", "download", *packages, cwd=debs)
+        return sorted(debs.iterdir())
+
+    def unpacked(self, packages: Sequence[str]) -> Path:
+        """A directory with the files of these packages, and of none that they depend on."""
         tree = self._work / "tree"
-        for deb in debs.iterdir():
+        for deb in self.downloaded(packages):
             run(["dpkg-deb", "--extract", str(deb), str(tree)])
         return tree
 

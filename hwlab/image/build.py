@@ -1,8 +1,8 @@
 """The disk images that lab hosts start from: built once, cached by a hash of all that goes into them.
 
-There is one that has all that drills need; for each Debian release a bare one, of a host that hactl has yet to come
-to; and a stock one, which runs Debian 13's own kernel and every service that its packages enable. They have two layers,
-since their inputs change at different speeds:
+The lab's own image has all that drills need, and is trimmed to boot quickly. The stock images are Debian 12 or 13 with
+its own kernel, units and configuration, either with hactl or bare. Images have two layers, since their inputs change at
+different speeds:
 
 base    a Debian tree: packages (from the archive that this machine's apt uses) and UML's modules
 image   base + hactl's package (not on bare hosts) + files of hwlab/guest, as one ext4 file; every host runs on a
@@ -28,12 +28,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hwlab.errors import LabError
+from hwlab.image import stock
 from hwlab.image.archive import apt_options, cache_locked, host_suite, mirror, work_directory
 from hwlab.image.package import Package, ensure_package
 from hwlab.image.preconditions import needed_by_hactl, preconditions
 from hwlab.image.uml_kernel import ensure_uml_kernel
 from hwlab.machines import lab_record
-from hwlab.machines.topology import STOCK, UML_KERNELS
+from hwlab.machines.topology import SYSTEMS, UML_KERNELS
 from hwlab.paths import PACKAGE_DIR, LogFunction, cache_dir
 
 GUEST_DIR = PACKAGE_DIR / "guest"
@@ -46,8 +47,6 @@ PLACES: Mapping[str, tuple[str, int]] = {
     "iscsi-login.sh": ("usr/lib/hwlab/iscsi-login.sh", 0o755),
     "nvme-connect.sh": ("usr/lib/hwlab/nvme-connect.sh", 0o755),
     "nvmet.py": ("usr/lib/hwlab/nvmet.py", 0o644),
-    "stock.sh": ("usr/lib/hwlab/stock.sh", 0o755),
-    "stock.exports": ("etc/exports", 0o644),
     "target.py": ("usr/lib/hwlab/target.py", 0o755),
     "tgt.py": ("usr/lib/hwlab/tgt.py", 0o644),
     "multipath.conf": ("etc/multipath.conf", 0o644),
@@ -58,22 +57,8 @@ PLACES: Mapping[str, tuple[str, int]] = {
     "system.conf": ("etc/systemd/system.conf.d/hwlab.conf", 0o644),
     "sshd.conf": ("etc/ssh/sshd_config.d/hwlab.conf", 0o644),
 }
-BARE = frozenset(
-    (
-        *("boot.sh", "iscsi-login.sh", "iscsid.conf", "journald.conf", "masked-units.txt", "sshd.conf"),
-        *("hwlab-boot.service", "hwlab-node.service", "iscsid.service", "ssh.service", "systemd-udev-trigger.service"),
-    )
-)
-"""The files that a bare host has of them."""
-STOCK_ONLY = frozenset(
-    ("hwlab-stock.service", "stock.exports", "stock.sh", "stock-masked-units.txt", "stock-packages.txt")
-)
-"""A stock host has these besides those of a bare host."""
-STOCK_KERNEL = "6.12"
-ENABLED = (
-    *("hwlab-boot", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-stock", "hwlab-target"),
-    *("multipathd", "ssh"),
-)
+STOCK_ONLY = frozenset(("hwlab-stock.service", "stock.sh", "stock-differences.txt", "stock-packages.txt"))
+ENABLED = ("hwlab-boot", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-target", "multipathd", "ssh")
 
 # Parts of the keys: raise one when the code below builds something else from the same inputs.
 _BASE_RECIPE = 2
@@ -97,6 +82,11 @@ class Inputs:
     def base_key(self) -> str:
         """Hash of what the slow layer depends on."""
         return self._key([_BASE_RECIPE, self.suite, self.kernel.name, self.packages])
+
+    @property
+    def base(self) -> Path:
+        """The tree as Debian's packages have installed it."""
+        return cache_dir() / "bases" / self.base_key
 
     @property
     def key(self) -> str:
@@ -124,13 +114,10 @@ def entries(text: str) -> tuple[str, ...]:
 def gather_inputs(kernel: Path, hactl: Package | None, system: str) -> Inputs:
     """Read the inputs from the source tree. `hactl`: None for a bare `system`."""
     files = {path.name: path.read_bytes() for path in sorted(GUEST_DIR.iterdir()) if path.is_file()}
-    packages, suite, names = entries(files["bare-packages.txt"].decode()), system, BARE
-    if system == STOCK:
-        packages = (*packages, *entries(files["stock-packages.txt"].decode()), *needed_by_hactl("Depends"))
-        suite, names = UML_KERNELS[STOCK_KERNEL], BARE | STOCK_ONLY
-    elif not system:
-        packages = (*packages, *entries(files["packages.txt"].decode()), *needed_by_hactl("Depends"))
-        suite, names = host_suite(), frozenset(files) - STOCK_ONLY
+    listed = files["bare-packages.txt"] + files["stock-packages.txt" if system else "packages.txt"]
+    packages = (*entries(listed.decode()), *(needed_by_hactl("Depends") if hactl else ()))
+    suite = UML_KERNELS[SYSTEMS[system]] if system else host_suite()
+    names = stock.guest_files() if system else files.keys() - STOCK_ONLY
     return Inputs(
         system=system,
         suite=suite,
@@ -139,6 +126,12 @@ def gather_inputs(kernel: Path, hactl: Package | None, system: str) -> Inputs:
         hactl=hactl,
         guest_files={name: data for name, data in files.items() if name in names},
     )
+
+
+def present_inputs(log: LogFunction, system: str) -> Inputs:
+    """Fetches the kernel and builds hactl's package if the cache lacks them."""
+    bare = system in UML_KERNELS.values()
+    return gather_inputs(ensure_uml_kernel(log, SYSTEMS.get(system, "")), None if bare else ensure_package(log), system)
 
 
 def images_dir() -> Path:
@@ -156,8 +149,7 @@ def ensure_image(log: LogFunction, system: str = "") -> Path:
     otherwise. LabError if a step fails, with the place of its full output.
     """
     preconditions()
-    kernel = ensure_uml_kernel(log, STOCK_KERNEL if system == STOCK else "")
-    inputs = gather_inputs(kernel, ensure_package(log) if system in ("", STOCK) else None, system)
+    inputs = present_inputs(log, system)
     directory = images_dir() / inputs.key
     if not directory.exists():
         with cache_locked(images_dir(), log) as lock:
@@ -178,7 +170,7 @@ class _Builder:
         self._log.unlink(missing_ok=True)
 
     def build(self, directory: Path) -> None:
-        base = cache_dir() / "bases" / self._inputs.base_key
+        base = self._inputs.base
         with work_directory(directory.parent) as work:
             if not base.exists():
                 self._build_base(Path(work, "base"))
@@ -200,7 +192,7 @@ class _Builder:
             [
                 "setpriv", "--pdeathsig", "KILL",
                 "unshare", "--mount", "--propagation", "private", "--pid", "--mount-proc", "--fork", "--kill-child",
-                "mmdebstrap", "--mode=root", "--variant=minbase",
+                "mmdebstrap", "--mode=root", f"--variant={'important' if self._inputs.system else 'minbase'}",
                 f"--include={','.join(self._inputs.packages)}",
                 '--aptopt=Acquire::Languages "none"',
                 *(f"--aptopt={option}" for option in apt_options()),
@@ -230,7 +222,11 @@ class _Builder:
             self._run(["cp", str(self._inputs.hactl.file), str(tree / "hactl.deb")])
             self._run(["chroot", str(tree), "dpkg", "--force-unsafe-io", "--log=/dev/null", "--install", "/hactl.deb"])
             (tree / "hactl.deb").unlink()
-        self._configure(tree)
+        (tree / "root/.ssh").mkdir(mode=0o700, exist_ok=True)
+        if self._inputs.system:
+            stock.configure(tree, self._inputs.guest_files)
+        else:
+            self._configure(tree)
         self._say("writing the ext4 image")
         self._run(
             [
@@ -244,11 +240,7 @@ class _Builder:
 
     def _configure(self, tree: Path) -> None:
         files = self._inputs.guest_files
-        if self._inputs.system == STOCK:
-            _mask(tree, entries(files["stock-masked-units.txt"].decode()))
-            self._run(["chroot", str(tree), "systemctl", "--quiet", "enable", "systemd-networkd"])
-        else:
-            self._trim(tree)
+        self._trim(tree)
         for name, data in files.items():
             if name.endswith(".service"):
                 _install(tree / "etc/systemd/system" / name, data, 0o644)
@@ -258,11 +250,9 @@ class _Builder:
         # It would run a program per interface to read iSCSI boot firmware, which guests do not have.
         (tree / "etc/udev/rules.d").mkdir(parents=True, exist_ok=True)
         (tree / "etc/udev/rules.d/70-iscsi-network-interface.rules").symlink_to("/dev/null")
-        enabled = [unit for unit in ENABLED if f"{unit}.service" in files]
-        self._run(["chroot", str(tree), "systemctl", "--quiet", "enable", *enabled])
+        self._run(["chroot", str(tree), "systemctl", "--quiet", "enable", *ENABLED])
         shutil.rmtree(tree / "etc/iscsi/nodes", ignore_errors=True)
         (tree / "etc/iscsi/nodes").symlink_to("/run/iscsi/nodes")
-        (tree / "root/.ssh").mkdir(mode=0o700, exist_ok=True)
         _install(tree / "etc/hosts", b"127.0.0.1 localhost\n", 0o644)
         (tree / "etc/resolv.conf").unlink(missing_ok=True)
         # A library of the fence agents has this file, which makes every start of Python import further modules.
@@ -273,10 +263,7 @@ class _Builder:
         """Switch off every service and generator that drills do not need."""
         for old in (tree / "etc/systemd/system").glob("*.wants/*"):
             old.unlink()
-        units = entries(self._inputs.guest_files["masked-units.txt"].decode())
-        # On a bare host, what is installed later runs as its package makes it.
-        installed = [unit for unit in units if (tree / "lib/systemd/system" / unit).exists()]
-        _mask(tree, installed if self._inputs.system else units)
+        _mask(tree, entries(self._inputs.guest_files["masked-units.txt"].decode()))
         generators = tree / "etc/systemd/system-generators"
         generators.mkdir()
         for generator in (tree / "lib/systemd/system-generators").iterdir():

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from hwlab.errors import LabError
 from hwlab.image.archive import PARTIAL, Archive, cache_locked, run, work_directory
+from hwlab.machines.topology import UML_KERNELS
 from hwlab.paths import LogFunction, cache_dir
 
 SUITE = "trixie-backports"
@@ -29,13 +30,13 @@ BUSYBOX = "/bin/busybox"
 # nvmet of 6.18 reports a preempt as done that did nothing, and does not wait for writes in flight.
 MINIMUM = "7.3"
 
-ROOT_MODULES = ("virtio_blk", "ext4", "virtio_net")
+ROOT_MODULES = ("virtio_pci", "virtio_blk", "ext4", "virtio_net")
 HOST_MODULES = (
     # NVMe, target and host
     "nvmet", "nvmet-tcp", "nvme-loop", "nvme-tcp", "nvme-fabrics",
     # a served volume
     "ipvlan", "macvlan", "nfsd", "xfs", "softdog",
-    "dm-mod", "dm-multipath", "dm-service-time", "dm-delay", "md-mod", "raid1",
+    "dm-mod", "dm-multipath", "dm-service-time", "dm-delay", "dm-mirror", "dm-zero", "md-mod", "raid1",
     # gate and faults
     "ip_tables", "iptable_filter", "ip_set_hash_ip", "xt_set", "sch_netem", "sch_ingress", "sch_prio", "cls_u32",
     "cls_matchall", "cls_bpf", "tcp_diag", "cls_flower", "act_gact", "act_mirred",
@@ -43,10 +44,13 @@ HOST_MODULES = (
     "nfs", "nfsv4",
     # SCSI
     "sd_mod", "sg", "iscsi_tcp", "target_core_mod", "target_core_iblock", "target_core_file", "iscsi_target_mod",
+    "virtio_scsi",
+    # the services of a stock host
+    "autofs4", "nf_tables", "ib_iser", "scsi_dh_alua", "scsi_dh_emc", "scsi_dh_rdac",
 )  # fmt: skip
 
 _RECIPE = 1
-_IMAGE = re.compile(r"linux-image-(?P<version>[0-9][0-9.]*\+deb[0-9]+-amd64)")
+_IMAGE = re.compile(r"linux-image-(?P<version>[0-9][0-9.]*(\+deb|-)[0-9]+-amd64)")
 _SIGNED = b"~Module signature appended~\n"
 
 
@@ -110,15 +114,16 @@ def _root() -> Path:
 
 def _fetch(work: Path, wanted: str, log: LogFunction) -> str:
     """Fetch a kernel into the cache, in a directory of its own until it is complete; returns its version."""
-    log(f"kernel: looking for kernels in Debian's {SUITE}")
-    archive = Archive(SUITE, work)
+    suite = UML_KERNELS.get(wanted, SUITE)
+    log(f"kernel: looking for kernels in Debian's {suite}")
+    archive = Archive(suite, work)
     packages = archive.names("linux-")
     available = [found["version"] for name in packages if (found := _IMAGE.fullmatch(name))]
     version = choose(available, wanted)
     if version is None:
         there = sorted({".".join(map(str, numbers(each)[:2])) for each in available}, key=numbers)
         raise LabError(
-            f"kernel {wanted or f'{MINIMUM} or newer, which NVMe fencing needs,'} is not in Debian's {SUITE}: "
+            f"kernel {wanted or f'{MINIMUM} or newer, which NVMe fencing needs,'} is not in Debian's {suite}: "
             f"it has {', '.join(there) or 'none'}; name one of these as `kernel` in the topology"
         )
     log(f"kernel: fetching {version}")

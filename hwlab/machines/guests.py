@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hwlab.errors import LabError
+from hwlab.image import stock
 from hwlab.image.build import images_dir
 from hwlab.machines import lab_record
-from hwlab.machines.topology import CLIENTS, LAN, NVME, STOCK, HostRole, HostSpec, LunSpec, Topology
+from hwlab.machines.topology import CLIENTS, LAN, NVME, HostRole, HostSpec, LunSpec, Topology
 from hwlab.paths import state_dir
 
 IQN_PREFIX = "iqn.2026-11.org.hactl"
@@ -39,6 +40,11 @@ class Guest:
         """The files behind its disks other than the root disk, in their order, and the size of each in MiB."""
         local = {self.directory / f"disk{number}.img": size for number, size in enumerate(self.spec.disks_mb, start=1)}
         return {lun_file(self.lab, lun.name): lun.size_mb for lun in self.luns} | local
+
+    @property
+    def cached_disks(self) -> list[Path]:
+        """The files that are behind a volatile write cache, beginning with the root disk."""
+        return [self.directory / "root.img", *self.disks] if self.spec.loses_cache else []
 
 
 def host_dir(lab: str, host: str) -> Path:
@@ -108,7 +114,9 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         f"hwlab.nic={nic}",
         f"hwlab.net={';'.join(interfaces)}",
     ]
-    if spec.system != STOCK:
+    if spec.system:
+        arguments += stock.kernel_arguments()
+    else:
         # With "nompath" the udev rules of multipath-tools leave every disk alone.
         arguments.append("hwlab.multipath" if topology.multipath and spec.role is HostRole.NODE else "nompath")
     if spec.role is HostRole.NODE and CLIENTS in spec.addresses:
@@ -124,7 +132,7 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         arguments += [f"hwlab.hostid={identity}", f"hwlab.keepalive={topology.keep_alive_s}"]
         # The default leaves all but one of several paths idle, so a drill that cuts another one would cut nothing.
         arguments.append("nvme_core.iopolicy=round-robin")
-    else:
+    elif not spec.system:
         arguments.append(f"hwlab.initiator={IQN_PREFIX}:{spec.name}")
     if topology.queue_s:
         arguments.append(f"hwlab.queue={topology.queue_s}")

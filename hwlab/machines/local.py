@@ -26,7 +26,7 @@ from hwlab.image.debian_kernel import ensure_debian_kernel
 from hwlab.image.nvme_kernel import ensure_nvme_kernel
 from hwlab.image.preconditions import preconditions
 from hwlab.image.uml_kernel import ensure_uml_kernel
-from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml
+from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml, write_cache
 from hwlab.machines.guests import Guest, key_file
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.ssh import SshCommand, in_parallel
@@ -85,14 +85,21 @@ class LocalLab(Lab):
         if existing is None:
             hosts = self.topology.hosts.values()
             images = {system: ensure_image(log, system).name for system in sorted({spec.system for spec in hosts})}
-            kernel = nvme = ""
+            kernel = nvme = smp = ""
+            if any(spec.driver == UML and spec.cpus > 1 for spec in hosts):
+                smp = ensure_nvme_kernel(log, smp=True)
             if any(map(self.topology.needs_nvme_kernel, hosts)):
                 nvme = ensure_nvme_kernel(log)
             if any(spec.driver == QEMU for spec in hosts):
                 kernel = ensure_debian_kernel(self.topology.kernel, log)
             chosen = {spec.kernel: ensure_uml_kernel(log, spec.kernel).name for spec in hosts if spec.kernel}
             record = lab_record.Record(
-                topology=self.topology, images=images, kernel=kernel, nvme_kernel=nvme, uml_kernels=chosen
+                topology=self.topology,
+                images=images,
+                kernel=kernel,
+                nvme_kernel=nvme,
+                smp_kernel=smp,
+                uml_kernels=chosen,
             )
             lab_record.write(self.name, record)
             run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hwlab", "-f", str(key_file(self.name))])
@@ -154,6 +161,8 @@ class GuestPower:
         self._guest.directory.mkdir(parents=True, exist_ok=True)
         emulator = uml if self._guest.spec.driver == UML else qemu
         program, *arguments = emulator.command(self._guest)
+        for disk in self._guest.cached_disks:
+            write_cache.start(disk, netns.entering(self._guest.lab))
         self._starter.write_text(_STARTER.replace("PROGRAM", program))
         self._starter.chmod(0o755)
         with (self._guest.directory / "console.log").open("ab") as console:
@@ -180,6 +189,10 @@ class GuestPower:
                 procs.set_niceness(pid, 0)
 
     def off(self) -> None:
+        if self._guest.cached_disks:
+            self.pause()  # Its end would close the disks, which flushes them.
+        for disk in self._guest.cached_disks:
+            write_cache.lose(disk)
         procs.kill_all(self.processes, self._name)
         self._command.forget()
 

@@ -16,7 +16,7 @@ from hwlab.image.archive import run
 from hwlab.image.debian_kernel import cached_debian_kernel
 from hwlab.image.tsc import counter_khz
 from hwlab.machines import netns
-from hwlab.machines.guests import Guest, common_arguments, image_below, lun_file, mac_address, recorded
+from hwlab.machines.guests import Guest, common_arguments, image_below, mac_address, recorded
 from hwlab.paths import runtime_dir
 
 # The image is read by User-Mode Linux guests as well, whose locks QEMU would take for a writer's.
@@ -107,6 +107,7 @@ def arguments(guest: Guest, kernel: Path) -> list[str]:
         "-accel", "tcg,tb-size=1024",
         # On newer processors programs use wider registers, which cost more to emulate than they save.
         "-cpu", "Nehalem",
+        "-smp", str(spec.cpus),
         "-m", str(spec.memory_mb),
         "-display", "none",
         "-chardev", "stdio,id=console,signal=off",
@@ -123,10 +124,15 @@ def arguments(guest: Guest, kernel: Path) -> list[str]:
     disks = [f"file={root_disk(guest)},format=qcow2,{_NO_SYNC},{_NO_LOCKS}"]
     disks += [f"file={kernel / 'modules.img'},format=raw,readonly=on"]
     # Every write is in this machine's page cache before it is acknowledged to the guest.
-    disks += [f"file={lun_file(guest.lab, lun.name)},format=raw,{_NO_SYNC}" for lun in guest.luns]
+    disks += [f"file={file},format=raw,{_NO_SYNC}" for file in guest.disks]
     for index, disk in enumerate(disks):
         result += ["-drive", f"if=none,id=disk{index},{disk}"]
-        result += ["-device", f"virtio-blk-pci,drive=disk{index},addr={_FIRST_DISK + index:#x}"]
+        place = f"addr={_FIRST_DISK + index:#x}"
+        if spec.disk_bus == "virtio-scsi" and index >= len(disks) - len(spec.disks_mb):
+            result += ["-device", f"virtio-scsi-pci,id=scsi{index},{place}"]
+            result += ["-device", f"scsi-hd,bus=scsi{index}.0,drive=disk{index}"]
+        else:
+            result += ["-device", f"virtio-blk-pci,drive=disk{index},{place}"]
     return result
 
 

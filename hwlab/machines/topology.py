@@ -32,9 +32,11 @@ NVME: Final = "nvme"
 UML = "uml"
 QEMU: Final = "qemu"
 SSH = "ssh"
-STOCK = "stock"
 UML_KERNELS = {"6.1": "bookworm", "6.12": "trixie"}
 """The kernels that a User-Mode Linux host can choose, and the Debian release of each."""
+SYSTEMS = {"debian12": "6.1", "debian13": "6.12", "stock": "6.12", "bookworm": "6.1", "trixie": "6.12"}
+"""The stock installations, and the kernel of each. Those with a release's code name lack hactl and its dependencies."""
+CPUS_MAX = 4
 
 Subnet = ipaddress.IPv4Network | ipaddress.IPv6Network
 
@@ -65,13 +67,16 @@ class HostSpec:
     driver: str = ""
     """Where it differs from the topology's."""
     system: str = ""
-    """The Debian release of a host that has ssh, its login to the target and nothing else; "" = the lab's own image;
-    "stock" = Debian 13 with its own kernel, its default services and hactl."""
+    """One of `SYSTEMS`; "" = the lab's own image."""
     kernel: str = ""
     """One of `UML_KERNELS`; "" = the kernel of its image."""
     memory_mb: int = 384
     disks_mb: tuple[int, ...] = ()
-    """The sizes of a node's local disks, which are /dev/ubdb, /dev/ubdc and so on."""
+    """The sizes of a node's local disks, which begin at /dev/ubdb, or in QEMU at /dev/vdc or /dev/sda."""
+    disk_bus: Literal["virtio-blk", "virtio-scsi"] = "virtio-blk"
+    loses_cache: bool = False
+    """Whether a power loss discards the unflushed writes of all its disks."""
+    cpus: int = 1
     routes: Mapping[str, str] = field(default_factory=dict)
     """The gateway for each destination, which is a subnet or `default`."""
     observes: tuple[str, ...] = ()
@@ -276,7 +281,7 @@ def with_kernels(topology: Topology, kernels: Sequence[str]) -> Topology:
 
 
 def _chooses_kernel(topology: Topology, host: HostSpec) -> bool:
-    return host.driver == UML and not topology.needs_nvme_kernel(host)
+    return host.driver == UML and host.cpus == 1 and not topology.needs_nvme_kernel(host)
 
 
 def _check_kernel(kernel: str, where: str) -> None:
@@ -453,14 +458,20 @@ def _check_drivers(topology: Topology, where: str) -> None:
     if len(drivers) > 1 and not drivers <= {UML, QEMU}:
         raise TopologyError(f"{where}: drivers {', '.join(sorted(drivers))}: only {UML} and {QEMU} can be mixed")
     for host in topology.hosts.values():
-        if host.system and (host.driver != UML or host.role is not HostRole.NODE):
-            raise TopologyError(f"{where}: host {host.name}: `system` is for nodes with driver {UML!r}")
-        if host.disks_mb and (host.driver != UML or host.role is not HostRole.NODE):
-            raise TopologyError(f"{where}: host {host.name}: `disks_mb` is for nodes with driver {UML!r}")
+        if (host.system or host.disks_mb) and (host.driver == SSH or host.role is not HostRole.NODE):
+            raise TopologyError(f"{where}: host {host.name}: `system` and `disks_mb` are for emulated nodes")
+        if host.system and host.system not in SYSTEMS:
+            raise TopologyError(f"{where}: host {host.name}: `system` must be one of {', '.join(SYSTEMS)}")
+        if not 1 <= host.cpus <= (1 if host.driver == SSH else CPUS_MAX):
+            raise TopologyError(f"{where}: host {host.name}: `cpus` is for emulated hosts, from 1 to {CPUS_MAX}")
+        if host.loses_cache and host.driver != UML:
+            raise TopologyError(f"{where}: host {host.name}: `loses_cache` is for driver {UML!r}")
+        if host.disk_bus != "virtio-blk" and host.driver != QEMU:
+            raise TopologyError(f"{where}: host {host.name}: `disk_bus` is for driver {QEMU!r}")
         if host.kernel:
             _check_kernel(host.kernel, f"{where}: host {host.name}")
             if not _chooses_kernel(topology, host):
-                raise TopologyError(f"{where}: host {host.name}: `kernel` is for driver {UML!r} without NVMe")
+                raise TopologyError(f"{where}: host {host.name}: `kernel` is for driver {UML!r} without NVMe or `cpus`")
 
 
 def _check_wiring(topology: Topology, where: str) -> None:

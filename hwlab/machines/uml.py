@@ -7,9 +7,10 @@ import shutil
 from pathlib import Path
 
 from hwlab.errors import LabError
+from hwlab.image.archive import run
 from hwlab.image.nvme_kernel import nvme_kernel_dir
 from hwlab.image.uml_kernel import uml_kernels_dir
-from hwlab.machines import netns
+from hwlab.machines import netns, write_cache
 from hwlab.machines.guests import Guest, common_arguments, image_below, mac_address, recorded
 from hwlab.machines.topology import HostRole
 from hwlab.paths import runtime_dir
@@ -23,7 +24,13 @@ def command(guest: Guest) -> list[str]:
     if guest.spec.role is HostRole.TARGET:
         saved_reservations(guest).mkdir(parents=True, exist_ok=True)
     image = image_below(guest)
-    if guest.topology.needs_nvme_kernel(guest.spec):
+    if guest.cached_disks and not (root := guest.cached_disks[0]).exists():
+        # The driver flushes the wrong file of a copy-on-write disk, so this host needs a complete copy.
+        run(["cp", "--sparse=always", str(image / "root.img"), f"{root}.new"])
+        os.rename(f"{root}.new", root)
+    if guest.spec.cpus > 1:
+        kernel = nvme_kernel_dir(recorded(guest.lab).smp_kernel)
+    elif guest.topology.needs_nvme_kernel(guest.spec):
         kernel = nvme_kernel_dir(recorded(guest.lab).nvme_kernel)
     elif guest.spec.kernel:
         kernel = uml_kernels_dir() / recorded(guest.lab).uml_kernels[guest.spec.kernel]
@@ -36,13 +43,14 @@ def command(guest: Guest) -> list[str]:
 
 
 def pin(guest: Guest, pid: int) -> None:
-    """Run the host and all its processes on one processor.
+    """Run the host and all its processes on as many CPUs as it has itself.
 
     Each of their system calls is a switch between two processes of this machine: between two processors that takes
     four times as long, and the whole lab with it.
     """
     usable = sorted(os.sched_getaffinity(0))
-    os.sched_setaffinity(pid, {usable[list(guest.topology.hosts).index(guest.spec.name) % len(usable)]})
+    first = list(guest.topology.hosts).index(guest.spec.name)
+    os.sched_setaffinity(pid, {usable[(first + cpu) % len(usable)] for cpu in range(guest.spec.cpus)})
 
 
 def saved_reservations(guest: Guest) -> Path:
@@ -54,7 +62,7 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
     """The kernel command line of a host: a kernel that is a process takes its devices from there too."""
     arguments = [
         f"mem={guest.spec.memory_mb}M",
-        f"ubd0={guest.directory / 'root.cow'},{image / 'root.img'}",
+        *([f"ncpus={guest.spec.cpus}"] if guest.spec.cpus > 1 else []),
         "root=/dev/ubda",
         # Catch system calls by seccomp if this machine can.
         "seccomp=auto",
@@ -71,7 +79,9 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
         f",mac={mac_address(guest.spec.name, network)}"
         for index, network in enumerate(guest.spec.networks)
     ]
-    arguments += [f"ubd{number}={file}" for number, file in enumerate(guest.disks, start=1)]
+    plain = [f"{guest.directory / 'root.cow'},{image / 'root.img'}", *guest.disks]
+    cached = [write_cache.cached(disk) for disk in guest.cached_disks]
+    arguments += [f"ubd{number}={file}" for number, file in enumerate(cached or plain)]
     if guest.spec.role is HostRole.TARGET:
         arguments.append(f"hwlab.saved={saved_reservations(guest)}")
     return arguments + common_arguments(guest, nic="vec", first_lun="/dev/ubdb")

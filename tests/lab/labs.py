@@ -275,9 +275,11 @@ def wait_until_dormant(lab: Lab) -> None:
 class WritingClient:
     """Writes numbered records to a file of a mounted volume, with fsync, until `end`."""
 
-    def __init__(self, client: Host, path: str = "/mnt/v1/records", user: str = "root") -> None:
+    def __init__(self, client: Host, path: str = "/mnt/v1/records", user: str = "root", *, direct=False) -> None:
+        """With `direct`, a later write cannot restore a lost record from the client's page cache."""
         client.command.put({"/run/writing_client.py": HERE / "writing_client.py"})
         argv = ["setpriv", f"--reuid={user}", "--clear-groups", "python3", "/run/writing_client.py", path]
+        argv += ["--direct"] if direct else []
         self._process = client.command.start(argv, stdin=subprocess.PIPE)
         assert self._process.stdout is not None and self._process.stdout.readline() == b"locked\n"
 

@@ -1,4 +1,4 @@
-"""The same first day on hosts that have ssh, a login to the target, and nothing else: apt brings what hactl needs."""
+"""The first day on stock hosts that have never seen hactl: apt brings what it needs."""
 
 from __future__ import annotations
 
@@ -12,16 +12,18 @@ from pathlib import Path
 import pytest
 
 from hwlab.cluster.setup import status, wait_until
+from hwlab.cluster.stock_hosts import log_in_to_targets
 from hwlab.image.archive import Archive, run
 from hwlab.image.package import ensure_package
 from hwlab.machines import netns
 from hwlab.machines.protocols import Lab
 from hwlab.machines.ssh import in_parallel
-from hwlab.machines.topology import MGMT, HostRole
+from hwlab.machines.topology import MGMT, HostRole, load
 from tests.lab.labs import WritingClient, fresh_lab
+from tests.lab.stock_hosts import assert_clean_status
 from tests.lab.test_first_day import PAGE, first_day, prepare
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 
 TOPOLOGY = """
 base = "{1}"
@@ -34,10 +36,10 @@ hosts.n3.system = "{0}"
 
 
 @contextmanager
-def debian_mirror(lab: Lab, system: str, work: Path, more=()) -> Iterator[str]:
+def debian_mirror(lab: Lab, system: str, work: Path) -> Iterator[str]:
     """An apt source with the packages that the nodes lack, served by this machine: lab hosts reach no other."""
     installed = lab.hosts["n1"].sh("cat /var/lib/dpkg/status")
-    debs = Archive(system, work).missing([str(ensure_package(print).file), *more], installed, recommended=True)
+    debs = Archive(system, work).missing([str(ensure_package(print).file)], installed, recommended=True)
     print(f"{system}: {len(debs)} packages to install, {sum(deb.stat().st_size for deb in debs) >> 20} MB")
     folder = debs[0].parent
     (folder / "Packages").write_text(run(["dpkg-scanpackages", "--multiversion", "."], folder))
@@ -54,15 +56,15 @@ def debian_mirror(lab: Lab, system: str, work: Path, more=()) -> Iterator[str]:
 
 
 @contextmanager
-def bare_lab(system, base, work, more=()):
+def bare_lab(system, base, work):
     """n1 has the package, and all nodes can install from a Debian mirror."""
     (work / "bare.toml").write_text(TOPOLOGY.format(system, base))
     with fresh_lab("bare", str(work / "bare.toml")) as lab:
         lab.up(print)
         nodes = lab.with_role(HostRole.NODE)
         prepare(lab)
-        with debian_mirror(lab, system, work, more) as source:
-            use_mirror = f"echo '{source}' >/etc/apt/sources.list; rm /etc/apt/apt.conf.d/99mmdebstrap"
+        with debian_mirror(lab, system, work) as source:
+            use_mirror = f"echo '{source}' >/etc/apt/sources.list"
             in_parallel(lambda node: node.sh(use_mirror), nodes)
             # The others have no lists of packages yet: `hactl init` sees to that.
             nodes[0].sh("apt-get update", timeout_s=60)
@@ -87,28 +89,31 @@ def test_five_commands_lead_from_bare_hosts_to_a_volume_that_survives_its_server
     system: str, tmp_path: Path, golden: Callable[[str, str], None]
 ) -> None:
     with bare_lab(system, "default", tmp_path) as lab:
+        install = "apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y open-iscsi"
+        in_parallel(lambda node: node.sh(install, timeout_s=300), lab.with_role(HostRole.NODE))
+        log_in_to_targets(lab)
         golden(str(PAGE), first_day(lab))
         assert_survives_its_server(lab)
 
 
-@pytest.mark.parametrize("system", ["bookworm", "trixie"])
-def test_the_first_example_of_the_readme_needs_no_san(system, tmp_path):
+@pytest.mark.parametrize(("system", "base"), [("bookworm", "debian12"), ("trixie", "debian13"), ("trixie", "vm")])
+def test_the_first_example_of_the_readme_needs_no_san(system, base, tmp_path):
     readme = (PAGE.parents[2] / "README.md").read_text()
-    commands = (
-        re.search(r"\$ (apt install .*?)\n```", readme, re.DOTALL)[1].replace("/dev/sdb", "/dev/ubdb").split("\n$ ")
-    )
-    assert len(commands) <= 4
-    with bare_lab(system, "local", tmp_path, ["python3-rtslib-fb"]) as lab:
-        in_parallel(lambda node: node.sh("systemctl unmask sys-kernel-config.mount"), lab.with_role(HostRole.NODE))
+    example = re.search(r"\$ (apt install .*?)\n```", readme, re.DOTALL)[1]
+    commands = example.replace("n1:/dev/sdb n2:/dev/sdb", " ".join(load(base).volume.local_disks)).split("\n$ ")
+    assert len(commands) <= 3
+    with bare_lab(system, base, tmp_path) as lab:
         for command in commands:
             script = f"cd /root; exec 2>&1; {command}".replace("apt install", "apt install -y")
-            done = lab.hosts["n1"].command.run(["sh", "-c", script], timeout_s=900, check=False)
+            done = lab.hosts["n1"].command.run(["sh", "-c", script], timeout_s=1800, check=False)
+            print(f"$ {command}\n{done.text[-1500:]}")
             assert done.status == 0, done.text[-4000:]
 
         def mirrored():
             return "its data is on both n1 and n2" in lab.hosts["n3"].sh("hactl status")
 
         wait_until(mirrored, "the first copy", 180, every_s=3)
+        assert_clean_status(lab)
         lab.hosts["c1"].sh("mkdir -p /mnt/v1 && mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/v1")
         assert_survives_its_server(lab)
         wait_until(mirrored, "the leg to return", 180, every_s=3)

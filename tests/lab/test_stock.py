@@ -6,18 +6,36 @@ from hwlab.cluster.setup import wait_until
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import WritingClient, assert_valid, served_lab, server
+from tests.lab.stock_hosts import assert_clean_status, kernel_messages, unlisted_differences
 
 pytestmark = pytest.mark.lab
 
 SERVICES = "rpcbind nfs-server nfs-mountd nfs-idmapd multipathd systemd-networkd systemd-sysctl"
+EXPORT = "install -d -m 1777 /srv/host && echo '/srv/host *(rw,sync,no_subtree_check)' >>/etc/exports"
+LOCAL_DISKS = 'base = "debian13"\nvolume = { clients = ["10.77.1.0/24,manage_gids"], user = "anna" }\n'
 
 
 @pytest.fixture
 def lab():
     with served_lab("stock", "stock") as made:
+        script = f"{EXPORT} && systemctl restart nfs-server && echo Y >/proc/fs/nfsd/v4_end_grace"
+        in_parallel(lambda node: node.sh(script, timeout_s=90), made.with_role(HostRole.NODE))
         yield made
 
 
+def test_a_volume_on_local_disks_is_quiet_and_fails_over_on_hosts_that_match_their_packages(tmp_path):
+    (tmp_path / "users.toml").write_text(LOCAL_DISKS)
+    with served_lab("stockl", str(tmp_path / "users.toml")) as lab:
+        primary = server(lab)
+        assert unlisted_differences(lab, primary) == []
+        primary.sh("echo '#' >>/etc/iscsi/iscsid.conf; ln -s /dev/null /etc/systemd/system/fstrim.timer")
+        assert unlisted_differences(lab, primary) == ["/etc/iscsi/iscsid.conf", "/etc/systemd/system/fstrim.timer"]
+        assert_clean_status(lab)
+        assert kernel_messages(lab, during_s=5) == ""
+        assert_valid(lab, "local-kill-primary", to_end=False)
+
+
+@pytest.mark.long
 def test_a_volume_fails_over_while_rpcbind_hangs_and_the_hosts_own_exports_keep_working(lab):
     client, primary = lab.hosts["c1"], server(lab)
     backups = [node for node in lab.with_role(HostRole.NODE) if node is not primary]

@@ -11,7 +11,8 @@ import sys
 import time
 
 path, interval_s = sys.argv[1], 0.02
-file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o644)
+direct = os.O_DIRECT if "--direct" in sys.argv else 0
+file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | direct, 0o644)
 fcntl.lockf(file, fcntl.LOCK_EX, 100, 0)
 print("locked", flush=True)
 count, stalls, errors = 0, [], []

@@ -52,30 +52,24 @@ def test_other_code_makes_another_image_on_the_same_base() -> None:
     assert changed.base_key == INPUTS.base_key
 
 
-def test_a_bare_host_has_what_it_boots_with_and_nothing_that_hactl_or_drills_need(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(build, "host_suite", lambda: "bookworm")
-    bare, full = (build.gather_inputs(INPUTS.kernel, None, system) for system in ("trixie", ""))
-    assert (bare.suite, bare.guest_files.keys()) == ("trixie", build.BARE)
-    assert {"openssh-server", "open-iscsi"} < set(bare.packages) < set(full.packages)
+def test_a_bare_host_has_what_it_boots_with_and_nothing_that_hactl_needs():
+    bare = build.gather_inputs(INPUTS.kernel, None, "trixie")
+    assert bare.suite == "trixie" and "openssh-server" in bare.packages
     assert set(bare.packages).isdisjoint({"python3", *needed_by_hactl("Depends")} - {"iproute2", "kmod", "udev"})
 
 
-def test_only_a_stock_host_has_debian_13_with_its_own_export_and_multipath_daemon(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(build, "host_suite", lambda: "bookworm")
-    stock, full = (build.gather_inputs(INPUTS.kernel, INPUTS.hactl, system) for system in ("stock", ""))
-    assert stock.suite == "trixie" and {"nfs-kernel-server", "multipath-tools"} < set(stock.packages)
-    assert "stock.exports" in stock.guest_files.keys() - full.guest_files.keys()
-    assert "multipathd.service" in full.guest_files.keys() - stock.guest_files.keys()
+@pytest.mark.parametrize(("system", "suite"), [("debian12", "bookworm"), ("debian13", "trixie"), ("stock", "trixie")])
+def test_a_stock_host_has_debians_storage_tools_and_replaces_no_unit(system, suite):
+    stock = build.gather_inputs(INPUTS.kernel, INPUTS.hactl, system)
+    assert stock.suite == suite
+    assert {"mdadm", "lvm2", "multipath-tools", "open-iscsi", "python3-rtslib-fb"} < set(stock.packages)
+    assert [name for name in stock.guest_files if name.endswith(".service")] == ["hwlab-stock.service"]
 
 
 def test_every_file_of_the_guest_directory_has_a_place_in_the_image() -> None:
-    lists = {"bare-packages.txt", "packages.txt", "masked-units.txt", "stock-packages.txt", "stock-masked-units.txt"}
+    others = {"bare-packages.txt", "packages.txt", "masked-units.txt", *build.STOCK_ONLY}
     for path in filter(Path.is_file, GUEST_DIR.iterdir()):
-        assert path.suffix == ".service" or path.name in lists or path.name in build.PLACES, path.name
+        assert path.suffix == ".service" or path.name in others or path.name in build.PLACES, path.name
 
 
 def test_every_enabled_unit_is_shipped() -> None:

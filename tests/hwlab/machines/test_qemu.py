@@ -56,6 +56,12 @@ def test_only_the_target_has_the_logical_units_and_says_where_they_are(state: Pa
     assert len(values(qemu.arguments(guest("n1"), KERNEL), "-drive")) == 2
 
 
+def test_the_servers_of_vm_have_two_cpus_and_one_disk_driver_each():
+    n1, n2 = (qemu.arguments(guest(name, "vm"), KERNEL) for name in ("n1", "n2"))
+    assert values(n1, "-smp") == values(n2, "-smp") == ["2"]
+    assert [values(words, "-device")[-1].split(",")[0] for words in (n1, n2)] == ["scsi-hd", "virtio-blk-pci"]
+
+
 def test_a_node_reaches_the_target_with_a_host_id_that_no_other_host_has() -> None:
     words = [qemu.kernel_arguments(guest(name)) for name in ("n1", "n2", "san1")]
     ids = [word for line in words for word in line if word.startswith("hwlab.hostid=")]

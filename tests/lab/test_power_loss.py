@@ -1,0 +1,81 @@
+"""Both servers lose power, and their disks lose every write that was not flushed."""
+
+import time
+
+import pytest
+
+from hwlab.checker.gather import kernel_failure
+from hwlab.cluster.client import degraded
+from hwlab.cluster.setup import serve, status, wait_until
+from hwlab.image.package import MODULES_DIR
+from tests.lab.labs import WritingClient, served_lab
+from tests.lab.test_local_disks import assert_legs_equal
+
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
+ROUNDS = 10
+RECORD_BYTES = 100
+
+
+def lose_power(lab, survivor, other):
+    """Only `survivor` boots at first, so that its leg alone must have every write. Returns as soon as the other leg is
+    complete again."""
+
+    def volume():
+        return status([lab.hosts["n3"]])["volumes"][0]
+
+    def await_records():
+        script = "size() { stat -c %s /mnt/v1/records; }; goal=$(($(size) + $1)); "
+        lab.hosts["c1"].sh(script + "until [ $(size) -ge $goal ]; do :; done", str(3 * RECORD_BYTES), timeout_s=180)
+
+    await_records()
+    epoch = volume()["epoch"]
+    for host in (survivor, other):
+        host.power.pause()
+    for host in (survivor, other):
+        host.power.off()
+    survivor.power.on()
+    wait_until(lambda: (now := volume())["epoch"] > epoch and now["state"] == "serving", "a new primary", 180, 1)
+    other.power.on()
+    wait_until(lambda: (now := volume())["state"] == "serving" and not degraded(now), "the leg to return", 180)
+
+
+def lost_records(lab, rounds):
+    """In three of four rounds, the power fails just after a leg has returned, and that leg is the survivor."""
+    client, servers = lab.hosts["c1"], [lab.hosts["n1"], lab.hosts["n2"]]
+    writer = WritingClient(client, direct=True)
+    for number in range(rounds):
+        if number % 4 == 3:
+            time.sleep(15)  # md clears its bitmap meanwhile.
+        else:
+            servers.reverse()
+        lose_power(lab, *servers)
+    count = writer.end()["acknowledged"]
+    data = client.command.run(["dd", "if=/mnt/v1/records", "iflag=direct", "bs=1M"], timeout_s=120).stdout
+    assert count > rounds
+    return [n for n in range(count) if data[n * RECORD_BYTES :][:RECORD_BYTES] != f"{n:08d} {'x' * 90}\n".encode()]
+
+
+@pytest.mark.parametrize("kernel", ["6.1", "6.12"])
+def test_no_acknowledged_write_is_lost(kernel, tmp_path):
+    topology = tmp_path / "cache.toml"
+    topology.write_text(f'base = "localcache"\nhosts.n1.kernel = "{kernel}"\nhosts.n2.kernel = "{kernel}"\n')
+    with served_lab(f"cache{kernel[2:]}", str(topology)) as lab:
+        assert lab.hosts["n1"].sh("uname -r").startswith(f"{kernel}.")
+        assert lost_records(lab, ROUNDS) == []
+        assert_legs_equal(lab)
+        assert not any(kernel_failure(host.console()) for host in lab.hosts.values())
+
+
+def test_the_lab_catches_a_target_that_offers_fua_and_ignores_it():
+    plant = """sed -i -E '/"emulate_fua_write"/s/"0"/"1"/' "$1"/*.py && sync"""
+    with served_lab("nofua", "localcache") as lab:
+        servers = [lab.hosts["n1"], lab.hosts["n2"]]
+        for host in servers:
+            host.sh(plant, f"{MODULES_DIR}/hactl/volume/storage/local_disks")
+        for host in servers:
+            host.power.off()
+        serve(lab, print)
+        assert "1" in servers[0].sh("cat /sys/block/sd*/queue/fua")
+        lost = lost_records(lab, 3)
+        print("lost records:", lost)
+        assert lost
