@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
-from hwlab.cluster import host_faults, local_disks, service_faults
+from hwlab.cluster import host_faults, local_disks, service_faults, stock_hosts
 from hwlab.errors import LabError
 from hwlab.image.package import Release, ensure_oldest, ensure_package, ensure_previous
 from hwlab.machines.protocols import Host, Link, PowerState
@@ -15,6 +16,7 @@ from hwlab.machines.topology import CLIENTS, LAN, MGMT, SAN, HostRole
 DAEMON = "hactld.service"
 NODEWATCH = "hactl-nodewatch.service"
 SHUTDOWN_S = 150.0
+BOOT_S = 450.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +174,24 @@ def _reboot(host: Host) -> None:
     host.command.forget()
 
 
+def _reboot_and_wait(host: Host) -> None:
+    read_boot = ["cat", "/proc/sys/kernel/random/boot_id"]
+    before = host.command.run(read_boot).text
+    _reboot(host)
+    deadline = time.monotonic() + SHUTDOWN_S + BOOT_S
+    while time.monotonic() < deadline:
+        with suppress(LabError):
+            if host.command.run(read_boot).text != before:
+                return
+        host.command.forget()
+        time.sleep(2)
+    raise LabError(f"{host.name} has not booted {SHUTDOWN_S + BOOT_S:g} s after `systemctl reboot`")
+
+
+def _upgrade(package: str) -> FaultKind:
+    return FaultKind(f"upgrade {package} with apt", lambda host: stock_hosts.upgrade(host, package))
+
+
 def _shut_down(host: Host) -> None:
     host.command.run(["systemctl", "--no-block", "poweroff"], check=False)
     deadline = time.monotonic() + SHUTDOWN_S
@@ -188,6 +208,7 @@ FAULTS = {
     "pause": FaultKind("freeze the host, including its pending I/O", lambda host: host.power.pause(), undo="resume"),
     "resume": FaultKind("undo pause", lambda host: host.power.resume()),
     "reboot": FaultKind("reboot cleanly", _reboot),
+    "reboot-and-wait": FaultKind("as reboot, and wait until the host is back", _reboot_and_wait),
     "shut-down": FaultKind("shut down cleanly, and wait until the host is off", _shut_down, undo="power-on"),
     # The service network: heartbeats and clients.
     "cut": FaultKind("the host loses the service network", _cut_lan, undo="heal"),
@@ -337,6 +358,9 @@ FAULTS = {
     ),
     "this-release": FaultKind("install the release under test", _install(ensure_package)),
     "reinstall": FaultKind("install it again, with the steps of an upgrade", _install(ensure_package, again=True)),
+    "upgrade-hactl": _upgrade("hactl"),
+    "upgrade-open-iscsi": _upgrade("open-iscsi"),
+    "upgrade-rtslib": _upgrade("python3-rtslib-fb"),
 }
 
 REPAIRS = frozenset(fault.undo for fault in FAULTS.values() if fault.undo)

@@ -201,14 +201,14 @@ class DrillRun:
         self._stage.fault(kind, host)
         mark = history.Mark(at_ms=at_ms, what=what, kind="fault", node=host, until_ms=clocks.now_ms())
         self._marks.append(replace(mark, stall_ms_max=step.stall_ms_max, detection=step.detection) if step else mark)
-        if kind in ("kill", "reboot", "shut-down"):
+        if kind in ("kill", "reboot", "reboot-and-wait", "shut-down"):
             self._rebooted_ms[host] = at_ms
         if kind in ("kill", "pause", "shut-down"):
             self._silent.add(host)
         if kind in ("power-on", "resume"):
             self._silent.discard(host)
         self._observers.status.absent = frozenset(self._silent)
-        if kind == "power-on" and host == self._stage.target:
+        if kind in ("power-on", "reboot-and-wait") and host == self._stage.target:
             self._observers.watch_target_again()
 
     def _flap(self, step: drillfile.FlapStep) -> None:

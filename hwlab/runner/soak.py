@@ -45,9 +45,12 @@ ONLY_ON_PRIMARY = (
     *("stop-nfsd", "delete-link", "link-down", "remove-address", "remove-routes"),
     *("kill-recorder", "freeze-fs"),
 )
-NOT_DRAWN = ("saturate", "lag", "reinstall")
-"""The first two are faults of the client, and the last one is no fault."""
-ONLY_LOCAL = ("shut-down", "cut-replication", "cut-partner", "fail-disk", "squeeze-memory")
+NOT_DRAWN = ("saturate", "lag", "reinstall", "upgrade-hactl", "reboot-and-wait")
+"""The first two are faults of the client, and other kinds cover the rest."""
+ONLY_LOCAL = (
+    *("shut-down", "cut-replication", "cut-partner", "fail-disk", "squeeze-memory"),
+    *("upgrade-open-iscsi", "upgrade-rtslib"),
+)
 """These faults are drawn only for a mirror on local disks."""
 NOT_LOCAL = (*ONLY_ON_TARGET, "hang-storage", "reboot")
 """Such a mirror has no target, and hactl sets the timeouts of its sessions. `shut-down` replaces `reboot`."""

@@ -1,0 +1,44 @@
+"""The life of ordinary hosts with local disks: power losses, reboots, shutdowns and upgrades."""
+
+import pytest
+
+from hwlab.cluster.setup import serve
+from hwlab.machines.topology import HostRole
+from tests.lab.labs import assert_valid, served_lab
+from tests.lab.stock_hosts import assert_clean_status, kernel_messages, unlisted_differences
+from tests.lab.test_local_disks import assert_legs_equal
+
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
+BOOTS = (
+    *("local-reboot-alone", "local-shut-down-all"),
+    *(f"local-{fault}-{role}" for fault in ("kill", "reboot") for role in ("primary", "backup", "witness")),
+)
+ALL = (*BOOTS, "local-apt-upgrade", "local-key-rotation")
+DRILLS = {"debian12": ALL, "debian13": ALL, "smp": ALL, "vm": BOOTS}
+
+
+@pytest.fixture(scope="module")
+def lab(request):
+    with served_lab(request.param, request.param) as made:
+        yield made
+
+
+@pytest.mark.parametrize(
+    ("lab", "case"),
+    [(topology, case) for topology, drills in DRILLS.items() for case in ("healthy", *drills, "equal-legs")],
+    indirect=["lab"],
+    scope="module",
+)
+def test_stock_hosts(lab, case):
+    if case == "healthy":
+        serve(lab, print)
+        for node in lab.with_role(HostRole.NODE):
+            assert int(node.sh("nproc")) == lab.topology.hosts[node.name].cpus
+            assert unlisted_differences(lab, node) == []
+        assert_clean_status(lab)
+        assert kernel_messages(lab, during_s=35) == ""
+    elif case == "equal-legs":
+        assert_legs_equal(lab)
+        assert_clean_status(lab)
+    else:
+        assert_valid(lab, case)
