@@ -25,6 +25,8 @@ from fs.model import GateMessages, GraceStatus, Interface, Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem
 from fs.nfs._server import RUN, NfsServer
 
+__all__ = ["SpaceWatch", "VolumeService"]
+
 _PREPARED_S = 3.0
 """A backup node prepares more often than that, so its failover need not."""
 

@@ -53,6 +53,7 @@ from hactl.file_thread import FileThread
 from hactl.node import Node
 from hactl.protocol.placement import MoveVolume
 from hactl.storage_checks.exerciser import Exerciser
+from hactl.storage_checks.local_disks.watch import CHECK_DISKS_S, LocalDiskWatch
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.storage_checks.results import PreflightResults
@@ -191,6 +192,15 @@ class Hactld:
             ),
             changes=Changes(files=files, watch=nodewatch, send=send, taken=self._configured),
             directives=directives,
+            disk_watch=LocalDiskWatch(
+                me=config.me,
+                disks=lambda: self.node.local_disks.known().values(),
+                should_answer=lambda disk: self.node.is_offered(disk),
+                data_bytes=lambda: {
+                    wwid: seen.label.data_bytes for seen in self.node.volumes.seen.values() for wwid in seen.label.wwids
+                },
+                changed=lambda: self.node.dirty.set(),
+            ),
             local_disks=LocalDisks(
                 config=lambda: self.node.config,
                 key=lambda: files.counting_keys()[0],
@@ -325,6 +335,8 @@ class Hactld:
         paths = PathWatch(node.volumes.seen)
         work = [
             node.local_disks.run(),
+            repeat("testing the storage paths", node.disk_watch.check_paths, CHECK_DISKS_S),
+            repeat("checking the devices of local disks", node.disk_watch.check_devices, CHECK_DISKS_S),
             repeat("restoring disk paths", paths.bring_back, REPEAT_S),
             repeat("storing the orders of administrators", node.directives.store, STORE_EVERY_S),
             repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
@@ -398,7 +410,7 @@ def main() -> None:
     paths = Paths(**vars(parser.parse_args()))
     notify_systemd(f"WATCHDOG_USEC={WATCHDOG_S * 1_000_000}")
     try:
-        config = load(paths.config)
+        config = load(paths.config, paths.stable)
     except HaError as wrong:
         print(f"hactld: {wrong}", file=sys.stderr)
         raise SystemExit(2) from wrong

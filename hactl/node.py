@@ -30,9 +30,11 @@ from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, standby_of
+from hactl.config.local_disks import LocalDisk
 from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
 from hactl.errors import HaError
+from hactl.storage_checks.local_disks.watch import LocalDiskWatch
 from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.helper_check import HelperCheck
@@ -77,6 +79,7 @@ class Node:
     changes: Changes
     directives: Directives
     local_disks: LocalDisks
+    disk_watch: LocalDiskWatch
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     _assign: Assign | None = None
@@ -109,8 +112,10 @@ class Node:
         return self.view.leader == self.config.me
 
     async def connect(self, socket: Path) -> None:
-        """Raises NodeWatchUnreachable."""
+        """Raises NodeWatchUnreachable, or HaError if node watch took this host for another node when it started."""
         await self.nodewatch.connect(str(socket))
+        if self.view.me != self.config.me:
+            raise HaError(f"this host is {self.config.me}, but hactl-nodewatch runs as {self.view.me}; restart that")
         if self.leads:
             # An earlier hactld of this host led the term. The clock is above all numbers that it used.
             self._resumed = (self.view.term, self.clock.now_ms() * 1000)
@@ -305,7 +310,7 @@ class Node:
             directives=self.directives.known,
             directives_stored=self.directives.are_stored,
             stopping=self.config.me in self._stopping,
-            disk_troubles=self.local_disks.troubles,
+            disk_troubles=self.local_disks.troubles | self.disk_watch.troubles,
             kept_secrets=self.local_disks.kept_secrets,
         )
 
@@ -376,6 +381,11 @@ class Node:
         outdated = self.freshness.catching_up(now_ms) | self.updates.behind
         reports = ((name, each.volumes.get(volume)) for name, each in self.members.of_working_nodes(self.view.nodes))
         return {name: each.link for name, each in reports if each and each.link and name not in outdated}
+
+    def is_offered(self, disk: LocalDisk) -> bool:
+        """Whether the other node that has this disk works, and reports no fault of it."""
+        report = dict(self.members.of_working_nodes(self.view.nodes)).get(disk.node)
+        return report is not None and not report.stopping and disk.wwid not in (report.disk_troubles or {})
 
     async def veto_reason(self, volume: str, step: VolumeStep) -> str:
         """Why this node must not begin to write the volume now; "" = it may.

@@ -15,6 +15,7 @@ from deploy.reference.commands import PROGRAMS, walk
 from deploy.reference.text import document, load, require_described, table, wrap
 from fencing.preflight.promises import Finding, Verdict
 from hactl.cli.changes import JSON_HELP
+from hactl.cli.disks.paths import StoragePathRow
 from hactl.cli.hosts.doctor import SharedDiskRow
 from hactl.doctor.reach import FloatingIpRow
 from hactl.doctor.rules import HostFinding
@@ -38,6 +39,7 @@ class DoctorReport:
     findings: Sequence[HostFinding]
     disks: Sequence[SharedDiskRow]
     floating_ips: Sequence[FloatingIpRow]
+    storage_paths: Sequence[StoragePathRow]
 
 
 @dataclass

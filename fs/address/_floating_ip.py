@@ -29,6 +29,7 @@ from fs.address._link_events import watch_links
 from fs.address._namespace import Link, Namespace, change_link
 from fs.address._peer_file import PeerFile, connected
 from fs.address._probe import host_interfaces, who_has
+from fs.address._tcp_path import address_fault, probe_tcp_path
 from fs.address.calls import Calls
 from fs.address.links._follower import HostFollower
 from fs.address.links._interfaces import IFF_UP
@@ -39,7 +40,15 @@ from fs.kernel._netlink import NetlinkSocket, encode, open_socket
 from fs.model import GateMessages, Interface, VolumeSpec
 from fs.peers import NfsClient, Seen, TcpPeer, waves
 
-__all__ = ["FloatingAddress", "Namespace", "host_interfaces", "watch_links", "who_has"]
+__all__ = [
+    "FloatingAddress",
+    "Namespace",
+    "address_fault",
+    "host_interfaces",
+    "probe_tcp_path",
+    "watch_links",
+    "who_has",
+]
 
 # A lost frame costs the client seconds of TCP backoff, and a repeated one costs nothing.
 _ANNOUNCE_AGAIN_MS = (100, 400)

@@ -18,10 +18,13 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from fs.kernel._device import kernel_name
+from fs.mount import _dm
 
 SYS_BLOCK = Path("/sys/class/block")
 _REFUSAL = re.compile(rb"critical space allocation error, dev ([\w-]+),")
 _NVME_PATH = re.compile(r"(?<=\d)c\d+(?=n\d+$)")
+_FULL_POOL = re.compile(r"thin-pool \d+ ((\d+)/\2 |.* out_of_data_space )")
+"""The status of a pool that has no blocks left for metadata, or for data."""
 _RECORD_BYTES = 8192
 
 
@@ -72,6 +75,15 @@ class SpaceWatch:
             times = [at_s for disk, at_s in refused.items() - self._known.items() if disk in disks]
             self._known, self._refused_s = refused, max([self._refused_s, *times])
         return time.monotonic() - self._refused_s
+
+    def full_pool(self) -> str | None:
+        """Returns the name of a full dm-thin pool of this host below the devices. Such a pool logs no refusals."""
+        below = {disk for device in self._devices for disk in _disks(SYS_BLOCK / kernel_name(device))}
+        for name in sorted(path.read_text().strip() for disk in below for path in (SYS_BLOCK / disk).glob("dm/name")):
+            *_, status = _dm.status(name) or ("",)
+            if _FULL_POOL.match(status):
+                return name
+        return None
 
 
 def _disks(device: Path) -> Iterator[str]:

@@ -49,6 +49,7 @@ from hactl.protocol.volumes import (
     VolumeClient,
     WriteStop,
 )
+from hactl.storage_checks.local_disks.watch import PATH_ACTIONS
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, PreflightRelay
 from hactl.volume import admin
 from hactl.volume.clients import Clients
@@ -197,6 +198,8 @@ class Router:
             case RecordStop():
                 await self.errands.record_stop(message.volume, message.force)
                 return None
+            case PreflightRequest() if message.act in PATH_ACTIONS:
+                return await self.node.disk_watch.carry_out(message.act, message.args)
             case PreflightRequest():
                 return await self.preflights.carry_out(message)
 

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import struct
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from hactl.daemon import NOT_NEEDED, main
+from hactl.errors import HaError
+from tests.hactl.api.examples import unstarted_hactld
 
 UNIT = Path(__file__).parents[2] / "deploy" / "systemd" / "hactld.service"
 
@@ -120,7 +125,7 @@ async def run(self):
 
 _host.JOURNAL = sys.argv.pop()
 os.environ["JOURNAL_STREAM"] = f"{os.fstat(2).st_dev}:{os.fstat(2).st_ino}"
-daemon.load = lambda path: SimpleNamespace(me="n1", votes_only=())
+daemon.load = lambda path, stable: SimpleNamespace(me="n1", votes_only=())
 daemon.Hactld.__init__, daemon.Hactld.run = lambda *args, **more: None, run
 daemon.main()
 """
@@ -155,3 +160,10 @@ def test_the_nice_value_of_the_unit_also_counts_against_other_sessions():
     if done.stderr:
         pytest.skip(f"this machine does not let root raise a priority: {done.stderr}")
     assert done.stdout.split()[1:] == ["nice", "-15"]
+
+
+def test_hactld_does_not_work_with_the_node_watch_of_another_node(tmp_path):
+    node = unstarted_hactld(tmp_path).node
+    node.nodewatch = AsyncMock(view=replace(node.view, me="n2"))
+    with pytest.raises(HaError, match="hactl-nodewatch runs as n2"):
+        asyncio.run(node.connect(tmp_path))

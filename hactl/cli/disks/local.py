@@ -15,6 +15,7 @@ from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, wait_until
 from hactl.cli.disks.overwrite import erasure
+from hactl.cli.disks.paths import require_paths
 from hactl.cli.options import DiskName, confirm, json_option, say, yes_option
 from hactl.config.local_disks import PORT
 from hactl.errors import HaError, RequestRefused
@@ -132,6 +133,7 @@ def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
     disks. After a failure, new disks are withdrawn if no volume can have taken them."""
     from hactl.volume.offline.disks import has_no_label, visible_disks
 
+    _require_paths(disks, claim)
     known, wwids, offered = {row.wwid for row in call(GetDisks())}, [], []
     try:
         for disk in disks:
@@ -163,6 +165,14 @@ def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
             with suppress(HaError):
                 withdraw_unused(set(wwids) - known)
         raise
+
+
+def _require_paths(disks: Sequence[NodeDisk], claim: ClaimDisk) -> None:
+    """The servers of the volume, including one whose leg stays, must reach the new disks."""
+    addresses = {disk.node: _claim(disk, replace(claim, dry_run=True)).address for disk in disks}
+    staying = (row for row in call(GetDisks()) if row.volume == claim.volume and row.wwid not in claim.avoid)
+    servers = {row.node for row in staying if row.node and row.kind == "leg"}
+    require_paths(addresses, servers | {disk.node for disk in disks if disk.device})
 
 
 def withdraw_unused(wwids: Collection[str]) -> None:

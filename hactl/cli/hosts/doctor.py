@@ -12,6 +12,7 @@ import click
 
 from hactl.cli import render
 from hactl.cli.client import Exit
+from hactl.cli.disks import paths
 from hactl.cli.hosts.blockers import blockers_on
 from hactl.cli.options import json_option
 from hactl.doctor.reach import (
@@ -25,8 +26,9 @@ from hactl.doctor.reach import (
     moved_volumes,
 )
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks, worst_first
-from hactl.errors import HaError
+from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
+from hactl.protocol.disks import GetDisks
 from hactl.protocol.status import GetStatus, MemberStatus, NodeStanding, VolumeStatus
 from hactl.storage_checks.relay import (
     BLOCKERS_COMMAND,
@@ -56,7 +58,8 @@ def doctor(local: bool, json_wanted: bool) -> None:
     """Check the setup of all nodes and list their shared disks.
 
     The command checks kernels, programs, networks, timeouts, names and disks, and changes nothing. It sends test
-    packets from the link of each floating IP on every node. The exit code is 5 if it reports an error or a warning.
+    packets from the link of each floating IP on every node, and between the hosts of local disks. The exit code is 5
+    if it reports an error or a warning.
 
     When to use which check: /usr/share/doc/hactl/manual/checks.md
 
@@ -69,6 +72,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
     tests: dict[str, list[LinkTest]] = {}
     links: dict[str, dict[str, LinkFacts]] = {}
     moved: set[str] = set()
+    storage: paths.PathAnswers = {}
     if local:
         done = subprocess.run([*FACTS_COMMAND, LOCAL_DISKS], capture_output=True, check=True, timeout=FACTS_S)
         hosts["this host"] = structure(HostFacts, json.loads(done.stdout))
@@ -88,8 +92,13 @@ def doctor(local: bool, json_wanted: bool) -> None:
             links.update(zip(tests, pool.map(_links, tests, tests.values()), strict=True))
         if any(tests.values()):
             moved = moved_volumes(volumes, call(GetStatus()).volumes)
+        storage = paths.examine_used(hosts if _has_local_disks() else ())
     floating_ips, of_links = judge_links(tests, links, moved)
-    found = worst_first([*findings(hosts, silent, volumes, blockers), *of_links])
+    of_storage, storage_paths = (
+        [*paths.path_findings(storage), *paths.device_findings(storage)],
+        paths.path_rows(storage),
+    )
+    found = worst_first([*findings(hosts, silent, volumes, blockers), *of_links, *of_storage])
     disks = [
         SharedDiskRow(
             wwid=wwid,
@@ -99,10 +108,23 @@ def doctor(local: bool, json_wanted: bool) -> None:
         )
         for wwid, seen in shared_disks(hosts).items()
     ]
-    report = {"schema": 1, "findings": found, "disks": disks, "floating_ips": floating_ips}
-    render.show(report, _text(found, disks, floating_ips, len(hosts)), json_wanted)
+    report = {
+        "schema": 1,
+        "findings": found,
+        "disks": disks,
+        "floating_ips": floating_ips,
+        "storage_paths": storage_paths,
+    }
+    render.show(report, _text(found, disks, floating_ips, storage_paths, len(hosts)), json_wanted)
     if any(each.weight is not Weight.NOTE for each in found):
         raise SystemExit(int(Exit.DEGRADED))
+
+
+def _has_local_disks() -> bool:
+    try:
+        return bool(call(GetDisks()))
+    except RequestRefused:  # This hactld is from a release without local disks.
+        return False
 
 
 def _facts(node: MemberStatus) -> HostFacts | str:
@@ -130,7 +152,13 @@ def _links(node: str, tests: Sequence[LinkTest]) -> dict[str, LinkFacts]:
     return found
 
 
-def _text(found: list[HostFinding], disks: list[SharedDiskRow], floating_ips: list[FloatingIpRow], hosts: int) -> str:
+def _text(
+    found: list[HostFinding],
+    disks: list[SharedDiskRow],
+    floating_ips: list[FloatingIpRow],
+    storage_paths: list[paths.StoragePathRow],
+    hosts: int,
+) -> str:
     lines: list[str] = []
     for each in found:
         lines += [f"{each.weight.upper():<8} {', '.join(each.nodes)}: {each.says}", f"         Do: {each.to_do}"]
@@ -145,8 +173,10 @@ def _text(found: list[HostFinding], disks: list[SharedDiskRow], floating_ips: li
     ]
     lines += ["", render.table("wwid gib contents seen_by", rows)] if rows else []
     lines += ["", render.table("volume address node result mtu answered_by", floating_ips)] if floating_ips else []
+    lines += ["", render.table("node to address result mtu", storage_paths)] if storage_paths else []
+    results = [row.result for row in floating_ips] + [row.result for row in storage_paths]
     wrong = sum(each.weight is not Weight.NOTE for each in found)
     end = f"{wrong} {'problem' if wrong == 1 else 'problems'} found" if wrong else "nothing is wrong"
-    if unknown := sum(each.result is Reach.UNKNOWN for each in floating_ips):
+    if unknown := results.count(Reach.UNKNOWN):
         end = f"{end if wrong else 'no problem found'}; the result of {unknown} of the packet tests is unknown"
     return "\n".join([*lines, "", f"{hosts} {'host' if hosts == 1 else 'hosts'} checked: {end}."])

@@ -51,6 +51,7 @@ class SharingNodes:
     def __init__(self, monkeypatch, geometry=None):
         self.shared, self.geometry = set(), geometry or {}
         monkeypatch.setattr(local, "call", self.call)
+        monkeypatch.setattr(local, "require_paths", lambda addresses, servers: None)
         monkeypatch.setattr(disks, "visible_disks", lambda: [(f"/dev/{wwid}", wwid) for wwid in self.shared])
 
     def call(self, request, timeout_s=0):

@@ -110,7 +110,7 @@ def test_the_result_of_a_node_with_an_older_release_is_unknown(monkeypatch: pyte
     monkeypatch.setattr(doctor, "trial", refuse)
     tests = {"n2": link_tests("n2", HOSTS, [SERVED])}
     rows, found = judge_links(tests, {"n2": doctor._links("n2", tests["n2"])})
-    text = doctor._text(found, [], rows, 1)
+    text = doctor._text(found, [], rows, [], 1)
     assert "older release" in text and text.endswith(
         "no problem found; the result of 1 of the packet tests is unknown."
     )
