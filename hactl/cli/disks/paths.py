@@ -46,7 +46,7 @@ def examine_planned(addresses: Mapping[str, str], servers: Collection[str]) -> P
     """Tests the paths from the servers to the address of each node, whether or not it has a target yet."""
 
     def close(node: str) -> None:
-        with suppress(HaError):  # The port also closes by itself.
+        with suppress(HaError):  # The port also closes automatically.
             trial("", node, CLOSE_PORT, "", addresses, FACTS_S)
 
     listening, failed = {}, {}
