@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import subprocess
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed
@@ -20,11 +19,6 @@ PROC = Path("/proc")
 _ANSWER_S = 5.0
 """For what systemd does at once."""
 _KILL_ROUNDS = 100
-
-
-def host_shuts_down() -> bool:
-    """Tells the stop command of a unit whether the whole host is going down."""
-    return subprocess.run(["systemctl", "is-system-running"], capture_output=True, check=False).stdout == b"stopping\n"
 
 
 class Units:

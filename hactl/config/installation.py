@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import stat
+import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -36,6 +37,11 @@ def _from_wheel() -> bool:
 
 def in_system_python() -> bool:
     return _from_wheel() and sys.prefix == sys.base_prefix and sys.prefix in ("/usr", "/usr/local", "/")
+
+
+def host_shuts_down() -> bool:
+    """Tells the stop command of a unit whether the whole host is going down."""
+    return subprocess.run(["systemctl", "is-system-running"], capture_output=True, check=False).stdout == b"stopping\n"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """The stop command of `hactl-drain.service`, which runs while both daemons still work.
 
 It moves the volumes that can move. If only the daemons stop, the others stay mounted for the next hactld. If the host
-shuts down, hactld releases them. `hactl/volume/teardown.py` deals with whatever remains after that.
+shuts down, hactld releases them. `hactl/volume/steps/teardown.py` deals with whatever remains after that.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from fs._units import host_shuts_down
+from hactl.config.installation import host_shuts_down
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import DrainNode, ResumeNode, StopNode

@@ -8,7 +8,7 @@ import pytest
 
 from fs.errors import FsError
 from fs.mount.mirror import LegCondition
-from hactl.volume import teardown
+from hactl.volume.steps import teardown
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from fs._units import host_shuts_down
+from hactl.config.installation import host_shuts_down
 from hactl.volume.storage.local_disks.plan import STORE_PREFIX, TARGET_PREFIX
 
 SAVED = Path("/etc/rtslib-fb-target/saveconfig.json")

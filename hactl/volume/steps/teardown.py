@@ -16,11 +16,11 @@ from collections.abc import Iterable
 from fencing.devices._disk import RECORDS_END, RECORDS_OFFSET
 from fencing.label import Label
 from fs._service import VolumeService
-from fs._units import host_shuts_down
 from fs.errors import FsError
 from fs.kernel.record import Room
 from fs.model import VolumeSpec
 from fs.mount.mirror import LegCondition
+from hactl.config.installation import host_shuts_down
 from hactl.config.settings import Paths
 from hactl.volume.record import Records
 from hactl.volume.storage.mirrored import device_of
