@@ -28,14 +28,14 @@ def guest_files() -> frozenset[str]:
     return frozenset((DIFFERENCES.name, *(name for kind, _, name in differences() if kind == "file")))
 
 
-def kernel_arguments() -> list[str]:
-    return [word for kind, word, _ in differences() if kind == "boot"]
+def kernel_arguments(driver: str) -> list[str]:
+    return [word for kind, word, _ in differences() if kind in ("boot", driver)]
 
 
 def configure(tree: Path, files: Mapping[str, bytes]) -> None:
     """Each file is replaced rather than written to, because it is a hard link into the base tree."""
     for kind, subject, value in differences():
-        if kind == "boot":
+        if kind in ("boot", "uml"):
             continue
         path = tree / subject.lstrip("/")
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -115,7 +115,7 @@ def common_arguments(guest: Guest, *, nic: str, first_lun: str) -> list[str]:
         f"hwlab.net={';'.join(interfaces)}",
     ]
     if spec.system:
-        arguments += stock.kernel_arguments()
+        arguments += stock.kernel_arguments(spec.driver)
     else:
         # With "nompath" the udev rules of multipath-tools leave every disk alone.
         arguments.append("hwlab.multipath" if topology.multipath and spec.role is HostRole.NODE else "nompath")

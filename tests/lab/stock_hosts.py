@@ -1,4 +1,4 @@
-"""Checks that stock hosts are what Debian's packages make them, and that a healthy cluster leaves them in peace."""
+"""Checks that stock hosts are what Debian's packages make them, and that hactl finds nothing wrong with them."""
 
 import subprocess
 from fnmatch import fnmatch
@@ -7,7 +7,6 @@ from hwlab.cluster.setup import wait_until
 from hwlab.errors import LabError
 from hwlab.image import stock
 from hwlab.image.build import present_inputs
-from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
 
 PLACES = "etc run/systemd/system run/udev/rules.d usr/lib/systemd/system usr/lib/udev/rules.d usr/lib/modprobe.d"
@@ -40,10 +39,3 @@ def assert_clean_status(lab, timeout_s=180):
             wait_until(lambda: check().status == 0, f"a clean status on {node.name}", timeout_s, every_s=3)
         except LabError as error:
             raise AssertionError(check().text) from error
-
-
-def kernel_messages(lab, during_s):
-    """Returns what the nodes' kernels log during this time."""
-    script = 'before=$(dmesg | tail -n 1); sleep "$1"; dmesg | grep -FxA 100 -- "$before" | tail -n +2'
-    nodes = lab.with_role(HostRole.NODE)
-    return "".join(in_parallel(lambda node: node.sh(script, str(during_s), timeout_s=during_s + 60), nodes))

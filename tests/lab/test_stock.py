@@ -5,8 +5,9 @@ import pytest
 from hwlab.cluster.setup import wait_until
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
+from tests.lab.kernel_log import assert_kernels_stay_quiet
 from tests.lab.labs import WritingClient, assert_valid, served_lab, server
-from tests.lab.stock_hosts import assert_clean_status, kernel_messages, unlisted_differences
+from tests.lab.stock_hosts import assert_clean_status, unlisted_differences
 
 pytestmark = pytest.mark.lab
 
@@ -31,7 +32,8 @@ def test_a_volume_on_local_disks_is_quiet_and_fails_over_on_hosts_that_match_the
         primary.sh("echo '#' >>/etc/iscsi/iscsid.conf; ln -s /dev/null /etc/systemd/system/fstrim.timer")
         assert unlisted_differences(lab, primary) == ["/etc/iscsi/iscsid.conf", "/etc/systemd/system/fstrim.timer"]
         assert_clean_status(lab)
-        assert kernel_messages(lab, during_s=5) == ""
+        assert_kernels_stay_quiet(lab)
+        assert "dm-name-hactl" not in primary.sh("ls /dev/disk/by-id"), "udev has probed the layers of the mirror"
         assert_valid(lab, "local-kill-primary", to_end=False)
 
 

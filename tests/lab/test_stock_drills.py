@@ -4,8 +4,9 @@ import pytest
 
 from hwlab.cluster.setup import serve
 from hwlab.machines.topology import HostRole
+from tests.lab.kernel_log import assert_kernels_stay_quiet
 from tests.lab.labs import assert_valid, served_lab
-from tests.lab.stock_hosts import assert_clean_status, kernel_messages, unlisted_differences
+from tests.lab.stock_hosts import assert_clean_status, unlisted_differences
 from tests.lab.test_local_disks import assert_legs_equal
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
@@ -36,7 +37,7 @@ def test_stock_hosts(lab, case):
             assert int(node.sh("nproc")) == lab.topology.hosts[node.name].cpus
             assert unlisted_differences(lab, node) == []
         assert_clean_status(lab)
-        assert kernel_messages(lab, during_s=35) == ""
+        assert_kernels_stay_quiet(lab)
     elif case == "equal-legs":
         assert_legs_equal(lab)
         assert_clean_status(lab)
