@@ -7,6 +7,7 @@ import select
 import signal
 import subprocess
 import sys
+import time
 from io import FileIO
 from os import pidfd_open
 from pathlib import Path
@@ -15,6 +16,7 @@ from fs.errors import NotConfirmed
 from fs.kernel import _libc
 
 _STOP_WITHIN_S = 5.0
+_SLOW_FACTOR = 6
 
 
 class PreloadedProgram:
@@ -46,6 +48,21 @@ class PreloadedProgram:
         process, self._waiting = self._waiting, None
         if process is not None:
             process.communicate()  # The end of its input ends it.
+
+
+class StartDeadline:
+    """A process may be blocked for `within_s`. One that uses or awaits a CPU is only slow, and gets more time."""
+
+    def __init__(self, within_s: float) -> None:
+        self._within_s = within_s
+        self._began_s = self._active_s = time.monotonic()
+
+    def has_passed(self, pid: int | None) -> bool:
+        now_s = time.monotonic()
+        is_late = now_s - self._began_s > self._within_s / 2
+        if is_late and _libc.try_read_text(f"/proc/{pid}/stat").rpartition(") ")[2].startswith("R"):
+            self._active_s = now_s
+        return now_s > min(self._active_s + self._within_s, self._began_s + _SLOW_FACTOR * self._within_s)
 
 
 def process_works(pid: int | None, name: str) -> bool:

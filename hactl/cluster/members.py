@@ -74,6 +74,8 @@ class ClusterFacts:
     restoring: frozenset[str] = frozenset()
     """Nodes that node watch was asked to restore, and has shown no view since."""
     orders: Orders = field(default_factory=Orders)
+    overdue_ms: int = 0
+    """The silence after which a node counts as failed."""
 
     @property
     def maintenance(self) -> bool:
@@ -266,7 +268,14 @@ class MemberReports:
                 overdue_unix_ms=unix_ms(self._overdue_ms.get(name)),
             )
         return ClusterFacts(
-            me=self.me, term=term, base=base, now_ms=now_ms, now_unix_ms=now_unix_ms, nodes=members, contested=rivals
+            me=self.me,
+            term=term,
+            base=base,
+            now_ms=now_ms,
+            now_unix_ms=now_unix_ms,
+            nodes=members,
+            contested=rivals,
+            overdue_ms=self.overdue_ms,
         )
 
     def _of_this_life(self, name: str, node: NodeView) -> bool:

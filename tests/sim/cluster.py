@@ -24,6 +24,7 @@ from hactl.cluster.history.store import History
 from hactl.cluster.witness import RECORD as WITNESS_RECORD
 from hactl.config.settings import Config
 from hactl.volume.record import Held, Records
+from hactl.volume.steps.activity import ThreadSample
 from hactl.volume.steps.turns import Turns
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.options import RESERVATION
@@ -369,6 +370,9 @@ def seams(world: World) -> Iterator[None]:
         assert world.current is not None, "shipped code runs outside a process"
         return world.current
 
+    def sample_thread(thread_id: int) -> ThreadSample:
+        return ThreadSample(runnable=world.now < process().host.kernel.busy_until)
+
     def disks() -> list[Disk]:
         return [listed(device, path) for device, path in process().host.paths.items()]
 
@@ -400,6 +404,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.health.upkeep.retired": list,
             "hactl.volume.health.upkeep.path_states": lambda devices: {device: {device: ""} for device in devices},
             "hactl.volume.health.upkeep.queueing_s": lambda luns: dict.fromkeys(luns, process().host.cluster.queue_s),
+            "hactl.volume.steps.activity.sample_thread": sample_thread,
             "hactl.volume.storage.disks.disks": disks,
             "hactl.volume.storage.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
             "hactl.volume.wiring.open_lun": lambda device, labelled: open_lun(process().host, device),

@@ -44,7 +44,7 @@ class Conditions(Observer):
             mount = host.kernel.mounts.get(volume)
             unreliable = path.cuts or path.lose_request or path.lose_reply or path.blind or path.late or path.unit.full
             held = mount is not None and (mount.frozen or mount.overloaded)
-            unfit = host.python_error or not host.kernel.connected or host.kernel.vlan
+            unfit = host.python_error or not host.kernel.connected or host.kernel.vlan or host.kernel.slow_ms
             faulty = unreliable or held or unfit or volume in self._cluster.damaged
             self._note((host, volume), bool(faulty), (path.logins, host.kernel.service_faults[volume]))
 

@@ -150,7 +150,7 @@ class Command:
     def end(self, result: Any) -> None:
         answer, self._answer = self._answer, None
         if answer is not None and self._session == self.path.session:
-            self.path.answered += not isinstance(result, PortError)
+            self.path.answered += self.operation == "write" and not isinstance(result, PortError)  # Only data counts.
             answer(result)
 
     def unsure(self, why: str) -> PortError:

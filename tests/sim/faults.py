@@ -215,6 +215,15 @@ class Faults:
         host.files.slow = True
         self._after(lasts, lambda: setattr(host.files, "slow", False))
 
+    def _slow_host(self, host: Host, lasts: float, dice: random.Random) -> None:
+        host.kernel.slow_ms = dice.choice((500.0, 5000.0, 8000.0))
+        self._after(lasts * PAUSE_FACTOR, lambda: setattr(host.kernel, "slow_ms", 0.0))
+
+    def _slow_failover(self, host: Host, lasts: float, dice: random.Random) -> None:
+        for other in self._cluster.hosts.values():
+            self._slow_host(other, max(lasts, 3000.0), dice)
+        self._lose(host, lasts, dice)
+
     def _refuse_state(self, host: Host, lasts: float, dice: random.Random) -> None:
         """Its state directory is full or read-only, or its own disk hangs.
 
@@ -484,6 +493,7 @@ class Faults:
             for mount in host.kernel.mounts.values():
                 mount.frozen = mount.overloaded = False
             host.files.slow = False
+            host.kernel.slow_ms = 0.0
             host.python_error = ""
             if host.name not in self.excused:
                 host.files.accept()

@@ -99,6 +99,9 @@ class Kernel:
         self.without_address: set[str] = set()
         self.service_faults: Counter[str] = Counter()
         """How often a fault has struck the service of each volume."""
+        self.slow_ms = 0.0
+        """The CPU time that each step of a start needs in addition."""
+        self.busy_until = 0.0
 
     def crash(self) -> None:
         self.mounts, self.dying = {}, []
@@ -264,6 +267,13 @@ class SimVolumeService(FakeService):
         slow = 10 if draw.random() < 0.02 else 1
         pause(self._host.world.current, draw.uniform(low_ms, high_ms) * slow)
 
+    def _compute(self) -> None:
+        world = self._host.world
+        began = world.now
+        while world.now < began + self._kernel.slow_ms:
+            self._kernel.busy_until = world.now + 100
+            pause(world.current, 100)
+
     def prepare(self) -> None:
         self._kernel.refusing.discard(self._name)
         self._kernel.without_link.discard(self._name)
@@ -279,6 +289,7 @@ class SimVolumeService(FakeService):
         kernel, path = self._kernel, self._path
         if self._name in kernel.mounts:
             return "was mounted"
+        self._compute()
         if kernel.in_use(path.unit.name):
             raise NotPossible(self._name, "the disk is in use", "try again")
         key = kernel.host.cluster.checker.key_of(self._host, self._name)
@@ -362,6 +373,7 @@ class SimVolumeService(FakeService):
         self.start_tracking()
 
     def start_tracking(self) -> None:
+        self._compute()
         self._must_be_mounted()
         self._work(1, 10)
         if self._host.python_error and self._name not in self._kernel.tracked:
@@ -369,6 +381,7 @@ class SimVolumeService(FakeService):
         self._kernel.tracked.add(self._name)
 
     def start_nfsd(self) -> bool:
+        self._compute()
         adopted = self.nfsd_runs()
         self._must_be_mounted()
         if self._name not in self._kernel.tracked | self._kernel.exported:

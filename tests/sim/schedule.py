@@ -63,6 +63,8 @@ FAULTS = {
     "pause-array": 3,
     "log-in-anew": 1,
     "slow-files": 2,
+    "slow-host": 2,
+    "slow-failover": 2,
     "silent-storage": 4,
     "refuse-state": 3,
     "reinstall": 2,

@@ -1,8 +1,11 @@
 """Hosts that are slow, or that pause briefly, keep their volumes."""
 
+import math
+
 import pytest
 
 from hactl.cli.hosts.timing_profiles import PROFILES
+from hactl.volume.steps import activity
 from nodewatch.config.timing import Timing
 
 from .scenario import scenario
@@ -27,3 +30,23 @@ def test_each_timing_profile_tolerates_its_pause(profile, pause_ms, stays, clock
             cluster.run(3000)
         cluster.until(lambda: cluster.server("v1"))
         assert (cluster.label(cluster.unit).epoch == epoch) is stays
+
+
+def test_a_slow_first_start_and_a_slow_failover_need_one_attempt_each():
+    with scenario() as cluster:
+        for host in cluster.hosts.values():
+            host.kernel.slow_ms = 7000
+        primary, backups = cluster.serve()
+        primary.crash()
+        cluster.until(lambda: cluster.server("v1") in backups)
+        assert not cluster.has_logged("makes no progress")
+
+
+def test_a_start_that_computes_for_ever_is_withdrawn(monkeypatch):
+    monkeypatch.setattr(activity, "WATCH_UNTIL_S", 8.0)
+    with scenario() as cluster:
+        primary, (looping, healthy) = cluster.serve()
+        looping.kernel.slow_ms = math.inf
+        primary.crash()
+        cluster.until(lambda: cluster.server("v1") is healthy)
+        assert cluster.has_logged(f"{looping.name} makes no progress (mounting)")

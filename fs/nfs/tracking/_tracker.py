@@ -18,7 +18,7 @@ from io import FileIO
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, Tolerated
-from fs.kernel._processes import PreloadedProgram, process_works, terminate
+from fs.kernel._processes import PreloadedProgram, StartDeadline, process_works, terminate
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room
 from fs.kernel.words import quote
@@ -164,11 +164,11 @@ class Tracker:
 
     def wait_ready(self, wanted: Tracking = Tracking.READY) -> None:
         """Returns when it looks for the kernel's pipe, or has it open. ATTACHED: only then."""
-        deadline = time.monotonic() + _READY_WITHIN_S
+        deadline = StartDeadline(_READY_WITHIN_S)
         while self.state() not in (wanted, Tracking.ATTACHED):
-            if self.pid() is None:
+            if (pid := self.pid()) is None:
                 raise FsError(self.volume, f"{self.name} exited immediately", f"see {self.log}")
-            if time.monotonic() > deadline:
+            if deadline.has_passed(pid):
                 raise NotConfirmed(self.volume, f"{self.name} did not become ready in time", f"see {self.log}")
             time.sleep(_POLL_S)
 

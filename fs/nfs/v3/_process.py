@@ -12,7 +12,7 @@ from pathlib import Path
 
 from fs.errors import FsError
 from fs.kernel import _libc
-from fs.kernel._processes import PreloadedProgram, process_works, terminate
+from fs.kernel._processes import PreloadedProgram, StartDeadline, process_works, terminate
 from fs.model import VolumeSpec
 from fs.nfs.v3 import _statd
 from fs.nfs.v3.monitored import StatdReport
@@ -61,9 +61,9 @@ class StatdProcess:
             return
         child = self._child = self.standby.begin()
         self._pid = child.pid
-        deadline_s = time.monotonic() + _READY_WITHIN_S
+        deadline = StartDeadline(_READY_WITHIN_S)
         while self.report().pid != child.pid:
-            if child.poll() is not None or time.monotonic() > deadline_s:
+            if child.poll() is not None or deadline.has_passed(child.pid):
                 self.stop()
                 raise FsError(self._spec.name, f"{_statd.NAME} did not start", f"see {self._log}")
             time.sleep(_POLL_S)

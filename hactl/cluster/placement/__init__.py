@@ -20,7 +20,7 @@ Rules
       fences it there. Not so where the disk fences nobody (`reserves`).
   P6  A node that does not come that far within the same time is revoked, like one whose daemon hangs.
   P7  Where every node needs longer than `PROGRESS_MS` for a step, none of them must lose the volume for ever: after as
-      many withdrawals as there are nodes the time is doubled.
+      many withdrawals as there are nodes that see the volume, the time is doubled.
   P8  A revoked node is restored only when it reports that it follows every order that names another node, or none. That
       it holds nothing is not enough: an older order to take a volume may still wait for it. Once node watch was asked
       to restore it, its revocation clears nothing until a view shows what came of that.

@@ -15,18 +15,22 @@ DOUBLED_MAX = 4
 """How often `PROGRESS_MS` is doubled at most."""
 
 
-def progress_table() -> list[TimingRow]:
+def progress_limit_ms(overdue_ms: int) -> int:
+    """A pause that the heartbeats tolerate must not count as a hang."""
+    return max(PROGRESS_MS, 2 * overdue_ms)
+
+
+def progress_table(overdue_ms: int) -> list[TimingRow]:
     """Rows for `hactl timing`: how long a volume waits for a node that hangs."""
-    worst = PROGRESS_MS + 2 * round(REPEAT_S * 1000)
+    best = progress_limit_ms(overdue_ms)
+    worst = best + 2 * round(REPEAT_S * 1000)
     because = (
-        f"PROGRESS_MS = {PROGRESS_MS} without a finished step, a disk reply or completed I/O; reports and "
-        f"decisions are at most {REPEAT_S:g} s apart; only if another node is ready"
+        f"max({PROGRESS_MS}, 2 * {overdue_ms}) without a finished step, a disk reply, completed I/O or use of a CPU; "
+        f"reports and decisions are at most {REPEAT_S:g} s apart; only if another node is ready"
     )
     return [
-        TimingRow("volume withdrawn from a node that hangs", PROGRESS_MS, worst, because),
-        TimingRow(
-            "node revoked that does not release it", 2 * PROGRESS_MS, 2 * worst, "as long again; then its lease ends"
-        ),
+        TimingRow("volume withdrawn from a node that hangs", best, worst, because),
+        TimingRow("node revoked that does not release it", 2 * best, 2 * worst, "as long again; then its lease ends"),
     ]
 
 
@@ -53,8 +57,8 @@ def stalled(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
     timer = plan.stalls.get(volume)
     if timer is None or timer.order != plan.table[volume].order:
         return False
-    doubled = min(plan.withdrawn.get(volume, 0) // len(facts.nodes), DOUBLED_MAX)
-    return facts.now_ms - timer.since_ms >= PROGRESS_MS << doubled
+    doubled = min(plan.withdrawn.get(volume, 0) // max(2, len(facts.reports_of(volume))), DOUBLED_MAX)
+    return facts.now_ms - timer.since_ms >= progress_limit_ms(facts.overdue_ms) << doubled
 
 
 def note_withdrawal(plan: PlacementPlan, volume: str, node: str, facts: ClusterFacts) -> PlacementPlan:

@@ -30,6 +30,7 @@ from hactl.volume.gate import GateKeeper
 from hactl.volume.health.full_pool import NO_SPACE, Refusals
 from hactl.volume.health.reclaim import ReclaimWatch
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
+from hactl.volume.steps.activity import ThreadActivity
 from hactl.volume.steps.departure import Departure
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
@@ -44,6 +45,15 @@ CPUs: this node may be the leader, or a virtual machine on the same host as the 
 GRACE_LOOK_S = 0.5
 """How long WATCH_GRACE waits for the service's thread. Only a silent disk may make that step overdue."""
 _WRITING_STEPS = (VolumeStep.ACQUIRE, VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT)
+_STARTING_STEPS = (
+    VolumeStep.LISTEN,
+    VolumeStep.MOUNT,
+    VolumeStep.TRACK,
+    VolumeStep.EXPORT,
+    VolumeStep.OPEN,
+    VolumeStep.RESTART,
+)
+"""The steps of a start that run on the service's thread."""
 
 
 def repair_advice(volume: str) -> str:
@@ -95,7 +105,8 @@ class Executor:
         self._sound_s, self._acquiring = self._now_s(), False
         self.departure = Departure(self._volume, self, gate)
         self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
-        self._service_thread = ThreadPoolExecutor(1, thread_name_prefix=f"fs-{self._volume}")
+        self._activity = ThreadActivity(self._now_s)
+        self._service_thread = ThreadPoolExecutor(1, f"fs-{self._volume}", initializer=self._activity.attach)
         self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
         self._health_thread = ThreadPoolExecutor(1, thread_name_prefix=f"health-{self._volume}")
 
@@ -112,6 +123,8 @@ class Executor:
 
     async def run(self, run: RunStep) -> StepDone | StepFailed:
         """Every exception becomes a StepFailed."""
+        if run.step in _STARTING_STEPS:
+            self._activity.begin_step()
         try:
             settled = await self._run(run)
         except Exception as failed:
@@ -199,12 +212,13 @@ class Executor:
         as long as there is to read and write, and the services get `UNITS_S` to stop."""
         if running is VolumeStep.ACQUIRE:
             return self.disk.answers
+        active = self._activity.progress() if running in _STARTING_STEPS else 0
         if running in (VolumeStep.MOUNT, VolumeStep.SEAL, VolumeStep.UNMOUNT) and self._service is not None:
-            return self._service.file_system.io_done()
+            return active + self._service.file_system.io_done()
         if running is VolumeStep.SHUT:
             waited_for = self._service.file_system.io_done() if self._long_calls and self._service is not None else 0
             return waited_for + round(min(self._now_s(), self._busy_until_s))
-        return 0
+        return active
 
     # -- threads -------------------------------------------------------------------------------------------------------
 

@@ -506,6 +506,16 @@ def test_where_every_node_is_slow_one_of_them_gets_the_time_that_it_needs() -> N
     raise AssertionError("it went round for ever")
 
 
+@pytest.mark.parametrize(("withdrawals", "overdue_ms", "limit_ms"), [(1, 800, 4000), (2, 800, 8000), (0, 5000, 10_000)])
+def test_the_limit_grows_with_the_timing_and_once_both_servers_were_too_slow(withdrawals, overdue_ms, limit_ms) -> None:
+    nodes = {"n1": node(), "n2": node(), "n3": MemberFacts(alive=True, report=replace(node().report, volumes={}))}
+    plan = replace(decide(facts(**nodes)), withdrawn={"v1": withdrawals})
+    nodes["n1"] = taking(plan.table["v1"])
+    for passed_ms, primary in ((0, "n1"), (limit_ms - 1, "n1"), (limit_ms, "")):
+        plan = decide(replace(facts(100_000 + passed_ms, **nodes), overdue_ms=overdue_ms), plan)
+        assert plan.table["v1"].node == primary
+
+
 def test_a_revoked_node_keeps_what_nobody_else_could_take() -> None:
     """Found by the simulation: a new leader, whose own storage was silent, waited for the only healthy node to release
     the volume, and that one for its lease."""

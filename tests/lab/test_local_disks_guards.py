@@ -1,0 +1,64 @@
+"""On local disks, a slow start is not taken for a hung one, and `--force` spares the disks that volumes need."""
+
+import pytest
+
+from hwlab.cluster.faults import inject
+from hwlab.cluster.setup import serve, status, wait_until
+from tests.lab.labs import served_lab
+
+pytestmark = [pytest.mark.lab, pytest.mark.long]
+SETTINGS = "--export none --format --address 10.77.1"
+WRAPPER = "/usr/local/sbin/udevadm"
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with served_lab("diskguards", "local") as made:
+        yield made
+
+
+def volume(lab, name="v1"):
+    return next((found for found in status([lab.hosts["n1"]])["volumes"] if found["name"] == name), {})
+
+
+@pytest.mark.parametrize(("delay", "withdrawn"), [("nice sh -c 'while :; do :; done'", False), ("sleep 20", True)])
+def test_a_start_is_withdrawn_only_if_it_does_no_work(lab, delay, withdrawn):
+    """The assembly of a mirror waits for udevadm."""
+    target = lab.hosts[volume(lab)["next"]]
+    if "children" not in target.sh("ls /proc/thread-self/"):
+        pytest.skip("the kernel lacks CONFIG_PROC_CHILDREN")
+    script = f'#!/bin/sh\ncase "$*" in *--stop-exec-queue) timeout 12 {delay};; esac\nexec /usr/bin/udevadm "$@"\n'
+    target.command.put({WRAPPER: script.encode()}, mode=0o755)
+    target.sh(f"hactl volume move v1; rm {WRAPPER}", timeout_s=120)
+    serve(lab, print)
+    print(history := target.sh("hactl history"))
+    assert ("makes no progress" in history) is withdrawn
+    assert (volume(lab)["server"] != target.name) is withdrawn
+
+
+def test_after_a_reinstallation_only_the_leg_that_is_replaced_can_be_erased(lab):
+    n1, n2 = lab.hosts["n1"], lab.hosts["n2"]
+    n2.sh("mkfs.ext4 -q -L old /dev/ubdc")
+    added = n1.sh(f"hactl volume add v2 n1:ubdc n2:ubdc --witness n3 {SETTINGS}.51/24 --force", timeout_s=180)
+    assert 'erased n2:/dev/ubdc, which contained: ext4 "old"' in added
+    wait_until(lambda: len(volume(lab, "v2").get("data_on", ())) == 2, "both legs of v2", 240, every_s=2)
+    n1.sh("hactl volume stop v2", timeout_s=120)
+    n2.sh("systemctl stop hactl-nodewatch hactld && rm -r /var/lib/hactl /etc/rtslib-fb-target/pr; sync", timeout_s=120)
+    inject("kill", n2)
+    lab.up(print)
+    wait_until(lambda: "has no record of it" in n1.sh("hactl status"), "n2 to report its lost disks", 120, every_s=2)
+    wait_until(lambda: "sda" in n2.sh("ls /sys/block"), "n2 to log in")
+    checksum, replace = "head -c 8M /dev/ubdc | sha256sum", "volume replace-lun v1 n2 n2:"
+    before = n2.sh(checksum)
+    for command, why in (
+        (f"{replace}ubdc", "is a complete disk of volume v2"),
+        (f"{replace}ubdc2", "overlaps /dev/ubdc, which is a complete disk of volume v2"),
+        (f"{replace}sda", "hactl's iSCSI disk"),
+        (f"volume add v3 {min(volume(lab, 'v2')['devices']['n1'].split(', '))} {SETTINGS}.52/24", "of volume v2"),
+    ):
+        print(output := n1.sh(f"hactl {command} --force 2>&1; echo exit=$?", timeout_s=120))
+        assert why in output and "exit=1" in output
+    assert n2.sh(checksum) == before
+    assert "which contains: volume v1" in n1.sh(f"hactl {replace}ubdb --force --plan", timeout_s=120)
+    assert "which contained: volume v1" in n1.sh(f"hactl {replace}ubdb --force", timeout_s=400)
+    wait_until(lambda: volume(lab)["data_on"] == ["n1", "n2"], "both legs of v1", 240, every_s=2)
