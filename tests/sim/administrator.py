@@ -10,7 +10,7 @@ from enum import Enum
 from typing import TYPE_CHECKING
 
 from hactl.errors import HaError, NoAnswer
-from hactl.protocol.nodes import SetDrained, SetMaintenance, SetTiming
+from hactl.protocol.nodes import SetDrained, SetMaintenance, SetTiming, StopNode
 from hactl.protocol.placement import ConfirmOff, FenceNode, MoveVolume, StartVolume, StopVolume, UnfenceNode
 from nodewatch.config.options import POWER
 
@@ -41,6 +41,16 @@ class Reply(Enum):
     UNKNOWN = "unknown"
 
 
+def announce_shutdown(host: Host) -> None:
+    daemon = host.daemon
+
+    def request() -> None:
+        if daemon.ready and daemon.listening:
+            daemon.spawn(daemon.handlers.stand_by(StopNode()))
+
+    daemon.when_running(request)
+
+
 class Administrator:
     """Commands about one subject are given one after the other. An order is tried once, and a withdrawal until it
     succeeds. `lasts` is the time after which an order is withdrawn."""
@@ -66,6 +76,26 @@ class Administrator:
     def drain(self, host: Host, lasts: float) -> None:
         drain = SetDrained(node=host.name, on=True)
         self._order((Kind.DRAIN, host.name), drain, replace(drain, on=False), lasts)
+
+    def shut_down(self, host: Host) -> None:
+        """The host goes down whether or not its volumes were released in time, and boots again."""
+        subject = Kind.SHUTDOWN, host.name
+        if subject in self._busy:
+            return
+        self._busy.add(subject)
+        self._orders.standing[subject] = Order(possible=True)
+
+        def boot() -> None:
+            self._busy.discard(subject)
+            self._orders.standing[subject] = Order()
+            host.boot()
+
+        def go_down() -> None:
+            host.crash()
+            self._world.after(SWITCH_ON_AFTER_MS, boot)
+
+        announce_shutdown(host)
+        self._world.after(self._dice.uniform(0, 3000), go_down)
 
     def fence(self, host: Host, lasts: float, *, power: bool) -> None:
         """At most one node is off by order, so that the others keep a majority."""

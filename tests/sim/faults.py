@@ -11,8 +11,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from hactl.protocol.nodes import StopNode
-
 from .administrator import Administrator
 from .conditions import Conditions
 from .files import Refusal
@@ -42,16 +40,6 @@ MOMENT_WAIT_MS = 4000.0
 
 LASTING_CUT = "for good"
 """Names the cut of a path without end."""
-
-
-def announce_shutdown(host: Host) -> None:
-    daemon = host.daemon
-
-    def request() -> None:
-        if daemon.handlers is not None and daemon.handlers.node.nodewatch.view is not None:
-            daemon.spawn(daemon.handlers.stand_by(StopNode()))
-
-    daemon.when_running(request)
 
 
 class Faults:
@@ -117,6 +105,7 @@ class Faults:
             "maintenance": lambda: administrator.maintenance(lasts, expires=False),
             "timed-maintenance": lambda: administrator.maintenance(lasts, expires=True),
             "drain": lambda: administrator.drain(host, lasts),
+            "shut-down": lambda: administrator.shut_down(host),
             "fence": lambda: administrator.fence(host, lasts, power=False),
             "fence-power": lambda: administrator.fence(host, lasts, power=True),
             "confirm-off": lambda: administrator.confirm_off(host, lasts),

@@ -23,13 +23,14 @@ SPREAD_MS = 1000
 class Kind(Enum):
     MAINTENANCE = "maintenance mode"
     DRAIN = "drain"
+    SHUTDOWN = "shutdown"
     FENCE = "fence"
     POWER = "power fence"
     CONFIRMED_OFF = "confirm-off"
     STOP = "stop"
 
 
-NODE_KINDS = (Kind.DRAIN, Kind.FENCE, Kind.POWER, Kind.CONFIRMED_OFF)
+NODE_KINDS = (Kind.DRAIN, Kind.SHUTDOWN, Kind.FENCE, Kind.POWER, Kind.CONFIRMED_OFF)
 Subject = tuple[Kind, str]
 """The kind of an order, and the name of its node or volume."""
 MAINTENANCE: Subject = (Kind.MAINTENANCE, "")

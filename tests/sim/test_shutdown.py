@@ -6,7 +6,7 @@ from hactl import node
 from hactl.cluster.placement.copies import Copies
 from hactl.protocol.phases import VolumePhase
 
-from .faults import announce_shutdown
+from .administrator import announce_shutdown
 from .test_hangs import machine, server
 from .test_storage import backups, cut, run, running
 
