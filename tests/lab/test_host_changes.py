@@ -7,14 +7,18 @@ from contextlib import contextmanager
 import pytest
 
 from hwlab.cluster.setup import status, wait_until
-from hwlab.image.archive import Archive
 from hwlab.machines.topology import LAN, SAN, HostRole
 from tests.lab.labs import served_lab, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 ADD = "hactl volume add v2 n1:/dev/ubdc n2:{} --witness n3 --address 10.77.1.51/24 --clients 10.77.1.0/24 --format 2>&1"
-FIREWALL = "nft 'table inet test {{ chain input {{ type filter hook input priority 0; {}; }}; }}'"
+# User-Mode Linux has no netfilter tables for IP.
+FIREWALL = """for link in lan san; do
+    tc qdisc replace dev $link clsact
+    tc filter add dev $link ingress pref 7 protocol ip {} action drop
+done"""
+NO_FIREWALL = "for link in lan san; do tc filter delete dev $link ingress pref 7; done"
 THIN = """
 modprobe dm-thin-pool
 dmsetup create meta --table '0 16384 linear /dev/ubdc 0'
@@ -27,12 +31,8 @@ POOL = "thin-pool /dev/mapper/meta /dev/mapper/data 128 0 1 error_if_no_space"
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory):
+def lab():
     with served_lab("hostchanges", "local") as made:
-        third, archive = made.hosts["n3"], Archive("bookworm", tmp_path_factory.mktemp("apt"))
-        for deb in archive.missing(["nftables"], third.sh("cat /var/lib/dpkg/status")):
-            third.command.put({"/run/tool.deb": deb})
-            third.sh("dpkg-deb --fsys-tarfile /run/tool.deb | tar --extract --keep-directory-symlink --directory /")
         yield made
 
 
@@ -91,13 +91,12 @@ def test_healthy_paths_are_tested_without_a_trace_in_the_kernel_log(lab):
 @pytest.mark.parametrize(
     ("rule", "check", "text"),
     [
-        ("tcp dport 9749 tcp flags == syn drop", "storage-port", "drops new connections"),
-        ("tcp dport 9749 tcp flags == syn reject with tcp reset", "storage-port", "rejects new connections"),
-        ("meta l4proto icmp meta length > 1400 drop", "storage-mtu", "loses packets of 1500 bytes"),
+        ("flower ip_proto tcp dst_port 9749 tcp_flags 0x2/0x12", "storage-port", "drops new connections"),
+        ("u32 match ip protocol 1 0xff match u16 1500 0xffff at 2", "storage-mtu", "loses packets of 1500 bytes"),
     ],
 )
 def test_a_filter_that_spares_the_sessions_is_reported_and_prevents_a_new_volume(lab, rule, check, text):
-    with changed(lab, lab.hosts["n3"], FIREWALL.format(rule), "nft flush ruleset"):
+    with changed(lab, lab.hosts["n3"], FIREWALL.format(rule), NO_FIREWALL):
         assert check in [finding["check"] for finding in doctor(lab)["findings"]]
         refusal = lab.hosts["n1"].sh(f"! {ADD.format('/dev/ubdc')}", timeout_s=120)
         assert f"on n2, the storage path to n3 at 10.77.1.13 port 9749 {text}" in refusal
@@ -114,7 +113,7 @@ def test_a_storage_link_is_missed_and_may_return_with_another_name_and_mac_addre
 
 def test_clients_follow_a_new_mac_address_of_the_primary(lab):
     node = server(lab)
-    node.sh(f"ip link set {interface(node, LAN)} address 02:00:00:00:08:08")
+    node.sh("ip link set $1 down && ip link set $1 address 02:00:00:00:08:08 up", interface(node, LAN))
     await_health(lab)
 
 
@@ -136,6 +135,16 @@ def test_a_full_thin_pool_and_a_shrunk_device_are_named(lab):
     node, reload = lab.hosts["n2"], 'dmsetup reload $1 --table "$2" && dmsetup resume $1'
     node.sh(THIN, POOL)
     lab.hosts["n1"].sh(ADD.format("/dev/mapper/thin"), timeout_s=180)
+    # The first copy fills the pool only if it goes to n2, which depends on the random WWIDs.
+    wait_until(lambda: status([node])["volumes"][-1]["name"] == "v2", "the new volume", 60)
+    wait_until(lambda: status([node])["volumes"][-1]["state"] == "serving", "the new volume to be served", 120)
+
+    def is_copied_or_full():
+        return len(status([node])["volumes"][-1]["data_on"]) == 2 or "out_of_data" in node.sh("dmsetup status pool")
+
+    wait_until(is_copied_or_full, "the first copy to end", 180, every_s=2)
+    primary = lab.hosts[status([node])["volumes"][-1]["server"]]
+    primary.sh("dd if=/dev/zero of=/srv/v2/fill bs=1M count=150 conv=fsync", timeout_s=120)
     await_problem(lab, "on n2, the thin pool pool below")
     node.sh(reload, "pool", f"0 1048576 {POOL}")
     await_health(lab)
