@@ -12,7 +12,7 @@ from tests.lab.labs import served_lab, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
-ADD = "hactl volume add v2 n1:/dev/ubdc n2:{} --witness n3 --address 10.77.1.51/24 --clients 10.77.1.0/24 --format 2>&1"
+ADD = "hactl volume add v2 n1:{0} n2:{0} --witness n3 --address 10.77.1.51/24 --clients 10.77.1.0/24 --format 2>&1"
 # User-Mode Linux has no netfilter tables for IP.
 FIREWALL = """for link in lan san; do
     tc qdisc replace dev $link clsact
@@ -25,7 +25,7 @@ dmsetup create meta --table '0 16384 linear /dev/ubdc 0'
 dmsetup create data --table '0 2000000 linear /dev/ubdc 16384'
 dmsetup create pool --table "0 262144 $1"
 dmsetup message pool 0 'create_thin 0'
-dmsetup create thin --table '0 524288 thin /dev/mapper/pool 0'
+dmsetup create leg --table '0 524288 thin /dev/mapper/pool 0'
 """
 POOL = "thin-pool /dev/mapper/meta /dev/mapper/data 128 0 1 error_if_no_space"
 
@@ -134,19 +134,11 @@ def test_a_host_with_a_new_identity_and_an_earlier_clock_still_serves(lab):
 def test_a_full_thin_pool_and_a_shrunk_device_are_named(lab):
     node, reload = lab.hosts["n2"], 'dmsetup reload $1 --table "$2" && dmsetup resume $1'
     node.sh(THIN, POOL)
-    lab.hosts["n1"].sh(ADD.format("/dev/mapper/thin"), timeout_s=180)
-    # The first copy fills the pool only if it goes to n2, which depends on the random WWIDs.
-    wait_until(lambda: status([node])["volumes"][-1]["name"] == "v2", "the new volume", 60)
-    wait_until(lambda: status([node])["volumes"][-1]["state"] == "serving", "the new volume to be served", 120)
-
-    def is_copied_or_full():
-        return len(status([node])["volumes"][-1]["data_on"]) == 2 or "out_of_data" in node.sh("dmsetup status pool")
-
-    wait_until(is_copied_or_full, "the first copy to end", 180, every_s=2)
-    primary = lab.hosts[status([node])["volumes"][-1]["server"]]
-    primary.sh("dd if=/dev/zero of=/srv/v2/fill bs=1M count=150 conv=fsync", timeout_s=120)
+    # The first copy goes from the smaller device to the larger one, and so fills the pool.
+    lab.hosts["n1"].sh("dmsetup create leg --table '0 491520 linear /dev/ubdc 0'")
+    lab.hosts["n1"].sh(ADD.format("/dev/mapper/leg"), timeout_s=180)
     await_problem(lab, "on n2, the thin pool pool below")
     node.sh(reload, "pool", f"0 1048576 {POOL}")
     await_health(lab)
-    node.sh(reload, "thin", "0 262144 thin /dev/mapper/pool 0")
+    node.sh(reload, "leg", "0 262144 thin /dev/mapper/pool 0")
     await_problem(lab, "has shrunk to 128 MiB")
