@@ -3,7 +3,8 @@
 import pytest
 
 from hwlab.cluster.setup import serve
-from hwlab.machines.topology import HostRole
+from hwlab.machines.topology import QEMU, HostRole
+from hwlab.runner.drillfile import LoadSettings
 from tests.lab.kernel_log import assert_kernels_stay_quiet
 from tests.lab.labs import assert_valid, served_lab
 from tests.lab.stock_hosts import assert_clean_status, unlisted_differences
@@ -16,6 +17,8 @@ BOOTS = (
 )
 ALL = (*BOOTS, "local-apt-upgrade", "local-key-rotation")
 DRILLS = {"debian12": ALL, "debian13": ALL, "smp": ALL, "vm": BOOTS}
+LIGHT = LoadSettings(record_pause_ms=80, names_pause_ms=400, warm_up_records=20)
+"""A stock host needs the CPU to boot. The lock is contended at the full rate. In QEMU, every drill lightens its load."""
 
 
 @pytest.fixture(scope="module")
@@ -42,4 +45,4 @@ def test_stock_hosts(lab, case):
         assert_legs_equal(lab)
         assert_clean_status(lab)
     else:
-        assert_valid(lab, case)
+        assert_valid(lab, case, load=None if lab.topology.driver == QEMU else LIGHT)
