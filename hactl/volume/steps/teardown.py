@@ -1,6 +1,6 @@
 """The last resort at a shutdown: removes the mirrors that hactld has left assembled. hactld must have ended.
 
-Without hactld, the guard of a mirror holds a failed write for ever, and both the unmount and the kernel's reboot would
+Without hactld, the guard of a mirror holds a failed write indefinitely. Both the unmount and the kernel's reboot would
 wait for it. Other kinds of storage fail such a write, so systemd can unmount them.
 
 No label is written. If the legs have to be cut, the next owner finds the disks as after a power loss of this node.

@@ -210,18 +210,20 @@ class LocalDisks:
         """Updates `kept_secrets` after a change of the cluster key, and returns the sessions to replace.
 
         A session reconnects with the secret that it began with, and a new session would lack the reservation. A used
-        one is therefore kept. An unused one is replaced one look later, when its target expects the new secret."""
+        one is therefore kept. An unused one is replaced one look later, when its target expects the new secret. A
+        broken one must be able to reconnect too, because a restarted iscsid refuses its logout until then."""
         old = {
             wwid: session
             for wwid, session in sessions.items()
             if wwid in logins and session.secret != logins[wwid].credentials.secret
         }
+        unused = {wwid for wwid, session in old.items() if not self._is_used(wwid, session)}
         self.kept_secrets = {
             wwid: (session.secret, session.target_secret)
             for wwid, session in old.items()
-            if self._is_used(wwid, session)
+            if wwid not in unused or not session.working
         }
-        before, self._outdated = self._outdated, old.keys() - self.kept_secrets.keys()
+        before, self._outdated = self._outdated, unused
         return set(before).intersection(self._outdated)
 
     def _is_used(self, wwid: str, session: IscsiSession) -> bool:

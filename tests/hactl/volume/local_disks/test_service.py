@@ -51,6 +51,12 @@ def test_sessions_keep_their_secrets_until_their_volume_has_left(kernel):
     assert kernel.log_out.call_count == kernel.log_in.call_count == 3
 
 
+def test_a_broken_session_may_reconnect_with_its_old_secret(kernel):
+    backup, kernel.sessions()[W].working = node(kernel, "n1"), False
+    look(backup)
+    assert backup.kept_secrets.keys() == {W}
+
+
 def test_a_target_admits_an_old_secret_only_while_its_node_reports_it(kernel):
     primary, third = node(kernel, "n1", [SimpleNamespace(wwids=(A, B, W))]), node(kernel, "n3")
     look(primary)
