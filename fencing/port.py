@@ -156,6 +156,8 @@ class Lun:
     nexus: bytes = b""
     quiet: Callable[[], AbstractContextManager[None]] = nullcontext
     labelled: bool = True
+    await_rival: Callable[[], None] | None = None
+    """Waits for the end of another node's reservation command, on a target that hangs if it is preempted meanwhile."""
 
     def close(self) -> None:
         self.port.close()

@@ -88,7 +88,7 @@ from fencing.errors import (
     Refused,
 )
 from fencing.label import COPIES, RESTORED, FoundLabel, Label, age, common_label
-from fencing.model import OUR_TYPE, PROBE_EPOCH, Identity, ReservationState
+from fencing.model import OUR_TYPE, PROBE_EPOCH, Identity, Key, ReservationState
 from fencing.port import Lun, evict
 
 Intent = Callable[[int], None]
@@ -335,6 +335,8 @@ class Contest:
         self._stopwatch = stopwatch
         self._force = force
         self._limit = limit
+        self._served = served
+        self._awaited: set[int] = set()
         self._entered = False
         self._tried: Counter[Action] = Counter()
         self._failure: PortError | None = None
@@ -355,10 +357,21 @@ class Contest:
                     raise LostRace(step.reason, device=self.wwid)
                 case Foreign():
                     raise ForeignOwner(step.keys, device=self.wwid, detail=step.reason)
+                case Preempt() if self._lun.await_rival and self._may_be_fencing(step.victim):
+                    self._awaited.add(step.victim)
+                    self._stopwatch.time(self.wwid, "preempt", self._lun.await_rival)
                 case Register() | Reserve() | Preempt() | Unregister():
                     self._try(step, state)
                 case _ as unreachable:
                     assert_never(unreachable)
+
+    def _may_be_fencing(self, victim: int) -> bool:
+        """A node whose epoch is not in the label yet may have a command running. It reads before its next one, and
+        gives up when it sees this node's key, so one wait is enough."""
+        rival = Key.parse(victim)
+        if self._served is None or victim in self._awaited or not rival.belongs_to(self._key.cluster_tag):
+            return False
+        return rival.node != self._key.node and rival.epoch > self._served
 
     def _observe(self) -> ReservationState:
         for attempt in range(1, REPEATS_MAX + 1):

@@ -24,6 +24,7 @@ from fencing.devices._nvme_paths import NvmePaths
 from fencing.devices._scsi_paths import BlockPaths, one_command_at_a_time, path_names, state_of
 from fencing.devices._sgutils import SgPort
 from fencing.devices.multipath import MultipathPort
+from fencing.devices.scsi import LIO_WWID_PREFIX
 from fencing.errors import CONFLICT, LabelError, NotDelivered, OutcomeUnknown, Refused, is_shortage
 from fencing.label import (
     BLOCK_BYTES,
@@ -44,6 +45,8 @@ RECORDS_OFFSET, RECORDS_END = MIB + (128 << 10), 3 * MIB
 LABEL_AREA_END = 4 * MIB
 QUIET_S = 0.5
 """udev is done with a disk in some 50 ms."""
+RIVAL_S = 1.0
+"""How long LIO gets to finish a reservation command, which includes a synchronous write of a file."""
 SECTOR_BYTES = 512
 """The unit of sizes in sysfs, whatever the disk's own sectors have."""
 
@@ -250,6 +253,7 @@ def open_lun(device: str, *, labelled: bool = True) -> Lun:
         nexus=nexus,
         quiet=labels.quiet,
         labelled=labelled,
+        await_rival=partial(time.sleep, RIVAL_S) if name.startswith(LIO_WWID_PREFIX) else None,
     )
 
 
@@ -263,7 +267,7 @@ def _open_paths(path: str, wwid: str) -> ReservationPort:
         return MultipathPort(path, BlockPaths(wwid, head=True))
     if len(path_names(wwid)) > 1:
         return MultipathPort(path, BlockPaths(wwid, head=False, data=name), mapped=False)
-    return open_port(path)
+    return SgPort(path, only_path=True)
 
 
 def open_port(device: str) -> ReservationPort:

@@ -13,7 +13,7 @@ from functools import partial
 from fencing import errors
 from fencing.devices import _sgpt, scsi
 from fencing.devices._device_file import DeviceFile
-from fencing.devices._device_mapper import attribute
+from fencing.devices._device_mapper import SYS_BLOCK, attribute
 from fencing.devices._sgpt import TIMEOUT, TRANSPORT_ERROR, SgCommands
 from fencing.errors import CONFLICT, NotDelivered, OutcomeUnknown, PortError, Refused
 from fencing.model import Capabilities, PrType, ReservationState
@@ -64,12 +64,15 @@ _MEANINGS: dict[int, tuple[str, type[PortError]]] = {
 class SgPort(DeviceFile):
     """One SCSI device: a ReservationPort. Used by one thread at a time; a call may block for a minute (SG_IO)."""
 
-    def __init__(self, device: str, commands: SgCommands | None = None) -> None:
+    def __init__(self, device: str, commands: SgCommands | None = None, *, only_path: bool = False) -> None:
         """OSError if it cannot be opened; nothing is sent to the device yet."""
         super().__init__(device)
         self._commands = commands or SgCommands()
         self._lists_keys_only = False
         self._name = os.path.basename(os.path.realpath(device))
+        self._is_lio = attribute(self._name, "device/wwid").startswith(scsi.LIO_WWID_PREFIX)
+        self._keeps_nexus = self._is_lio and only_path and _is_iscsi(self._name)
+        """LIO binds a registration to the ISID, which lasts as long as this device. `read` then shows its loss."""
         self._key = 0
         self._errors: str | None = None
         """The kernel's count of failed commands when this nexus was last known to have `_key`."""
@@ -95,16 +98,25 @@ class SgPort(DeviceFile):
     def confirm(self, key: int) -> bool:
         """A new nexus answers its first command with a UNIT ATTENTION, which the kernel counts for any sender."""
         now_s = time.monotonic()
-        if key == self._key and (self._errors == self._error_count() or now_s < self._asked_s + CONFIRM_EVERY_S):
+        if key == self._key and (
+            self._keeps_nexus or self._errors == self._error_count() or now_s < self._asked_s + CONFIRM_EVERY_S
+        ):
             return True
+        # LIO hangs if a PREEMPT meets a successful REGISTER of its victim, so it gets one that a registrant is refused.
+        # A standby path is asked all the time, and would fill the kernel log with these conflicts.
+        registered = not self._has_key(0) if self._is_lio and not self.on_standby() else self._has_key(key)
+        self._key, self._errors = key if registered else 0, self._error_count()
+        if registered:
+            self._asked_s = now_s
+        return registered
+
+    def _has_key(self, key: int) -> bool:
         try:
             self.register(key, key)
         except Refused as error:
             if not error.conflict:
                 raise
-            self._key = 0
             return False
-        self._asked_s = now_s
         return True
 
     def on_standby(self) -> bool:
@@ -190,6 +202,10 @@ class SgPort(DeviceFile):
         if category:
             unnamed = f"unnamed failure (libsgutils2 category {category})", OutcomeUnknown
             raise self.error(operation, *_MEANINGS.get(category, unnamed), own_key)
+
+
+def _is_iscsi(name: str) -> bool:
+    return (SYS_BLOCK / name / "device/../../iscsi_session").exists()
 
 
 def on_standby(device: str) -> bool:

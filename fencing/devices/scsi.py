@@ -24,6 +24,8 @@ OUT_PREEMPT_AND_ABORT = 0x05
 
 TEST_UNIT_READY = bytes(6)
 
+LIO_WWID_PREFIX = "naa.6001405"
+
 SCOPE_LU = 0
 LENGTH_MAX = 0xFFFF
 """The allocation length of PERSISTENT RESERVE IN has 16 bits."""

@@ -1,6 +1,6 @@
 """Tells hactl's comparison of a mirror's legs from the checks that other programs start, such as Debian's checkarray.
 
-md keeps only the figures of its last action, whoever started it. A file therefore says that hactl's comparison runs,
+md keeps only the figures of its last action, and not its origin. A file therefore says that hactl's comparison runs,
 and later has its result. It outlasts a restart of hactld.
 """
 

@@ -100,7 +100,6 @@ def _with_local_disks(facts: HostFacts) -> HostFacts:
         facts,
         target_lacks=lacks("python3-rtslib-fb", find_spec("rtslib_fb") is not None, _target.MODULES),
         initiator_lacks=lacks("open-iscsi", not missing_tool("iscsiadm"), _initiator.MODULES),
-        cpus=os.cpu_count() or 0,
     )
 
 

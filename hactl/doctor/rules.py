@@ -92,6 +92,7 @@ class HostFacts:
     initiator_lacks: tuple[str, ...] = ()
     """What the host lacks to export a local disk, and to log in to one."""
     cpus: int = 0
+    """Only 0.3.0 sends this."""
 
 
 Hosts = Mapping[str, HostFacts]
@@ -103,7 +104,6 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "module": _INSTALL_MODULE,
         "nsm-hostnames": _RESET_NSM,
         "local-disks": "install that; see docs/manual/local-disks.md",
-        "one-cpu": "give every host with a local disk or a mirror witness at least two CPUs",
         "program": "{what}",
         "state-directory": "free up space there, or repair the file system; until then this node cannot take a volume",
         "multipath-queue": "set `no_path_retry 24` (for a mirror, `fail`) in the section `overrides` of "
@@ -330,9 +330,6 @@ def _local_disks(hosts: Hosts, volumes: Collection[VolumeStatus]) -> Iterator[Ho
         if lacks and (used or not shared_disks(hosts)):
             says = f"it cannot share local disks without {', '.join(lacks)}"
             yield _finding(Weight.ERROR if used else Weight.NOTE, "local-disks", [name], says)
-        if used and host.cpus == 1:
-            says = "it has one CPU, so LIO can hang it if two nodes send reservation commands at the same moment"
-            yield _finding(Weight.ERROR, "one-cpu", [name], says)
 
 
 def shared_disks(hosts: Hosts) -> dict[str, dict[str, DiskFacts]]:

@@ -44,7 +44,7 @@ def test_a_repeated_or_wrong_command_changes_nothing(lab):
         assert why in output and "exit=0" not in output, output
     assert disks(lab) == before and n1.sh("ls /var/lib/hactl/disks").count(".json") == 1
     found = json.loads(n1.sh("hactl doctor --json", timeout_s=120, check=False))["findings"]
-    assert {each["check"] for each in found if each["weight"] != "note"} == {"one-cpu"}
+    assert {each["check"] for each in found if each["weight"] != "note"} == set()
 
 
 def test_only_the_servers_can_log_in_and_no_report_has_a_secret(lab):

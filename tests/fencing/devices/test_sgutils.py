@@ -136,6 +136,15 @@ def test_a_registration_is_confirmed_only_after_an_error_and_not_at_every_check(
     assert seen == [(True, 1), (True, 2), (True, 2), (False, 3)]
 
 
+@pytest.mark.parametrize(("answer", "registered"), [(CONFLICT, True), (0, False)])
+def test_lio_confirms_a_registration_without_changing_it(port, monkeypatch, answer, registered) -> None:
+    monkeypatch.setattr("fencing.devices._sgutils.attribute", lambda name, path: "naa.6001405abc")
+    monkeypatch.setattr(SgPort, "on_standby", lambda self: False)
+    made = port(answer)
+    assert made.confirm(0x11) is registered
+    assert library_of(made).parameters == scsi.out_parameters(0, 0, aptpl=True)
+
+
 def test_each_call_has_its_service_action(port) -> None:
     made = port(*[0] * 8)
     made.register(1, 2)

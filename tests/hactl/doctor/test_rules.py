@@ -125,14 +125,6 @@ def test_what_local_disks_need_is_an_error_only_where_they_are_used():
     assert found(without_san, [as_witness]) == [(Weight.ERROR, "python3-rtslib-fb")]
 
 
-@pytest.mark.parametrize(
-    ("cpus", "holders", "checks"), [(1, {"w": "n1"}, ["one-cpu"]), (2, {"w": "n1"}, []), (1, {}, [])]
-)
-def test_a_host_with_a_local_disk_needs_two_cpus(cpus, holders, checks):
-    found = findings(hosts(cpus=cpus), {}, [replace(VOLUME, hosts=holders)])
-    assert [(each.weight, each.check) for each in found] == [(Weight.ERROR, check) for check in checks]
-
-
 def test_the_names_of_cloned_hosts_and_disks_are_only_notes_without_a_san():
     system_disk, names = replace(DISK, contents=""), {"iSCSI initiator name": ("iqn.template",)}
     clone, without_disks = replace(HEALTHY, names=names, disks=(system_disk,)), replace(HEALTHY, names=names, disks=())

@@ -17,7 +17,7 @@ def always_flush(device: str) -> None:
     disk = _device_mapper.SYS_BLOCK / os.path.basename(device)
     for cache_type in disk.glob("device/scsi_disk/*/cache_type"):
         cache_type.write_text("temporary write back\n")
-    if drops_flushes(device):  # Somebody has switched flushes off in the block layer.
+    if drops_flushes(device):  # Another program has switched flushes off in the block layer.
         (disk / "queue/write_cache").write_text("write back\n")
     if drops_flushes(device):
         raise OSError(errno.EIO, "the kernel does not send flushes to this disk", device)

@@ -231,7 +231,7 @@ class LocalDisks:
         return held or bool(session.working and session.device and in_use(session.device))
 
     def _connect(self, login: Login, session: IscsiSession | None, *, replace: bool = False) -> None:
-        """Each new connection is rescanned: the kernel would never flush a disk that has gained a write cache."""
+        """Each new connection is rescanned, because its disk may have changed while its host was down."""
         if session is not None:
             if not replace or self._is_used(login.wwid, session):
                 if session.working and (not session.has_capacity or session != self._scanned.get(login.wwid)):
