@@ -269,6 +269,9 @@ def gained_cache(folder: Path) -> dict[str, object]:
             (rig.sysfs(leg) / "queue/write_cache").write_text("write through")
         rig.assemble()
         for leg, disk in rig.disks.items():
+            # Since Linux 6.12 at the latest, mappings inherit only the mode that the driver reports, not this setting.
+            for mode in rig.sysfs(leg).glob("holders/*/queue/write_cache"):
+                mode.write_text("write through")
             (rig.sysfs(leg) / "queue/write_cache").write_text("write back")
             rig.device.pass_flushes(leg, disk)
         before = {leg: rig.flushes(leg) for leg in rig.disks}
