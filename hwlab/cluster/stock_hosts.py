@@ -37,8 +37,8 @@ def log_in_to_targets(lab: Lab) -> None:
 def upgrade(host: Host, package: str) -> None:
     """Installs a package again with apt. dpkg calls its scripts exactly as it does for a newer version."""
     file = ensure_package(lambda _: None).file if package == "hactl" else _downloaded(host, package)
-    host.command.put({"/run/upgrade.deb": file})
-    script = "DEBIAN_FRONTEND=noninteractive apt-get --yes --reinstall install /run/upgrade.deb >&2 && sync"
+    host.command.put({(path := f"/run/{package}_upgrade.deb"): file})
+    script = f"DEBIAN_FRONTEND=noninteractive apt-get --yes --reinstall install {path} >&2 && sync"
     host.sh(script, timeout_s=APT_S)
 
 

@@ -9,7 +9,7 @@ from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import WritingClient, assert_all_there, served_lab
-from tests.lab.test_local_disks import assert_legs_equal
+from tests.lab.test_local_disks import assert_legs_equal, await_writes
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 SAVED = "/etc/rtslib-fb-target/saveconfig.json"
@@ -62,6 +62,15 @@ def test_the_primary_shuts_down_without_a_backup_node(lab):
         wait_until(lambda: volume(lab)["data_on"] == [primary.name], "the leg to be dropped")
         shut_down(primary)
     assert "releasing v1, which no other node can serve" in last_shutdown(primary)
+
+
+def test_packages_are_upgraded_on_a_primary_without_a_backup_node(lab):
+    with writing(lab) as (primary, backup):
+        inject("kill", backup)
+        wait_until(lambda: volume(lab)["data_on"] == [primary.name], "the leg to be dropped")
+        for package in ("open-iscsi", "rtslib", "hactl"):
+            inject(f"upgrade-{package}", primary)
+            await_writes(lab)
 
 
 def test_restarts_of_rtslib_and_open_iscsi_touch_only_the_hosts_own_targets(lab):
