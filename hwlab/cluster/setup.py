@@ -185,7 +185,7 @@ def configure(lab: Lab, nodes: Sequence[Host], log: LogFunction) -> None:
     found = in_parallel(read, nodes)
     if not any(found):
         log(f"cluster: configuring {', '.join(host.name for host in nodes)}")
-        nodes[0].command.run(init_argv(lab.topology, nodes))
+        nodes[0].command.run(init_argv(lab.topology, nodes), timeout_s=START_S)
         nodes[0].command.run(["sh", "-c", f"cat >>{CONFIG}"], input=further_sections(lab.topology).encode())
         for host in nodes:
             if host.role is HostRole.VOTER:
@@ -269,7 +269,7 @@ def once(nodes: Sequence[Host], what: str, argv: Sequence[str], log: LogFunction
     if nodes[0].command.run(["test", "-e", marker], check=False).status != 0:
         wait_for_leader(nodes)
         log(f"cluster: {shlex.join(argv)}")
-        nodes[0].command.run(argv, timeout_s=120)
+        nodes[0].command.run(argv, timeout_s=2 * START_S)
         nodes[0].sh(f"mkdir -p {MARKER_DIR} && touch {marker} && sync")
 
 

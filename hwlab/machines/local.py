@@ -35,8 +35,8 @@ from hwlab.paths import LogFunction, runtime_dir, state_dir
 
 # A whole lab boots in about 12 s on two idle cores, and in a minute if QEMU emulates its processors; a busy machine may
 # take several times as long. A key exchange alone takes an emulated processor a second.
-BOOT_TIMEOUT_S = {UML: 120, QEMU: 580}
-HANDSHAKE_S = {UML: ssh.HANDSHAKE_S, QEMU: 30}
+BOOT_TIMEOUT_S, SLOW_BOOT_TIMEOUT_S = 120, 580
+SLOW_HANDSHAKE_S = 30
 BOOT_NICENESS = 7
 """Of a QEMU guest until the next `up`. Its boot keeps a core busy for a minute, which the primary needs more."""
 
@@ -111,7 +111,8 @@ class LocalLab(Lab):
 
     def _wait_for(self, host: Host) -> None:
         try:
-            host.command.wait_reachable(BOOT_TIMEOUT_S[self.topology.driver])
+            slow = any(map(_is_slow, self.topology.hosts.values()))
+            host.command.wait_reachable(SLOW_BOOT_TIMEOUT_S if slow else BOOT_TIMEOUT_S)
         except LabLost as error:
             tail = "\n".join(host.console().splitlines()[-5:])
             raise LabLost(f"{error}; the end of its console:\n{tail}") from error
@@ -125,7 +126,7 @@ class LocalLab(Lab):
             runtime_dir(self.name) / f"ssh-{spec.name}",
             key_file=key_file(self.name),
             prefix=netns.entering(self.name),
-            handshake_s=HANDSHAKE_S[spec.driver],
+            handshake_s=SLOW_HANDSHAKE_S if _is_slow(spec) else ssh.HANDSHAKE_S,
             is_off=lambda: not power.processes(),
         )
         guest = Guest(lab=self.name, spec=spec, topology=self.topology)
@@ -237,6 +238,11 @@ def remove(lab: str, log: LogFunction) -> None:
             if directory.exists():
                 shutil.rmtree(directory)
         log(f"lab {lab}: removed")
+
+
+def _is_slow(host: HostSpec) -> bool:
+    """A stock host starts several hundred processes at its boot."""
+    return host.driver == QEMU or bool(host.system)
 
 
 def _make_sparse(path: Path, size_mb: int) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 from hwlab.checker import clocks
 from hwlab.checker.gather import HostClocks, Row, timed
 from hwlab.checker.history import key_epoch, key_node
+from hwlab.cluster.faults import BOOT_S
 from hwlab.errors import LabError, LabLost
 from hwlab.machines.protocols import Stage
 from hwlab.runner.drillfile import LoadSettings
@@ -19,7 +20,6 @@ from hwlab.scripts.stamps import BLOCKS_PER_NODE
 LOGS = "/run/hactl-drill"
 TARGET_READY = ["systemctl", "is-active", "--quiet", "hwlab-target.service"]
 WITNESS_READY = ["sh", "-c", "grep -qx 1 /sys/kernel/config/target/iscsi/*/tpgt_*/enable"]
-BACK_S = 90.0
 START_S = 60.0
 WARM_UP_S = 60.0
 STOP_S = 45.0
@@ -113,16 +113,16 @@ class Observers:
         """
         trouble = ""
         ready = WITNESS_READY if self._stage.target in self._stage.nodes.values() else TARGET_READY
-        end = time.monotonic() + BACK_S
+        end = time.monotonic() + BOOT_S
         while time.monotonic() < end:
             try:
-                if self._stage.exec(self._stage.target, ready, timeout_s=5).status == 0:
+                if self._stage.exec(self._stage.target, ready, timeout_s=30).status == 0:
                     self._watch_target(self._read_clock(self._stage.target))
                     return
                 trouble = "it exports nothing yet"
             except (LabError, NotReady) as error:
                 trouble = str(error)
-            time.sleep(0.2)
+            time.sleep(1.0 if ready is WITNESS_READY else 0.2)
         raise LabLost(f"{self._stage.target} is not observed after its restart: {trouble}")
 
     def target_events(self) -> list[Row]:

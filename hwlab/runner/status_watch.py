@@ -12,7 +12,8 @@ from hwlab.machines.ssh import in_parallel
 ASK_AFTER_MS = 3000.0
 """An ordinary failover has ended by then, so it is measured without any request."""
 PAUSE_S = 0.5
-ANSWER_S = 5.0
+ANSWER_S, SLOW_ANSWER_S = 5.0, 60.0
+"""Each timeout costs the node a new process, which a booting host cannot afford. It therefore gets longer next time."""
 
 
 class StatusWatch:
@@ -36,16 +37,18 @@ class StatusWatch:
             threading.Thread(target=self._watch, args=(node,), daemon=True).start()
 
     def _watch(self, node: str) -> None:
+        answer_s = ANSWER_S
         while not self._ended.wait(PAUSE_S):
             if self._stalled_ms() > ASK_AFTER_MS:
-                self._checks.append(self._check(node))
+                self._checks.append(check := self._check(node, answer_s))
+                answer_s = SLOW_ANSWER_S if check.status is None else ANSWER_S
 
-    def _check(self, node: str) -> StatusCheck:
+    def _check(self, node: str, answer_s: float) -> StatusCheck:
         submit_ms = clocks.now_ms()
         if node in self.absent:
             return StatusCheck(node=node, submit_ms=submit_ms, done_ms=submit_ms)
         try:
-            done = self._stage.exec(node, ["hactl", "status", "--check"], timeout_s=ANSWER_S)
+            done = self._stage.exec(node, ["hactl", "status", "--check"], timeout_s=answer_s)
         except LabError:
             return StatusCheck(node=node, submit_ms=submit_ms, done_ms=clocks.now_ms())
         output = (done.stdout + done.stderr).decode(errors="replace")

@@ -292,14 +292,14 @@ class WritingClient:
         return result
 
 
-def assert_valid(lab: Lab, drill: str, duration_s=None, runs=1, *, to_end=True, load=None) -> None:
+def assert_valid(lab: Lab, drill: str, duration_s=None, runs=1, *, to_end=True, adapt=None) -> None:
     """Play a drill and judge it; its reports stay in build/drills, by the process that ran the test.
 
     Without `to_end`, it ends before the killed node gets its power back. That is for the last test of a lab.
     """
     out = Path("build/drills", os.environ.get("PYTEST_XDIST_WORKER", ""))
     loaded = load_drill(drill, duration_s=duration_s)
-    loaded = replace(loaded, load=load or loaded.load)
+    loaded = adapt(loaded) if adapt else loaded
     if not to_end:
         steps = takewhile(lambda step: not (isinstance(step, FaultStep) and step.fault == "power-on"), loaded.step)
         loaded = replace(loaded, step=tuple(steps), end=replace(loaded.end, ready=()))

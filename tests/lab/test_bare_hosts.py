@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from hwlab.cluster.faults import BOOT_S
 from hwlab.cluster.setup import status, wait_until
 from hwlab.cluster.stock_hosts import log_in_to_targets
 from hwlab.image.archive import Archive, run
@@ -80,8 +81,8 @@ def assert_survives_its_server(lab):
     client.sh("echo more >>/mnt/v1/file", timeout_s=60)
     assert writer.end()["acknowledged"]
     server.power.on()
-    server.command.wait_reachable(120)
-    wait_until(lambda: all(node["ready"] for node in status(others)["nodes"]), f"{server.name} to return", 120)
+    server.command.wait_reachable(BOOT_S)
+    wait_until(lambda: all(node["ready"] for node in status(others)["nodes"]), f"{server.name} to return", BOOT_S, 2)
 
 
 @pytest.mark.parametrize("system", ["bookworm", "trixie"])

@@ -1,7 +1,11 @@
 """The life of ordinary hosts with local disks: power losses, reboots, shutdowns and upgrades."""
 
+from dataclasses import replace
+from functools import partial
+
 import pytest
 
+from hwlab.cluster.faults import BOOT_S
 from hwlab.cluster.setup import serve
 from hwlab.machines.topology import QEMU, HostRole
 from hwlab.runner.drillfile import LoadSettings
@@ -18,7 +22,13 @@ BOOTS = (
 ALL = (*BOOTS, "local-apt-upgrade", "local-key-rotation")
 DRILLS = {"debian12": ALL, "debian13": ALL, "smp": ALL, "vm": BOOTS}
 LIGHT = LoadSettings(record_pause_ms=80, names_pause_ms=400, warm_up_records=20)
-"""A stock host needs the CPU to boot. The lock is contended at the full rate. In QEMU, every drill lightens its load."""
+"""A stock host needs the CPU to boot. The lock is contended at the full rate. QEMU has a light load anyway."""
+
+
+def for_stock_hosts(lab, drill):
+    """The steps that wait for a host to boot get the time that a stock host needs."""
+    steps = (replace(s, deadline_s=BOOT_S) if getattr(s, "expect", "") in ("ready", "up") else s for s in drill.step)
+    return replace(drill, step=tuple(steps), load=drill.load if lab.topology.driver == QEMU else LIGHT)
 
 
 @pytest.fixture(scope="module")
@@ -45,4 +55,4 @@ def test_stock_hosts(lab, case):
         assert_legs_equal(lab)
         assert_clean_status(lab)
     else:
-        assert_valid(lab, case, load=None if lab.topology.driver == QEMU else LIGHT)
+        assert_valid(lab, case, adapt=partial(for_stock_hosts, lab))

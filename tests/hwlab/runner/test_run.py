@@ -199,7 +199,7 @@ def test_a_kernel_that_failed_is_told_with_its_own_words_and_makes_the_run_unkno
 def test_a_target_that_does_not_come_back_leaves_nothing_to_judge_by(
     play: Callable[..., tuple[DrillExit, World]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(observers, "BACK_S", 0.3)
+    monkeypatch.setattr(observers, "BOOT_S", 0.3)
     code, world = play("target stays down", text=TARGET_LOSS, tries=1)
     assert code is DrillExit.UNKNOWN
     assert "san1 is not observed after its restart" in reasons(world)
