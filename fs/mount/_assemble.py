@@ -12,8 +12,9 @@ from fs.errors import Busy, FsError, NotConfirmed, NotPossible
 from fs.kernel._device import busy, device_number, ensure_partition, is_free, kernel_name, mapped, mirror
 from fs.kernel._io_stats import io_done
 from fs.kernel._tools import installed, load_modules, run
-from fs.mount import lvm_metadata, snapshots
+from fs.mount import snapshots
 from fs.mount.lvm._activate import activate
+from fs.mount.lvm.metadata import without_move
 from fs.mount.snapshots import Group
 from fs.stack import KINDS, Stack
 
@@ -275,7 +276,7 @@ class Assembly:
             if stacks.needs_absent(run(volume, *stack.list_segments()), saved.read_text()):
                 raise NotPossible(volume, "some of its data is only on the new LUN", again)
             try:
-                restored = lvm_metadata.without_move(saved.read_text())
+                restored = without_move(saved.read_text())
             except ValueError as error:
                 raise NotPossible(volume, f"the move to the new LUN cannot be undone: {error}", again) from error
             if restored is not None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fs.mount.lvm_metadata import without_move
+from fs.mount.lvm.metadata import without_move
 
 INTERRUPTED = Path(__file__).with_name("interrupted_pvmove.txt").read_text()
 
