@@ -44,6 +44,7 @@ SHOW_EVERY_S = 15.0
 # Where files of hwlab/guest go, and their modes. Units (*.service) all go to etc/systemd/system.
 PLACES: Mapping[str, tuple[str, int]] = {
     "boot.sh": ("usr/lib/hwlab/boot.sh", 0o755),
+    "cached_disk.py": ("usr/lib/hwlab/cached_disk.py", 0o644),
     "iscsi-login.sh": ("usr/lib/hwlab/iscsi-login.sh", 0o755),
     "nvme-connect.sh": ("usr/lib/hwlab/nvme-connect.sh", 0o755),
     "nvmet.py": ("usr/lib/hwlab/nvmet.py", 0o644),
@@ -58,7 +59,7 @@ PLACES: Mapping[str, tuple[str, int]] = {
     "sshd.conf": ("etc/ssh/sshd_config.d/hwlab.conf", 0o644),
 }
 STOCK_ONLY = frozenset(("hwlab-stock.service", "stock.sh", "stock-differences.txt", "stock-packages.txt"))
-ENABLED = ("hwlab-boot", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-target", "multipathd", "ssh")
+ENABLED = ("hwlab-boot", "hwlab-cache", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-target", "multipathd", "ssh")
 
 # Parts of the keys: raise one when the code below builds something else from the same inputs.
 _BASE_RECIPE = 2

@@ -40,7 +40,7 @@ COMPILERS = ("bc", "bison", "flex", "gcc", "make")
 
 # What `make` installs besides, for tests: tests/contract/test_engine_port.py (a lab has a corosync of its own), and
 # tests/lab/test_rack.py, the tests of name lookups, and disks that lose their cache.
-MORE_PACKAGES = ("corosync", "ipmitool", "libnbd-bin", "libnfsidmap1", "nbdkit", "python3-venv")
+MORE_PACKAGES = ("corosync", "ipmitool", "libnfsidmap1", "nbdkit", "python3-venv")
 
 # Image, its base tree and the disks of one lab, with room for a second image while it is built.
 DISK_NEEDED_MB = 3000

@@ -41,11 +41,6 @@ class Guest:
         local = {self.directory / f"disk{number}.img": size for number, size in enumerate(self.spec.disks_mb, start=1)}
         return {lun_file(self.lab, lun.name): lun.size_mb for lun in self.luns} | local
 
-    @property
-    def cached_disks(self) -> list[Path]:
-        """The files that are behind a volatile write cache, beginning with the root disk."""
-        return [self.directory / "root.img", *self.disks] if self.spec.loses_cache else []
-
 
 def host_dir(lab: str, host: str) -> Path:
     """What this machine keeps of a host: its disk and its console."""

@@ -162,8 +162,6 @@ class GuestPower:
         self._guest.directory.mkdir(parents=True, exist_ok=True)
         emulator = uml if self._guest.spec.driver == UML else qemu
         program, *arguments = emulator.command(self._guest)
-        for disk in self._guest.cached_disks:
-            write_cache.start(disk, netns.entering(self._guest.lab))
         self._starter.write_text(_STARTER.replace("PROGRAM", program))
         self._starter.chmod(0o755)
         with (self._guest.directory / "console.log").open("ab") as console:
@@ -190,11 +188,9 @@ class GuestPower:
                 procs.set_niceness(pid, 0)
 
     def off(self) -> None:
-        if self._guest.cached_disks:
-            self.pause()  # Its end would close the disks, which flushes them.
-        for disk in self._guest.cached_disks:
-            write_cache.lose(disk)
         procs.kill_all(self.processes, self._name)
+        if self._guest.spec.loses_cache:
+            write_cache.lose(self._guest)
         self._command.forget()
 
     def pause(self) -> None:

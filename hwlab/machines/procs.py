@@ -42,9 +42,11 @@ def is_session_leader(pid: int) -> bool:
 def session_cpu_s(leader: int) -> float:
     """The processor time of all threads that live in the session of this process."""
     total_ns = 0
-    for pid in in_sessions([leader]):
-        with contextlib.suppress(OSError):  # it ended meanwhile
-            total_ns += sum(int(each.read_text().split()[0]) for each in Path(f"/proc/{pid}").glob("task/*/schedstat"))
+    for entry in Path("/proc").glob("[0-9]*"):
+        stat = _stat(int(entry.name))
+        if stat is not None and int(stat[_SESSION]) == leader:
+            with contextlib.suppress(OSError):  # it ended meanwhile
+                total_ns += sum(int(each.read_text().split()[0]) for each in entry.glob("task/*/schedstat"))
     return total_ns / 1e9
 
 
@@ -62,12 +64,6 @@ def started_by(program: Path) -> list[int]:
                 if wanted in (entry / "cmdline").read_bytes().split(b"\0", 4)[:4]:
                     found.append(int(entry.name))
     return sorted(found, key=lambda pid: not is_session_leader(pid))
-
-
-def in_sessions(leaders: Sequence[int]) -> list[int]:
-    """Returns the living processes in the sessions of these leaders."""
-    stats = {int(entry.name): _stat(int(entry.name)) for entry in Path("/proc").glob("[0-9]*")}
-    return [pid for pid, stat in stats.items() if stat and int(stat[_SESSION]) in leaders and stat[_STATE] not in "ZX"]
 
 
 def signal_untraced(pids: Iterable[int], number: signal.Signals) -> None:

@@ -75,7 +75,7 @@ class HostSpec:
     """The sizes of a node's local disks, which begin at /dev/ubdb, or in QEMU at /dev/vdc or /dev/sda."""
     disk_bus: Literal["virtio-blk", "virtio-scsi"] = "virtio-blk"
     loses_cache: bool = False
-    """Whether a power loss discards the unflushed writes of all its disks."""
+    """Whether its first local disk is /dev/nbd0, which discards its unflushed writes at a power loss."""
     cpus: int = 1
     routes: Mapping[str, str] = field(default_factory=dict)
     """The gateway for each destination, which is a subnet or `default`."""
@@ -464,8 +464,8 @@ def _check_drivers(topology: Topology, where: str) -> None:
             raise TopologyError(f"{where}: host {host.name}: `system` must be one of {', '.join(SYSTEMS)}")
         if not 1 <= host.cpus <= (1 if host.driver == SSH else CPUS_MAX):
             raise TopologyError(f"{where}: host {host.name}: `cpus` is for emulated hosts, from 1 to {CPUS_MAX}")
-        if host.loses_cache and host.driver != UML:
-            raise TopologyError(f"{where}: host {host.name}: `loses_cache` is for driver {UML!r}")
+        if host.loses_cache and (host.driver != UML or host.system or not host.disks_mb):
+            raise TopologyError(f"{where}: host {host.name}: `loses_cache` needs {UML!r}, `disks_mb` and no `system`")
         if host.disk_bus != "virtio-blk" and host.driver != QEMU:
             raise TopologyError(f"{where}: host {host.name}: `disk_bus` is for driver {QEMU!r}")
         if host.kernel:

@@ -7,7 +7,6 @@ import shutil
 from pathlib import Path
 
 from hwlab.errors import LabError
-from hwlab.image.archive import run
 from hwlab.image.nvme_kernel import nvme_kernel_dir
 from hwlab.image.uml_kernel import uml_kernels_dir
 from hwlab.machines import netns, write_cache
@@ -24,10 +23,8 @@ def command(guest: Guest) -> list[str]:
     if guest.spec.role is HostRole.TARGET:
         saved_reservations(guest).mkdir(parents=True, exist_ok=True)
     image = image_below(guest)
-    if guest.cached_disks and not (root := guest.cached_disks[0]).exists():
-        # The driver flushes the wrong file of a copy-on-write disk, so this host needs a complete copy.
-        run(["cp", "--sparse=always", str(image / "root.img"), f"{root}.new"])
-        os.rename(f"{root}.new", root)
+    if guest.spec.loses_cache:
+        write_cache.ensure(guest)
     if guest.spec.cpus > 1:
         kernel = nvme_kernel_dir(recorded(guest.lab).smp_kernel)
     elif guest.topology.needs_nvme_kernel(guest.spec):
@@ -63,6 +60,7 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
     arguments = [
         f"mem={guest.spec.memory_mb}M",
         *([f"ncpus={guest.spec.cpus}"] if guest.spec.cpus > 1 else []),
+        f"ubd0={guest.directory / 'root.cow'},{image / 'root.img'}",
         "root=/dev/ubda",
         # Catch system calls by seccomp if this machine can.
         "seccomp=auto",
@@ -79,9 +77,10 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
         f",mac={mac_address(guest.spec.name, network)}"
         for index, network in enumerate(guest.spec.networks)
     ]
-    plain = [f"{guest.directory / 'root.cow'},{image / 'root.img'}", *guest.disks]
-    cached = [write_cache.cached(disk) for disk in guest.cached_disks]
-    arguments += [f"ubd{number}={file}" for number, file in enumerate(cached or plain)]
+    disks = [f"ubd{number}={file}" for number, file in enumerate(guest.disks, start=1)]
+    if guest.spec.loses_cache:
+        disks[0] = f"hwlab.cache={','.join(write_cache.portal(guest))}"
+    arguments += disks
     if guest.spec.role is HostRole.TARGET:
         arguments.append(f"hwlab.saved={saved_reservations(guest)}")
     return arguments + common_arguments(guest, nic="vec", first_lun="/dev/ubdb")

@@ -8,6 +8,7 @@ from hwlab.checker.gather import kernel_failure
 from hwlab.cluster.client import degraded
 from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.image.package import MODULES_DIR
+from hwlab.machines.ssh import in_parallel
 from tests.lab.labs import WritingClient, served_lab
 from tests.lab.test_local_disks import assert_legs_equal
 
@@ -29,10 +30,7 @@ def lose_power(lab, survivor, other):
 
     await_records()
     epoch = volume()["epoch"]
-    for host in (survivor, other):
-        host.power.pause()
-    for host in (survivor, other):
-        host.power.off()
+    in_parallel(lambda host: host.power.off(), (survivor, other))
     survivor.power.on()
     wait_until(lambda: (now := volume())["epoch"] > epoch and now["state"] == "serving", "a new primary", 180, 1)
     other.power.on()
@@ -49,6 +47,7 @@ def lost_records(lab, rounds):
         else:
             servers.reverse()
         lose_power(lab, *servers)
+        print(time.strftime("%T"), f"power loss {number + 1}: {servers[0].name} served first")
     count = writer.end()["acknowledged"]
     data = client.command.run(["dd", "if=/mnt/v1/records", "iflag=direct", "bs=1M"], timeout_s=120).stdout
     assert count > rounds
@@ -72,8 +71,7 @@ def test_the_lab_catches_a_target_that_offers_fua_and_ignores_it():
         servers = [lab.hosts["n1"], lab.hosts["n2"]]
         for host in servers:
             host.sh(plant, f"{MODULES_DIR}/hactl/volume/storage/local_disks")
-        for host in servers:
-            host.power.off()
+        in_parallel(lambda host: host.power.off(), servers)
         serve(lab, print)
         assert "1" in servers[0].sh("cat /sys/block/sd*/queue/fua")
         lost = lost_records(lab, 3)

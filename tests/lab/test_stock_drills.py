@@ -39,11 +39,17 @@ def lab(request):
 
 @pytest.mark.parametrize(
     ("lab", "case"),
-    [(topology, case) for topology, drills in DRILLS.items() for case in ("healthy", *drills, "equal-legs")],
+    [
+        # pytest would run equal cases together, and boot each lab again for each of them.
+        pytest.param(topology, f"{topology} {case}", id=f"{topology}-{case}")
+        for topology, drills in DRILLS.items()
+        for case in ("healthy", *drills, "equal-legs")
+    ],
     indirect=["lab"],
     scope="module",
 )
 def test_stock_hosts(lab, case):
+    case = case.split()[1]
     if case == "healthy":
         serve(lab, print)
         for node in lab.with_role(HostRole.NODE):
