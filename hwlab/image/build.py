@@ -59,7 +59,16 @@ PLACES: Mapping[str, tuple[str, int]] = {
     "sshd.conf": ("etc/ssh/sshd_config.d/hwlab.conf", 0o644),
 }
 STOCK_ONLY = frozenset(("hwlab-stock.service", "stock.sh", "stock-differences.txt", "stock-packages.txt"))
-ENABLED = ("hwlab-boot", "hwlab-cache", "hwlab-modules", "hwlab-node", "hwlab-nvme", "hwlab-target", "multipathd", "ssh")
+ENABLED = (
+    "hwlab-boot",
+    "hwlab-cache",
+    "hwlab-modules",
+    "hwlab-node",
+    "hwlab-nvme",
+    "hwlab-target",
+    "multipathd",
+    "ssh",
+)
 
 # Parts of the keys: raise one when the code below builds something else from the same inputs.
 _BASE_RECIPE = 2
