@@ -26,7 +26,7 @@ def ensure(guest: Guest) -> None:
     """Starts the cache unless it has outlasted a clean shutdown, and returns when it listens."""
     if not procs.started_by(_pid_file(guest)):
         address, port = portal(guest)
-        server = ["nbdkit", "--pidfile", str(_pid_file(guest)), "--oldstyle", "--ipaddr", address, "--port", port]
+        server = ["nbdkit", "--pidfile", str(_pid_file(guest)), "--ipaddr", address, "--port", port]
         # The filter `fua` ends a flush in this machine's page cache, which outlives every guest.
         disk = ["--filter=cache", "--filter=fua", "file", str(next(iter(guest.disks))), "fuamode=discard"]
         detached = ["sh", "-c", 'exec "$@" >"$0" 2>&1', str(guest.directory / "cache.log"), "setsid", "--wait"]
