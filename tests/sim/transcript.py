@@ -197,8 +197,11 @@ def _change_of_disk(add: Add) -> Any:
     original = SimPort._change
 
     def change(self: SimPort, operation: str, call: Any) -> None:
-        original(self, operation, call)
         unit, host = self._path.unit, self._path.host
+        before = unit.state().registrants
+        original(self, operation, call)
+        if operation == "register" and unit.state().registrants == before:  # This is a readiness check.
+            return
         keys = [(Key.parse(each.key), each.holder) for each in unit.state().registrants]
         shown = [f"n{key.node} epoch {key.epoch}{' (holder)' * holder}" for key, holder in keys]
         volume = host.cluster.volumes[list(host.cluster.units.values()).index(unit)]

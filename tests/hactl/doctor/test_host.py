@@ -31,7 +31,7 @@ def test_a_state_directory_that_takes_no_file_is_reported(tmp_path: Path, monkey
 
 
 def test_one_host_is_counted_in_the_singular() -> None:
-    assert doctor._text([], [], [], 1).strip() == "1 host checked: nothing is wrong."
+    assert doctor._text([], [], [], [], 1).strip() == "1 host checked: nothing is wrong."
 
 
 @pytest.mark.parametrize(("ping_s", "stall_s"), [(2, 2 + 2 + 5), (0, 60 + 5)])
