@@ -1,6 +1,6 @@
-"""User-Mode Linux with NVMe, and optionally several CPUs, compiled once from Debian's source package and cached.
+"""A User-Mode Linux kernel with NVMe, compiled once from Debian's source package and cached.
 
-Debian's own User-Mode Linux has neither. In QEMU without KVM, two cores cannot run a cluster at its normal timing.
+Debian's own User-Mode Linux has no NVMe. In QEMU without KVM, two cores cannot run a cluster at its normal timing.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from hwlab.image.preconditions import COMPILERS
 from hwlab.paths import LogFunction, cache_dir
 
 OPTIONS = Path(__file__).with_name("nvme_kernel.config")
-SMP_OPTIONS = OPTIONS.with_name("smp_kernel.config")
 _PACKAGE = "linux-source-"
 
 
@@ -26,16 +25,15 @@ def nvme_kernel_dir(name: str) -> Path:
     return cache_dir() / "nvme-kernels" / name
 
 
-def ensure_nvme_kernel(log: LogFunction, *, smp: bool = False) -> str:
+def ensure_nvme_kernel(log: LogFunction) -> str:
     """Return the kernel's name in the cache, and compile it first if necessary. LabError if that fails."""
-    wanted = options(OPTIONS.read_text() + (SMP_OPTIONS.read_text() if smp else ""))
-    directory = nvme_kernel_dir(hashlib.sha256(repr(wanted).encode()).hexdigest()[:12])
+    directory = nvme_kernel_dir(hashlib.sha256(repr(options(OPTIONS.read_text())).encode()).hexdigest()[:12])
     with cache_locked(directory.parent, log):
         if not directory.exists():
             if missing := " ".join(name for name in COMPILERS if not shutil.which(name)):
-                raise PreconditionError(f"this lab compiles its kernel: apt-get install {missing}")
+                raise PreconditionError(f"a lab with NVMe compiles its kernel: apt-get install {missing}")
             with work_directory(directory.parent) as work:
-                _compile(_fetch(Path(work), log), Path(work, "made"), wanted, log)
+                _compile(_fetch(Path(work), log), Path(work, "made"), log)
                 Path(work, "made").rename(directory)
     return directory.name
 
@@ -63,13 +61,14 @@ def _fetch(work: Path, log: LogFunction) -> Path:
     return work / (_PACKAGE + version)
 
 
-def _compile(source: Path, made: Path, wanted: list[str], log: LogFunction) -> None:
-    log("kernel: compiling User-Mode Linux, which takes several minutes the first time")
+def _compile(source: Path, made: Path, log: LogFunction) -> None:
+    log("kernel: compiling User-Mode Linux with NVMe, which takes several minutes the first time")
+    wanted = options(OPTIONS.read_text())
     (source / "wanted").write_text("".join(f"{line}\n" for line in wanted))
     make = ["make", "--silent", f"--jobs={len(os.sched_getaffinity(0))}", "ARCH=um"]
     run([*make, "KCONFIG_ALLCONFIG=wanted", "alldefconfig"], source)
     if missing := refused(wanted, (source / ".config").read_text()):
-        raise LabError(f"{source.name} does not accept these options: {' '.join(missing)}")
+        raise LabError(f"{source.name} does not accept these options of {OPTIONS}: {' '.join(missing)}")
     run([*make, "all"], source)
     run([*make, f"INSTALL_MOD_PATH={made}", "modules_install"], source)
     shutil.copy(source / "linux", made / "linux")

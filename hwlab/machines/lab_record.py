@@ -23,8 +23,6 @@ class Record:
     kernel: str = ""
     nvme_kernel: str = ""
     """The name in the cache of the User-Mode Linux with NVMe, if a host needs it."""
-    smp_kernel: str = ""
-    """The same for the one with several CPUs."""
     uml_kernels: Mapping[str, str] = field(default_factory=dict)
     """The version in the cache for each `kernel` of the hosts."""
 

@@ -85,21 +85,14 @@ class LocalLab(Lab):
         if existing is None:
             hosts = self.topology.hosts.values()
             images = {system: ensure_image(log, system).name for system in sorted({spec.system for spec in hosts})}
-            kernel = nvme = smp = ""
-            if any(spec.driver == UML and spec.cpus > 1 for spec in hosts):
-                smp = ensure_nvme_kernel(log, smp=True)
+            kernel = nvme = ""
             if any(map(self.topology.needs_nvme_kernel, hosts)):
                 nvme = ensure_nvme_kernel(log)
             if any(spec.driver == QEMU for spec in hosts):
                 kernel = ensure_debian_kernel(self.topology.kernel, log)
             chosen = {spec.kernel: ensure_uml_kernel(log, spec.kernel).name for spec in hosts if spec.kernel}
             record = lab_record.Record(
-                topology=self.topology,
-                images=images,
-                kernel=kernel,
-                nvme_kernel=nvme,
-                smp_kernel=smp,
-                uml_kernels=chosen,
+                topology=self.topology, images=images, kernel=kernel, nvme_kernel=nvme, uml_kernels=chosen
             )
             lab_record.write(self.name, record)
             run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hwlab", "-f", str(key_file(self.name))])

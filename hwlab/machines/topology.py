@@ -281,7 +281,7 @@ def with_kernels(topology: Topology, kernels: Sequence[str]) -> Topology:
 
 
 def _chooses_kernel(topology: Topology, host: HostSpec) -> bool:
-    return host.driver == UML and host.cpus == 1 and not topology.needs_nvme_kernel(host)
+    return host.driver == UML and not topology.needs_nvme_kernel(host)
 
 
 def _check_kernel(kernel: str, where: str) -> None:
@@ -462,8 +462,8 @@ def _check_drivers(topology: Topology, where: str) -> None:
             raise TopologyError(f"{where}: host {host.name}: `system` and `disks_mb` are for emulated nodes")
         if host.system and host.system not in SYSTEMS:
             raise TopologyError(f"{where}: host {host.name}: `system` must be one of {', '.join(SYSTEMS)}")
-        if not 1 <= host.cpus <= (1 if host.driver == SSH else CPUS_MAX):
-            raise TopologyError(f"{where}: host {host.name}: `cpus` is for emulated hosts, from 1 to {CPUS_MAX}")
+        if not 1 <= host.cpus <= (CPUS_MAX if host.driver == QEMU else 1):
+            raise TopologyError(f"{where}: host {host.name}: `cpus` is for driver {QEMU!r}, from 1 to {CPUS_MAX}")
         if host.loses_cache and (host.driver != UML or host.system or not host.disks_mb):
             raise TopologyError(f"{where}: host {host.name}: `loses_cache` needs {UML!r}, `disks_mb` and no `system`")
         if host.disk_bus != "virtio-blk" and host.driver != QEMU:
@@ -471,7 +471,7 @@ def _check_drivers(topology: Topology, where: str) -> None:
         if host.kernel:
             _check_kernel(host.kernel, f"{where}: host {host.name}")
             if not _chooses_kernel(topology, host):
-                raise TopologyError(f"{where}: host {host.name}: `kernel` is for driver {UML!r} without NVMe or `cpus`")
+                raise TopologyError(f"{where}: host {host.name}: `kernel` is for driver {UML!r} without NVMe")
 
 
 def _check_wiring(topology: Topology, where: str) -> None:

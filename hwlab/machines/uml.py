@@ -25,9 +25,7 @@ def command(guest: Guest) -> list[str]:
     image = image_below(guest)
     if guest.spec.loses_cache:
         write_cache.ensure(guest)
-    if guest.spec.cpus > 1:
-        kernel = nvme_kernel_dir(recorded(guest.lab).smp_kernel)
-    elif guest.topology.needs_nvme_kernel(guest.spec):
+    if guest.topology.needs_nvme_kernel(guest.spec):
         kernel = nvme_kernel_dir(recorded(guest.lab).nvme_kernel)
     elif guest.spec.kernel:
         kernel = uml_kernels_dir() / recorded(guest.lab).uml_kernels[guest.spec.kernel]
@@ -40,14 +38,13 @@ def command(guest: Guest) -> list[str]:
 
 
 def pin(guest: Guest, pid: int) -> None:
-    """Run the host and all its processes on as many CPUs as it has itself.
+    """Run the host and all its processes on one processor.
 
     Each of their system calls is a switch between two processes of this machine: between two processors that takes
     four times as long, and the whole lab with it.
     """
     usable = sorted(os.sched_getaffinity(0))
-    first = list(guest.topology.hosts).index(guest.spec.name)
-    os.sched_setaffinity(pid, {usable[(first + cpu) % len(usable)] for cpu in range(guest.spec.cpus)})
+    os.sched_setaffinity(pid, {usable[list(guest.topology.hosts).index(guest.spec.name) % len(usable)]})
 
 
 def saved_reservations(guest: Guest) -> Path:
@@ -59,7 +56,6 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
     """The kernel command line of a host: a kernel that is a process takes its devices from there too."""
     arguments = [
         f"mem={guest.spec.memory_mb}M",
-        *([f"ncpus={guest.spec.cpus}"] if guest.spec.cpus > 1 else []),
         f"ubd0={guest.directory / 'root.cow'},{image / 'root.img'}",
         "root=/dev/ubda",
         # Catch system calls by seccomp if this machine can.

@@ -20,7 +20,7 @@ BOOTS = (
     *(f"local-{fault}-{role}" for fault in ("kill", "reboot") for role in ("primary", "backup", "witness")),
 )
 ALL = (*BOOTS, "local-apt-upgrade", "local-key-rotation")
-DRILLS = {"debian12": ALL, "debian13": ALL, "smp": ALL, "vm": BOOTS}
+DRILLS = {"debian12": ALL, "debian13": ALL, "vm": BOOTS}
 LIGHT = LoadSettings(record_pause_ms=80, names_pause_ms=400, warm_up_records=20)
 """A stock host needs the CPU to boot. The lock is contended at the full rate. QEMU has a light load anyway."""
 

@@ -123,7 +123,7 @@ def test_hosts_of_one_topology_may_have_different_emulators() -> None:
         ('role = "node"', 'role = "spare"', "hosts: n1: role: 'spare' is not one of target, node, voter, client"),
         ('role = "node"', 'role = "node"\nmemory = 3', "hosts: n1: memory: unknown key"),
         ('role = "target"', 'role = "target"\nsystem = "trixie"', "host s1: `system` and `disks_mb` are for emulated"),
-        ('role = "target"', 'role = "target"\ncpus = 0', "host s1: `cpus` is for emulated hosts, from 1 to 4"),
+        ('role = "target"', 'role = "target"\ncpus = 2', "host s1: `cpus` is for driver 'qemu', from 1 to 4"),
         ('role = "target"', 'role = "target"\ndisk_bus = "virtio-scsi"', "host s1: `disk_bus` is for driver 'qemu'"),
         ('role = "node"', 'role = "node"\ndriver = "ssh"', "drivers ssh, uml: only uml and qemu can be mixed"),
         (
