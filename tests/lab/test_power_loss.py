@@ -22,7 +22,8 @@ def lose_power(lab, survivor, other):
     complete again."""
 
     def volume():
-        return status([lab.hosts["n3"]])["volumes"][0]
+        """The third node lists no volume while both servers are off."""
+        return next(iter(status([lab.hosts["n3"]])["volumes"]), {"epoch": 0, "state": ""})
 
     def await_records():
         script = "size() { stat -c %s /mnt/v1/records; }; goal=$(($(size) + $1)); "
@@ -32,9 +33,9 @@ def lose_power(lab, survivor, other):
     epoch = volume()["epoch"]
     in_parallel(lambda host: host.power.off(), (survivor, other))
     survivor.power.on()
-    wait_until(lambda: (now := volume())["epoch"] > epoch and now["state"] == "serving", "a new primary", 180, 1)
+    wait_until(lambda: (now := volume())["state"] == "serving" and now["epoch"] > epoch, "a new primary", 180, 1)
     other.power.on()
-    wait_until(lambda: (now := volume())["state"] == "serving" and not degraded(now), "the leg to return", 180)
+    wait_until(lambda: (now := volume())["state"] == "serving" and not degraded(now), "the leg to return", 180, 0.3)
 
 
 def lost_records(lab, rounds):
