@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -234,14 +234,15 @@ class Checker:
         yield
         self._late = False
 
-    def late_keys(self) -> dict[str, list[str]]:
-        """Keys that late commands registered and nobody removed, by disk."""
+    def late_keys(self, excused: Container[str]) -> dict[str, list[str]]:
+        """Keys that late commands registered and nobody removed, by disk. An `excused` volume may have no primary, and
+        only a primary removes them."""
         units = self._cluster.units.values()
         found = {unit.name: set(unit.registrations.values()) - set(unit.state().holders) for unit in units}
         return {
             name: [str(Key.parse(key)) for key in sorted(history.late & found[name])]
             for name, history in self._disks.items()
-            if name in found and history.late & found[name] and not history.void
+            if name in found and history.late & found[name] and not history.void and history.volume not in excused
         }
 
     def _one_handle(self, unit: Unit, history: DiskHistory) -> None:

@@ -242,7 +242,7 @@ class Cluster:
         without = [view.me for view in views if not view.lease_left_ms]
         if without:
             return f"no lease: {without}"
-        late = self.checker.late_keys()
+        late = self.checker.late_keys(excused)
         if late:
             return f"registered by late commands and not removed: {late}"
         clients = [client for client in self.clients.all if client.volume not in excused]
