@@ -26,7 +26,7 @@ from hwlab.image.debian_kernel import ensure_debian_kernel
 from hwlab.image.nvme_kernel import ensure_nvme_kernel
 from hwlab.image.preconditions import preconditions
 from hwlab.image.uml_kernel import ensure_uml_kernel
-from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml, write_cache
+from hwlab.machines import bmc, lab_record, netns, procs, qemu, ssh, uml
 from hwlab.machines.guests import Guest, key_file
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.ssh import SshCommand, in_parallel
@@ -183,7 +183,7 @@ class GuestPower:
     def off(self) -> None:
         procs.kill_all(self.processes, self._name)
         if self._guest.spec.loses_cache:
-            write_cache.lose(self._guest)
+            uml.lose_cache(self._guest)
         self._command.forget()
 
     def pause(self) -> None:

@@ -7,12 +7,15 @@ import shutil
 from pathlib import Path
 
 from hwlab.errors import LabError
+from hwlab.image.archive import run
 from hwlab.image.nvme_kernel import nvme_kernel_dir
 from hwlab.image.uml_kernel import uml_kernels_dir
-from hwlab.machines import netns, write_cache
+from hwlab.machines import netns, procs
 from hwlab.machines.guests import Guest, common_arguments, image_below, mac_address, recorded
-from hwlab.machines.topology import HostRole
+from hwlab.machines.topology import MGMT, HostRole
 from hwlab.paths import runtime_dir
+
+_CACHE_PORT = 10809
 
 
 def command(guest: Guest) -> list[str]:
@@ -24,7 +27,7 @@ def command(guest: Guest) -> list[str]:
         saved_reservations(guest).mkdir(parents=True, exist_ok=True)
     image = image_below(guest)
     if guest.spec.loses_cache:
-        write_cache.ensure(guest)
+        _ensure_cache(guest)
     if guest.topology.needs_nvme_kernel(guest.spec):
         kernel = nvme_kernel_dir(recorded(guest.lab).nvme_kernel)
     elif guest.spec.kernel:
@@ -75,8 +78,35 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
     ]
     disks = [f"ubd{number}={file}" for number, file in enumerate(guest.disks, start=1)]
     if guest.spec.loses_cache:
-        disks[0] = f"hwlab.cache={','.join(write_cache.portal(guest))}"
+        disks[0] = f"hwlab.cache={','.join(_cache_portal(guest))}"
     arguments += disks
     if guest.spec.role is HostRole.TARGET:
         arguments.append(f"hwlab.saved={saved_reservations(guest)}")
     return arguments + common_arguments(guest, nic="vec", first_lun="/dev/ubdb")
+
+
+def _cache_portal(guest: Guest) -> tuple[str, str]:
+    """Returns the address and the port of the cache in the lab's network."""
+    topology = guest.topology
+    return str(next(topology.networks[MGMT].hosts())), str(_CACHE_PORT + list(topology.hosts).index(guest.spec.name))
+
+
+def _ensure_cache(guest: Guest) -> None:
+    """Starts the volatile write cache of the first disk, unless it has outlasted a clean shutdown.
+
+    The guest uses NBD, because the disk driver of User-Mode Linux completes a flush without telling this machine."""
+    if not procs.started_by(_cache_pid(guest)):
+        address, port = _cache_portal(guest)
+        server = ["nbdkit", "--pidfile", str(_cache_pid(guest)), "--ipaddr", address, "--port", port]
+        # The filter `fua` ends a flush in this machine's page cache, which outlives every guest.
+        disk = ["--filter=cache", "--filter=fua", "file", str(next(iter(guest.disks))), "fuamode=discard"]
+        detached = ["sh", "-c", 'exec "$@" >"$0" 2>&1', str(guest.directory / "cache.log"), "setsid", "--wait"]
+        run([*detached, *netns.entering(guest.lab), *server, *disk, "cache=writeback", "cache-min-block-size=4096"])
+
+
+def lose_cache(guest: Guest) -> None:
+    procs.kill_all(lambda: procs.started_by(_cache_pid(guest)), f"the write cache of {guest.spec.name}")
+
+
+def _cache_pid(guest: Guest) -> Path:
+    return guest.directory / "cache.pid"

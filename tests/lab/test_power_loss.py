@@ -75,6 +75,7 @@ def test_the_lab_catches_a_target_that_offers_fua_and_ignores_it():
         in_parallel(lambda host: host.power.off(), servers)
         serve(lab, print)
         assert "1" in servers[0].sh("cat /sys/block/sd*/queue/fua")
-        lost = lost_records(lab, 3)
+        # The flush before the next journal commit saves a record, so not every power loss shows the bug.
+        lost = next(filter(None, (lost_records(lab, 1) for _ in range(2 * ROUNDS))), [])
         print("lost records:", lost)
         assert lost
