@@ -141,7 +141,7 @@ def main() -> None:
         except FsError as error:
             answer = {"ok": False, "error": type(error).__name__, "text": str(error)}
         answer["ms"] = round((time.monotonic() - began) * 1000, 1)
-        print(json.dumps(answer), flush=True)
+        print(json.dumps(answer, default=repr), flush=True)
     os._exit(0)
 
 
