@@ -14,7 +14,7 @@ LIST = f"find {PLACES} -type l -printf '%l /%p\\n' -o -type f -exec md5sum {{}} 
 RUN_TIME = (
     *("/etc/.updated", "/etc/.pwd.lock", "/etc/ld.so.cache", "/etc/mtab", "/etc/iscsi/initiatorname.iscsi"),
     *("/etc/multipath/bindings", "/etc/multipath/wwids", "/etc/rtslib-fb-target/pr/*", "*hactl*"),
-    *("/etc/passwd*", "/etc/shadow*", "/etc/group*", "/etc/gshadow*", "/etc/sub[ug]id*"),
+    *("/etc/passwd", "/etc/group"),
 )
 """Debian's services and hactl write these files themselves, and a topology may add a user."""
 
