@@ -512,42 +512,9 @@ Message = (
     | ChangeDetails
     | ChangeQuery
 )
-_ADDED = {
-    "asked",
-    "cancel",
-    "code",
-    "compare",
-    "copy_mb_s",
-    "deltas",
-    "directives",
-    "directives_stored",
-    "disk_troubles",
-    "exports",
-    "grow",
-    "history",
-    "interfaces",
-    "joins",
-    "keep_dormancy",
-    "label_format",
-    "lease_s",
-    "leaves",
-    "mount_options",
-    "nfs_versions",
-    "removed",
-    "replaces",
-    "scanning",
-    "sites",
-    "witness",
-    "without_state",
-    "snapshot_percent",
-    "state_full",
-    "stores_orders",
-    "threads",
-    "unseen",
-    "version",
-    "weight",
-}
-"""Fields that an older release does not send. Every other one must be there."""
+_REQUIRED = {"Report": {"base", "unfit", "volumes"}, "Assign": {"base", "volumes", "kept_out", "fenced"}}
+"""Every release sends these fields, and their defaults would be a statement. Other fields with a default may be
+missing."""
 _KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in get_args(Message)}
 
 
@@ -575,8 +542,7 @@ def decode(body: object) -> Message:
     kind = _KINDS.get(name)
     if kind is None:
         raise MessageError(f"unknown kind of message {name!r}")
-    missing = kind.__dataclass_fields__.keys() - fields - _ADDED
-    if missing:
+    if missing := _REQUIRED.get(name, set()) - fields.keys():
         raise MessageError(f"{name}: {min(missing)}: is missing")
     try:
         return structure(kind, fields)

@@ -76,8 +76,8 @@ def test_a_message_survives_the_wire(message: Message) -> None:
     assert messages.decode(json.loads(json.dumps(messages.encode(message)))) == message
 
 
-NEWER_THAN_SOME = {"deltas", "history", "version", "label_format", "unseen", "directives", "directives_stored"}
-NEWER_THAN_SOME |= {"without_state", "stores_orders", "state_full", "code", "scanning", "disk_troubles"}
+FIRST_REPORT = {"boot", "term", "standby", "base", "unfit", "volumes"}
+NEWER_THAN_SOME = messages.Report.__dataclass_fields__.keys() - FIRST_REPORT | {"stores_orders", "code"}
 """Members that an older release does not send."""
 
 
