@@ -9,7 +9,7 @@ import click
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail
-from hactl.cli.disks.overwrite import checked_erasures
+from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
 from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
 from hactl.config.settings import load
 from hactl.protocol.client import SOCKET, call
@@ -63,6 +63,7 @@ def witness_add(device: str, force: bool, config: Path) -> None:
         state = call(GetStatus()) if Path(SOCKET).exists() else None
         for line in checked_erasures([device], cluster, state, for_witness=True):
             say(line)
+    require_unneeded([device], cluster)
     refuse_unfit(device, cluster, "a witness", accept=force, overwrite=force)
     label = create_witness(device, cluster, overwrite=force, say=say)
     (wwid,) = label.wwids

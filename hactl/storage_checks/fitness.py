@@ -16,7 +16,7 @@ from hactl.config.local_disks import is_local
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.storage_checks.results import PreflightResults
-from hactl.volume.offline.disks import STABLE, Say, named_wwid
+from hactl.volume.offline.disks import STABLE, Say, named_wwid, refuse_erased_member
 
 _ACCEPT = "use other storage, repair it, or accept the risk permanently with --accept-risk"
 
@@ -60,6 +60,7 @@ def accepted_risk(devices: Iterable[str], cluster: Config, say: Say, *, accept: 
 
 def refuse_new_risks(device: str, cluster: Config, say: Say, *, accepted: str) -> None:
     """A disk that joins a volume may break only those promises that were `accepted` when the volume was created."""
+    refuse_erased_member(device, cluster)
     accept = bool(accepted)
     found = {*refuse_unfit(device, cluster, "a volume", accept=accept), *_preflight_risks(device, say, accept=accept)}
     if worse := found - set(accepted.split(", ")):

@@ -1,4 +1,4 @@
-"""The check before `--force` overwrites a shared LUN. hactld makes the same check for a local disk."""
+"""The check before a command overwrites a shared LUN. hactld makes the same check for a local disk."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.protocol.status import ClusterStatus, Wanted
-from hactl.volume.offline.disks import named_wwid, read_disks
+from hactl.volume.offline.disks import named_wwid, read_disks, refuse_erased_member
 from hactl.volume.storage.erasure.contents import read_contents
 from hactl.volume.storage.erasure.rules import needed_by_labels
 from hactl.volume.storage.sets import gather
@@ -35,6 +35,12 @@ def checked_erasures(
         if found.describe():
             lines.append(erasure(device, found.describe()))
     return lines
+
+
+def require_unneeded(devices: Iterable[str], cluster: Config) -> None:
+    """Without `--force`, only disks that look empty are used. Raises RequestRefused if a volume needs one of them."""
+    for device in devices:
+        refuse_erased_member(device, cluster)
 
 
 def _expected(state: ClusterStatus) -> dict[str, str]:

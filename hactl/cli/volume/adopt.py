@@ -18,7 +18,7 @@ from fs.nfs.grace import TIME_S_MAX, TIME_S_MIN
 from fs.rules import syntax
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
-from hactl.cli.disks.overwrite import checked_erasures
+from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
 from hactl.cli.options import (
     DISK,
     clients_option,
@@ -184,6 +184,7 @@ def volume_adopt(
         refuse_known(name, reuse_name)
         for line in checked_erasures([label_disk], cluster, call(GetStatus())) if force else ():
             say(line)
+        require_unneeded([label_disk], cluster)
     new = _checked_in_cluster(new, adoption)
     tested = [*adoption.data.devices.values(), *([] if planning else [label_disk])]
     new = replace(new, risk=accepted_risk(tested, cluster, say, accept=accept_risk, overwrite=False))

@@ -17,7 +17,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.disks import local
 from hactl.cli.disks.local import ANY_DISK, NodeDisk, storage_network_option
-from hactl.cli.disks.overwrite import checked_erasures
+from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
 from hactl.cli.options import (
     clients_option,
     config_option,
@@ -170,6 +170,7 @@ def volume_add(
     with local.shared(own_disks, claim) if own_disks else nullcontext(names) as devices:
         for line in checked_erasures(devices, cluster, None if own_disks else call(GetStatus())) if force else ():
             say(line)
+        require_unneeded(devices, cluster)
         new = replace(new, risk=accepted_risk(devices, cluster, say, accept=accept_risk, overwrite=force))
         label = create_volume(
             devices,

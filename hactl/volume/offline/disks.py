@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TypedDict
@@ -12,7 +12,7 @@ from fencing._joining import refuse_misfit
 from fencing.acquisition.acquire import Intent
 from fencing.acquisition.handle import refuse_unfinished
 from fencing.devices import _discover
-from fencing.devices._disk import size_bytes
+from fencing.devices._disk import open_lun, size_bytes
 from fencing.devices._disk import wwid as wwid_of
 from fencing.devices._partitions import known_data_bytes, room_bytes, sector_bytes
 from fencing.errors import FencingError, LabelProblem
@@ -111,6 +111,21 @@ def refuse_adopted(device: str) -> None:
     """A disk with adopted data has no label that would protect it from `--force`."""
     if volume := adopted_luns(read_disks()).get(named_wwid(device)):
         raise RequestRefused(f"{device} holds the data of the adopted volume {volume}. Nothing was changed")
+
+
+def refuse_erased_member(device: str, cluster: Config) -> None:
+    """A LUN of a volume looks empty if its first blocks were overwritten. It is still reserved, and only then are the
+    other disks read, because one of them may hang."""
+    try:
+        with closing(open_lun(device)) as lun:
+            if not lun.port.read().keys or lun.labels.read():
+                return
+    except (FencingError, OSError):  # The check of the disk reports this.
+        return
+    for luns in gather(read_disks(), cluster.cluster.uuid)[0].values():
+        if lun.wwid in set(luns.label.all_wwids) - set(luns.label.joining):
+            what = f"{device} has no label, but it is a disk of volume {luns.label.volume}"
+            raise RequestRefused(f"{what}; see docs/manual/disaster-recovery.md. Nothing was changed")
 
 
 def refuse_unfinished_adoption(volume: VolumeStatus) -> None:

@@ -366,6 +366,14 @@ def test_adopted_luns_cannot_be_used_for_anything_else(site: Site, monkeypatch: 
         overwrite.checked_erasures(["a"], CONFIG, None)
 
 
+def test_a_needed_lun_that_looks_empty_is_refused_without_force(site, monkeypatch):
+    monkeypatch.setattr("hactl.volume.offline.disks.open_lun", lambda name: site.open(name, labelled=False))
+    overwrite.require_unneeded(["a"], CONFIG)
+    site.adopt()
+    with pytest.raises(RequestRefused, match="has no label, but it is a disk of volume v1"):
+        overwrite.require_unneeded(["a"], CONFIG)
+
+
 def test_the_label_store_of_a_data_lun_cannot_write(tmp_path: Path) -> None:
     with pytest.raises(FencingError, match="adopted volume"):
         NoLabels(str(tmp_path / "disk"), "a").erase()
