@@ -124,6 +124,11 @@ def disconnect(connection: socket.socket) -> None:
     _libc.connect(connection.fileno(), bytes(16), 16)
 
 
+def ioctl_in_place(fd: int, request: int, buffer: bytearray) -> None:
+    """With a buffer of more than 1 KiB, `fcntl.ioctl` keeps the GIL, so a call that waits would stop all threads."""
+    _check(min(_libc.ioctl(fd, ctypes.c_ulong(request), ctypes.byref(ctypes.c_char.from_buffer(buffer))), 0))
+
+
 def syncfs(fd: int) -> None:
     _check(_libc.syncfs(fd))
 

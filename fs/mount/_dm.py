@@ -4,10 +4,11 @@ too much for a process of dmsetup each. Without a cookie, udev's rules start no 
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import struct
 from collections.abc import Sequence
+
+from fs.kernel._libc import ioctl_in_place
 
 # version, bytes, where data start, targets, open count, flags, event, padding, device, name, UUID
 _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
@@ -23,7 +24,7 @@ def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = ()
     buffer = bytearray(b"".join((header, *targets)).ljust(size, b"\0"))
     with open("/dev/mapper/control", "r+b", buffering=0) as control:
         try:
-            fcntl.ioctl(control, 0xC000FD00 | _HEADER.size << 16 | command, buffer)
+            ioctl_in_place(control.fileno(), 0xC000FD00 | _HEADER.size << 16 | command, buffer)
         except OSError as error:
             error.filename = name
             raise
