@@ -48,7 +48,7 @@ KINDS = {
     "lvm": StackKind(about="an LVM volume, concatenated", members_min=1, tools=_LVM, modules=_DM),
     "lvm-stripe": StackKind(about="an LVM volume, striped", members_min=2, tools=_LVM, modules=_DM),
     "md": StackKind(about="an md mirror (RAID 1)", members_min=2, tools=("mdadm",), modules=("raid1",), copies=True),
-    # Not assembled here: `mount/_mirror.py`.
+    # Not assembled here: `mount/mirror/_device.py`.
     "mirror": StackKind(
         about="a mirror across two arrays, with --witness",
         members_min=2,

@@ -9,7 +9,7 @@ Rules:
   Q2. A label is *committed* when a majority has it, read back. The taker commits one of its own epoch before it uses
       anything. In it, the legs that it has not fenced are no longer complete.
   Q3. A write is acknowledged only when it is on every leg that is complete in the last committed label, or in any
-      proposed after that. The kernel holds back a write that fails on one leg (`fs/mount/_mirror.py`), and it is
+      proposed after that. The kernel holds back a write that fails on one leg (`fs/mount/mirror/_device.py`), and it is
       released only when a label without that leg is committed (`hactl/volume/storage/keeper.py`).
   Q4. A leg is proposed as complete only while it gets every write, and has all earlier ones on its medium.
   Q5. One vote is added or removed at a time, and only after the label before it is committed.

@@ -11,9 +11,9 @@ from fs.model import Mounted, VolumeSpec
 from fs.mount import superblock
 from fs.mount._assemble import Assembly, md_superblock
 from fs.mount._check import Checker
-from fs.mount._mirror import MirrorDevice
 from fs.mount._mount import MountPoint
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
+from fs.mount.mirror._device import MirrorDevice
 from fs.stack import Stack
 
 __all__ = ["MAKE_WITHIN_S", "Assembly", "Checker", "FileSystem", "MirrorDevice", "Snapshots", "md_superblock", "own_io"]

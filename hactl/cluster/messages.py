@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, get_args
 
-from fs.mount.mirror import CopyProgress
+from fs.mount.mirror.model import CopyProgress
 from hactl.config.directives import Directive
 from hactl.protocol.changes import VolumeChange as VolumeChange
 from hactl.protocol.phases import VolumePhase

@@ -14,7 +14,7 @@ from fencing import label
 from fs import peers
 from fs.adoption.layout import DataLayout
 from fs.kernel import record
-from fs.mount.mirror import Bitmap
+from fs.mount.mirror.model import Bitmap
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of

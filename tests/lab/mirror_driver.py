@@ -18,8 +18,8 @@ from random import Random
 
 sys.path.insert(0, "/usr/lib/hactl")
 
-from fs.mount._mirror import MirrorDevice
-from fs.mount.mirror import Bitmap, LegCondition
+from fs.mount.mirror._device import MirrorDevice
+from fs.mount.mirror.model import Bitmap, LegCondition
 
 MIB, BLOCK = 1 << 20, 4096
 RECORDS_AT, DATA_AT, SMALL_BITMAP_AT = MIB + (128 << 10), 4 * MIB, MIB + (96 << 10)
@@ -205,7 +205,8 @@ def grow_until(rig: Rig, step: int) -> bool:
     steps, code = iter(range(1000)), 1
 
     def count(frame, event, _):
-        if event == "call" and frame.f_code.co_name in ("_set", "_write", "load", "suspend") and next(steps) == step:
+        changes = event == "call" and frame.f_code.co_name in ("_set", "write_direct", "load", "suspend")
+        if changes and next(steps) == step:
             os.kill(os.getpid(), signal.SIGKILL)
 
     try:

@@ -28,7 +28,7 @@ from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts
 from fencing.model import Identity
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_label
 from fencing.testing.faulty import Fault, faulty_lun
-from fs.mount.mirror import LegCondition
+from fs.mount.mirror.model import LegCondition
 from hactl.volume.storage.keeper import MirrorKeeper
 from tests.fencing.conftest import CLUSTER, label_for
 
@@ -69,7 +69,7 @@ class Leg:
 
 
 class Kernel:
-    """`fs/mount/_mirror.py`, with a client that writes."""
+    """`fs/mount/mirror/_device.py`, with a client that writes."""
 
     def __init__(self, node: Node) -> None:
         self.node, self.world = node, node.world

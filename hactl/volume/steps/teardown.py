@@ -19,7 +19,7 @@ from fs._service import VolumeService
 from fs.errors import FsError
 from fs.kernel.record import Room
 from fs.model import VolumeSpec
-from fs.mount.mirror import LegCondition
+from fs.mount.mirror.model import LegCondition
 from hactl.config.installation import host_shuts_down
 from hactl.config.settings import Paths
 from hactl.volume.record import Records

@@ -28,7 +28,7 @@ from fencing.port import Lun
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fencing.preflight.readiness import ReadinessProbe
 from fs.mount._file_system import FileSystem
-from fs.mount.mirror import CopyProgress
+from fs.mount.mirror.model import CopyProgress
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records
 from hactl.volume.state_machine import Volume

@@ -17,7 +17,7 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, COPYING, STALE
 from fencing.mirror.quorum import MirrorHandle, NoMajority
 from fs.mount._file_system import MirrorDevice
-from fs.mount.mirror import CopyProgress, LegCondition
+from fs.mount.mirror.model import CopyProgress, LegCondition
 
 WORKING, SYNCED, FAILED, CUT = LegCondition
 PULSE_S = 5.0

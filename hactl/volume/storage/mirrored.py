@@ -1,4 +1,4 @@
-"""The disks of a volume with `--stack mirror`: owned by majority, and joined by `fs/mount/_mirror.py`."""
+"""The disks of a volume with `--stack mirror`: owned by majority, and joined by `fs/mount/mirror/_device.py`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from fencing.model import Key
 from fencing.port import Lun
 from fs.kernel.record import Room
 from fs.mount._file_system import FileSystem, MirrorDevice
-from fs.mount.mirror import Comparison, CopyProgress
+from fs.mount.mirror.model import Comparison, CopyProgress
 from fs.stack import Stack
 from hactl.background import Background
 from hactl.config.local_disks import is_local

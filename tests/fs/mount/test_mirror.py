@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fs.mount.mirror import BITMAP_BYTES, MOVED, Bitmap, Comparison, comparison, may_start_copy, progress, ranges
+from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap, Comparison, comparison, may_start_copy, progress, ranges
 
 
 @pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fs.mount.mirror import CopyProgress
+from fs.mount.mirror.model import CopyProgress
 from hactl.api.status import _volume, disk_rows
 from hactl.cluster import placement
 from hactl.cluster.members import MemberFacts

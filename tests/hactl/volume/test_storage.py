@@ -16,8 +16,8 @@ from fencing.label import Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.model import Identity
-from fs.mount._mirror import MirrorDevice
-from fs.mount.mirror import Comparison
+from fs.mount.mirror._device import MirrorDevice
+from fs.mount.mirror.model import Comparison
 from hactl.cluster.messages import ORDER_NONE
 from hactl.errors import RequestRefused
 from hactl.protocol import changes

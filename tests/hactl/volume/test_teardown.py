@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from fs.errors import FsError
-from fs.mount.mirror import LegCondition
+from fs.mount.mirror.model import LegCondition
 from hactl.volume.steps import teardown
 
 

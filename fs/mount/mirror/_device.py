@@ -12,9 +12,6 @@ Catching up. md sets a chunk's bit on all legs before it writes there, and keeps
 was missing has bits of its own, for what was under way or in its cache when it failed. What either bitmap has is
 copied. A new leg gets all bits, so the next owner goes on with its copy.
 
-A small bitmap lies directly in front of the mirrored area. A large one lies between the partition table and the label,
-and the leg device then begins there. Each assembly chooses by the size of the mirror, and converts what it finds.
-
 Growth. md can resize a bitmap, but without a superblock it leaves the old size and chunk size in the bitmap's header.
 `grow` therefore replaces the bitmap. The label has the new size first, so the old header means "everything" to the next
 owner. The new bitmap starts with all bits set, so no write goes unrecorded wherever the process is killed.
@@ -28,28 +25,25 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
-import hashlib
-import mmap
 import os
 import select
 import struct
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
-from functools import partial
+from collections.abc import Collection, Iterator, Mapping
 from io import FileIO
 from pathlib import Path
 
 from fs.errors import Tolerated
 from fs.kernel._device import device_number, has_write_cache, mapped, retry_busy
-from fs.kernel._libc import Descriptor
 from fs.kernel._tools import load_modules
 from fs.mount import _dm, _udev
-from fs.mount._comparison import OwnComparison
-from fs.mount.mirror import (
+from fs.mount.mirror._bitmaps import BITMAP_AT, BitmapArea
+from fs.mount.mirror._comparison import OwnComparison
+from fs.mount.mirror._layers import LegLayers, remove_mapped
+from fs.mount.mirror.model import (
     BITMAP_BYTES,
     LARGE_BITMAP_BYTES,
-    MOVED,
     Bitmap,
     Comparison,
     CopyProgress,
@@ -60,10 +54,6 @@ from fs.mount.mirror import (
 )
 from fs.stack import KINDS
 
-_BITMAP_AT = 4096
-"""On a leg device, in bytes. md accepts no bitmap at 0."""
-_LARGE_BITMAP_AT = 32 << 10
-"""On a disk, in bytes. The partition table ends at 24 KiB at most."""
 _NOTES = Path("/run/hactl/comparisons")
 _TOP = ("data", "records")
 _CLEAR_S = 5
@@ -74,7 +64,6 @@ _BUSY_POLL_S = 0.002
 _SET_ARRAY_INFO = 0x40480923
 _VERSION_1_NOT_PERSISTENT = struct.pack("=i32xi32x", 1, 1)
 """With version 0, which external metadata have at first, md refuses to be told where its bitmap is."""
-_LoadTable = Callable[[str, tuple[int, str]], str]
 
 
 class MirrorDevice:
@@ -86,16 +75,15 @@ class MirrorDevice:
         arrays = Path("/sys/block").glob(f"md_{self._name}_*")
         self._number = max((int(each.name.rpartition("_")[2]) for each in arrays), default=0)
         """Each assembly takes a new md device: Linux 7 keeps a stopped one, with flags that make its writes fail."""
-        self._records_at = records_at
+        self._area = BitmapArea(records_at)
         offsets = {self._get(f"{member.name}/offset") for member in self._md.glob("dev-*")}
-        large = str(self._data_offset(LARGE_BITMAP_BYTES) >> 9) in offsets
+        large = str(self._area.data_offset(LARGE_BITMAP_BYTES) >> 9) in offsets
         self._room = LARGE_BITMAP_BYTES if large else BITMAP_BYTES
         """The room for the bitmap of the running array, which an earlier process may have assembled."""
         self._records_bytes = data_at - records_at
         self.records, self.data = (f"/dev/hactl/{uuid}-{part}" for part in ("records", "data"))
         self._changing = threading.Lock()
-        self._cutting = threading.Lock()
-        """Keeps `grow` from reloading a guard that is being cut."""
+        self._layers = LegLayers(self._name, lambda: (records_at - self._area.data_offset(self._room)) >> 9)
         self._comparison = OwnComparison(_NOTES / self._name, self._records_bytes >> 9, self._get, self._set)
         self._synced: set[str] = set()
         self._copy_began: tuple[float, int] | None = None
@@ -115,15 +103,15 @@ class MirrorDevice:
         self.disassemble()
         bitmap = Bitmap.best_for(self._records_bytes + data_bytes)
         self._number, self._room = self._number + 1, bitmap.room
-        sectors, array = (self._data_offset(self._room) + bitmap.size) >> 9, f"/dev/{self._md.parent.name}"
+        sectors, array = (self._area.data_offset(self._room) + bitmap.size) >> 9, f"/dev/{self._md.parent.name}"
         with self._changing:
-            self._make_void(sectors)
-            legs = [self._make_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
+            self._layers.make_void(sectors)
+            legs = [self._layers.make(wwid, disk) for wwid, disk in sorted(disks.items())]
             dirty = 0
             for leg in legs:
-                dirty |= self._read_bitmap(leg, bitmap)
+                dirty |= self._area.read(leg, bitmap)
             for leg in legs:
-                self._write_bitmap(leg, bitmap, dirty)
+                self._area.write(leg, bitmap, dirty)
             Path("/sys/module/md_mod/parameters/new_array").write_text(self._md.parent.name)
             self._set("metadata_version", "external:hactl")
             with open(array, "rb", buffering=0) as opened:
@@ -137,7 +125,7 @@ class MirrorDevice:
             for _ in range(2):  # with the module's start_ro, the first one starts it read-only
                 self._set("array_state", "active")
             self._set("safe_mode_delay", 0)
-            self._locate_bitmap(_BITMAP_AT >> 9)
+            self._locate_bitmap(BITMAP_AT >> 9)
             self._start_copy(dirty)
             os.makedirs(os.path.dirname(self.data), exist_ok=True)
             split = self._records_bytes >> 9
@@ -152,7 +140,7 @@ class MirrorDevice:
         with self._changing:
             for link, part in ((self.data, "data"), (self.records, "records")):
                 Path(link).unlink(missing_ok=True)
-                self._remove(part)
+                remove_mapped(f"{self._name}-{part}")
             if self._get("array_state") not in ("", "clear"):
                 self._set("array_state", "clear")
             self._comparison.forget()
@@ -161,8 +149,7 @@ class MirrorDevice:
         """Whatever there is of it."""
         self.stop()
         with self._changing:
-            for part in ("leg", "guard", "void", "zero", "error"):
-                self._remove(part)
+            self._layers.remove_all()
             self._synced.clear()
             self._copy_began = None
 
@@ -177,7 +164,7 @@ class MirrorDevice:
         return {wwid: condition for wwid, condition in found.items() if condition}
 
     def _condition(self, wwid: str, settled: bool) -> LegCondition | None:
-        guard = _dm.status(f"{self._name}-{_part('guard', wwid)}")
+        guard = self._layers.guard(wwid)
         if guard is None or not (guard[2] or settled):
             return None
         if guard[2] == "error":
@@ -188,7 +175,7 @@ class MirrorDevice:
             return LegCondition.FAILED
         if wwid in self._synced:
             return LegCondition.SYNCED
-        unplaced = self._get(f"{member}/offset") != str(self._data_offset(self._room) >> 9)
+        unplaced = self._get(f"{member}/offset") != str(self._area.data_offset(self._room) >> 9)
         if settled and (unplaced or ("in_sync" in state and self._get(f"{member}/slot") == "none")):
             return LegCondition.FAILED  # `attach` was interrupted
         return LegCondition.WORKING
@@ -196,13 +183,7 @@ class MirrorDevice:
     def cut(self, wwids: Collection[str]) -> None:
         """These legs get no more writes, and WHAT THEY HELD BACK IS ACKNOWLEDGED if another leg has it. All stop before
         any is released."""
-        names = (f"{self._name}-{_part('guard', wwid)}" for wwid in wwids)
-        with self._cutting if wwids else contextlib.nullcontext():
-            guards = {name: found[1] for name in names if (found := _dm.status(name))}
-            for name in guards:
-                _dm.suspend(name)
-            for name, sectors in guards.items():
-                _dm.load(name, (sectors or 1, "error"))
+        self._layers.cut(wwids)
 
     def unblock(self, wwid: str) -> None:
         """Lets md go on without a leg that is cut. Not on this thread: md's lock may be held by a write that waits."""
@@ -242,8 +223,7 @@ class MirrorDevice:
             if self._get(state := f"{self._member(wwid)}/state"):
                 self._set(state, "remove")
             self._synced.discard(wwid)
-            for kind in ("leg", "guard"):
-                self._remove(_part(kind, wwid))
+            self._layers.remove(wwid)
 
     def resize(self, slots: int) -> None:
         """md keeps its bits while a slot is empty."""
@@ -265,9 +245,9 @@ class MirrorDevice:
     def attach(self, wwid: str, disk: str) -> None:
         """It gets every write from now on, and a copy of what it may have missed."""
         with self._changing, self._frozen():
-            leg, bitmap = self._make_leg(wwid, disk), self._bitmap
-            self._mark_missed(own := self._read_bitmap(leg, bitmap))
-            self._write_bitmap(leg, bitmap, own)  # The leg may have had the other kind of bitmap.
+            leg, bitmap = self._layers.make(wwid, disk), self._bitmap
+            self._mark_missed(own := self._area.read(leg, bitmap))
+            self._area.write(leg, bitmap, own)  # The leg may have had the other kind of bitmap.
             taken = {each.read_text().strip() for each in self._md.glob("dev-*/slot")}
             self._add(leg, min(slot for slot in range(len(taken) + 1) if str(slot) not in taken))
             self._copy_began = None
@@ -275,16 +255,16 @@ class MirrorDevice:
     def confirm(self, wwid: str) -> None:
         """A working leg becomes SYNCED if md has copied all to it."""
         if "in_sync" in self._get(f"{self._member(wwid)}/state"):
-            _flush(self._leg(wwid))
+            _flush(self._layers.leg(wwid))
             self._synced.add(wwid)
 
     def pass_flushes(self, wwid: str, disk: str) -> None:
         """Reloads a leg whose disk has gained a write cache: device-mapper looks at that only when it loads a table."""
-        guard = _dm.status(f"{self._name}-{_part('guard', wwid)}")
-        layers = (guard[0], self._leg(wwid)) if guard and " AA " in guard[2] else ()
+        guard = self._layers.guard(wwid)
+        layers = (guard[0], self._layers.leg(wwid)) if guard and " AA " in guard[2] else ()
         if not all(map(has_write_cache, layers)) and has_write_cache(disk):
             with self._changing, self._suspended():
-                _flush(self._reload_leg(wwid, disk))
+                _flush(self._layers.reload(wwid, disk))
 
     def tune(self, copy_mb_s: int, far: Mapping[str, bool]) -> None:
         """`far` legs are read only if no other one has the data. That waits for the end of a resynchronization, in
@@ -303,7 +283,7 @@ class MirrorDevice:
         """By the bitmap of a complete leg: md's own figures count what it skips."""
         bitmap, position = self._bitmap, self._get("sync_completed").partition(" ")[0]
         passed = (int(position) << 9) // bitmap.chunk_bytes if position.isdecimal() else 0
-        left = (self._read_bitmap(self._leg(source), bitmap) >> passed).bit_count() * bitmap.chunk_bytes
+        left = (self._area.read(self._layers.leg(source), bitmap) >> passed).bit_count() * bitmap.chunk_bytes
         now_s = time.monotonic()
         began_s, first = self._copy_began = self._copy_began or (now_s, left)
         return progress(first, left, now_s - began_s)
@@ -345,16 +325,16 @@ class MirrorDevice:
         with self._changing, self._suspended():
             interrupted = self._get("bitmap/location") == "none"
             self._locate_bitmap("none")
-            self._make_void((self._data_offset(self._room) + bitmap.size) >> 9)
-            legs = [self._reload_leg(wwid, disk) for wwid, disk in sorted(disks.items())]
+            self._layers.make_void((self._area.data_offset(self._room) + bitmap.size) >> 9)
+            legs = [self._layers.reload(wwid, disk) for wwid, disk in sorted(disks.items())]
             with self._frozen():
                 for leg in legs:
                     self._set(f"dev-{os.path.basename(leg)}/size", bitmap.size >> 10)
                 self._set("component_size", bitmap.size >> 10)
                 self._set("resync_start", "none")
             for leg in legs:
-                self._write_bitmap(leg, bitmap, bitmap.everything)
-            self._locate_bitmap(_BITMAP_AT >> 9)
+                self._area.write(leg, bitmap, bitmap.everything)
+            self._locate_bitmap(BITMAP_AT >> 9)
             # The old bitmap also knew what a missing leg lacks.
             self._start_copy(bitmap.beyond(0 if interrupted or self._get("degraded") != "0" else before))
             table = f"linear /dev/{self._md.parent.name} {self._records_bytes >> 9}"
@@ -375,64 +355,15 @@ class MirrorDevice:
         finally:
             self.continue_io()
 
-    def _reload_leg(self, wwid: str, disk: str) -> str:
-        """A new table would make a guard forget that its leg has failed or was cut."""
-        with self._cutting:
-            guard = _dm.status(f"{self._name}-{_part('guard', wwid)}")
-            if guard is None or " AA " not in guard[2]:
-                raise OSError(errno.EIO, "the leg has failed", disk)
-            reloaded = self._make_guard(wwid, disk, _dm.load)
-        return self._cover_guard(wwid, disk, reloaded, _dm.load)  # This waits for a write that the guard holds.
-
     # -- devices --------------------------------------------------------------------------------------------------
-
-    def _make_void(self, sectors: int) -> None:
-        error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
-        _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
-
-    def _make_leg(self, wwid: str, disk: str) -> str:
-        return self._cover_guard(wwid, disk, self._make_guard(wwid, disk, _dm.create), _dm.create)
-
-    def _make_guard(self, wwid: str, disk: str, load: _LoadTable) -> str:
-        void, sectors = self._void()
-        region = 1 << min(sectors.bit_length() - 1, 21)
-        table = f"mirror core 2 {region} nosync 2 {self._place(disk)} {void} 0 1 handle_errors"
-        return load(f"{self._name}-{_part('guard', wwid)}", (sectors, table))
-
-    def _cover_guard(self, wwid: str, disk: str, guard: str, load: _LoadTable) -> str:
-        return load(f"{self._name}-{_part('leg', wwid)}", (self._void()[1], f"delay {self._place(disk)} 0 {guard} 0 0"))
-
-    def _void(self) -> tuple[str, int]:
-        return (_dm.status(f"{self._name}-void") or ("", 0, ""))[:2]
-
-    def _place(self, disk: str) -> str:
-        return f"{disk} {(self._records_at - self._data_offset(self._room)) >> 9}"
 
     def _add(self, leg: str, slot: int) -> None:
         member = f"dev-{os.path.basename(leg)}"
         self._set("new_dev", device_number(leg))
         self._set(f"{member}/state", "insync")  # in a running array: but for what the bitmap has
-        self._set(f"{member}/offset", self._data_offset(self._room) >> 9)
+        self._set(f"{member}/offset", self._area.data_offset(self._room) >> 9)
         self._set(f"{member}/size", self._get("component_size"))
         self._set(f"{member}/slot", slot)
-
-    def _data_offset(self, room: int) -> int:
-        """Returns where the mirrored area begins on a leg device with so much room for its bitmap."""
-        return _BITMAP_AT + (BITMAP_BYTES if room == BITMAP_BYTES else self._records_at - _LARGE_BITMAP_AT)
-
-    def _read_bitmap(self, leg: str, bitmap: Bitmap) -> int:
-        """Returns the chunks of `bitmap` that the leg has marked, in either kind of bitmap."""
-        small = Bitmap(bitmap.size)
-        block = _read(leg, self._data_offset(bitmap.room) - BITMAP_BYTES, small.stored_bytes)
-        if bitmap != small and block.startswith(MOVED):
-            return bitmap.decode(_read(leg, _BITMAP_AT, bitmap.stored_bytes))
-        return bitmap.refined(small.decode(block), small)
-
-    def _write_bitmap(self, leg: str, bitmap: Bitmap, chunks: int) -> None:
-        """A large bitmap is durable BEFORE the small one is given up."""
-        _write(leg, _BITMAP_AT, bitmap.encode(chunks))
-        if bitmap.room != BITMAP_BYTES:
-            _write(leg, self._data_offset(bitmap.room) - BITMAP_BYTES, MOVED)
 
     def _locate_bitmap(self, sector: int | str) -> None:
         """Linux 7 accepts this only from an array that runs and is idle, and each refusal makes it busy again."""
@@ -474,10 +405,6 @@ class MirrorDevice:
         yield
         self._set("sync_action", "idle")
 
-    def _remove(self, part: str) -> None:
-        for name in mapped(f"{self._name}-{part}"):
-            retry_busy(partial(_dm.remove, name))
-
     @property
     def _md(self) -> Path:
         return Path(f"/sys/block/md_{self._name}_{self._number}/md")
@@ -486,12 +413,8 @@ class MirrorDevice:
     def _bitmap(self) -> Bitmap:
         return Bitmap(int(self._get("component_size")) << 10, self._room)
 
-    def _leg(self, wwid: str) -> str:
-        found = _dm.status(f"{self._name}-{_part('leg', wwid)}")
-        return found[0] if found else ""
-
     def _member(self, wwid: str) -> str:
-        return f"dev-{os.path.basename(self._leg(wwid))}"
+        return f"dev-{os.path.basename(self._layers.leg(wwid))}"
 
     def _get(self, name: str) -> str:
         with Tolerated(errno.ENOENT, errno.ENODEV, errno.EBUSY):  # it is not there, or is being removed
@@ -508,26 +431,6 @@ class MirrorDevice:
             raise
 
 
-def _part(kind: str, wwid: str) -> str:
-    """A WWID may be too long for a name, or have spaces."""
-    return f"{kind}-{hashlib.sha256(wwid.encode()).hexdigest()[:12]}"
-
-
 def _flush(leg: str) -> None:
     with open(leg, "rb", buffering=0) as opened:
         os.fsync(opened)
-
-
-def _read(leg: str, at: int, length: int) -> bytes:
-    with Descriptor(os.open(leg, os.O_RDONLY | os.O_DIRECT)) as descriptor, mmap.mmap(-1, length) as buffer:
-        if os.preadv(descriptor, [buffer], at) != length:
-            raise OSError(errno.EIO, "the bitmap was read only in part", leg)
-        return buffer[:]
-
-
-def _write(leg: str, at: int, blocks: bytes) -> None:
-    flags = os.O_WRONLY | os.O_DIRECT | os.O_DSYNC
-    with Descriptor(os.open(leg, flags)) as descriptor, mmap.mmap(-1, len(blocks)) as buffer:
-        buffer[:] = blocks
-        if os.pwrite(descriptor, buffer, at) != len(blocks):
-            raise OSError(errno.EIO, "the bitmap was written only in part", leg)

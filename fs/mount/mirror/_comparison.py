@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from fs.kernel._atomic_file import write_atomic
-from fs.mount.mirror import Comparison, comparison
+from fs.mount.mirror.model import Comparison, comparison
 
 _RUNNING = "running"
 

@@ -1,0 +1,1 @@
+"""The kernel devices of a volume with `--stack mirror`."""

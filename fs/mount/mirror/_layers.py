@@ -1,0 +1,85 @@
+"""The device-mapper devices between md and the disks: a leg and a guard for each disk, and their common void."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import threading
+from collections.abc import Callable, Collection
+from functools import partial
+
+from fs.kernel._device import mapped, retry_busy
+from fs.mount import _dm
+
+_LoadTable = Callable[[str, tuple[int, str]], str]
+
+
+class LegLayers:
+    """`name` is the prefix of all devices. `start` returns the sector of a disk at which its leg begins."""
+
+    def __init__(self, name: str, start: Callable[[], int]) -> None:
+        self._name, self._start = name, start
+        self._cutting = threading.Lock()
+        """Keeps `reload` from replacing a guard that is being cut."""
+
+    def leg(self, wwid: str) -> str:
+        """Returns the device, or "" if there is none."""
+        found = _dm.status(self._named("leg", wwid))
+        return found[0] if found else ""
+
+    def guard(self, wwid: str) -> tuple[str, int, str] | None:
+        return _dm.status(self._named("guard", wwid))
+
+    def make_void(self, sectors: int) -> None:
+        error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
+        _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
+
+    def make(self, wwid: str, disk: str) -> str:
+        return self._cover_guard(wwid, disk, self._make_guard(wwid, disk, _dm.create), _dm.create)
+
+    def reload(self, wwid: str, disk: str) -> str:
+        """A new table would make a guard forget that its leg has failed or was cut."""
+        with self._cutting:
+            guard = self.guard(wwid)
+            if guard is None or " AA " not in guard[2]:
+                raise OSError(errno.EIO, "the leg has failed", disk)
+            reloaded = self._make_guard(wwid, disk, _dm.load)
+        return self._cover_guard(wwid, disk, reloaded, _dm.load)  # This waits for a write that the guard holds.
+
+    def cut(self, wwids: Collection[str]) -> None:
+        with self._cutting if wwids else contextlib.nullcontext():
+            guards = {self._named("guard", wwid): found[1] for wwid in wwids if (found := self.guard(wwid))}
+            for name in guards:
+                _dm.suspend(name)
+            for name, sectors in guards.items():
+                _dm.load(name, (sectors or 1, "error"))
+
+    def remove(self, wwid: str) -> None:
+        for kind in ("leg", "guard"):
+            remove_mapped(self._named(kind, wwid))
+
+    def remove_all(self) -> None:
+        for part in ("leg", "guard", "void", "zero", "error"):
+            remove_mapped(f"{self._name}-{part}")
+
+    def _make_guard(self, wwid: str, disk: str, load: _LoadTable) -> str:
+        void, sectors = self._void()
+        region = 1 << min(sectors.bit_length() - 1, 21)
+        table = f"mirror core 2 {region} nosync 2 {disk} {self._start()} {void} 0 1 handle_errors"
+        return load(self._named("guard", wwid), (sectors, table))
+
+    def _cover_guard(self, wwid: str, disk: str, guard: str, load: _LoadTable) -> str:
+        return load(self._named("leg", wwid), (self._void()[1], f"delay {disk} {self._start()} 0 {guard} 0 0"))
+
+    def _void(self) -> tuple[str, int]:
+        return (_dm.status(f"{self._name}-void") or ("", 0, ""))[:2]
+
+    def _named(self, kind: str, wwid: str) -> str:
+        """A WWID may be too long for a name, or have spaces."""
+        return f"{self._name}-{kind}-{hashlib.sha256(wwid.encode()).hexdigest()[:12]}"
+
+
+def remove_mapped(prefix: str) -> None:
+    for name in mapped(prefix):
+        retry_busy(partial(_dm.remove, name))
