@@ -370,6 +370,7 @@ def test_a_needed_lun_that_looks_empty_is_refused_without_force(site, monkeypatc
     monkeypatch.setattr("hactl.volume.offline.disks.open_lun", lambda name: site.open(name, labelled=False))
     overwrite.require_unneeded(["a"], CONFIG)
     site.adopt()
+    site.units["a"].blocks.clear()
     with pytest.raises(RequestRefused, match="has no label, but it is a disk of volume v1"):
         overwrite.require_unneeded(["a"], CONFIG)
 
