@@ -11,7 +11,7 @@ import os
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from itertools import pairwise
@@ -86,6 +86,8 @@ class JoinedDisks(Protocol):
 
 Join = Callable[[str, tuple[str, ...]], JoinedDisks]
 """(uuid of the volume, data partitions in the order of WWIDs) -> what joins them."""
+BothLegs = Callable[[Sequence[str], int], AbstractContextManager[str]]
+"""(two whole disks, bytes for the file system) -> a device that writes to both."""
 
 
 def wait_for_writes() -> None:
@@ -104,11 +106,12 @@ def format_volume(
     intent: Intent,
     join: Join | None = None,
     witness: str = "",
+    both_legs: BothLegs | None = None,
     force: bool = False,
     say: Callable[[str], None] = lambda line: None,
 ) -> Label:
     """Destroy what is on whole disks and make them one volume; returns its label. `join`: for `new.stack`.
-    `witness`: which of them is that of a mirror.
+    `witness`: which of them is that of a mirror. Without `both_legs`, its first owner makes a full copy.
 
     FormatRefused, DeviceBusy, ForeignOwner: nothing was changed on any of them. `force` is for disks that are not empty
     or that somebody outside this cluster has reserved; a volume that a node serves is refused in any case. `floor` and
@@ -141,11 +144,15 @@ def format_volume(
             for device, lun in disks:
                 erase_labels(lun)
                 partition_disk(device, with_data=new.fstype != WITNESS_FS)
-            if legs:  # its first owner makes the copy
-                _mkfs(new, partition(legs[0], 2), say)
-                states = {legs[0]: members.COMPLETE, legs[1]: members.BLANK, witness: members.WITNESS}
+            if legs:
+                room = data_bytes(legs[0])
+                with both_legs(legs, room) if both_legs else nullcontext(partition(legs[0], 2)) as data:
+                    _mkfs(new, data, say, shown=some(legs))
+                second = members.COMPLETE if both_legs else members.BLANK
+                states = {legs[0]: members.COMPLETE, legs[1]: second, witness: members.WITNESS}
                 all_of = {lun.wwid: MirrorMember(lun.size_bytes(), states[device]) for device, lun in disks}
-                label = members.with_members(label, all_of, data_bytes=data_bytes(legs[0]))
+                label = members.with_members(label, all_of, data_bytes=room)
+                label = members.noted(label, unequal_from=int(both_legs is not None))
             elif new.fstype != WITNESS_FS:
                 _make_file_system(devices=[device for device, _ in disks], new=new, label=label, join=join, say=say)
             # nobody takes a volume that is stopped, while only some of the labels are written
@@ -220,10 +227,14 @@ def stopped_volume(
                 require_data_luns(label, luns)
             if label.stack != MIRROR:
                 return common_label(found, identity) if whole else label, True
-            label, counted = members.newest({wwid: each.label for wwid, each in found.items() if each})
+            label, counted = members.newest(own := {wwid: each.label for wwid, each in found.items() if each})
+            apart = sorted(members.diverged(label, own) & members.legs(label))
+            if whole and apart:
+                what = f"volume {label.volume}: {some(apart)} has writes that the other disks lack"
+                raise _refused(devices[0], what, "see docs/manual/sick-disks.md#restored-hosts-and-arrays")
             if whole and (why := members.missing(label, counted)):
                 raise _refused(devices[0], f"volume {label.volume}: {why}", "see docs/manual/mirrors.md")
-            return label, members.is_majority(label, counted)
+            return label, members.is_majority(label, counted) and not apart
 
         before, _ = read()
         if before.wanted != "stopped" and before.epoch != stopped_at:
@@ -387,13 +398,13 @@ def _make_file_system(
         joined.disassemble()
 
 
-def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None]) -> None:
+def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None], shown: str = "") -> None:
     kind = FILE_SYSTEMS[new.fstype]
     options = kind.small if size_bytes(data) <= SMALL_BYTES else kind.options
     if new.fstype == "ext4" and any(option.endswith("quota") for option in new.mount_options):
         options += ("-O", "quota,project")
     run_tool([f"mkfs.{new.fstype}", *options, "-L", new.volume[: kind.label_chars_max], data])
-    say(f"created the {new.fstype} file system on {data}")
+    say(f"created the {new.fstype} file system on {shown or data}")
 
 
 def _start(handle: Handle, label: Label) -> None:

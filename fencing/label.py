@@ -28,6 +28,7 @@ from ipaddress import ip_interface
 from typing import Any, NoReturn
 
 from fencing.errors import FencingError, LabelError, LabelProblem
+from fencing.mirror import annex as annexes
 from fencing.model import EPOCH_MAX, Identity
 
 BLOCK_BYTES = 4096
@@ -36,7 +37,7 @@ LABEL_BYTES_MAX = 16384
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
-FORMAT = 9
+FORMAT = 10
 
 # magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
@@ -74,6 +75,8 @@ SINCE = {
     "drained": 8,
     "interfaces": 9,
     "keep_dormancy": 9,
+    "leg_deadline_s": 10,
+    "compare_days": 10,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
@@ -86,6 +89,8 @@ MIRROR = "mirror"
 ADOPTED = "adopted"
 """The stack of a volume whose data LUNs carry no label (`acquisition/adoption.py`)."""
 COPY_MB_S = 100
+LEG_DEADLINE_S = 5
+COMPARE_DAYS = 30
 
 
 class MemberState(StrEnum):
@@ -146,7 +151,8 @@ class Label(VolumeSettings):
     While LUNs are added or replaced (`acquisition/set_change.py`): `joining` are those of `wwids` that get data,
     `leaving` those that give theirs away, `loose` others that still have to be made ordinary disks.
     Of each LUN of a mirror: `states`, `seen` (a `seq` that it is known to have had) and `sites`. `data_bytes` is the
-    room for its file system, `copy_mb_s` how fast a leg may catch up.
+    room for its file system, `copy_mb_s` how fast a leg may catch up, `leg_deadline_s` how long it may keep clients
+    waiting, and `compare_days` the interval of comparisons (0 = never). `annex` is stored behind the label.
     An adopted file system `fs_uuid` lies on the LUNs `data_wwids`, where `data_map` says; `wwids` is then the label's
     LUN alone. `scope` is the old server's name, and `old_lease_s` its NFS lease until the first grace period has ended.
     `drained` is an epoch whose owner has finished writing, on storage that cannot abort (`acquisition/in_flight.py`).
@@ -173,6 +179,8 @@ class Label(VolumeSettings):
     sites: tuple[str, ...] = ()
     data_bytes: int = 0
     copy_mb_s: int = COPY_MB_S
+    leg_deadline_s: int = LEG_DEADLINE_S
+    compare_days: int = COMPARE_DAYS
     data_wwids: tuple[str, ...] = ()
     data_map: tuple[str, ...] = ()
     fs_uuid: str = ""
@@ -180,6 +188,7 @@ class Label(VolumeSettings):
     old_lease_s: int = 0
     drained: int = 0
     round: int = field(default=0, compare=False)
+    annex: annexes.Annex = field(default=annexes.EMPTY, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         if not 0 <= self.epoch <= EPOCH_MAX:
@@ -205,6 +214,8 @@ class Label(VolumeSettings):
             counts = set(map(len, (self.wwids, self.sizes, self.states, self.seen, self.sites)))
             if len(counts) > 1 or not set(self.states) <= set(MemberState) or min(self.data_bytes, self.copy_mb_s) < 1:
                 raise ValueError("a mirror needs a size, a speed, and the state of each LUN")
+            if self.leg_deadline_s < 1 or self.compare_days < 0:
+                raise ValueError("leg_deadline_s or compare_days is too small")
 
     @property
     def format(self) -> int:
@@ -312,7 +323,11 @@ def encode(label: Label) -> bytes:
         what = f"the label needs {len(payload)} bytes, but only {PAYLOAD_BYTES_MAX[version]} fit"
         raise LabelError(what, device=f"volume {label.volume}", problem=LabelProblem.TOO_LONG)
     header = _HEADER.pack(MAGIC, version, len(payload), label.round)
-    copy = header + hashlib.sha256(header + payload).digest() + payload
+    checksum = hashlib.sha256(header + payload).digest()
+    copy = header + checksum + payload
+    if label.stack == MIRROR and label.annex != annexes.EMPTY:
+        annex = annexes.encode(label.annex, checksum)
+        copy += annex if len(copy) + len(annex) <= LABEL_BYTES_MAX else b""
     return copy.ljust(_whole_blocks(len(copy)), b"\0")
 
 
@@ -328,7 +343,10 @@ def bytes_needed(head: bytes) -> int:
     if not head.startswith(MAGIC) or len(head) < PAYLOAD_OFFSET:
         return BLOCK_BYTES
     _, version, length, _ = _HEADER.unpack_from(head)
-    return _whole_blocks(PAYLOAD_OFFSET + min(length, PAYLOAD_BYTES_MAX.get(version, 0)))
+    end = PAYLOAD_OFFSET + min(length, PAYLOAD_BYTES_MAX.get(version, 0))
+    if version >= SINCE["states"] and end + annexes.HEADER.size > len(head):
+        return LABEL_BYTES_MAX
+    return min(_whole_blocks(end + annexes.stored_bytes(head[end:])), LABEL_BYTES_MAX)
 
 
 def _whole_blocks(count: int) -> int:
@@ -356,8 +374,9 @@ def decode(block: bytes, *, device: str = "label") -> Label | None:
         return _damaged(device, f"its length field is invalid ({length} bytes)")
     if hashlib.sha256(block[: _HEADER.size] + payload).digest() != block[_HEADER.size : PAYLOAD_OFFSET]:
         return _damaged(device, "its checksum does not match")
+    annex = annexes.decode(block[PAYLOAD_OFFSET + length :], block[_HEADER.size : PAYLOAD_OFFSET])
     try:
-        return replace(from_json(payload, version), round=number)
+        return replace(from_json(payload, version), round=number, annex=annex)
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         return _damaged(device, f"its checksum matches, but its content is invalid: {error}")
 
@@ -495,7 +514,7 @@ def _names(wwids: Iterable[str]) -> str:
 
 @lru_cache(maxsize=FORMAT)
 def _fields_of(version: int) -> Mapping[str, object]:
-    """Name -> type of each field, without `format` and the header's `round`."""
+    """Name -> type of each field, without `format`, the header's `round` and the annex."""
     return {each.name: each.type for each in fields(Label) if each.compare and SINCE.get(each.name, 1) <= version}
 
 

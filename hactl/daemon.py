@@ -163,6 +163,7 @@ class Hactld:
             link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
             is_own_disk=lambda wwid: self.node.local_disks.is_own(wwid),
+            writes_ended=lambda wwid: self.router.writes_ended(wwid),
             turns=make_turns(),
         )
         return Node(

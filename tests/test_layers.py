@@ -29,7 +29,7 @@ PURE_HACTL = (
     "storage_checks/preflight", "volume/health/backoff", "volume/health/full_pool",
     "volume/health/reach", "volume/health/verdict", "volume/storage/sets",
     "storage_checks/keys", "volume/offline/rules", "volume/offline/import_rules", "volume/settings",
-    "storage_checks/local_disks/paths",
+    "storage_checks/local_disks/paths", "api/leg_status", "volume/storage/legs/deadline", "volume/storage/legs/retries",
     "volume/state_machine", "volume/storage/erasure/rules",
 )  # fmt: skip
 

@@ -27,6 +27,8 @@ tests:
       - {eval_time: 5m, alertname: HactlTakeover}
       - {eval_time: 5m, alertname: HactlPathLost}
       - {eval_time: 5m, alertname: HactlMirrorDegraded}
+      - {eval_time: 5m, alertname: HactlMirrorLegSick}
+      - {eval_time: 5m, alertname: HactlMirrorLegsDiffer}
       - {eval_time: 5m, alertname: HactlWitnessLost}
       - {eval_time: 5m, alertname: HactlVolumeFull}
       - {eval_time: 5m, alertname: HactlFileSystemErrors}
@@ -237,6 +239,28 @@ tests:
             exp_annotations:
               summary: "No probe can use volume v1"
               action: "Run `hactl status`. If the volume is served, check the network between the clients and its floating IP."
+
+  - name: a disk of a mirror is sick
+    interval: 5s
+    input_series:
+      - {series: 'hactl_volume_sick_leg{volume="v1", host="n2", device="/dev/sdb", reason="write errors", action="excluded"}', values: "1x70"}
+      - {series: 'hactl_volume_differing_bytes{volume="v1"}', values: "0x70"}
+      - {series: 'hactl_volume_differing_bytes{volume="v2"}', values: "65536x70"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HactlMirrorLegSick
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: v1, host: n2, device: /dev/sdb, reason: write errors}
+            exp_annotations:
+              summary: "Disk /dev/sdb of n2 in volume v1: write errors"
+              action: "Run `hactl status` for the next step, and check that disk."
+      - eval_time: 2m
+        alertname: HactlMirrorLegsDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: v2}
+            exp_annotations:
+              summary: "The legs of volume v2 have different data"
+              action: "Run `hactl volume compare` again, and check both disks."
 
   - name: redundancy is lost while all is served
     interval: 5s

@@ -76,6 +76,20 @@ groups:
         annotations:
           summary: "The mirror of volume {{ $labels.volume }} is degraded"
           action: "Run `hactl status` to see whether the disk is resynchronizing or missing."
+      - alert: HactlMirrorLegSick
+        expr: max by (cluster, volume, host, device, reason) (hactl_volume_sick_leg) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Disk {{ $labels.device }}{{ with $labels.host }} of {{ . }}{{ end }} in volume {{ $labels.volume }}: {{ $labels.reason }}"
+          action: "Run `hactl status` for the next step, and check that disk."
+      - alert: HactlMirrorLegsDiffer
+        expr: max by (cluster, volume) (hactl_volume_differing_bytes) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The legs of volume {{ $labels.volume }} have different data"
+          action: "Run `hactl volume compare` again, and check both disks."
       - alert: HactlWitnessLost
         expr: min by (cluster) (hactl_witness_reachable) == 0
         for: 1m

@@ -38,16 +38,19 @@ def _one_of(values: Iterable[str]) -> str:
 
 
 LABELS = {
+    "action": "What hactl [does with a sick leg](../manual/sick-disks.md#sick-disks).",
     "cause": f"""For takeovers: {_one_of(CAUSES)}. For faults and repairs, a cause from the
         [health checks](../manual/monitoring.md#health-checks): {_one_of([*ServiceFault, DELAYED])}.""",
+    "device": "The device of a local disk on its host, or the WWID of a LUN.",
     "direction": "`read` or `write`.",
+    "host": "The node of a local disk, or empty.",
     "kind": "The kind of exercise: `reads` or `swaps`.",
     "node": "The name of a node.",
     "operation": f"""For the probe, the operation on its file: {_one_of(OPERATIONS)}. For a node, an NFSv4 operation:
         {_one_of(statistics.OPERATIONS)}.""",
     "process": "`hactld`, `hactl-nodewatch` or `hactl-metrics`.",
     "reason": f"""Why a node [became patient](../manual/timing.md#quick-and-patient-mode):
-        {_one_of(FALLBACK_REASONS)}.""",
+        {_one_of(FALLBACK_REASONS)}. For a sick leg, what is wrong, as text.""",
     "result": f"The outcome of a takeover: {_one_of(RESULTS)}.",
     "state": "`good` or `lost`. A disk of a mirror also counts as lost while it is out of date.",
     "step": "A step of a takeover, as `hactl history show` lists them.",

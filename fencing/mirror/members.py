@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from fencing.errors import some
-from fencing.label import COPY_MB_S, MIRROR, Label, MemberState, age
+from fencing.label import COMPARE_DAYS, COPY_MB_S, LEG_DEADLINE_S, MIRROR, Label, MemberState, age
+from fencing.mirror import annex
 
 COMPLETE, COPYING, STALE, BLANK, WITNESS = MemberState
 
@@ -47,6 +49,11 @@ def changed(label: Label, wwids: Collection[str], **values: Any) -> Label:
     return with_members(label, {wwid: each._replace(**values) if wwid in wwids else each for wwid, each in members})
 
 
+def noted(label: Label, **values: Any) -> Label:
+    """The annex gets these values."""
+    return replace(label, annex=replace(label.annex, **values))
+
+
 def having(label: Label, *states: MemberState) -> set[str]:
     return {wwid for wwid, each in of(label).items() if each.state in states}
 
@@ -55,9 +62,21 @@ def legs(label: Label) -> set[str]:
     return set(label.wwids) - having(label, WITNESS)
 
 
+def is_whole(label: Label) -> bool:
+    """Returns whether the mirror has two complete legs, and no change is in progress."""
+    return not (label.joining or label.leaving) and label.states.count(COMPLETE) == len(legs(label)) == 2
+
+
+def votes(label: Label) -> dict[str, int]:
+    """Returns the half votes of each voter."""
+    voters, pair = [wwid for wwid in label.wwids if wwid not in label.joining], set(label.annex.pair)
+    shared = pair if len(voters) == 4 and len(pair.intersection(voters)) == 2 else set()
+    return {wwid: 1 if wwid in shared else 2 for wwid in voters}
+
+
 def is_majority(label: Label, wwids: Collection[str]) -> bool:
-    voters = set(label.wwids) - set(label.joining)
-    return 2 * len(voters.intersection(wwids)) > len(voters)
+    weights = votes(label)
+    return 2 * sum(weight for wwid, weight in weights.items() if wwid in wwids) > sum(weights.values())
 
 
 def missing(label: Label, wwids: Collection[str]) -> str:
@@ -80,11 +99,33 @@ def forgetting(label: Label, wwids: Collection[str]) -> Label:
     return changed(changed(label, wwids, seen=0), legs(label).intersection(wwids), state=BLANK)
 
 
+def lacks(label: Label, other: Label) -> bool:
+    """Returns whether the other label shows a commit that is missing from the history of this one."""
+    return label.annex.lacks_commit(label.seq, other.annex)
+
+
+def diverged(label: Label, found: Mapping[str, Label]) -> set[str]:
+    return {wwid for wwid, own in found.items() if wwid in label.wwids and lacks(label, own)}
+
+
 def newest(found: Mapping[str, Label]) -> tuple[Label, set[str]]:
-    """Of the labels of some members: the one that counts, and the members that count."""
+    """Of the labels of some members: the one that counts, and the members that count. Restores can lead to two
+    histories, whose epochs say nothing about each other. The one that has a majority counts then."""
     label = max(found.values(), key=age)
-    restored = {wwid for wwid, own in found.items() if went_back(label, wwid, own)}
-    return forgetting(label, restored), found.keys() - restored
+    apart = diverged(label, found)
+    if 0 < len(apart) < len(found) and not missing(*(other := newest({wwid: found[wwid] for wwid in apart}))):
+        return other
+    restored = {wwid for wwid, own in found.items() if went_back(label, wwid, own)} - apart
+    return forgetting(label, restored), found.keys() - restored - apart
+
+
+def data_time(wwid: str, own: Label) -> str:
+    """Describes the data of a leg by the label on it."""
+    if wwid in having(own, COPYING, BLANK):
+        return "an unfinished copy"
+    if not 0 < (unix_s := own.annex.data_unix_s.get(wwid, 0)) < 1 << 36:
+        return f"the data of epoch {own.epoch}"
+    return f"the data of {datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def planned(label: Label, new: Mapping[str, MirrorMember], leaving: Collection[str], data_bytes: int = 0) -> Label:
@@ -105,22 +146,41 @@ def next_change(label: Label, current: Collection[str], in_use: Collection[str])
 
     One vote comes or goes at a time (Q5 of `quorum.py`). A complete leg stays until all that remain are complete."""
     members, complete = of(label), having(label, COMPLETE)
+    pair = {wwid for wwid, weight in votes(label).items() if weight == 1}
+    for wwid in sorted(pair.intersection(label.leaving) - complete - set(in_use)):
+        if is_majority(after := _without(label, wwid, current), current):
+            return after
     if label.joining:
-        return replace(label, joining=label.joining[1:]) if set(label.joining) <= set(current) else label
-    if len(members) == 1:
+        after = _with_next_voter(label) if set(label.joining) <= set(current) else label
+    elif len(members) == 1:
         return plain(label, label.wwids[0]) if label.stack and complete else label
-    leaving = sorted(label.leaving, key=lambda wwid: wwid in current)
-    if complete.intersection(leaving):
-        staying = legs(label) - set(leaving)
+    elif complete.intersection(label.leaving):
+        staying = legs(label) - set(label.leaving)
         return changed(label, legs(label) - staying, state=BLANK) if staying and staying <= complete else label
-    if not leaving or set(leaving).intersection(in_use):
+    elif label.leaving and not set(label.leaving).intersection(in_use):
+        after = _without(label, min(label.leaving, key=lambda wwid: wwid in current), current)
+    else:
         return label
-    del members[leaving[0]]
-    after = with_members(label, members, loose=(*label.loose, *(wwid for wwid in leaving[:1] if wwid in current)))
+    if pair and after is not label:  # Any other change of votes needs four whole votes first.
+        after = noted(label, pair=())
     return after if is_majority(after, current) else label
+
+
+def _with_next_voter(label: Label) -> Label:
+    """A fourth voter shares its vote with the member that it replaces."""
+    new, witnesses = label.joining[0], having(label, WITNESS)
+    old = [wwid for wwid in label.leaving if (wwid in witnesses) == (new in witnesses)]
+    pair = (old[0], new) if old and len(votes(label)) == 3 else ()
+    return noted(replace(label, joining=label.joining[1:]), pair=pair)
+
+
+def _without(label: Label, leaver: str, current: Collection[str]) -> Label:
+    members = {wwid: member for wwid, member in of(label).items() if wwid != leaver}
+    return noted(with_members(label, members, loose=(*label.loose, *{leaver}.intersection(current))), pair=())
 
 
 def plain(label: Label, leg: str) -> Label:
     """A volume on that LUN alone."""
     alone = with_members(label, {leg: of(label)[leg]}, joining=(), leaving=())
-    return replace(alone, stack="", states=(), seen=(), sites=(), data_bytes=0, copy_mb_s=COPY_MB_S)
+    alone = replace(alone, copy_mb_s=COPY_MB_S, leg_deadline_s=LEG_DEADLINE_S, compare_days=COMPARE_DAYS)
+    return replace(alone, stack="", states=(), seen=(), sites=(), data_bytes=0, annex=annex.EMPTY)

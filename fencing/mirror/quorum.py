@@ -9,12 +9,17 @@ Rules:
   Q2. A label is *committed* when a majority has it, read back. The taker commits one of its own epoch before it uses
       anything. In it, the legs that it has not fenced are no longer complete.
   Q3. A write is acknowledged only when it is on every leg that is complete in the last committed label, or in any
-      proposed after that. The kernel holds back a write that fails on one leg (`fs/mount/mirror/_device.py`), and it is
-      released only when a label without that leg is committed (`hactl/volume/storage/keeper.py`).
+      proposed after that. The kernel holds back a write that fails on one leg (`fs/mount/mirror/_device.py`). It is
+      released, and the I/O of a late leg is aborted, only when a label without that leg is committed
+      (`hactl/volume/storage/keeper.py`).
   Q4. A leg is proposed as complete only while it gets every write, and has all earlier ones on its medium.
-  Q5. One vote is added or removed at a time, and only after the label before it is committed.
+  Q5. One vote is added or removed at a time, and only after the label before it is committed. A replacement shares
+      the vote of the member that it replaces, so that the loss of one host or array never costs half of the votes.
   Q6. Each proposal is made from the one before, and recorded for this boot first: a restarted hactld goes on from it.
   Q7. The handle is lost as soon as any member shows a newer owner, or has forgotten the key.
+  Q8. A copy to a leg begins only when its storage has ended all writes that an owner has given up (`writes_ended`).
+  Q9. Each label names the history that led to it, and the last known commit. A new owner and a dropped leg begin a new
+      branch. A leg with a commit that the owner's history lacks is neither fenced nor written without an order.
 
 Proof. Any two majorities share a member, also across one change of votes (Q5). So once a taker has fenced a majority,
 the old owner can commit nothing more, and the taker reads its last committed label or a later proposal (Q1, Q6). By Q3
@@ -22,13 +27,26 @@ and Q4 the complete legs of either have all that was acknowledged until then. Th
 further write of the old owner fails there, and is never released. A taker that failed in between passed on no more
 complete legs than it found, and by Q2 the same holds for the next one.
 
+Shared votes. While n replaces b beside a and w, a majority is {a, w} or any three members. Each of these contains a
+majority of {a, b, w} and one of {a, n, w}, and meets any three members. So the first sentence of the proof holds for
+the three changes that may follow or precede a shared vote, and for an older release, which demands three members.
+
+Late writes. A write that failed or was aborted may still land, but only on a leg that is no longer complete (Q3). md
+marked its chunk on the complete legs before it sent the write, and keeps the mark while the leg is out. By Q8 the write
+has landed or never will when the copy begins. So the copy overwrites it, and Q4 holds.
+
 This is Paxos, with the reservation as the acceptor's promise. It assumes that a member keeps what it acknowledged. One
 that was restored to an earlier state is found by its label (`members.went_back`), which is written every few seconds;
-but only beside a member that was written since.
+but only beside a member that was written since. A restored majority can therefore start a second history.
+
+Two histories. Every label descends from all labels that were committed before it, so Q9 never applies without a
+restore. A history that continues without a complete leg begins a branch. Every later commit on that leg then either
+lies beyond the history's end or in another branch, and the leg's next label shows it.
 """
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -42,6 +60,7 @@ from fencing.acquisition.timing import Clock, Stopwatch
 from fencing.errors import FencingError, LabelError, LabelProblem, LostRace
 from fencing.label import COPIES, MIRROR, Label, check_member
 from fencing.mirror import members
+from fencing.mirror.annex import Branch
 from fencing.mirror.members import COMPLETE, STALE
 from fencing.model import Identity
 from fencing.port import Lun
@@ -53,6 +72,13 @@ class NoMajority(FencingError):
     """Too few members of a mirror can be used, or not the right ones."""
 
     DEFAULT_ACTION = "make its storage available again; if it is permanently lost, see docs/manual/mirrors.md"
+
+
+class Restored(NoMajority):
+    """There is no majority without the members `outdated`, which went back in time."""
+
+    DEFAULT_ACTION = "see docs/manual/sick-disks.md#restored-hosts-and-arrays"
+    outdated: frozenset[str] = frozenset()
 
 
 class Lane(Enum):
@@ -81,21 +107,41 @@ def read_label(lun: Lun, known: Label) -> Label | None:
     return found.label
 
 
-def read_majority(ask: Ask, known: Label, wwids: Iterable[str]) -> tuple[Label, set[str]]:
-    """As `members.newest`. NoMajority if the volume cannot be served from those that answer."""
+def read_majority(ask: Ask, known: Label, wwids: Iterable[str]) -> tuple[Label, set[str], dict[str, Label]]:
+    """As `members.newest`, and all labels that were read. NoMajority if the volume cannot be served from those."""
 
-    def judge(answers: Mapping[str, Label | None]) -> tuple[Label, set[str]]:
+    def judge(answers: Mapping[str, Label | None]) -> tuple[Label, set[str], dict[str, Label]]:
         found = {wwid: label for wwid, label in answers.items() if label}
-        return members.newest(found) if found else (known, set())
+        label, counted = members.newest(found) if found else (known, set[str]())
+        newer = members.having(known, COMPLETE) - found.keys()
+        if newer and members.lacks(label, known) and not members.lacks(known, label):
+            # This node has seen later commits, and a leg that does not answer may still have them.
+            counted = {wwid for wwid in counted if not members.went_back(known, wwid, found[wwid])}
+            return known, counted if members.missing(known, counted) else set(), found
+        return label, counted, found
 
     answers, errors = ask(
-        Lane.LABELS, wwids, lambda lun: read_label(lun, known), lambda some: not members.missing(*judge(some))
+        Lane.LABELS, wwids, lambda lun: read_label(lun, known), lambda some: not members.missing(*judge(some)[:2])
     )
-    label, counted = judge(answers)
+    label, counted, found = judge(answers)
+    if members.missing(label, counted) and found.keys() - counted:
+        raise _restored(label, found, counted)
     _require(label, counted, errors)
     if label.stack != MIRROR:
         raise LostRace("it is no longer a mirror", device=label.volume)
-    return label, counted
+    return label, counted, found
+
+
+def _restored(label: Label, found: Mapping[str, Label], counted: set[str]) -> Restored:
+    times = (
+        f"leg {wwid} {'has' if wwid in found else 'does not answer, and had'} "
+        + members.data_time(wwid, found.get(wwid, label))
+        for wwid in sorted(members.legs(label))
+    )
+    what = "hosts or arrays were restored from backups or snapshots, and its disks are from different times"
+    error = Restored(f"{what}: {'; '.join(times)}", device=label.volume)
+    error.outdated = frozenset(found.keys() - counted)
+    return error
 
 
 def ask_majority(ask: Ask, label: Label, wwids: Iterable[str], task: Callable[[Lun], T]) -> dict[str, T]:
@@ -121,6 +167,9 @@ class MirrorPorts:
     record: Callable[[Label], None]
     prepare: Callable[[Lun], None]
     settle_s: float
+    unix_s: Callable[[], float]
+    await_abandoned: Callable[[str], None] = lambda wwid: None
+    """Waits for the commands of closed sessions, which a PREEMPT AND ABORT on LIO does not end."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -138,6 +187,10 @@ class MirrorHandle(Handle):
     """Who answered the last `verify`: well, or with an error."""
     unfenced: dict[str, str] = field(default_factory=dict)
     """Why the last attempt to fence a member failed that has returned or joins."""
+    diverged: dict[str, Label] = field(default_factory=dict)
+    """The legs that Q9 protects, each with its own label."""
+    _discarded: dict[str, Label] = field(default_factory=dict)
+    _branched: bool = False
     _fenced: dict[str, float] = field(default_factory=dict)
     """From when on no write of an earlier owner can land there."""
     _restored: frozenset[str] = frozenset()
@@ -146,16 +199,16 @@ class MirrorHandle(Handle):
     def acquire(cls, known: Label, ports: MirrorPorts, *, floor: int, intent: Intent, settle: Settle) -> MirrorHandle:
         """Q1 and Q2. `known`: a recent label. The other arguments are those of `acquisition.acquire`."""
         ask, identity = ports.ask, ports.identity
-        label, there = read_majority(ask, known, known.wwids)
+        label, there, found = read_majority(ask, known, known.wwids)
         states = ask_majority(ask, label, there.intersection(label.wwids), lambda lun: survey_state(lun, identity))
         keys = [key for state in states.values() for key in state.keys]
-        epoch = next_epoch(keys, cluster_tag=identity.tag, floor=max(floor, label.epoch))
+        epoch = next_epoch(keys, cluster_tag=identity.tag, floor=max(floor, *(own.epoch for own in found.values())))
         intent(epoch)
         handle = cls(key=identity.key(epoch), ports=ports, proposed=label)
         ask_majority(ask, label, states, handle._fence)
         if members.missing(label, handle._usable()):
             settle()
-        label, there = read_majority(ask, label, handle._usable())
+        label, there, _ = read_majority(ask, label, handle._usable())
         if label.epoch >= epoch:
             raise LostRace(
                 f"the label already has epoch {label.epoch}; this node has epoch {epoch}", device=label.volume
@@ -192,9 +245,12 @@ class MirrorHandle(Handle):
         self._end_if_lost({})
         label = members.changed(label, self.current, seen=self.proposed.seq)
         label = replace(members.forgetting(label, self._restored), seq=self.proposed.seq + 1)
+        label = self._continuing_history(label)
         self.ports.record(label)
+        self._branched = True
         for wwid in set(self.proposed.wwids) - set(label.wwids):
             self._fenced.pop(wwid, None)
+            self.diverged.pop(wwid, None)
         self.proposed, self.current = label, frozenset()
 
         def have(answers: Mapping[str, bool]) -> frozenset[str]:
@@ -213,9 +269,33 @@ class MirrorHandle(Handle):
         self.label = label
         return label
 
-    def behind(self) -> bool:
-        """Could a member be given the label that does not have it?"""
-        return bool(self._usable() & self.answering - self.current)
+    def _continuing_history(self, label: Label) -> Label:
+        """Q9."""
+        if label.stack != MIRROR:
+            return label
+        annex, complete = label.annex, members.having(label, COMPLETE)
+        if not self._branched or members.having(self.proposed, COMPLETE) - complete:
+            needed_seq = min(members.of(label)[wwid].seen for wwid in members.legs(label))
+            annex = annex.branched(Branch(label.seq, secrets.token_hex(5)), needed_seq)
+        times = {wwid: unix_s for wwid, unix_s in annex.data_unix_s.items() if wwid in label.wwids}
+        times |= dict.fromkeys(complete, int(self.ports.unix_s()))
+        committed = self.label.seq if self.label else annex.committed
+        return replace(label, annex=replace(annex, committed=committed, data_unix_s=times))
+
+    def discard(self, wwid: str) -> None:
+        """The order to overwrite a diverged leg. No bitmap covers its differences, so it becomes blank BEFORE."""
+        if own := self.diverged.get(wwid):
+            self.commit(members.forgetting(self.proposed, [wwid]))
+            self._discarded[wwid] = own
+
+    def answers(self, wwid: str) -> bool:
+        """Returns whether the member answers reservation commands just now, so that its connection works."""
+        good, errors = self.ports.ask(Lane.KEYS, [wwid], self._look, lambda _: True)
+        return wwid in good or (wwid not in errors and wwid in self.current)
+
+    def behind(self) -> set[str]:
+        """Returns the members that could be given the label, and do not have it."""
+        return self._usable() & self.answering - self.current
 
     def _usable(self) -> set[str]:
         now_s = self.ports.clock()
@@ -231,11 +311,20 @@ class MirrorHandle(Handle):
     def _fence_late(self, lun: Lun) -> None:
         """Nobody may wait for its end any more."""
         try:
-            self._fence(lun)
+            own = read_label(lun, self.proposed)
+            if own and own.epoch < self.epoch and self._is_protected(lun.wwid, own):
+                self.diverged[lun.wwid] = own
+            else:
+                self._fence(lun)
+                self.diverged.pop(lun.wwid, None)
         except Exception as error:
             self.unfenced[lun.wwid] = str(error)
             raise
         self.unfenced.pop(lun.wwid, None)
+
+    def _is_protected(self, wwid: str, own: Label) -> bool:
+        label = self.proposed
+        return members.lacks(label, own) and wwid in members.legs(label) and self._discarded.get(wwid) != own
 
     def _fence(self, lun: Lun) -> None:
         if lun.wwid in self._fenced:  # by a task that was given up
@@ -250,6 +339,7 @@ class MirrorHandle(Handle):
         stopwatch = Stopwatch(self.ports.clock)
         contest = Contest(lun, self, stopwatch, force=False, served=own.epoch if own else None)
         contest.run()
+        self.ports.await_abandoned(lun.wwid)
         self.timings += stopwatch.timings
         if own is None:
             self.ports.prepare(lun)
@@ -269,6 +359,8 @@ class MirrorHandle(Handle):
         own = read_label(lun, label)
         if own and own.epoch > self.epoch:
             raise LostRace(f"its label has epoch {own.epoch}", device=lun.wwid)
+        if own and self._is_protected(lun.wwid, own):
+            raise LostRace("its label has commits that this node does not know", device=lun.wwid)
         if own and any(members.went_back(each, lun.wwid, own) for each in (label, self.label or label)):
             return False
         for slot in range(COPIES):

@@ -16,6 +16,7 @@ _TARGET = struct.Struct("=QQiI16s")
 _BUFFER_BYTES = 2048
 _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS = 3, 4, 6, 9, 12
 _READ_ONLY, _SUSPENDED, _SKIP_LOCKFS, _NO_FLUSH = 1, 1 << 1, 1 << 10, 1 << 11
+_TABLE, _DEFERRED = 1 << 4, 1 << 17
 
 
 def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = (), uuid: str = "") -> bytearray:
@@ -64,8 +65,15 @@ def resume(name: str) -> None:
     _call(_SUSPEND, name)
 
 
-def remove(name: str) -> None:
-    _call(_REMOVE, name)
+def remove(name: str, *, deferred: bool = False) -> None:
+    """With `deferred`, an open device is removed when it is closed."""
+    _call(_REMOVE, name, _DEFERRED if deferred else 0)
+
+
+def first_target(name: str) -> tuple[int, str]:
+    """Returns the number of targets, and the table of the first one."""
+    answer = _call(_STATUS, name, _NO_FLUSH | _TABLE)
+    return _HEADER.unpack_from(answer)[5], _first_words(answer)
 
 
 def status(name: str) -> tuple[str, int, str] | None:
@@ -76,9 +84,13 @@ def status(name: str) -> tuple[str, int, str] | None:
         if error.errno == errno.ENXIO:
             return None
         raise
-    _, sectors, _, _, kind = _TARGET.unpack_from(answer, _HEADER.size)
-    words = (each.partition(b"\0")[0].decode() for each in (kind, answer[_HEADER.size + _TARGET.size :]))
-    return _path(answer), sectors, "" if _HEADER.unpack_from(answer)[7] & _SUSPENDED else " ".join(words).strip()
+    sectors = _TARGET.unpack_from(answer, _HEADER.size)[1]
+    return _path(answer), sectors, "" if _HEADER.unpack_from(answer)[7] & _SUSPENDED else _first_words(answer)
+
+
+def _first_words(answer: bytearray) -> str:
+    parts = _TARGET.unpack_from(answer, _HEADER.size)[4], answer[_HEADER.size + _TARGET.size :]
+    return " ".join(part.partition(b"\0")[0].decode() for part in parts).strip()
 
 
 def _path(answer: bytearray) -> str:

@@ -13,10 +13,15 @@ from fs.mount._assemble import Assembly, md_superblock
 from fs.mount._check import Checker
 from fs.mount._mount import MountPoint
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
+from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._device import MirrorDevice
+from fs.mount.mirror._new_legs import both_legs
 from fs.stack import Stack
 
-__all__ = ["MAKE_WITHIN_S", "Assembly", "Checker", "FileSystem", "MirrorDevice", "Snapshots", "md_superblock", "own_io"]
+__all__ = [
+    "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "FileSystem", "MirrorDevice", "Snapshots", "both_legs",
+    "md_superblock", "own_io",
+]  # fmt: skip
 
 _GROW_WITHIN_S = 600.0
 

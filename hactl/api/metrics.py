@@ -125,6 +125,18 @@ def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> It
     yield _by_volume("hactl_volume_copy_left_bytes", text, copies, lambda copy: copy.left_bytes)
     yield _by_volume("hactl_volume_copy_bytes_per_second", "Mirror copy rate", copies, lambda c: c.bytes_per_s)
     yield _by_volume("hactl_volume_copy_left_seconds", "Mirror copy time left", copies, lambda copy: copy.left_s)
+    sick = [
+        ([volume.name, leg.node or "", leg.device or leg.wwid, leg.reason, leg.action], 1)
+        for volume in volumes
+        for leg in volume.sick_legs
+    ]
+    labels = ["volume", "host", "device", "reason", "action"]
+    yield gauges("hactl_volume_sick_leg", "1 for each mirror leg that is slow, failing or diverged", labels, sick)
+    compared = {volume.name: volume.comparison for volume in volumes if volume.comparison}
+    text = "End time of the last comparison of a mirror's legs, in Unix time"
+    yield _by_volume("hactl_volume_compared_seconds", text, compared, lambda last: last.ended_unix_s)
+    text = "Upper bound of the bytes in which the last comparison found the legs to differ"
+    yield _by_volume("hactl_volume_differing_bytes", text, compared, lambda last: last.differing_bytes)
     yield from _clients({volume.name: volume.nfs for volume in volumes if volume.nfs})
 
 

@@ -21,6 +21,7 @@ from hactl.cluster.explain import explain
 from hactl.cluster.messages import (
     AddressProbe,
     ClientsRequest,
+    ClosedSessionsQuery,
     DiskClaim,
     LeaderRequest,
     NodeRequest,
@@ -68,6 +69,7 @@ CLAIM_S = 60.0
 GROW_S = 600.0
 SNAPSHOT_S = 600.0
 """Most of it for what clients wrote and is not on the disks yet."""
+SESSIONS_S = 3.0
 PROBE_S = 5.0
 """A node that has not answered an address probe after this time is taken for one of an older release."""
 
@@ -132,6 +134,17 @@ class Router:
         message = convert(DiskClaim, request, ident=_new_ident())
         return request.parse_reply(await self.messenger.request(self._configured(request.node), message, CLAIM_S))
 
+    async def writes_ended(self, wwid: str) -> bool:
+        """Q8 of `fencing/mirror/quorum.py`. A host with an older release cannot tell, and is treated as an array."""
+        disk = self.node.local_disks.known().get(wwid)
+        report = dict(self.node.facts().working()).get(disk.node) if disk else None
+        if disk is None or report is None or report.disk_devices is None:
+            return report is not None
+        with suppress(HaError):
+            await self.messenger.request(disk.node, ClosedSessionsQuery(ident=_new_ident(), wwid=wwid), SESSIONS_S)
+            return True
+        return False
+
     async def manage_snapshots(self, request: ManageSnapshots) -> SnapshotReply:
         message = convert(SnapshotRequest, request, ident=_new_ident())
         return request.parse_reply(await self.messenger.request(request.node, message, SNAPSHOT_S))
@@ -195,6 +208,9 @@ class Router:
                 return await self.errands.probe_address(message.address)
             case DiskClaim():
                 return await self.node.local_disks.claim(message, self._needed_disks(message))
+            case ClosedSessionsQuery():
+                await self.node.local_disks.require_writes_ended(message.wwid)
+                return None
             case RecordStop():
                 await self.errands.record_stop(message.volume, message.force)
                 return None

@@ -11,6 +11,7 @@ from fs.health.faults import ServiceFault
 from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
 from fs.nfs.clients import printable
+from hactl.api.leg_status import with_legs
 from hactl.cluster import placement
 from hactl.cluster.explain import count_votes
 from hactl.cluster.members import UNREACHABLE, ClusterFacts, hears_nothing, node_reasons
@@ -220,7 +221,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
     problems = _problems(volume, facts, wanted, server, fit, plan.blocked.get(volume, ""))
     if copies.only:
         problems.append(_single_copy(copies, report))
-    return convert(
+    status = convert(
         VolumeStatus,
         label,
         name=volume,
@@ -247,11 +248,16 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
         data_on=copies.complete,
         needs=copies.needed,
         copy=convert(CopyStatus, report.copy) if report is not None and report.copy is not None else None,
+        leg_deadline_s=None,
+        sick_legs=(),
+        unreadable=(),
+        comparison=None,
         devices={node: each.device for node, each in reports if each.device},
         change=_change(report, facts.reports_of(volume), fit),
         phases={node: each.phase for node, each in reports},
         problems=tuple(problems),
     )
+    return with_legs(status, report.legs if report is not None else None, facts)
 
 
 def _single_copy(copies: Copies, server: VolumeReport | None) -> str:
@@ -260,6 +266,8 @@ def _single_copy(copies: Copies, server: VolumeReport | None) -> str:
         return what
     copying = (copies.hosts.get(wwid, wwid) for wwid, state in server.members.items() if state == MemberState.COPYING)
     left = "has begun" if server.copy.left_s is None else f"takes about {timedelta(seconds=server.copy.left_s)} more"
+    if server.legs and server.legs.unreadable:
+        left = "cannot finish because of unreadable blocks"
     return f"{what}; the copy to {', '.join(copying) or 'the other leg'} {left}"
 
 

@@ -88,6 +88,39 @@ class ClientLinkReport(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LegTrouble(FromAnyRelease):
+    reason: str
+    action: str
+    """A `LegAction`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ComparisonReport(FromAnyRelease):
+    every_days: int = 0
+    percent: int | None = None
+    equalizing: bool = False
+    ended_unix_s: int | None = None
+    differing_bytes: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirrorReport(FromAnyRelease):
+    """What only the owner of a mirror knows about its legs."""
+
+    troubles: dict[str, LegTrouble] = field(default_factory=dict)
+    unreadable: dict[str, str] = field(default_factory=dict)
+    """What each block that no leg can read belongs to, by its offset."""
+    votes: dict[str, int] = field(default_factory=dict)
+    leg_deadline_s: int = 0
+    comparison: ComparisonReport = ComparisonReport()
+
+    @property
+    def difference(self) -> str:
+        differing = self.comparison.differing_bytes
+        return f"the legs of its mirror differ in up to {differing >> 10} KiB" if differing else ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LabelReport(FromAnyRelease):
     """What a volume's label said when the reporting node last read it."""
 
@@ -180,6 +213,7 @@ class VolumeReport(PlacementReport):
     mirror: dict[str, str] = field(default_factory=dict)
     """The state of each LUN of a mirror with a witness; only the owner knows."""
     copy: CopyProgress | None = None
+    legs: MirrorReport | None = None
     recurring: str = ""
     """The cause of failures or repairs that keep recurring on this node."""
     unchecked: bool = False
@@ -237,6 +271,8 @@ class Report(FromAnyRelease):
     """It is on standby because its node watch has lost its state, which is not an order."""
     disk_troubles: dict[str, str] | None = None
     """Why it cannot export or reach a local disk, by WWID. None if its release has no local disks."""
+    disk_devices: dict[str, str] | None = None
+    """The device behind each of its own local disks. None if its release does not answer a `ClosedSessionsQuery`."""
     stopping: bool = False
     """Its host is about to shut down, and takes its local disks with it."""
     kept_secrets: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
@@ -474,6 +510,14 @@ class DiskClaim(FromAnyRelease):
     dry_run: bool
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClosedSessionsQuery(FromAnyRelease):
+    """The host of a local disk refuses this while commands of a closed session are still at that disk."""
+
+    ident: str
+    wwid: str
+
+
 NodeRequest = (
     LeaderRequest
     | PreflightRequest
@@ -483,6 +527,7 @@ NodeRequest = (
     | AddressProbe
     | RecordStop
     | DiskClaim
+    | ClosedSessionsQuery
 )
 """Carried out once, however often it comes with the same `ident`."""
 

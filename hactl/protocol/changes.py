@@ -86,11 +86,30 @@ class RemoveLeg:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TuneMirror:
-    """Sets the site of legs, by WWID, and the speed of copies; 0 keeps the speed."""
+    """Sets the site of legs, by WWID, and the other settings of a mirror. Their defaults here keep them."""
 
     volume: str
     sites: dict[str, str] = field(default_factory=dict)
     copy_mb_s: int = 0
+    leg_deadline_s: int | None = None
+    compare_days: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RetryLeg:
+    """Forgets the failures of the leg with the WWID `retry`. `force` overwrites a leg that has diverged."""
+
+    volume: str
+    retry: str
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ZeroBlocks:
+    """Gives up the unreadable blocks at these offsets."""
+
+    volume: str
+    zero: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,7 +128,10 @@ class CompareLegs:
     """It is "start", "show" or "cancel". A comparison that is running is not started again."""
 
 
-ChangeRequest = ChangeSettings | Grow | ChangeLuns | AddLeg | RemoveLeg | TuneMirror | CancelChange | CompareLegs
+LegRepair = RetryLeg | ZeroBlocks
+ChangeRequest = (
+    ChangeSettings | Grow | ChangeLuns | AddLeg | RemoveLeg | TuneMirror | CancelChange | CompareLegs | LegRepair
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -175,6 +197,10 @@ class VolumeChange(FromAnyRelease):
     interfaces: tuple[str, ...] | None = None
     keep_dormancy: bool | None = None
     replaces: str | None = None
+    leg_deadline_s: int | None = None
+    compare_days: int | None = None
+    retry: str = ""
+    zero: tuple[int, ...] = ()
 
     def request(self) -> ChangeRequest:
         """Returns the change that the fields describe. If they describe several, the first of this list wins."""
@@ -184,7 +210,9 @@ class VolumeChange(FromAnyRelease):
             (self.witness, AddLeg),
             (self.joins, ChangeLuns),
             (self.leaves, RemoveLeg),
-            (self.sites or self.copy_mb_s, TuneMirror),
+            (self.retry, RetryLeg),
+            (self.zero, ZeroBlocks),
+            (self.sites or self.copy_mb_s or (self.leg_deadline_s, self.compare_days) != (None, None), TuneMirror),
             (self.grow, Grow),
         ]
         kind = next((kind for given, kind in kinds if given), ChangeSettings)

@@ -35,6 +35,15 @@ class VolumeState(StrEnum):
     DOWN = "down"
 
 
+class LegAction(StrEnum):
+    """What hactl does with a sick leg."""
+
+    KEPT = "kept"
+    RETRYING = "retrying"
+    EXCLUDED = "excluded"
+    PROTECTED = "protected"
+
+
 class Wanted(StrEnum):
     """The state that the administrator requested for a volume."""
 
@@ -103,6 +112,30 @@ class LunChangeStatus(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SickLeg(Payload):
+    wwid: str
+    node: str | None
+    device: str | None
+    reason: str
+    action: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnreadableBlock(Payload):
+    offset: int
+    owner: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ComparisonStatus(Payload):
+    every_days: int
+    percent: int | None
+    equalizing: bool
+    ended_unix_s: int | None
+    differing_bytes: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeStatus(Payload):
     name: str
     state: str
@@ -141,6 +174,10 @@ class VolumeStatus(Payload):
     data_on: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()
     copy: CopyStatus | None = None
+    leg_deadline_s: int | None = None
+    sick_legs: tuple[SickLeg, ...] = ()
+    unreadable: tuple[UnreadableBlock, ...] = ()
+    comparison: ComparisonStatus | None = None
     devices: Mapping[str, str]
     change: LunChangeStatus | None = None
     phases: Mapping[str, str]

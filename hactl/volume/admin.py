@@ -52,7 +52,9 @@ async def change(
             case changes.ChangeLuns() | changes.AddLeg() | changes.RemoveLeg():
                 await _change_luns(volume, request)
             case changes.TuneMirror():
-                await volume.changes.update_label(partial(mirror_rules.tuned, request))
+                await _tune_mirror(volume, request)
+            case changes.RetryLeg() | changes.ZeroBlocks():
+                await volume.changes.repair(request)
             case changes.CancelChange():
                 result = await volume.changes.cancel()
                 volume.relabel(volume.storage.disk.label or volume.label)
@@ -158,6 +160,13 @@ async def _refuse_growth_with_errors(volume: LocalVolume) -> None:
             f"volume {name} cannot grow while ext4 has recorded errors, which a storage outage can also cause: "
             f"{repair_advice(name)}. Nothing was changed"
         )
+
+
+async def _tune_mirror(volume: LocalVolume, request: changes.TuneMirror) -> None:
+    label = volume.storage.disk.label or volume.label
+    if (needed := mirror_rules.tuned(request, label).format) > label.format and not volume.node.all_read_labels(needed):
+        raise RequestRefused(OLDER_RELEASE)
+    await volume.changes.update_label(partial(mirror_rules.tuned, request))
 
 
 async def _change_luns(volume: LocalVolume, request: LunRequest) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from fencing.label import Label, MemberState
 from fencing.mirror import members
@@ -61,6 +62,8 @@ class NodeContext:
     """Returns the number of links in the whole cluster."""
     is_own_disk: Callable[[str], bool] = lambda wwid: False
     """Returns whether this node itself exports the disk with this WWID."""
+    writes_ended: Callable[[str], Coroutine[Any, Any, bool]] | None = None
+    """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     turns: Turns = field(default_factory=lambda: Turns(1))
     devices: dict[str, str] = field(default_factory=dict)
     """The device of every disk that the last scan listed, by WWID."""
@@ -157,7 +160,8 @@ class LocalVolume:
         """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
         in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
         mirror = f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
-        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking, self.storage.disk.difference)))
+        legs = self.storage.disk.mirror_report()
+        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking, legs.difference if legs else "")))
 
     def key_and_epoch(self) -> tuple[int, int]:
         """Of this node's handle; without one, 0 and the label's epoch."""
@@ -208,6 +212,7 @@ class LocalVolume:
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=self.degraded,
             mirror=self.storage.disk.states(),
+            legs=self.storage.disk.mirror_report(),
             members=self._members(),
             fault=fault,
             unchecked=machine.phase in SERVED and not self.monitor.checked,
@@ -226,6 +231,7 @@ class LocalVolume:
         label = self.storage.disk.label or self.label
         if not any(map(is_local, label.wwids)):
             return {}
+        label = members.forgetting(label, self.storage.disk.outdated)
         return {wwid: str(member.state) for wwid, member in members.of(label).items()}
 
     def _fault(self) -> tuple[str, str]:

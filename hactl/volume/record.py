@@ -13,10 +13,11 @@ import contextlib
 import json
 import os
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from fencing.label import Label, from_json, to_json
+from fencing.mirror import annex
 from fs.kernel._atomic_file import write_atomic
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
 from hactl.errors import HaError
@@ -51,6 +52,8 @@ class Records:
         self._floors = stable / "record"
         self._handles = boot / "volumes"
         self._withdrawals = boot / "withdrawn"
+        self._annexes = boot / "annexes"
+        """They have files of their own, because an older release refuses a handle with an unknown field."""
 
     def try_write(self) -> None:
         """Write a small file as `intend` does. Raises OSError; may wait for ever."""
@@ -120,6 +123,17 @@ class Records:
     def hold(self, volume: str, held: Held) -> None:
         body = asdict(held) | {"label": to_json(held.label)}
         write_atomic(self._handles / f"{volume}.json", json.dumps(body), stable=False)
+        if (label := held.label).annex != annex.EMPTY:
+            text = json.dumps([label.epoch, label.seq, annex.to_json(label.annex)])
+            write_atomic(self._annexes / f"{volume}.json", text, stable=False)
+
+    def _with_annex(self, volume: str, label: Label) -> Label:
+        """If hactld was killed between the two files, the label was never sent, and the annex before it is valid."""
+        with contextlib.suppress(FileNotFoundError, ValueError, TypeError):
+            epoch, seq, text = json.loads((self._annexes / f"{volume}.json").read_text())
+            if epoch == label.epoch and label.seq - seq in (0, 1):
+                return replace(label, annex=annex.from_json(text))
+        return label
 
     def withdraw(self, volume: str, order: OrderNumber) -> None:
         """`order` took the volume away. In a file of its own: an acquisition that hangs may still call `hold`."""
@@ -132,7 +146,7 @@ class Records:
             return ORDER_NONE
 
     def forget(self, volume: str) -> None:
-        for folder in (self._handles, self._withdrawals):
+        for folder in (self._handles, self._withdrawals, self._annexes):
             with contextlib.suppress(FileNotFoundError):
                 (folder / f"{volume}.json").unlink()
 
@@ -143,6 +157,7 @@ class Records:
             with contextlib.suppress(ValueError, KeyError, TypeError):
                 body = json.loads(path.read_text())
                 order, label = OrderNumber(**body["order"]), from_json(body["label"])
+                label = self._with_annex(path.stem, label) if label.states else label
                 withdrawn = order <= self._withdrawn(path.stem)
                 found[path.stem] = Held(**{**body, "order": order, "label": label, "withdrawn": withdrawn})
         return found

@@ -95,6 +95,7 @@ def _make_storage(
             open=_open,
             site=site,
             is_own=node.is_own_disk,
+            ask_host=node.writes_ended,
         )
         make_storage, make_changes = MirrorStorage, MirrorChanges
     disk = make_disk(

@@ -16,7 +16,6 @@ KINDS = ("kill", "kill", "freeze", "link", "disk", "wrong drop", "blackout", "re
 class World(mirror.World):
     def __init__(self, seed):
         super().__init__(seed)
-        self.hosts = dict(zip(self.arrays, self.nodes, strict=True))
         self.servers, self.everybody = self.nodes[:2], self.nodes
         self.nodes = self.servers
         self.off_until_s = dict.fromkeys(self.everybody, 0.0)
@@ -62,7 +61,6 @@ class World(mirror.World):
                 self.take(backup)
             case "replace" if len(self.arrays) < 5:
                 old = random.choice(list(self.arrays))
-                self.hosts[f"new{len(self.arrays)}"] = self.hosts[old]
                 self.start(primary, primary.daemon, partial(self._replace, primary, old))
         if (kind in ("kill", "freeze") and host is primary) or (kind == "link" and random.random() < 0.5):
             self.counts["failovers begun"] += 1

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import copy
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import lru_cache, partial
 from random import Random
 from typing import Any
@@ -26,202 +26,20 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, STALE, WITNESS, MirrorMember
 from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts
 from fencing.model import Identity
-from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_label
+from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from fencing.testing.faulty import Fault, faulty_lun
-from fs.mount.mirror.model import LegCondition
 from hactl.volume.storage.keeper import MirrorKeeper
 from tests.fencing.conftest import CLUSTER, label_for
 
+from .mirror_kernel import CHUNKS, FREE, Array, Kernel, Lock, pause
 from .parallel import print_counts
 
-CHUNKS = range(12)
 STEP_S, SETTLE_S = 0.005, 1.0
 FAULTS, HEAL_S = 25, 120.0
-
-
-def pause() -> None:
-    getcurrent().parent.switch()
-
-
-@dataclass
-class Array:
-    """A LUN. A chunk holds the numbers of all writes to it."""
-
-    unit: FakeLogicalUnit
-    chunks: dict[int, frozenset[int]] = field(default_factory=lambda: dict.fromkeys(CHUNKS, frozenset({-1})))
-    bits: set[int] = field(default_factory=set)
-    size: int = 1
-    """The size of the mirror by the header of its bitmap."""
-
-    def marked(self, size: int) -> set[int]:
-        return self.bits if size == self.size else set(CHUNKS)
-
-    @property
-    def label(self) -> Label | None:
-        found = FakeLabels(self.unit, b"").read()
-        return found.label if found else None
-
-
-@dataclass
-class Leg:
-    in_sync: bool
-    condition: LegCondition = LegCondition.WORKING
-
-
-class Kernel:
-    """`fs/mount/mirror/_device.py`, with a client that writes."""
-
-    def __init__(self, node: Node) -> None:
-        self.node, self.world = node, node.world
-        self.attached: dict[str, Leg] = {}
-        self.needed: set[int] = set()
-        self.to_copy: set[int] = set()
-        """md passes once over the chunks that were marked. While a slot is empty, they remain `needed` afterwards."""
-        self.slots, self.running, self.busy = 0, False, Lock()
-        self.size = self.array_size = 0
-        self.has_bitmap = True
-
-    def assembled(self) -> bool:
-        return self.running
-
-    def assemble(self, disks: Mapping[str, str], slots: int, data_bytes: int) -> None:
-        self.attached, self.slots = {wwid: Leg(in_sync=True) for wwid in sorted(disks)}, slots
-        self.needed = {chunk for wwid in disks for chunk in self.world.arrays[wwid].marked(data_bytes)}
-        self.size = self.array_size = data_bytes
-        self.dirty(self.needed)
-        self.running = True
-
-    def data_bytes(self) -> int:
-        return self.size
-
-    def idle(self) -> bool:
-        legs = self._live().values()
-        return len(legs) < 2 or (not self.to_copy and all(leg.in_sync for leg in legs))
-
-    def grow(self, disks: Mapping[str, str], data_bytes: int) -> None:
-        """The model has no new chunks. It shows what the replacement of the bitmap does to the old ones."""
-        with self.busy:
-            interrupted, self.has_bitmap, self.array_size = not self.has_bitmap, False, data_bytes
-            self.needed.clear()
-            self._to_all(lambda array: vars(array).update(bits=set(CHUNKS), size=data_bytes))
-            self.has_bitmap = True
-            if interrupted or len(self._live()) < self.slots:
-                self.needed.update(CHUNKS)
-                self.to_copy.update(CHUNKS)
-            else:
-                self._to_all(lambda array: array.bits.clear())
-            self.size = data_bytes
-        self.world.counts["growths"] += 1
-
-    def legs(self, wwids: Collection[str]) -> dict[str, LegCondition]:
-        return {wwid: leg.condition for wwid, leg in self.attached.items() if wwid in wwids}
-
-    def cut(self, wwids: Collection[str]) -> None:
-        pause()
-        for wwid in self.attached.keys() & set(wwids):
-            self.attached[wwid].condition = LegCondition.CUT
-
-    def detach(self, wwid: str) -> None:
-        del self.attached[wwid]
-
-    def resize(self, slots: int) -> None:
-        self.slots = slots
-
-    def may_start_copy(self) -> bool:
-        """The model has no order of slots, so it assumes the one that makes a leg wait."""
-        return self.idle()
-
-    def dirty_all(self) -> None:
-        self.dirty(CHUNKS)
-
-    def dirty(self, chunks: Iterable[int]) -> None:
-        with self.busy:
-            self.needed.update(chunks)
-            self.to_copy |= self.needed
-            self._to_all(lambda array: vars(array).update(bits=array.bits | self.needed, size=self.array_size))
-
-    def attach(self, wwid: str, disk: str) -> None:
-        self.dirty(self.world.arrays[wwid].marked(self.array_size))
-        with self.busy:
-            self.attached[wwid] = Leg(in_sync=False)
-        self.world.counts["catch-ups"] += 1
-
-    def confirm(self, wwid: str) -> None:
-        leg = self.attached[wwid]
-        if leg.in_sync and leg.condition is LegCondition.WORKING:
-            leg.condition = LegCondition.SYNCED
-
-    def nothing(self, *_: object) -> None: ...
-
-    unblock = resume = tune = copied = pass_flushes = nothing
-
-    def _live(self) -> dict[str, Leg]:
-        return {wwid: leg for wwid, leg in self.attached.items() if leg.condition is not LegCondition.CUT}
-
-    def _to_all(self, write: Callable[[Array], object]) -> bool:
-        """Has a leg with all data got it?"""
-        legs, done = self._live(), False
-        for wwid, leg in self.world.random.sample(list(legs.items()), len(legs)):
-            pause()
-            array = self.world.arrays[wwid]
-            if leg.condition in (LegCondition.WORKING, LegCondition.SYNCED):
-                if self.node.reaches(wwid) and array.unit.may_write(self.node.nexus):
-                    write(array)
-                    done |= leg.in_sync
-                else:
-                    leg.condition = LegCondition.FAILED
-        while any(leg.condition is LegCondition.FAILED for leg in legs.values()):
-            self.world.sleep(0.05)
-        return done
-
-    def _rewrite(self, chunk: int, more: Collection[int]) -> bool:
-        if self.has_bitmap:
-            self._to_all(lambda array: array.bits.add(chunk))
-        sources = [wwid for wwid, leg in self._live().items() if leg.in_sync]
-        if not sources:
-            return False
-        content = self.world.arrays[sources[0]].chunks[chunk].union(more)
-        done = self._to_all(lambda array: array.chunks.update({chunk: content}))
-        if not self.has_bitmap:
-            return done
-        self.needed.add(chunk)
-        if len(self._live()) == self.slots:
-            self.needed.remove(chunk)
-            self._to_all(lambda array: array.bits.discard(chunk))
-        return done
-
-    def write(self) -> None:
-        world = self.world
-        if self.running and world.writing:
-            world.counts["writes"] += 1
-            chunk, number = world.random.choice(CHUNKS), world.counts["writes"]
-            with self.busy:
-                if self._rewrite(chunk, [number]) and self.node.serving:
-                    world.acknowledged[chunk].add(number)
-
-    def copy(self) -> None:
-        legs = list(self._live().values())
-        if self.running and len(legs) > 1:
-            for chunk in sorted(self.needed | self.to_copy):
-                with self.busy:
-                    if not self._rewrite(chunk, []):
-                        return
-                    self.to_copy.discard(chunk)
-                self.world.sleep(0.03)
-            for leg in legs:
-                leg.in_sync = True
-
-
-class Lock:
-    owner: greenlet | None = None
-
-    def __enter__(self) -> None:
-        while self.owner:  # false once it was killed
-            pause()
-        self.owner = getcurrent()
-
-    def __exit__(self, *_: object) -> None:
-        self.owner = None
+SICKNESSES = ("hung", "slow", "failing")
+SICK = (*SICKNESSES, "flapping", "unreadable")
+STEADY_S = 12.0
+"""A snapshot that is younger cannot be told from the present."""
 
 
 class Node:
@@ -237,6 +55,7 @@ class Node:
             record=partial(setattr, self, "recorded"),
             prepare=lambda lun: None,
             settle_s=SETTLE_S,
+            unix_s=lambda: world.now_s,
         )
         self.crash()
 
@@ -249,11 +68,14 @@ class Node:
         def run(wwid: str) -> None:
             def choose(operation: str, changes: bool) -> Fault:
                 pause()
+                began_s = world.now_s
+                while "label" in operation and world.arrays[wwid].delays(began_s, world.now_s):
+                    world.sleep(0.3)
                 if not self.reaches(wwid):
                     world.sleep(world.random.choice((0, 0.5, 2)))
                 if not self.reaches(wwid):
                     return Fault.LOST
-                return Fault.UNANSWERED if world.writing and world.random.random() < 0.003 else Fault.NONE
+                return Fault.UNANSWERED if world.writing and world.random.random() < world.unanswered else Fault.NONE
 
             try:
                 answers[wwid] = task(faulty_lun(fake_lun(world.arrays[wwid].unit, self.nexus), choose))
@@ -307,7 +129,14 @@ class Node:
         self.kernel, self.serving = Kernel(self), False
 
     def _keep(self, handle: MirrorHandle) -> MirrorKeeper:
-        keeper = self.keeper = MirrorKeeper(handle=handle, device=self.kernel, disk=str, proposing=Lock())
+        keeper = self.keeper = MirrorKeeper(
+            handle=handle,
+            device=self.kernel,
+            disk=str,
+            proposing=Lock(),
+            abort=self.kernel.abort,
+            writes_ended=self.world.writes_ended,
+        )
 
         def guard() -> None:
             try:
@@ -340,6 +169,7 @@ class World:
         self.random, self.now_s, self.writing = Random(seed), 0.0, True
         self.counts = Counter[str]()
         self.acknowledged: dict[int, set[int]] = {chunk: set() for chunk in CHUNKS}
+        self.acknowledged_s, self.given_up, self.unanswered = 0.0, set(), 0.003
         self.down: dict[tuple[Node | None, str], float] = {}
         self._threads: dict[greenlet, tuple[Node, float]] = {}
         self._due_s: dict[greenlet, float] = {}
@@ -352,6 +182,23 @@ class World:
         for each in self.arrays.values():
             seed_label(each.unit, self.first)
         self.nodes = [Node(self, number) for number in (1, 2, 3)]
+        self.hosts = dict(zip(self.arrays, self.nodes, strict=True))
+        """LUNs with the same value fail together."""
+
+    def writes_ended(self, wwid):
+        return not self.arrays[wwid].late_writes
+
+    def _land_late_writes(self):
+        for array in self.arrays.values():
+            for late in [late for late in array.late_writes if late[0] <= self.now_s]:
+                array.late_writes.remove(late)
+                late[1](array)
+
+    def take(self, node):
+        node.take()
+
+    def owner(self):
+        return next((node for node in self.nodes if node.owns), None)
 
     def start(self, node: Node, group: list[greenlet], run: Callable[[], object]) -> greenlet:
         group.append(thread := greenlet(run, self._main))
@@ -376,6 +223,7 @@ class World:
         self._due_s.pop(thread, None)
 
     def run(self, seconds: float) -> None:
+        self._land_late_writes()
         end_s = self.now_s + seconds
         self._due_s = {thread: max(node.frozen_s, at_s) for thread, (node, at_s) in self._threads.items()}
         while self.now_s < end_s:
@@ -394,6 +242,95 @@ class World:
             for wwid in members.having(label, COMPLETE) & counted if members.is_majority(label, counted) else ():
                 whole = all(self.acknowledged[chunk] <= self.arrays[wwid].chunks[chunk] for chunk in CHUNKS)
                 assert whole, f"{sorted(found)} would serve from {wwid}, which lacks an acknowledged write"
+
+    def sicken(self):
+        random, kind = self.random, self.random.choice(SICK)
+        attached = self.owner().kernel.attached if self.owner() else ()
+        array = self.arrays[wwid := random.choice([*self.arrays, *attached, *attached])]
+        self.counts[kind] += 1
+        if kind == "unreadable":
+            array.unreadable |= {FREE, *random.sample(CHUNKS, 3)}
+        elif kind == "flapping":
+            for _ in range(4):
+                self.down[None, wwid] = self.now_s + 0.6
+                self.run(2)
+        else:
+            array.sickness, array.sick_until_s = kind, self.now_s + random.uniform(3, 12)
+            self.run(random.choice((0, 7)))
+
+    def _end_faults(self):
+        self.down.clear()
+        for node in self.nodes:
+            node.frozen_s = 0
+        for array in self.arrays.values():
+            array.sick_until_s = 0
+
+    def outlast(self, host, kind):
+        """A volume with a healthy complete leg and a majority is served. Two of the three hosts are a majority."""
+        self._end_faults()
+        began_s = self.now_s
+        for _ in range(40):
+            lost = {wwid for wwid in self.arrays if self.hosts[wwid] is host}
+            for wwid in lost:
+                self.arrays[wwid].sickness, self.arrays[wwid].sick_until_s = kind, self.now_s + 2
+                self.down[None, wwid] = self.now_s + 2 * (kind == "dead")
+            if not self.owner() and round(self.now_s - began_s) % 5 == 0:
+                self.take(self.random.choice(self.nodes))
+            self.run(1)
+            self.check()
+            left = {wwid: each.label for wwid, each in self.arrays.items() if wwid not in lost and each.label}
+            label, counted = members.newest(left)
+            if counted != left.keys() or not members.having(label, COMPLETE) - lost:
+                return
+            if self.acknowledged_s > began_s + 2 and not members.having(label, COMPLETE) & lost:
+                self.counts["faults outlasted"] += 1
+                return
+        raise AssertionError(f"the volume is not served while {sorted(lost)} is {kind}")
+
+    def roll_back(self):
+        """Each member returns to one of three moments. The newest leg is never overwritten without an order."""
+        random, moments, self.writing = self.random, [], True
+        for number in range(3):
+            if number and random.random() < 0.3:
+                self.take(random.choice(self.nodes))
+            self.run(STEADY_S if number else 1)
+            if not self.owner() or not members.is_whole(label := self.owner().keeper.handle.label):
+                return
+            moments.append(copy.deepcopy((self.arrays, self.acknowledged, [node.floor for node in self.nodes])))
+        chosen = {wwid: random.choice((0, 0, 1, 2)) for wwid in label.wwids}
+        for node, floor in zip(self.nodes, moments[min(chosen.values())][2], strict=True):
+            node.crash()
+            node.floor = floor
+        self.arrays = {wwid: moments[moment][0][wwid] for wwid, moment in chosen.items()}
+        newest = max(sorted(members.legs(label)), key=chosen.get)
+        kept, self.acknowledged = moments[chosen[newest]][1], {chunk: set() for chunk in CHUNKS}
+        self.down[None, random.choice([newest, *chosen])] = self.now_s + random.choice((0, 5, 5))
+        self.counts["rollbacks"] += 1
+        for _ in range(5):
+            if not self.owner() or random.random() < 0.2:
+                self.take(random.choice(self.nodes))
+            self.run(3)
+            whole = all(kept[chunk] <= self.arrays[newest].chunks[chunk] for chunk in CHUNKS)
+            assert whole, "the newest leg was overwritten without an order"
+        if self.owner():
+            self.counts["legs protected"] += len(self.owner().keeper.handle.diverged)
+            self.heal(overwrite=True)
+
+    def _follow_advice(self, owner, overwrite):
+        """The administrator gives lost blocks up, and does not wait for the longer delays of a leg."""
+        keeper = owner.keeper
+        assert overwrite or not keeper.handle.diverged, "a leg counts as diverged without a rollback"
+        self.given_up.update(keeper.rescue.lost)
+        keeper.rescue.give_up(keeper.rescue.lost)
+
+        def retry():
+            for wwid in keeper.troubles():
+                fault = keeper.handle.proposed.annex.faults.get(wwid)
+                with suppress(FencingError):
+                    if overwrite or fault is None or fault.failures > 1:
+                        keeper.retry(wwid, overwrite=overwrite)
+
+        self.start(owner, owner.daemon, retry)
 
     def strike(self) -> None:
         random, owners = self.random, [node for node in self.nodes if node.owns]
@@ -448,7 +385,7 @@ class World:
 
     def _replace(self, node: Node, old: str) -> None:
         new = f"new{len(self.arrays)}"
-        self.arrays[new] = Array(FakeLogicalUnit(name=new))
+        self.arrays[new], self.hosts[new] = Array(FakeLogicalUnit(name=new)), self.hosts[old]
 
         def plan(label: Label) -> Label:
             if old not in label.wwids or len(label.wwids) != 3:
@@ -459,19 +396,18 @@ class World:
         with suppress(FencingError):
             node.keeper.update(plan)
 
-    def heal(self) -> None:
-        """Without faults and without an administrator, both legs become complete, and equal."""
-        self.down.clear()
+    def heal(self, *, overwrite=False) -> None:
+        """Without faults, both legs become complete, and equal."""
+        self._end_faults()
         self.writing = False
-        for node in self.nodes:
-            node.frozen_s = 0
         for _ in range(round(HEAL_S / 4)):
             self.run(4)
             self.check()
-            owner = next((node for node in self.nodes if node.owns), None)
-            if owner is None:
+            if (owner := self.owner()) is None:
                 self.random.choice(self.nodes).take()
-            elif sorted((label := owner.keeper.handle.label).states) == [COMPLETE, COMPLETE, WITNESS]:
+            elif sorted((label := owner.keeper.handle.label).states) != [COMPLETE, COMPLETE, WITNESS]:
+                self._follow_advice(owner, overwrite)
+            elif not any(self.arrays[wwid].late_writes for wwid in label.wwids):
                 self.run(2)
                 first, second = (self.arrays[wwid].chunks for wwid in members.legs(label))
                 assert first == second, "the legs differ"
@@ -487,11 +423,19 @@ def run_seed(seed: int) -> Counter[str]:
     world = World(seed)
     try:
         for _ in range(FAULTS):
-            world.strike()
-            for _ in range(world.random.randint(1, 6)):
+            arrays = len(world.arrays)
+            is_mirrored = world.owner() and len(world.owner().kernel.attached) > 1
+            world.sicken() if world.random.random() < (0.3 if is_mirrored else 0.05) else world.strike()
+            world.run(world.random.random())
+            if world.random.random() < (0.5 if len(world.arrays) > arrays else 0.04):
+                host = world.hosts[world.random.choice(list(world.arrays))]
+                world.outlast(host, world.random.choice(("dead", *SICKNESSES)))
+            for _ in range(world.random.randint(0, 5)):
                 world.run(world.random.random())
                 world.check()
         world.heal()
+        if seed % 3 == 0:
+            world.roll_back()
     except AssertionError as broken:
         raise AssertionError(f"seed {seed}: {broken}") from broken
     finally:

@@ -10,7 +10,8 @@ from fencing.mirror.quorum import MirrorHandle
 from fencing.port import Lun
 from hactl.volume.storage.keeper import FAILED, MirrorKeeper
 
-from .mirror import STEP_S, Kernel, World, run_seed
+from .mirror import STEP_S, World, run_seed
+from .mirror_kernel import BadBlocks, Kernel
 
 GUARD, ASSEMBLE, GROW = MirrorKeeper.guard, Kernel.assemble, Kernel.grow
 
@@ -41,7 +42,14 @@ PLANTED = {
     "epoch not compared": (members, "age", lambda label: label.seq),
     "bitmap lost": (Kernel, "assemble", lose_bitmap),
     "restored leg trusted": (members, "forgetting", lambda label, wwids: members.changed(label, wwids, seen=0)),
+    "late writes ignored": (World, "writes_ended", lambda world, wwid: True),
+    "no deadline": (MirrorKeeper, "_note_late", lambda keeper, label, *rest: label),
+    "hung I/O not aborted": (Kernel, "abort", Kernel.nothing),
+    "four whole votes": (members, "votes", lambda label: dict.fromkeys(set(label.wwids) - set(label.joining), 2)),
+    "history ignored": (members, "lacks", lambda label, other: False),
+    "files taken for free space": (BadBlocks, "unused", lambda blocks, offsets: set(offsets)),
 }
+BROKEN = "lacks an acknowledged write|the legs differ|is not served|without an order"
 LIKELY_SEED = {
     "growth forgets a missing leg": 17,
     "release too early": 4,
@@ -56,8 +64,8 @@ LIKELY_SEED = {
 @pytest.mark.parametrize("name", PLANTED)
 def test_a_planted_fault_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*PLANTED[name])
-    with pytest.raises(AssertionError, match=r"lacks an acknowledged write|the legs differ") as caught:
-        for seed in range(LIKELY_SEED[name], 300):
+    with pytest.raises(AssertionError, match=BROKEN) as caught:
+        for seed in range(LIKELY_SEED.get(name, 0), 300):
             run_seed(seed)
     print(caught.value)
 

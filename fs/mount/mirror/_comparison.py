@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from fs.kernel._atomic_file import write_atomic
 from fs.mount.mirror.model import Comparison, comparison
 
-_RUNNING = "running"
+_RUNNING, _EQUALIZING, _EQUALIZED = "running", "equalizing", "equalized"
 
 
 @dataclass(slots=True)
@@ -27,17 +27,19 @@ class OwnComparison:
     write: Callable[[str, object], None]
     _noting: threading.Lock = field(default_factory=threading.Lock)
 
-    def start(self) -> None:
+    def start(self, equalize_from: int) -> None:
         with self._noting:
-            self.write("sync_min", self.first_sector)
-            write_atomic(self.note, _RUNNING, stable=False)
-            self.write("sync_action", "check")
+            self.write("sync_min", max(self.first_sector, equalize_from >> 9))
+            write_atomic(self.note, _EQUALIZING if equalize_from else _RUNNING, stable=False)
+            self.write("sync_action", "repair" if equalize_from else "check")
 
     def state(self) -> Comparison:
         with self._noting:
             noted = self.note.read_text() if self.note.exists() else ""
             if noted.isdecimal():
-                return Comparison(percent=100, differing_bytes=int(noted))
+                return self._result(int(noted))
+            if noted in (_EQUALIZING, _EQUALIZED):
+                return self._equalizing(finished=noted == _EQUALIZED)
             own_range = self.read("sync_min") == str(self.first_sector)
             found = comparison(self.read)
             if found.running and own_range and not noted:  # An earlier release has started it.
@@ -51,7 +53,18 @@ class OwnComparison:
                 self.note.unlink()
                 return Comparison()
             write_atomic(self.note, str(found.differing_bytes), stable=False)
-            return found
+            return self._result(found.differing_bytes)
+
+    def _result(self, differing_bytes: int) -> Comparison:
+        return Comparison(percent=100, differing_bytes=differing_bytes, ended_unix_s=int(self.note.stat().st_mtime))
+
+    def _equalizing(self, *, finished: bool) -> Comparison:
+        found = self._result(0) if finished else comparison(self.read, "repair")
+        if found.differing_bytes is not None and not finished:
+            write_atomic(self.note, _EQUALIZED, stable=False)
+        elif found == Comparison():
+            self.note.unlink()
+        return replace(found, equalizing=True)
 
     def cancel_foreign(self) -> str | None:
         """A foreign check would keep the mirror from growing, and a repair would overwrite an arbitrary leg."""

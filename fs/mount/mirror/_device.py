@@ -16,7 +16,7 @@ Growth. md can resize a bitmap, but without a superblock it leaves the old size 
 `grow` therefore replaces the bitmap. The label has the new size first, so the old header means "everything" to the next
 owner. The new bitmap starts with all bits set, so no write goes unrecorded wherever the process is killed.
 
-`legs`, `cut`, `unblock` and `resume` wait for no guard. All else may, and belongs on another thread.
+The methods for failures wait for no guard. All else may, and belongs on another thread.
 Sources: Linux Documentation/admin-guide/md.rst, drivers/md/dm-raid1.c.
 """
 
@@ -38,7 +38,9 @@ from fs.errors import Tolerated
 from fs.kernel._device import device_number, has_write_cache, mapped, retry_busy
 from fs.kernel._tools import load_modules
 from fs.mount import _dm, _udev
+from fs.mount.mirror._bad_blocks import BadBlocks, breaks_at_a_bad_sector
 from fs.mount.mirror._bitmaps import BITMAP_AT, BitmapArea
+from fs.mount.mirror._block_owners import BlockOwners
 from fs.mount.mirror._comparison import OwnComparison
 from fs.mount.mirror._layers import LegLayers, remove_mapped
 from fs.mount.mirror.model import (
@@ -48,6 +50,7 @@ from fs.mount.mirror.model import (
     Comparison,
     CopyProgress,
     LegCondition,
+    LegIo,
     may_start_copy,
     progress,
     ranges,
@@ -58,6 +61,9 @@ _NOTES = Path("/run/hactl/comparisons")
 _TOP = ("data", "records")
 _CLEAR_S = 5
 """How often md clears the bits of chunks that are no longer written."""
+_METADATA = "external:/hactl/0"
+"""mdadm takes this for a member of a container. `mdadm --monitor` crashes on any other degraded array whose metadata
+it does not know, and then no longer watches the host's own arrays."""
 _BUSY_S = 3.0
 """md refuses changes until its own thread has seen the last one, which takes time on a busy host."""
 _BUSY_POLL_S = 0.002
@@ -85,6 +91,16 @@ class MirrorDevice:
         self._changing = threading.Lock()
         self._layers = LegLayers(self._name, lambda: (records_at - self._area.data_offset(self._room)) >> 9)
         self._comparison = OwnComparison(_NOTES / self._name, self._records_bytes >> 9, self._get, self._set)
+        self.bad_blocks = BadBlocks(
+            get=self._get,
+            put=self._set,
+            marked=lambda wwid: (self._bitmap, self._area.read(self._layers.leg(wwid), self._bitmap)),
+            suspended=self._suspended,
+            layers=self._layers,
+            owners=BlockOwners(self.data),
+            records_at=records_at,
+            records_bytes=self._records_bytes,
+        )
         self._synced: set[str] = set()
         self._copy_began: tuple[float, int] | None = None
 
@@ -113,7 +129,7 @@ class MirrorDevice:
             for leg in legs:
                 self._area.write(leg, bitmap, dirty)
             Path("/sys/module/md_mod/parameters/new_array").write_text(self._md.parent.name)
-            self._set("metadata_version", "external:hactl")
+            self._set("metadata_version", _METADATA)
             with open(array, "rb", buffering=0) as opened:
                 fcntl.ioctl(opened, _SET_ARRAY_INFO, _VERSION_1_NOT_PERSISTENT)
             self._set("level", "raid1")
@@ -140,6 +156,7 @@ class MirrorDevice:
         with self._changing:
             for link, part in ((self.data, "data"), (self.records, "records")):
                 Path(link).unlink(missing_ok=True)
+                self.bad_blocks.owners.stop()
                 remove_mapped(f"{self._name}-{part}")
             if self._get("array_state") not in ("", "clear"):
                 self._set("array_state", "clear")
@@ -179,6 +196,24 @@ class MirrorDevice:
         if settled and (unplaced or ("in_sync" in state and self._get(f"{member}/slot") == "none")):
             return LegCondition.FAILED  # `attach` was interrupted
         return LegCondition.WORKING
+
+    def errors(self, wwid: str) -> str | None:
+        """Returns which kind of I/O has failed on a leg that is not cut yet."""
+        if (guard := self._layers.guard(wwid)) and guard[2] and " AA " not in guard[2]:
+            return "write errors"
+        return "read errors" if "faulty" in self._get(f"{self._member(wwid)}/state") else None
+
+    def io(self, wwids: Collection[str]) -> dict[str, LegIo]:
+        return {wwid: io for wwid in wwids if (io := self._layers.io(wwid))}
+
+    def probe(self, wwid: str) -> None:
+        self._layers.probe(wwid)
+
+    def is_released(self, wwid: str) -> bool:
+        """Returns whether the mirror has no I/O at this leg, and sends it no more."""
+        state = self._get(f"{self._member(wwid)}/state")
+        io = self._layers.io(wwid)
+        return io is None or (not io.busy and (not state or "faulty" in state))
 
     def cut(self, wwids: Collection[str]) -> None:
         """These legs get no more writes, and WHAT THEY HELD BACK IS ACKNOWLEDGED if another leg has it. All stop before
@@ -242,12 +277,20 @@ class MirrorDevice:
         with self._frozen():
             self._mark_missed(self._bitmap.everything)
 
-    def attach(self, wwid: str, disk: str) -> None:
-        """It gets every write from now on, and a copy of what it may have missed."""
+    def attach(self, wwid: str, disk: str, *, limited: bool = False) -> None:
+        """It gets every write from now on, and a copy of what it may have missed. A `limited` copy advances only as
+        `bad_blocks` allows."""
         with self._changing, self._frozen():
+            self._set("sync_min", 0)
+            self._set("sync_max", 0 if limited else "max")
             leg, bitmap = self._layers.make(wwid, disk), self._bitmap
-            self._mark_missed(own := self._area.read(leg, bitmap))
-            self._area.write(leg, bitmap, own)  # The leg may have had the other kind of bitmap.
+            missed = self._area.read(leg, bitmap)
+            for source in self._md.glob("dev-*"):
+                if "in_sync" in self._get(f"{source.name}/state"):
+                    missed |= self._area.read(f"/dev/{source.name.removeprefix('dev-')}", bitmap)
+            self._mark_missed(missed)
+            # If md aborts the copy at a read error, it may count that chunk as copied. Only this bitmap then keeps it.
+            self._area.write(leg, bitmap, missed)
             taken = {each.read_text().strip() for each in self._md.glob("dev-*/slot")}
             self._add(leg, min(slot for slot in range(len(taken) + 1) if str(slot) not in taken))
             self._copy_began = None
@@ -257,6 +300,15 @@ class MirrorDevice:
         if "in_sync" in self._get(f"{self._member(wwid)}/state"):
             _flush(self._layers.leg(wwid))
             self._synced.add(wwid)
+
+    def copy_aborted(self, wwid: str) -> bool:
+        """Returns whether md has given up the copy to a working leg, as it does if the source is unreadable. The leg's
+        own bitmap then keeps the chunks that it still needs."""
+        return self.idle() and "in_sync" not in self._get(f"{self._member(wwid)}/state")
+
+    @staticmethod
+    def needs_limited_copies() -> bool:
+        return breaks_at_a_bad_sector()
 
     def pass_flushes(self, wwid: str, disk: str) -> None:
         """Reloads a leg whose disk has gained a write cache: device-mapper looks at that only when it loads a table."""
@@ -290,14 +342,17 @@ class MirrorDevice:
 
     # -- comparing ------------------------------------------------------------------------------------------------
 
-    def start_comparison(self) -> None:
+    def start_comparison(self, equalize_from: int = 0) -> None:
         """md keeps writes out of the region that it is comparing, so a write in flight is no difference. The area in
         front of the file system is left out, because storage checks write to it on single legs."""
-        self._comparison.start()
+        self._comparison.start(equalize_from)
 
     def cancel_comparison(self) -> None:
         if self.comparison().running:
             self._set("sync_action", "idle")
+            until_s = time.monotonic() + _BUSY_S
+            while not self.idle() and time.monotonic() < until_s:
+                time.sleep(_BUSY_POLL_S)
 
     def comparison(self) -> Comparison:
         return self._comparison.state()
@@ -341,7 +396,8 @@ class MirrorDevice:
             _dm.load(f"{self._name}-data", (data_bytes >> 9, table))
 
     def continue_io(self) -> None:
-        """Ends the pause of `grow`, also that of a process which was killed. It waits for no disk."""
+        """Ends a pause of the I/O, also that of a process which was killed. It waits only for a masked leg."""
+        self._layers.unmask()
         for name in mapped(self._name).keys() & {f"{self._name}-{part}" for part in _TOP}:
             _dm.resume(name)
 

@@ -8,9 +8,12 @@ import hashlib
 import threading
 from collections.abc import Callable, Collection
 from functools import partial
+from pathlib import Path
 
 from fs.kernel._device import mapped, retry_busy
 from fs.mount import _dm
+from fs.mount.mirror._bitmaps import read_direct
+from fs.mount.mirror.model import BLOCK_BYTES, LegIo
 
 _LoadTable = Callable[[str, tuple[int, str]], str]
 
@@ -30,6 +33,40 @@ class LegLayers:
 
     def guard(self, wwid: str) -> tuple[str, int, str] | None:
         return _dm.status(self._named("guard", wwid))
+
+    def io(self, wwid: str) -> LegIo | None:
+        """The leg's own counters also include the requests that wait in a blocked queue of its disk."""
+        folder = Path("/sys/block", Path(self.leg(wwid)).name)
+        try:
+            counters = [int(word) for word in (folder / "stat").read_bytes().split()]
+            reads, writes = map(int, (folder / "inflight").read_bytes().split()) if counters[8] else (0, 0)
+        except OSError:  # It has been removed.
+            return None
+        requests, sectors = counters[0] + counters[4], counters[2] + counters[6]
+        return LegIo((reads, writes), (counters[3], counters[7]), requests, sectors << 9)
+
+    def probe(self, wwid: str) -> None:
+        """Starts a read of the leg, which shows in its counters."""
+
+        def read(leg: str) -> None:
+            with contextlib.suppress(OSError):
+                read_direct(leg, 0, BLOCK_BYTES)
+
+        threading.Thread(target=read, args=[self.leg(wwid)], daemon=True).start()
+
+    def mask(self, wwid: str, disk: str, sector: int, sectors: int) -> None:
+        """These sectors of the disk read as zeros until `unmask`. No client may use the mirror meanwhile."""
+        guard, total, _ = self.guard(wwid) or ("", 0, "")
+        first, end = sector - self._start(), sector - self._start() + sectors
+        before, behind = (f"delay {disk} {self._start() + at} 0 {guard} {at} 0" for at in (0, end))
+        targets = (first, before), (sectors, "zero"), (total - end, behind)
+        _dm.load(self._named("leg", wwid), *(target for target in targets if target[0]))
+
+    def unmask(self) -> None:
+        for name in mapped(f"{self._name}-leg"):
+            count, table = _dm.first_target(name)
+            if count > 1:
+                _dm.load(name, (self._void()[1], table))
 
     def make_void(self, sectors: int) -> None:
         error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
@@ -65,8 +102,7 @@ class LegLayers:
 
     def _make_guard(self, wwid: str, disk: str, load: _LoadTable) -> str:
         void, sectors = self._void()
-        region = 1 << min(sectors.bit_length() - 1, 21)
-        table = f"mirror core 2 {region} nosync 2 {disk} {self._start()} {void} 0 1 handle_errors"
+        table = f"mirror core 2 {region_sectors(sectors)} nosync 2 {disk} {self._start()} {void} 0 1 handle_errors"
         return load(self._named("guard", wwid), (sectors, table))
 
     def _cover_guard(self, wwid: str, disk: str, guard: str, load: _LoadTable) -> str:
@@ -78,6 +114,11 @@ class LegLayers:
     def _named(self, kind: str, wwid: str) -> str:
         """A WWID may be too long for a name, or have spaces."""
         return f"{self._name}-{kind}-{hashlib.sha256(wwid.encode()).hexdigest()[:12]}"
+
+
+def region_sectors(sectors: int) -> int:
+    """Returns a region size for dm-mirror, which never copies anything here."""
+    return 1 << min(sectors.bit_length() - 1, 21)
 
 
 def remove_mapped(prefix: str) -> None:

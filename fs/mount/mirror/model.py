@@ -5,14 +5,15 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
+from typing import NamedTuple
 
 BITMAP_BYTES = 32 << 10
 """The room for a small bitmap, which is the only kind that older releases know."""
 LARGE_BITMAP_BYTES = 992 << 10
-_BLOCK_BYTES = 4096
-MOVED = b"hactl: the bitmap of this leg is in front of its label\n".ljust(_BLOCK_BYTES, b"\0")
+BLOCK_BYTES = 4096
+MOVED = b"hactl: the bitmap of this leg is in front of its label\n".ljust(BLOCK_BYTES, b"\0")
 """Replaces the header of the small bitmap on a leg that has a large one. An older release finds no valid bitmap there,
 so it copies everything. It also overwrites this block, which invalidates the large bitmap."""
 _HEADER_BYTES = 256
@@ -29,6 +30,26 @@ class LegCondition(Enum):
     FAILED = "failed"
     """Writes wait until it is cut."""
     CUT = "cut"
+
+
+class LegIo(NamedTuple):
+    """The I/O counters of a leg. Each pair has the reads and the writes."""
+
+    in_flight: tuple[int, int]
+    waited_ms: tuple[int, int]
+    """The time that all completed requests have taken."""
+    requests: int
+    bytes: int
+
+    @property
+    def busy(self) -> bool:
+        return any(self.in_flight)
+
+
+class Searched(NamedTuple):
+    unreadable: frozenset[int]
+    next: int | None
+    """Where the search continues, or None at the end of the mirror."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,16 +72,21 @@ class Comparison:
     percent: int = 0
     differing_bytes: int | None = None
     """It is None until the comparison has finished. md counts in units of up to 64 KiB."""
+    equalizing: bool = False
+    """md overwrites the blocks that differ."""
+    position: int = field(default=0, compare=False)
+    ended_unix_s: int = field(default=0, compare=False)
 
 
-def comparison(read: Callable[[str], str]) -> Comparison:
+def comparison(read: Callable[[str], str], action: str = "check") -> Comparison:
     """`read` returns an attribute of the array. A comparison starts with a `sync_min` above 0, and md resets that only
     when it reaches the end. With a leg missing, md reaches the end without reading anything."""
-    if read("sync_action") == "check":
+    if read("sync_action") == action:
         done, _, total = read("sync_completed").partition(" / ")
-        return Comparison(running=True, percent=100 * int(done) // int(total) if total else 0)
+        sector = int(done) if total else 0
+        return Comparison(running=True, percent=100 * sector // int(total or 1), position=sector << 9 & -BLOCK_BYTES)
     sectors = read("mismatch_cnt")  # The next copy resets it, and changes `last_sync_action` before that.
-    if sectors and (read("last_sync_action"), read("sync_min"), read("degraded")) == ("check", "0", "0"):
+    if sectors and (read("last_sync_action"), read("sync_min"), read("degraded")) == (action, "0", "0"):
         return Comparison(percent=100, differing_bytes=int(sectors) << 9)
     return Comparison()
 
@@ -105,7 +131,7 @@ class Bitmap:
     def stored_bytes(self) -> int:
         """How much of its room the bitmap uses, in whole blocks."""
         used = _HEADER_BYTES + -(-self.size // (8 * self.chunk_bytes))
-        return -(-used // _BLOCK_BYTES) * _BLOCK_BYTES
+        return -(-used // BLOCK_BYTES) * BLOCK_BYTES
 
     @property
     def everything(self) -> int:
@@ -114,6 +140,19 @@ class Bitmap:
     def beyond(self, size: int) -> int:
         """Returns the chunks that lie at least in part beyond the first `size` bytes."""
         return self.everything >> size // self.chunk_bytes << size // self.chunk_bytes
+
+    def extents(self, chunks: int, start: int, length: int) -> tuple[list[tuple[int, int]], int | None]:
+        """Returns the first `length` bytes of these chunks from `start` on, and where to continue, or None."""
+        found, size = list[tuple[int, int]](), self.chunk_bytes
+        while start < self.size and (later := chunks >> start // size):
+            if length <= 0:
+                return found, start
+            chunk = start // size + (later & -later).bit_length() - 1
+            first = max(start, chunk * size)
+            start = min((chunk + 1) * size, first + length, self.size)
+            found.append((first, start))
+            length -= start - first
+        return found, None
 
     def encode(self, chunks: int) -> bytes:
         """md clears no bit of it until it is given another `time_base`."""

@@ -1,7 +1,19 @@
 """`hactl volume` and its commands."""
 
 from hactl.cli.client import CommandGroup
-from hactl.cli.volume import adopt, change, create, imports, luns, mirror, snapshot, start_stop, stopped, survey
+from hactl.cli.volume import (
+    adopt,
+    change,
+    create,
+    imports,
+    luns,
+    mirror,
+    sick_legs,
+    snapshot,
+    start_stop,
+    stopped,
+    survey,
+)
 
 volume = CommandGroup(
     "volume",
@@ -29,6 +41,8 @@ volume = CommandGroup(
         mirror.volume_remove_leg,
         mirror.volume_set_mirror,
         mirror.volume_compare,
+        sick_legs.volume_retry_leg,
+        sick_legs.volume_zero_unreadable,
         mirror.volume_force,
         snapshot.snapshot,
     ],

@@ -125,7 +125,7 @@ def volume_replace_lun(
     Example: hactl volume replace-lun v1 /dev/sdb /dev/sdd
     """
     state, one = confirmed_status(name)
-    old = _disk_of(old, one)
+    old = disk_of(old, one)
     if isinstance(new, NodeDisk):
         _replace_local(state, one, old, new, overwrite=force, planning=planning, config=config)
         return
@@ -146,7 +146,7 @@ def volume_replace_lun(
     click.echo(f"volume {name} now uses {new} in place of {old}")
 
 
-def _disk_of(old: str, one: VolumeStatus) -> str:
+def disk_of(old: str, one: VolumeStatus) -> str:
     """Accepts the name of a node for the volume's disk there."""
     wwids = [wwid for wwid, node in one.hosts.items() if node == old.partition(":")[0]]
     if wwids and ":" in old:

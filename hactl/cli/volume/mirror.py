@@ -7,9 +7,10 @@ from pathlib import Path
 
 import click
 
+from fencing.label import SINCE
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, wait_until
-from hactl.cli.options import DISK, VOLUME, config_option, confirm, megabytes, yes_option
+from hactl.cli.options import DISK, VOLUME, config_option, confirm, megabytes, whole_seconds, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.create import refuse_older_nodes
 from hactl.cli.volume.luns import change_mirror, confirmed_status
@@ -91,10 +92,12 @@ def _plan_with_move(name: str, step: str, planning: bool) -> VolumeStatus:
 @click.argument("name", type=VOLUME)
 @click.option("--site", "sites", nargs=2, multiple=True, metavar="DISK DOMAIN", help="Nodes in DOMAIN read from DISK.")
 @click.option("--copy-mb-s", type=megabytes(1, 100_000, base=1000), help="Copy rate limit in MB/s (initially 100).")
+@click.option("--leg-deadline-s", type=whole_seconds(2, 600), help="Drop a leg that lags for this long (initially 5).")
+@click.option("--compare-days", type=click.IntRange(0, 3650), help="Days between comparisons, or 0 (initially 30).")
 @plan_option
 @changing
-def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: int | None, planning: bool) -> None:
-    """Set the sites of a mirror's legs or its copy rate.
+def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], planning: bool, **numbers: int | None) -> None:
+    """Change the settings of a mirror.
 
     The change takes effect immediately.
 
@@ -102,16 +105,19 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], copy_mb_s: 
     """
     state, one = look(name)
     server = able_server(state, one)
-    if not one.mirror or not (sites or copy_mb_s):
-        fail("this command requires a volume with --stack mirror, and --site or --copy-mb-s", Exit.USAGE)
+    given = {setting: value for setting, value in numbers.items() if value is not None}
+    if not one.mirror or not (sites or given):
+        fail("this command requires a volume with --stack mirror, and a setting such as --copy-mb-s", Exit.USAGE)
+    if given.keys() - {"copy_mb_s"}:
+        refuse_older_nodes(SINCE["leg_deadline_s"], "--leg-deadline-s and --compare-days")
     steps = (f"{server} writes the settings to the volume's label",)
     Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
     sites_by_wwid = {wwid_or_name(disk): site for disk, site in sites}
     label = label_on(one, state.me, ())
     present = dict(zip(label.wwids, label.sites, strict=False)) if label else {}
-    if label and copy_mb_s in (None, label.copy_mb_s) and sites_by_wwid.items() <= present.items():
+    if label and all(getattr(label, key) == given[key] for key in given) and sites_by_wwid.items() <= present.items():
         unchanged(f"volume {name} already has these settings")
-    set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, copy_mb_s=copy_mb_s or 0))
+    set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, **given))
     click.echo(f"volume {name} is changed")
 
 

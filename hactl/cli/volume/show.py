@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from fs.rules.access import as_chosen
 from hactl.cli import render
 from hactl.cli.client import harmless
 from hactl.protocol.codec import encode
-from hactl.protocol.status import CopyStatus, LunChangeStatus, NfsStatus, VolumeStatus
+from hactl.protocol.status import ComparisonStatus, CopyStatus, LunChangeStatus, NfsStatus, VolumeStatus
 
 
 def describe(volume: VolumeStatus) -> str:
@@ -21,6 +21,9 @@ def describe(volume: VolumeStatus) -> str:
         "mirror": [f"{wwid}: {state}" for wwid, state in volume.mirror.items()],
         "hosts": [f"{wwid}: {node}" for wwid, node in volume.hosts.items()],
         "copy": [_copy(volume.copy)] if volume.copy else [],
+        "sick_legs": [f"{leg.node or leg.wwid}: {leg.reason} ({leg.action})" for leg in volume.sick_legs],
+        "unreadable": [block.owner for block in volume.unreadable],
+        "comparison": [*_comparison(volume.comparison)] if volume.comparison else [],
         "devices": _on_nodes(volume.devices),
         "change": [*_change(volume.change)] if volume.change else [],
         "phases": ["; ".join(_on_nodes(volume.phases))],
@@ -69,6 +72,18 @@ def _copy(copy: CopyStatus) -> str:
     left = "" if copy.left_s is None else f", which takes about {timedelta(seconds=copy.left_s)}"
     speed = f"{copy.bytes_per_s / 1e6:.1f} MB/s"
     return f"{copy.percent}% is copied; {copy.left_bytes / 1e6:.0f} MB remain at {speed}{left}"
+
+
+def _comparison(comparison: ComparisonStatus) -> Iterator[str]:
+    if comparison.equalizing:
+        yield f"the unused blocks of the new legs are being made equal: {comparison.percent or 0}%"
+    elif comparison.percent is not None:
+        yield f"{comparison.percent}% is compared"
+    if comparison.ended_unix_s:
+        found = "different" if comparison.differing_bytes else "identical"
+        yield f"the legs were {found} on {datetime.fromtimestamp(comparison.ended_unix_s, UTC):%Y-%m-%d}"
+    days = comparison.every_days
+    yield f"the legs are compared every {days} days" if days else "there is no schedule"
 
 
 def _change(change: LunChangeStatus) -> Iterator[str]:

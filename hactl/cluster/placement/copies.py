@@ -34,11 +34,12 @@ def copies_of(volume: str, facts: ClusterFacts) -> Copies:
     silent = {wwid for wwid, state in report.mirror.items() if state != states.get(wwid)}
     working = {wwid for wwid in states.keys() - silent if wwid not in hosts or _is_alive(hosts[wwid], facts)}
 
+    # Counting every disk errs on the safe side: three of four are always a majority.
+    votes = report.legs.votes if report.legs else dict.fromkeys(states, 1)
+
     def survives(node: str) -> bool:
-        """A disk that is joining has no vote yet. Counting it errs on the safe side: three of four include two of
-        the three voters."""
         left = {wwid for wwid in working if hosts.get(wwid) != node}
-        return 2 * len(left) > len(states) and bool(left & complete)
+        return 2 * sum(votes.get(wwid, 0) for wwid in left) > sum(votes.values()) and bool(left & complete)
 
     return Copies(
         hosts=hosts,

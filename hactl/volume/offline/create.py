@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from fencing._format import format_volume, least_disk_bytes
 from fencing.acquisition.witness import WITNESS_FS
 from fencing.devices import _discover
+from fencing.devices._disk import LABEL_AREA_END, RECORDS_OFFSET
 from fencing.label import Label, VolumeSettings
 from fs._units import Units
 from fs.errors import FsError
-from fs.mount._file_system import Assembly
+from fs.mount._file_system import Assembly, both_legs
 from fs.nfs._server import require_security as require_of_node
 from fs.rules.syntax import rules_of
 from fs.stack import KINDS, Stack
@@ -66,7 +68,10 @@ def create_volume(
         return Assembly(Stack.of(new.stack, new.volume, uuid, parts), snapshot_percent)
 
     join, record = assembly if new.stack else None, epochs(new.volume)
-    return format_volume(devices, new, cluster.identity, **record, join=join, witness=witness, force=overwrite, say=say)
+    legs = partial(both_legs, records_at=RECORDS_OFFSET, data_at=LABEL_AREA_END)
+    return format_volume(
+        devices, new, cluster.identity, **record, join=join, witness=witness, both_legs=legs, force=overwrite, say=say
+    )
 
 
 def is_own_witness(device: str, cluster: Config) -> bool:

@@ -15,6 +15,7 @@ from fencing.errors import some
 from fencing.foreign import tool_of
 from fencing.label import MIRROR, FoundLabel, Label, age
 from fencing.mirror import members
+from fencing.mirror.annex import Annex
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.model import EPOCH_MAX, Identity, Key, cluster_tag
 from fs.adoption.signature import Signature
@@ -265,6 +266,8 @@ def _mirror(old: Label, disks: Sequence[NamedDisk], witness_wwid: str) -> Import
     new_legs = [disk for disk in others if disk not in witnesses]
     if not legs or len(legs + new_legs) > 2 or len(witnesses) > 1 or witness_wwid in [leg.wwid for leg in legs]:
         _refuse(f"name one or two legs of volume {old.volume}, of which one may be an empty disk, and one witness")
+    if len(legs) > 1 and members.diverged(old, own) & members.legs(old):
+        _refuse(f"each leg of volume {old.volume} has writes that the other lacks. Name only the leg to use")
     states, loss = _leg_states(old, legs, counted)
     source = max(legs, key=lambda leg: states[leg.wwid] == COMPLETE)
     data_bytes = old.data_bytes or _file_system_bytes(source)
@@ -275,7 +278,8 @@ def _mirror(old: Label, disks: Sequence[NamedDisk], witness_wwid: str) -> Import
     new = {leg.wwid: MirrorMember(old.size_of(leg.former_wwid) or leg.size_bytes, states[leg.wwid]) for leg in legs}
     new |= {leg.wwid: MirrorMember(leg.size_bytes, BLANK) for leg in new_legs}
     new |= {disk.wwid: MirrorMember(disk.size_bytes, WITNESS) for disk in witnesses}
-    label = members.with_members(old, new, data_bytes=data_bytes, joining=(), leaving=(), loose=())
+    annex = Annex(unequal_from=old.annex.unequal_from)
+    label = members.with_members(old, new, data_bytes=data_bytes, joining=(), leaving=(), loose=(), annex=annex)
     if len(legs + new_legs) == 1 and not any(disk.empty for disk in witnesses):
         return ImportPlan(label=members.plain(label, source.wwid), old=old, loss=loss)
     if len(new) != 3 or witnesses[0].room_bytes < _WITNESS_ROOM:

@@ -29,6 +29,7 @@ from fencing.preflight.promises import StoragePromise, is_accepted
 from fencing.preflight.readiness import ReadinessProbe
 from fs.mount._file_system import FileSystem
 from fs.mount.mirror.model import CopyProgress
+from hactl.cluster.messages import MirrorReport
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records
 from hactl.volume.state_machine import Volume
@@ -64,8 +65,8 @@ class FencedDisk:
     """The highest epoch that `acquire` began to use."""
     copy: CopyProgress | None = None
     """How far a LUN that lacks data has caught up."""
-    difference: str = ""
-    """What a comparison of a mirror's legs has found; "" = nothing."""
+    outdated: frozenset[str] = frozenset()
+    """The restored LUNs of a mirror, while the volume cannot be served because of them."""
     _opened: tuple[Lun, ...] = ()
     _beside: dict[int, float] = field(default_factory=dict)
     """Keys that are registered beside this node's, and since when."""
@@ -255,6 +256,10 @@ class FencedDisk:
     def states(self) -> dict[str, str]:
         """Returns the state of each LUN while this node owns the volume, if the LUNs can differ in their state."""
         return {}
+
+    def mirror_report(self) -> MirrorReport | None:
+        """Returns the health of the legs while this node owns a mirror."""
+        return None
 
     @property
     def writes_after_unmount(self) -> bool:

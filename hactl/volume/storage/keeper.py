@@ -1,4 +1,4 @@
-"""Keeps a mirror's label and its legs in the kernel in step: Q3 to Q5 of `fencing/mirror/quorum.py`.
+"""Keeps a mirror's label and its legs in the kernel in step: Q3 to Q5 and Q8 of `fencing/mirror/quorum.py`.
 
 Two threads call it again and again. `guard` decides which legs are complete, and never waits for a write that is held
 back; `tend` brings legs back, and may. Both go by what they observe, so a restarted hactld simply goes on.
@@ -6,9 +6,9 @@ back; `tend` brings legs back, and may. Both go by what they observe, so a resta
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from fencing.acquisition.ownership import Lost
 from fencing.errors import LostRace
@@ -18,11 +18,18 @@ from fencing.mirror.members import BLANK, COMPLETE, COPYING, STALE
 from fencing.mirror.quorum import MirrorHandle, NoMajority
 from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror.model import CopyProgress, LegCondition
+from hactl.cluster.messages import LegTrouble
+from hactl.protocol.status import LegAction
+from hactl.volume.storage.legs import retries
+from hactl.volume.storage.legs.deadline import LegDeadlines
+from hactl.volume.storage.legs.rescue import Rescue
 
 WORKING, SYNCED, FAILED, CUT = LegCondition
 PULSE_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
 RETRY_S = 1.0
+SILENT_S = 10.0
+"""How long a leg may keep its return waiting before the status says why."""
 HOLD_S = 4.0
 """How long writes are held back for want of a majority, until the volume is given up."""
 
@@ -38,9 +45,26 @@ class MirrorKeeper:
     site: str = ""
     is_own: Callable[[str], bool] = lambda wwid: False
     """Whether a WWID is a local disk of this node."""
+    abort: Callable[[str, float], None]
+    """Has the I/O of a leg aborted unless the leg is released within so many seconds. It returns at once."""
+    writes_ended: Callable[[str], bool]
+    """Q8. Returns whether no write can still land on this leg that has already been reported as failed."""
+    rescue: Rescue = field(init=False)
+    _deadlines: LegDeadlines = field(default_factory=LegDeadlines)
+    _retries: retries.LegRetries = field(default_factory=retries.LegRetries)
+    _late: set[str] = field(default_factory=set)
+    """The legs that are being dropped because of their deadline."""
+    _labelled_s: dict[str, float] = field(default_factory=dict)
+    """Since when a member has answered reservation commands, but has taken no label."""
+    _unended_s: dict[str, float] = field(default_factory=dict)
+    """Since when Q8 has kept a leg from being copied."""
+    _source_unreadable: bool = False
     _closed: bool = False
     _committed_s: float = 0.0
     _held_since_s: float | None = None
+
+    def __post_init__(self) -> None:
+        self.rescue = Rescue(self.device.bad_blocks)
 
     def update(self, change: Callable[[Label], Label]) -> Label:
         with self.proposing:
@@ -65,10 +89,13 @@ class MirrorKeeper:
                 raise self._lose("no complete leg of its mirror works")
             if complete - broken - handle.failing:  # no write need find out
                 broken |= handle.failing.intersection(legs)
-            synced = {wwid for wwid in members.having(label, COPYING) if legs.get(wwid) is SYNCED} - broken
-            wanted = members.changed(label, complete & broken, state=STALE)
+            wanted = self._note_late(label, legs.keys() - broken, now_s)
+            dropped = broken | self._late
+            synced = {wwid for wwid in members.having(label, COPYING) if legs.get(wwid) is SYNCED} - dropped
+            wanted = members.changed(wanted, complete & dropped, state=STALE)
             wanted = members.changed(wanted, synced - set(label.leaving), state=COMPLETE)
-            settled = wanted.states == label.states and label is handle.label
+            wanted = retries.reviewed(wanted, handle.ports.unix_s())
+            settled = wanted is label and label is handle.label
             if settled:
                 wanted = members.next_change(label, handle.current, legs) if self.device.assembled() else label
             due = now_s - self._committed_s >= (RETRY_S if handle.behind() else PULSE_S)
@@ -77,7 +104,67 @@ class MirrorKeeper:
             used = members.having(handle.proposed, COMPLETE) | _to_copy(handle.proposed, COPYING)
             if not members.having(handle.proposed, COMPLETE):
                 raise self._lose("no complete leg of its mirror is left")
-            self._release(legs, broken | (legs.keys() - used))
+            self._drop(legs, dropped | (legs.keys() - used), broken)
+
+    def _note_late(self, label: Label, working: Collection[str], now_s: float) -> Label:
+        """A late leg is better than none, so it stays unless the other members can commit its loss."""
+        handle, deadlines = self.handle, self._deadlines
+        self._late.intersection_update(working)
+        if self._late or not deadlines.is_due(now_s):
+            return label
+        sample = self.device.io(working)
+        deadlines.add(now_s, sample, members.having(label, COMPLETE), label.leg_deadline_s)
+        unlabelled = {wwid for wwid, io in sample.items() if wwid not in handle.current and not io.busy}
+        for wwid in sorted(deadlines.to_probe(label.leg_deadline_s) | unlabelled):
+            self.device.probe(wwid)
+        for wwid, (reason, droppable) in sorted(deadlines.late.items()):
+            if droppable and members.is_majority(label, handle.answering - {wwid}):
+                self._late.add(wwid)
+                return retries.failed(label, wwid, reason, handle.ports.unix_s(), counts=wwid in handle.answering)
+        return label
+
+    def _drop(self, legs: dict[str, LegCondition], wwids: set[str], broken: set[str]) -> None:
+        """A label without these legs is committed. Clients continue before the cause of a failure is determined."""
+        handle, new = self.handle, sorted(wwid for wwid in wwids if legs[wwid] is not CUT)
+        errors = {wwid: self.device.errors(wwid) for wwid in new if wwid in broken}
+        for wwid in new:
+            self.abort(wwid, 0 if wwid in self._late else handle.proposed.leg_deadline_s)
+        self._release(legs, wwids)
+        self._late.clear()
+        for wwid, reason in errors.items():
+            if reason and wwid not in handle.failing and handle.answers(wwid):
+                handle.commit(retries.failed(handle.proposed, wwid, reason, handle.ports.unix_s()))
+            else:
+                self._retries.disconnected(wwid, handle.ports.clock())
+
+    def retry(self, wwid: str, *, overwrite: bool) -> None:
+        """Carries out the order to use a leg again."""
+        with self.proposing:
+            if overwrite:
+                self.handle.discard(wwid)
+            self.handle.commit(retries.pardoned(self.handle.proposed, wwid))
+            self._retries.pardon(wwid)
+
+    def troubles(self) -> dict[str, LegTrouble]:
+        """Returns what is wrong with each sick leg. Any thread may call this."""
+        label = self.handle.proposed
+        found = {wwid: self._trouble(label, wwid) for wwid in sorted(members.legs(label))}
+        return {wwid: LegTrouble(reason=trouble[0], action=trouble[1]) for wwid, trouble in found.items() if trouble}
+
+    def _trouble(self, label: Label, wwid: str) -> tuple[str, str] | None:
+        if own := self.handle.diverged.get(wwid):
+            return f"it has {members.data_time(wwid, own)}, with writes that the volume lacks", LegAction.PROTECTED
+        if (fault := label.annex.faults.get(wwid)) and fault.out:
+            return fault.reason, LegAction.EXCLUDED if retries.stays_out(fault) else LegAction.RETRYING
+        if late := self._deadlines.late.get(wwid):
+            return late.reason, LegAction.KEPT
+        if wwid in members.having(label, COMPLETE):
+            return ("unreadable blocks", LegAction.KEPT) if self.rescue.lost else None
+        if self._committed_s - self._unended_s.get(wwid, self._committed_s) > SILENT_S:
+            return "hactld on its host does not confirm that earlier writes have ended", LegAction.RETRYING
+        if self._committed_s - self._labelled_s.get(wwid, self._committed_s) > SILENT_S:
+            return "it is connected, but does not complete writes", LegAction.RETRYING
+        return (retries.FLAPPING, LegAction.RETRYING) if self._retries.is_flapping(wwid) else None
 
     def _commit(self, label: Label, *, holding: bool) -> None:
         now_s = self.handle.ports.clock()
@@ -90,6 +177,8 @@ class MirrorKeeper:
                 raise self._lose(error.what) from error
             raise
         self._committed_s, self._held_since_s = now_s, None
+        silent = self.handle.behind()
+        self._labelled_s = {wwid: self._labelled_s.get(wwid, now_s) for wwid in silent}
 
     def _lose(self, why: str) -> LostRace:
         lost = self.handle.lost = self.handle.lost or Lost(rival=None, reason=why, device=self.handle.proposed.volume)
@@ -123,34 +212,51 @@ class MirrorKeeper:
         for wwid, condition in sorted(legs.items()):
             if condition is CUT:
                 device.detach(wwid)
+            elif condition is WORKING and wwid in members.having(label, COPYING) and device.copy_aborted(wwid):
+                self._source_unreadable = True
+                device.cut([wwid])
+                return None
             elif condition is WORKING:
                 device.confirm(wwid)
         if {FAILED, CUT}.intersection(legs.values()):
             return None
-        for wwid in sorted(legs):
-            device.pass_flushes(wwid, self.disk(wwid))
+        disks = {wwid: self.disk(wwid) for wwid in sorted(legs)}
+        for wwid, disk in disks.items():
+            device.pass_flushes(wwid, disk)
         device.resize(len(members.legs(label)))
         near = {wwid for wwid, each in members.of(label).items() if self.site and each.site == self.site}
         near = set(filter(self.is_own, legs)) or near
         device.tune(label.copy_mb_s, {wwid: bool(near.intersection(legs)) and wwid not in near for wwid in legs})
+        copying, now_s = members.having(label, COPYING).intersection(legs), handle.ports.clock()
+        sources = {wwid: disks[wwid] for wwid in sorted(members.having(label, COMPLETE).intersection(legs))}
+        self.rescue.step(sources, copying=bool(copying), batch_bytes=label.copy_mb_s << 20, now_s=now_s)
         if device.data_bytes() >= label.data_bytes:
-            for wwid in sorted(_to_copy(label, STALE, COPYING, BLANK) & handle.current - handle.failing - legs.keys()):
+            back = _to_copy(label, STALE, COPYING, BLANK) & handle.current - handle.failing - legs.keys()
+            for wwid in self._retries.due(label, back, now_s):
+                self._unended_s.setdefault(wwid, now_s)
+                if not self.writes_ended(wwid):
+                    continue
+                del self._unended_s[wwid]
                 if device.may_start_copy():
                     self._bring_back(wwid, members.of(label)[wwid].state)
         elif device.idle() and device.may_start_copy():
-            device.grow({wwid: self.disk(wwid) for wwid in legs}, label.data_bytes)
-        copying = members.having(label, COPYING).intersection(legs)
+            device.grow(disks, label.data_bytes)
         return device.copied(min(members.having(label, COMPLETE))) if copying else None
 
     def _bring_back(self, wwid: str, state: str) -> None:
         def copying(label: Label) -> Label:
             same = wwid in label.wwids and members.of(label)[wwid].state == state
-            return members.changed(label, [wwid], state=COPYING) if same else label
+            is_due = same and self._retries.due(label, [wwid], self.handle.ports.clock())
+            return members.changed(label, [wwid], state=COPYING) if is_due else label
 
         if state == BLANK:
             self.device.dirty_all()
-        if wwid in _to_copy(self.update(copying), COPYING) & self.handle.current:
-            self.device.attach(wwid, self.disk(wwid))
+        label, now_s = self.update(copying), self.handle.ports.clock()
+        if wwid in _to_copy(label, COPYING) & self.handle.current and self._retries.due(label, [wwid], now_s):
+            self._retries.attached(wwid, now_s)
+            self.rescue.restart()
+            limited = self._source_unreadable or self.device.needs_limited_copies()
+            self.device.attach(wwid, self.disk(wwid), limited=limited)
 
 
 def _to_copy(label: Label, *states: MemberState) -> set[str]:

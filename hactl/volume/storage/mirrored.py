@@ -1,4 +1,4 @@
-"""The disks of a volume with `--stack mirror`: owned by majority, and joined by `fs/mount/mirror/_device.py`."""
+"""The disks of a volume with `--stack mirror`: owned by majority, and joined by `fs/mount/mirror/`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,12 @@ import errno
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 from fencing.acquisition.in_flight import SETTLE_S
 from fencing.acquisition.ownership import Lost
@@ -22,20 +23,25 @@ from fencing.errors import FencingError, LabelError, LabelProblem, LostRace
 from fencing.label import COPIES, Label, MemberState
 from fencing.mirror import members
 from fencing.mirror._lanes import Lanes
-from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts, ask_majority, read_majority
+from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts, Restored, ask_majority, read_majority
 from fencing.model import Key
 from fencing.port import Lun
 from fs.kernel.record import Room
 from fs.mount._file_system import FileSystem, MirrorDevice
-from fs.mount.mirror.model import Comparison, CopyProgress
+from fs.mount.mirror.model import CopyProgress
+from fs.nfs.clients import printable
 from fs.stack import Stack
 from hactl.background import Background
+from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.keeper import MirrorKeeper
 from hactl.volume.storage.kinds import MIRRORED
+from hactl.volume.storage.legs._abort import abort_io
+from hactl.volume.storage.legs.comparisons import Comparisons
+from hactl.volume.storage.local_disks._target import await_closed_sessions
 from hactl.volume.storage.local_disks._write_cache import always_flush, drops_flushes
 from hactl.volume.storage.sets import LunSet
 from nodewatch._host import NOTICE
@@ -62,7 +68,12 @@ class MirroredDisk(FencedDisk):
     open: Callable[[Mapping[str, str]], tuple[Lun, ...]]
     site: str
     is_own: Callable[[str], bool] = lambda wwid: False
+    ask_host: Callable[[str], Coroutine[Any, Any, bool]] | None = None
+    """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     _keeper: MirrorKeeper | None = None
+    _comparisons: Comparisons | None = None
+    _aborting: dict[str, threading.Thread] = field(default_factory=dict)
+    _logged: set[str] = field(default_factory=set)
     _unfenced: dict[str, str] = field(default_factory=dict)
     _owning: asyncio.Event = field(default_factory=asyncio.Event)
     _luns: dict[tuple[str, int], Lun] = field(default_factory=dict)
@@ -77,6 +88,8 @@ class MirroredDisk(FencedDisk):
             record=self._record,
             prepare=lambda lun: partition_disk(self._disk(lun.wwid), with_data=True),
             settle_s=SETTLE_S,
+            unix_s=lambda: self.clock.unix_ms() / 1000,
+            await_abandoned=lambda wwid: await_closed_sessions(wwid) if self.is_own(wwid) else None,
         )
 
     def _ask(
@@ -130,15 +143,39 @@ class MirroredDisk(FencedDisk):
 
     def _own(self, handle: MirrorHandle) -> None:
         self.handle = handle
-        self._keeper = MirrorKeeper(
+        keeper = MirrorKeeper(
             handle=handle,
             device=self.device,
             disk=self._fenced_disk,
             proposing=threading.Lock(),
             site=self.site,
             is_own=self.is_own,
+            abort=self._abort,
+            writes_ended=self._writes_ended,
         )
+        self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
         self._loop.call_soon_threadsafe(self._owning.set)
+
+    def _abort(self, wwid: str, after_s: float) -> None:
+        """A leg that is being aborted is not attached again, or its new I/O would look like the old."""
+        if disk := self.listed().get(wwid):
+            work = partial(abort_io, disk, partial(self.device.is_released, wwid), after_s)
+            self._aborting[wwid] = thread = threading.Thread(target=work, daemon=True)
+            thread.start()
+
+    def _writes_ended(self, wwid: str) -> bool:
+        """An array ends the commands of a session before it accepts the next login (RFC 7143, section 6.3.5)."""
+        if wwid in self._aborting and self._aborting[wwid].is_alive():
+            return False
+        if self.ask_host is None or not is_local(wwid):
+            return True
+        return asyncio.run_coroutine_threadsafe(self.ask_host(wwid), self._loop).result()
+
+    @property
+    def comparisons(self) -> Comparisons:
+        if self._keeper is None or self._comparisons is None:
+            raise HandleLost(f"volume {self.volume}: this node does not own it")
+        return self._comparisons
 
     @property
     def keeper(self) -> MirrorKeeper:
@@ -216,7 +253,7 @@ class MirroredDisk(FencedDisk):
         super().forget()
 
     def _close_keeper(self) -> None:
-        keeper, self._keeper, self.copy, self.difference = self._keeper, None, None, ""
+        keeper, self._keeper, self.copy = self._keeper, None, None
         if keeper is not None:
             keeper.close()
 
@@ -224,7 +261,12 @@ class MirroredDisk(FencedDisk):
         if self._twin is not None:
             raise self._twin
         self.device.prepare(self.volume)
-        label, there = read_majority(self._ask, self.known(), self.known().wwids)
+        try:
+            label, there, _ = read_majority(self._ask, self.known(), self.known().wwids)
+        except Restored as error:
+            self.outdated = error.outdated
+            raise
+        self.outdated = frozenset()
         ask_majority(self._ask, label, there, self._probe)
         self._close_departed(label)
         return label
@@ -245,15 +287,34 @@ class MirroredDisk(FencedDisk):
             for wwid, member in members.of(handle.proposed).items()
         }
 
-    def follow_comparison(self) -> Comparison:
-        """A difference is reported until a comparison finds none, or until the volume leaves this node."""
-        found = self.device.comparison()
-        if found.differing_bytes is not None:
-            text = f"the legs of its mirror differ in up to {found.differing_bytes >> 10} KiB"
-            before, self.difference = self.difference, text if found.differing_bytes else ""
-            if self.difference not in ("", before):
-                _log.error("volume=%s %s; see docs/manual/mirrors.md", self.volume, text)
-        return found
+    def mirror_report(self) -> MirrorReport | None:
+        keeper, comparisons = self._keeper, self._comparisons
+        if keeper is None or comparisons is None:
+            return None
+        label, running = keeper.handle.proposed, comparisons.state
+        comparison = ComparisonReport(
+            every_days=label.compare_days,
+            percent=running.percent if running.running else None,
+            equalizing=bool(label.annex.unequal_from),
+            ended_unix_s=label.annex.compared_unix_s or None,
+            differing_bytes=label.annex.differing_bytes if label.annex.compared_unix_s else None,
+        )
+        return MirrorReport(
+            troubles=keeper.troubles(),
+            unreadable={str(offset): printable(owner) for offset, owner in keeper.rescue.lost.items()},
+            votes=members.votes(label),
+            leg_deadline_s=label.leg_deadline_s,
+            comparison=comparison,
+        )
+
+    def _log_troubles(self) -> None:
+        report = self.mirror_report() or MirrorReport()
+        lines = {f"{wwid}: {trouble.reason} ({trouble.action})" for wwid, trouble in report.troubles.items()}
+        lines |= {f"no leg can read a block of {owner}" for owner in report.unreadable.values()}
+        lines |= {report.difference} - {""}
+        for line in sorted(lines - self._logged):
+            _log.error("volume=%s mirror: %s; see `hactl status`", self.volume, line)
+        self._logged = lines
 
     async def keep(self, executor: Executor, background: Background) -> None:
         """Runs the keeper whenever this node owns the volume, until it is cancelled."""
@@ -271,11 +332,14 @@ class MirroredDisk(FencedDisk):
                     await self._loop.run_in_executor(thread, keeper.abandon)
 
         def look_after(keeper: MirrorKeeper) -> CopyProgress | None:
-            self.follow_comparison()
+            self._log_troubles()
             if action := self.device.cancel_foreign_action():
                 line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
                 _log.log(NOTICE, line, self.volume, action)
-            return keeper.tend()
+            copy = keeper.tend()
+            if (comparisons := self._comparisons) and comparisons.keeper is keeper:
+                comparisons.tend()
+            return replace(copy, bytes_per_s=0, left_s=None) if copy and keeper.rescue.lost else copy
 
         async def tend(keeper: MirrorKeeper) -> None:
             self.copy = await executor.on_service(lambda _: look_after(keeper))

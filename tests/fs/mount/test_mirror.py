@@ -75,3 +75,9 @@ def test_no_copy_starts_if_md_could_read_from_its_target(slots: str, when_idle: 
     """A slot is empty, in sync (S), or being copied (c)."""
     in_sync = {slot: state == "S" for slot, state in enumerate(slots) if state != "-"}
     assert [may_start_copy(in_sync, resyncing=resyncing) for resyncing in (False, True)] == [when_idle, when_resyncing]
+
+
+def test_a_search_covers_each_marked_byte_once():
+    bitmap, mib = Bitmap(22 << 20), 1 << 20
+    assert bitmap.extents(0b100101, mib, 5 * mib) == ([(mib, 4 * mib), (8 * mib, 10 * mib)], 10 * mib)
+    assert bitmap.extents(0b100101, 10 * mib, 9 * mib) == ([(10 * mib, 12 * mib), (20 * mib, 22 * mib)], None)

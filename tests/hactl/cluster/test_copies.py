@@ -8,7 +8,7 @@ from fs.mount.mirror.model import CopyProgress
 from hactl.api.status import _volume, disk_rows
 from hactl.cluster import placement
 from hactl.cluster.members import MemberFacts
-from hactl.cluster.messages import Report
+from hactl.cluster.messages import LegTrouble, MirrorReport, Report
 from hactl.cluster.placement.commands import standing_order
 from hactl.cluster.placement.copies import copies_of, removal_blocker
 from hactl.config.directives import DISK_SUBJECT, Directive
@@ -52,6 +52,23 @@ def test_a_volume_needs_a_majority_of_its_hosts_and_a_complete_leg(seen, only, n
     copies = copies_of("v1", seen)
     assert (copies.hosts, copies.only, copies.needed) == ({A: "n1", B: "n2", W: "n3"}, only, needed)
     assert tuple(name for name in seen.nodes if status(seen).reason_to_keep(name)) == needed
+
+
+def test_the_status_names_a_sick_disk_by_its_host_and_device_with_the_next_step():
+    members = {A: "complete", B: "stale", W: "witness"}
+    trouble = LegTrouble(reason=f"20 times slower than leg {A}", action="excluded")
+    legs, n2 = MirrorReport(troubles={B: trouble}, unreadable={"8192": "/export/x (block 2)"}), cluster().nodes["n2"]
+    n2 = replace(n2, report=replace(n2.report, disk_devices={B: "/dev/sdb"}))
+    first, second, *_ = status(cluster(n1=node(volume("serving", members=members, legs=legs)), n2=n2)).problems
+    assert first.startswith("leg n2:/dev/sdb: 20 times slower than leg n1; ") and "replace-lun v1 n2 NEW" in first
+    assert second.startswith("no leg can read /export/x (block 2); ") and "zero-unreadable v1" in second
+
+
+def test_a_host_is_not_needed_because_its_disk_is_being_replaced():
+    members, votes = {A: "complete", B: "complete", SPARE: "copying", W: "witness"}, {A: 2, B: 1, SPARE: 1, W: 2}
+    seen = cluster(n1=node(volume("serving", members=members, legs=MirrorReport(votes=votes))))
+    shared = DIRECTIVES | {DISK_SUBJECT + SPARE: DIRECTIVES[DISK_SUBJECT + B]}
+    assert copies_of("v1", ordered(seen, shared)).needed == ()
 
 
 def test_a_volume_on_shared_storage_needs_no_particular_node():

@@ -17,7 +17,6 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.model import Identity
 from fs.mount.mirror._device import MirrorDevice
-from fs.mount.mirror.model import Comparison
 from hactl.cluster.messages import ORDER_NONE
 from hactl.errors import RequestRefused
 from hactl.protocol import changes
@@ -155,14 +154,12 @@ def test_only_a_mirror_can_be_tuned() -> None:
         owned(SINGLE, tune)
 
 
-def test_a_difference_between_the_legs_is_reported_until_a_comparison_finds_none(monkeypatch):
-    results = iter([Comparison(differing_bytes=65536), Comparison(), Comparison(differing_bytes=0)])
-    monkeypatch.setattr(MirrorDevice, "comparison", lambda self: next(results))
-    volume, result = owned(MIRROR, changes.CompareLegs(volume="v1", compare="show"))
-    assert result == changes.Compared(running=False, differing_bytes=65536)
-    for expected in ("the legs of its mirror differ in up to 64 KiB", ""):
-        asyncio.run(volume.changes.compare("show"))
-        assert volume.degraded == expected
+def test_only_a_changed_deadline_or_schedule_needs_the_new_label_format():
+    usual, never = changes.TuneMirror(volume="v1", leg_deadline_s=5), changes.TuneMirror(volume="v1", compare_days=0)
+    assert owned(MIRROR, usual, all_read=False)[0].storage.disk.label.format == 6
+    assert owned(MIRROR, never)[0].storage.disk.label.format == 10
+    with pytest.raises(RequestRefused, match="release"):
+        owned(MIRROR, never, all_read=False)
 
 
 @pytest.mark.parametrize(("label", "action", "reason"), [(SINGLE, "start", "no legs"), (MIRROR, "repair", "action")])

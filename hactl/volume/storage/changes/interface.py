@@ -19,7 +19,7 @@ from fencing.label import Label
 from fencing.model import Identity
 from fs.errors import FsError
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.changes import AddLeg, Cancelled, ChangeLuns, Compared, RemoveLeg
+from hactl.protocol.changes import AddLeg, Cancelled, ChangeLuns, Compared, LegRepair, RemoveLeg
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.interface import VolumeStorage
@@ -98,6 +98,9 @@ class LunChanges(ABC):
     async def compare(self, action: str) -> Compared:
         """Carries out `CompareLegs`."""
         raise RequestRefused(f"volume {self.storage.disk.volume} has no legs to compare: that needs --stack mirror")
+
+    async def repair(self, request: LegRepair) -> None:
+        raise RequestRefused(f"volume {self.storage.disk.volume} has no legs: that needs --stack mirror")
 
     async def cancel(self) -> Cancelled:
         """Takes back the change that is in progress; `start_next_step` does the rest. Raises RequestRefused or

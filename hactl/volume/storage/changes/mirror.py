@@ -15,7 +15,7 @@ from fencing.label import Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.changes import AddLeg, ChangeLuns, Compared
+from hactl.protocol.changes import AddLeg, ChangeLuns, Compared, LegRepair, ZeroBlocks
 from hactl.protocol.codec import convert
 from hactl.volume.storage.changes import mirror_rules
 from hactl.volume.storage.changes.interface import LunChanges, LunRequest, size_if_empty
@@ -91,6 +91,7 @@ class MirrorChanges(LegChanges):
             self._require_seen(legs := sorted(members.legs(label)))
             sizes = {wwid: await asyncio.to_thread(_measure, self.listed()[wwid]) for wwid in legs}
             if mirror_rules.grown(sizes, label).data_bytes > label.data_bytes:
+                await self.executor.on_service(lambda _: disk.comparisons.make_way())
                 if not disk.device.idle():
                     raise RequestRefused(mirror_rules.busy(label.volume))
                 await self.update_label(partial(mirror_rules.grown, sizes))
@@ -109,15 +110,26 @@ class MirrorChanges(LegChanges):
                 mirror_rules.require_complete(label_of(self._handle()))
                 if not disk.device.idle():
                     raise RequestRefused(mirror_rules.busy(disk.volume))
-                disk.device.start_comparison()
+            disk.comparisons.request()
 
         if action == "start":  # This thread also runs the keeper's changes of the array.
             await self.executor.on_service(lambda _: start())
         elif action == "cancel":
-            await self.executor.on_service(lambda _: disk.device.cancel_comparison())
+            await self.executor.on_service(lambda _: disk.comparisons.cancel())
         elif action != "show":
             raise RequestRefused(f"there is no comparison action {action!r}")
-        return convert(Compared, await asyncio.to_thread(disk.follow_comparison))
+        return convert(Compared, await asyncio.to_thread(disk.comparisons.followed))
+
+    async def repair(self, request: LegRepair) -> None:
+        keeper = self.storage.disk.keeper
+        if isinstance(request, ZeroBlocks):
+            await self.executor.on_service(lambda _: keeper.rescue.give_up(request.zero))
+        elif request.retry not in members.legs(keeper.handle.proposed):
+            raise RequestRefused(f"that LUN is not a leg of the mirror: see `hactl volume show {request.volume}`")
+        elif request.retry in keeper.handle.diverged and not request.force:
+            raise RequestRefused("that leg has writes that the volume lacks; --overwrite erases them")
+        else:
+            await self.executor.on_disk(lambda: keeper.retry(request.retry, overwrite=request.force))
 
     def needs_move(self) -> bool:
         label = self.storage.disk.label

@@ -87,7 +87,12 @@ def tuned(request: TuneMirror, label: Label) -> Label:
         raise RequestRefused(f"that LUN is not a leg of a mirror: see `hactl volume show {label.volume}`")
     for wwid, site in request.sites.items():
         label = members.changed(label, [wwid], site=site)
-    return replace(label, copy_mb_s=request.copy_mb_s or label.copy_mb_s)
+    return replace(
+        label,
+        copy_mb_s=request.copy_mb_s or label.copy_mb_s,
+        leg_deadline_s=request.leg_deadline_s or label.leg_deadline_s,
+        compare_days=label.compare_days if request.compare_days is None else request.compare_days,
+    )
 
 
 def withdrawn(label: Label) -> tuple[str, ...]:

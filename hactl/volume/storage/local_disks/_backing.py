@@ -11,7 +11,7 @@ import os
 import secrets
 import stat
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from fencing.devices._disk import MIB, is_called
@@ -73,8 +73,8 @@ class Backing:
             write_atomic(self.directory / f"{wwid}.json", json.dumps(asdict(note)), stable=True)
         return wwid, erased
 
-    def locate(self, wwid: str) -> str:
-        """Returns the device or file to export."""
+    def locate(self, wwid: str, opened: str = "") -> str:
+        """Returns the device or file to export. `opened` is the device that its target holds already."""
         note = self.notes().get(wwid)
         if note is None:
             raise HaError("this node has no record of it; replace it with `hactl volume replace-lun`")
@@ -86,10 +86,17 @@ class Backing:
             return note.device
         others = (device for device in _devices() if not is_called(os.path.basename(device), wwid))
         found = [device for device in others if label_wwid(device) == wwid]
+        if len(found) > 1:  # A device below another one, such as a path of dm-multipath, shows the same label.
+            found = [device for device in found if device == opened or _is_free(device)] or found
         if len(found) != 1:
             what = f"{' and '.join(found)} both carry its label" if found else "no device carries its label"
             raise HaError(f"it was {note.device}, and {what} now")
         return found[0]
+
+    def distrust_name(self, wwid: str) -> None:
+        """The device has left the host, so another one may get its name."""
+        if (note := self.notes().get(wwid)) is not None and note.boot == self.boot:
+            write_atomic(self.directory / f"{wwid}.json", json.dumps(asdict(replace(note, boot=""))), stable=True)
 
     def forget(self, wwid: str) -> None:
         """The device keeps its contents."""

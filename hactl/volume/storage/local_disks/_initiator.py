@@ -1,5 +1,5 @@
-"""Logs in to shared disks with open-iscsi. It touches only sessions and node records with hactl's target names.
-Functions raise HaError or OSError."""
+"""Logs in to shared disks with open-iscsi. Except for `reset_sessions`, it touches only sessions and node records
+with hactl's target names. Functions raise HaError or OSError."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ import errno
 import os
 import shutil
 import socket
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from pathlib import Path
 
 from fencing.devices._partitions import missing_tool, run_tool
@@ -124,10 +125,22 @@ def break_connections(addresses: Collection[str]) -> None:
     the same sessions.
 
     open-iscsi has no command for this, and not every kernel can destroy sockets, so iscsid's descriptors are used."""
+    _reset(lambda connection: connection.getpeername()[:2] in [(address, PORT) for address in addresses])
+
+
+def reset_sessions(directories: Iterable[Path]) -> None:
+    """Does the same for the sessions with these directories in sysfs, which may lead to any target."""
+    ends = set()
+    for found in (each for session in directories for each in session.glob("device/connection*/iscsi_connection/*")):
+        with suppress(OSError, ValueError):  # It is not connected.
+            ends.add((int((found / "local_port").read_text()), ip_address((found / "address").read_text().strip())))
+    _reset(lambda connection: (connection.getsockname()[1], ip_address(connection.getpeername()[0])) in ends)
+
+
+def _reset(is_chosen: Callable[[socket.socket], bool]) -> None:
     for connection in _sockets_of_iscsid():
         with connection, suppress(OSError):  # It is not connected.
-            peer = connection.getpeername() if connection.family in (socket.AF_INET, socket.AF_INET6) else ("", 0)
-            if peer[0] in addresses and peer[1] == PORT:
+            if connection.family in (socket.AF_INET, socket.AF_INET6) and is_chosen(connection):
                 connection.shutdown(socket.SHUT_RDWR)  # This wakes a sender that waits for buffer space.
                 disconnect(connection)
                 connection.shutdown(socket.SHUT_RDWR)  # It fails, but makes iscsi_tcp look at the new state.

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -29,8 +30,10 @@ MODULES = ("target_core_mod", "target_core_iblock", "target_core_file", "iscsi_t
 _DEPTHS = ("128", "127")
 _PARAMETERS = {"InitialR2T": "No", "FirstBurstLength": "262144", "DefaultTime2Wait": "0", "AuthMethod": "CHAP"}
 _NO_RESERVATIONS = "No Registrations or Reservations\n"
+_DEVICE_NUMBER = re.compile(r"Major: (\d+) Minor: (\d+)")
 _OPTIMAL_BYTES = 1 << 20
 """By default, LIO calls the largest possible transfer the optimal one, and initiators read twice that much ahead."""
+_CLOSING_S, _POLL_S = 8.0, 0.005
 _DATA_OUT_S = 60
 """LIO ends a connection if the data of a write takes longer. The thread that receives the data also submits writes, so
 a busy disk can exceed the default of 3 s."""
@@ -117,7 +120,7 @@ def remove_impostor(wwid: str, locate: Callable[[], str]) -> None:
 
 
 def _has_opened(store: Any, path: str) -> bool:
-    if number := re.search(r"Major: (\d+) Minor: (\d+)", Path(store.path, "info").read_text()):
+    if number := _DEVICE_NUMBER.search(Path(store.path, "info").read_text()):
         return os.stat(path).st_rdev == os.makedev(int(number[1]), int(number[2]))
     return bool(store.udev_path == path)
 
@@ -160,6 +163,34 @@ def remove(wwid: str) -> None:
     with _lio() as rtslib:
         _delete(rtslib, wwid)
         (_reservations_directory(rtslib) / f"aptpl_{serial_of(wwid)}").unlink(missing_ok=True)
+
+
+def device_of(wwid: str) -> str | None:
+    """Returns the block device that the target has opened, "" if that has left the host, and None if there is none."""
+    for info in (TARGETS / target_of(wwid)).glob("tpgt_1/lun/lun_0/*/info"):
+        if number := _DEVICE_NUMBER.search(info.read_text()):
+            device = Path(f"/sys/dev/block/{number[1]}:{number[2]}")
+            if (device / "dm").exists():
+                return f"/dev/mapper/{(device / 'dm/name').read_text().strip()}"
+            return f"/dev/{device.resolve().name}" if device.exists() else ""
+    return None
+
+
+def await_closed_sessions(wwid: str, within_s: float = _CLOSING_S) -> None:
+    """Raises HaError if a session that has lost its connection still has commands at the disk.
+
+    LIO lets other sessions write meanwhile, and a PREEMPT AND ABORT skips these commands. It counts the session
+    until they have ended."""
+    target, until_s = TARGETS / target_of(wwid), time.monotonic() + within_s
+    counter = target / "fabric_statistics/iscsi_instance/sessions"
+    while True:
+        before = int(counter.read_text())
+        live = sum("TARG_CONN_STATE_LOGGED_IN" in info.read_text() for info in target.glob("tpgt_1/acls/*/info"))
+        if before == live == int(counter.read_text()):
+            return
+        if time.monotonic() >= until_s:
+            raise HaError("the disk has not completed the commands of an earlier connection")
+        time.sleep(_POLL_S)
 
 
 def disable(wwid: str) -> None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,6 +38,7 @@ LOOK_S = 2.0
 BUSY_LOOK_S = 0.3
 """The interval after a change, since the kernel finds the disk of a new session a moment after the login."""
 RETRY_S = 5.0
+RESCANS_MAX = 64
 
 
 @dataclass(slots=True, kw_only=True)
@@ -55,6 +57,10 @@ class LocalDisks:
     kept_secrets: KeptSecrets = field(default_factory=dict)
     troubles: dict[str, str] = field(default_factory=dict)
     """Why a disk could not be exported or reached, by WWID."""
+    devices: dict[str, str] = field(default_factory=dict)
+    """The block device behind each of this node's legs, or the last one if that has left the host."""
+    _rescans: dict[str, Future[None]] = field(default_factory=dict)
+    _rescanning: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(RESCANS_MAX, "rescan"))
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "local-disks"))
     _due: asyncio.Event = field(default_factory=asyncio.Event)
     _alive: frozenset[str] = frozenset()
@@ -109,6 +115,12 @@ class LocalDisks:
     async def claim(self, request: DiskClaim, needed: NeededDisks) -> ClaimedDisk:
         """Raises HaError or OSError."""
         return await self._blocking(partial(self._claim, request, self.config(), needed))
+
+    async def require_writes_ended(self, wwid: str) -> None:
+        """Raises HaError or OSError unless the commands of all closed sessions have ended."""
+        if not self.is_own(wwid):
+            raise RequestRefused("this node does not export that disk")
+        await asyncio.to_thread(_target.await_closed_sessions, wwid, 0)
 
     async def _blocking(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
@@ -194,12 +206,20 @@ class LocalDisks:
             with attempt(wwid, "its target cannot be removed"):
                 _target.remove(wwid)
                 backing.forget(wwid)
+                self.devices = {other: device for other, device in self.devices.items() if other != wwid}
                 _log.log(NOTICE, "local disk %s is no longer shared", wwid)
         return troubles
 
     def _export(self, wanted: DiskTarget, number: int, backing: Backing) -> None:
-        wwid, locate = wanted.wwid, partial(backing.locate, wanted.wwid)
-        if not number or number != self._verified.get(wwid):
+        wwid, opened = wanted.wwid, _target.device_of(wanted.wwid)
+        locate = partial(backing.locate, wwid, os.path.realpath(opened) if opened else "")
+        if opened:
+            self.devices = {**self.devices, wwid: opened}
+        if opened == "":
+            # The target stays until the disk is back, because initiators give up a session whose target is missing.
+            backing.distrust_name(wwid)
+            _log.log(NOTICE, "local disk %s has returned as %s", wwid, locate())
+        if not number or number != self._verified.get(wwid) or opened == "":
             _target.remove_impostor(wwid, locate)
         elif wanted == self._applied.get(wwid):
             return
@@ -235,12 +255,24 @@ class LocalDisks:
         if session is not None:
             if not replace or self._is_used(login.wwid, session):
                 if session.working and (not session.has_capacity or session != self._scanned.get(login.wwid)):
-                    _initiator.rescan(session)
-                    self._scanned[login.wwid] = session
-                    _initiator.update_record(login)  # An earlier release may have written it.
+                    self._rescan(login, session)
                 return
             _initiator.log_out(login.wwid, session)
         _initiator.log_in(login)
+
+    def _rescan(self, login: Login, session: IscsiSession) -> None:
+        """A rescan waits for the disk's I/O, and a disk that hangs must not delay the others."""
+
+        def rescan() -> None:
+            _initiator.rescan(session)
+            self._scanned[login.wwid] = session
+
+        if login.wwid not in self._rescans:
+            _initiator.update_record(login)  # An earlier release may have written it.
+            self._rescans[login.wwid] = self._rescanning.submit(rescan)
+            wait([self._rescans[login.wwid]], LOOK_S)
+        if self._rescans[login.wwid].done():
+            self._rescans.pop(login.wwid).result()
 
 
 def _own_addresses() -> list[Interface]:

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from hactl.errors import HaError
 from hactl.volume.storage.local_disks import _host_targets, plan, service
 from hactl.volume.storage.local_disks._initiator import IscsiSession
 
@@ -17,6 +18,7 @@ NEW_KEY = bytes(range(32))
 def kernel(monkeypatch):
     """Node n1 has sessions of the old key to all disks. Nothing has their devices open, as with a mirror witness."""
     kernel = Mock()
+    kernel.device_of.return_value = None
     kernel.exported.return_value, kernel.recorded.return_value, kernel.notes.return_value = {A: 1, W: 1}, set(), {}
     kernel.sessions.return_value = {
         wwid: Mock(IscsiSession, secret=login.credentials.secret, target_secret=login.credentials.target_secret)
@@ -86,3 +88,14 @@ def test_the_connection_to_the_only_complete_leg_is_not_reset(own_leg, dropped):
     label = SimpleNamespace(stack="mirror", wwids=(A, B), sizes=(1, 1), seen=(0, 0), sites=("", ""))
     label.states = own_leg, "complete"
     assert plan.addresses_to_drop([DISKS[1]], [label]) == dropped
+
+
+def test_a_disk_that_left_its_bus_is_exported_again_once_its_label_is_found(kernel):
+    third = node(kernel, "n3")
+    look(third)
+    kernel.device_of.return_value, kernel.locate.side_effect = "", [HaError("no device carries its label"), "/dev/sdx"]
+    with pytest.raises(AssertionError, match="no device carries"):
+        look(third)
+    assert kernel.distrust_name.called and kernel.remove_impostor.call_count == 1
+    look(third)
+    assert kernel.remove_impostor.call_count == kernel.export.call_count == 2

@@ -1,0 +1,94 @@
+"""Asks a mounted file system what its blocks belong to. Offsets are bytes of its device (ioctl_getfsmap(2))."""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+import subprocess
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from fs.kernel._device import device_number, mounts
+from fs.kernel._libc import Descriptor, ioctl_in_place
+from fs.kernel.mountinfo import Mount
+from fs.mount.mirror.model import BLOCK_BYTES
+
+_GETFSMAP = 0xC0C0583B
+_HEAD = struct.Struct("=4I48x")
+# device, flags, start, owner, offset in the file, length
+_RECORD = struct.Struct("=2I4Q24x")
+_SPECIAL_OWNER, _FREE = 0x10, 1
+_AROUND_BYTES, _RECORDS_MAX = 256 << 10, 1024
+"""Several kernels report the edges of a range incorrectly, so the range is wider than the block."""
+_ALL_32, _ALL_64 = 2**32 - 1, 2**64 - 1
+_JOURNAL_INODE = "8"
+_NAME_CHARS_MAX = 200
+
+
+@dataclass(slots=True)
+class BlockOwners:
+    device: str
+    _debugfs: subprocess.Popen[bytes] | None = None
+
+    def free(self, offsets: Collection[int]) -> set[int] | None:
+        """Returns the blocks that are free in their whole length, or None if the file system is not mounted."""
+        if (mount := self._mount()) is None:
+            return None
+        return {offset for offset in offsets if _owners(mount, offset).get((True, _FREE)) == BLOCK_BYTES}
+
+    def namer(self, offsets: Collection[int]) -> Callable[[], dict[int, str]]:
+        """Returns a function that describes these blocks. It may take minutes, and does not keep the mount busy."""
+        mount, inodes = self._mount(), dict[int, set[str]]()
+        size = os.statvfs(mount.path).f_frsize if mount else BLOCK_BYTES
+        if mount:  # XFS knows the inode if it has a reverse mapping.
+            inodes = {at: {str(owner) for special, owner in _owners(mount, at) if not special} for at in offsets}
+        numbers = {at: [str(number) for number in range(at // size, -(-(at + BLOCK_BYTES) // size))] for at in offsets}
+
+        def name() -> dict[int, str]:
+            paths = {}
+            if mount and mount.fstype == "ext4":
+                found = self._look_up("icheck", (number for each in numbers.values() for number in each))
+                inodes.update({at: {found[n] for n in numbers[at] if found.get(n, "").isdecimal()} for at in offsets})
+                paths = self._look_up("ncheck", set().union(*inodes.values())) | {_JOURNAL_INODE: "the journal"}
+            owners = {at: [paths.get(ino, f"inode {ino}") for ino in sorted(inodes.get(at, ()))] for at in offsets}
+            return {at: f"{' and '.join(owners[at]) or 'the file system'} (block {numbers[at][0]})" for at in offsets}
+
+        return name
+
+    def stop(self) -> None:
+        """debugfs would keep the device from being removed."""
+        if self._debugfs is not None:
+            self._debugfs.kill()
+
+    def _look_up(self, command: str, numbers: Iterable[str]) -> dict[str, str]:
+        argv, output = ["debugfs", "-c", "-R", " ".join([command, *numbers]), self.device], b""
+        with suppress(OSError):  # The numbers of the blocks must do.
+            quiet = subprocess.DEVNULL
+            self._debugfs = subprocess.Popen(argv, stdin=quiet, stdout=subprocess.PIPE, stderr=quiet)
+            output = self._debugfs.communicate()[0]
+        rows = re.findall(r"^(\d+)\t(.*)$", output.decode(errors="replace"), re.MULTILINE)
+        return {number: text.replace("//", "/")[-_NAME_CHARS_MAX:] for number, text in reversed(rows)}
+
+    def _mount(self) -> Mount | None:
+        number = device_number(self.device)
+        return next((mount for mount in mounts() if mount.device == number), None)
+
+
+def _owners(mount: Mount, offset: int) -> dict[tuple[bool, int], int]:
+    """Returns how many bytes of the block each owner has. An owner is an inode, unless it is marked as special."""
+    major, minor = map(int, mount.device.split(":"))
+    device, owners = minor & 0xFF | major << 8 | (minor & ~0xFF) << 12, dict[tuple[bool, int], int]()
+    low = _RECORD.pack(device, 0, max(offset - _AROUND_BYTES, 0), 0, 0, 0)
+    high = _RECORD.pack(device, _ALL_32, offset + _AROUND_BYTES, _ALL_64, _ALL_64, 0)
+    request = _HEAD.pack(0, 0, _RECORDS_MAX, 0) + low + high
+    buffer = bytearray(request + bytes(_RECORDS_MAX * _RECORD.size))
+    with suppress(OSError), Descriptor(os.open(mount.path, os.O_RDONLY | os.O_DIRECTORY)) as directory:
+        ioctl_in_place(directory, _GETFSMAP, buffer)  # If it fails, the block counts as used.
+        records = buffer[len(request) : len(request) + _HEAD.unpack_from(buffer)[3] * _RECORD.size]
+        for _, flags, start, owner, _, length in _RECORD.iter_unpack(records):
+            if (shared := min(start + length, offset + BLOCK_BYTES) - max(start, offset)) > 0:
+                key = bool(flags & _SPECIAL_OWNER), owner
+                owners[key] = owners.get(key, 0) + shared
+    return owners

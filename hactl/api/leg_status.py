@@ -1,0 +1,62 @@
+"""The part of the status that describes sick legs, by their hosts and devices. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from hactl.cluster.members import ClusterFacts
+from hactl.cluster.messages import MirrorReport
+from hactl.protocol.codec import convert
+from hactl.protocol.status import ComparisonStatus, LegAction, SickLeg, UnreadableBlock, VolumeStatus
+
+_OWNERS_SHOWN = 5
+_NEXT_STEPS: Mapping[str, str] = {
+    LegAction.KEPT: "it stays in use, because the volume cannot do without it; check that disk",
+    LegAction.RETRYING: "it was dropped, and is tried again automatically; check that disk",
+    LegAction.EXCLUDED: "it keeps failing, and stays out; replace it with `hactl volume replace-lun {0} NEW`, "
+    "or repair it and run `hactl volume retry-leg {0}`",
+    LegAction.PROTECTED: "other hosts or arrays were restored from a backup or snapshot, and this leg is left "
+    "untouched; save what you need from it, and run `hactl volume retry-leg {0} --overwrite`",
+}
+
+
+def with_legs(volume: VolumeStatus, legs: MirrorReport | None, facts: ClusterFacts) -> VolumeStatus:
+    if legs is None and not volume.hosts:
+        return volume
+    reports = (node.report for node in facts.nodes.values() if node.report)
+    devices = {wwid: device for report in reports for wwid, device in (report.disk_devices or {}).items()}
+    names = {wwid: f"{node}:{devices[wwid]}" if wwid in devices else node for wwid, node in volume.hosts.items()}
+
+    def named(text: str) -> str:
+        return re.sub(r"(?<=\bleg )[\w.]+", lambda found: names.get(found[0], found[0]), text)
+
+    if legs is not None:
+        down = {name for name, node in facts.nodes.items() if not node.alive}  # Their disks are silent, but not sick.
+        sick = (
+            convert(SickLeg, trouble, wwid=wwid, node=volume.hosts.get(wwid), device=devices.get(wwid))
+            for wwid, trouble in legs.troubles.items()
+            if trouble.action != LegAction.RETRYING or volume.hosts.get(wwid) not in down
+        )
+        lost = (UnreadableBlock(offset=int(at), owner=owner) for at, owner in legs.unreadable.items() if at.isdecimal())
+        volume = replace(
+            volume,
+            leg_deadline_s=legs.leg_deadline_s,
+            sick_legs=tuple(replace(leg, reason=named(leg.reason)) for leg in sick),
+            unreadable=tuple(lost),
+            comparison=convert(ComparisonStatus, legs.comparison),
+        )
+    return replace(volume, problems=tuple(map(named, (*_problems(volume), *volume.problems))))
+
+
+def _problems(volume: VolumeStatus) -> Iterator[str]:
+    for leg in volume.sick_legs:
+        name = leg.node if [*volume.hosts.values()].count(leg.node or "") == 1 else leg.wwid
+        yield f"leg {leg.wwid}: {leg.reason}; {_NEXT_STEPS.get(leg.action, '').format(f'{volume.name} {name}')}"
+    if owners := [block.owner for block in volume.unreadable]:
+        more = f", and {len(owners) - _OWNERS_SHOWN} more blocks" if len(owners) > _OWNERS_SHOWN else ""
+        yield (
+            f"no leg can read {', '.join(owners[:_OWNERS_SHOWN])}{more}; delete or restore the affected files, "
+            f"or run `hactl volume zero-unreadable {volume.name}`"
+        )

@@ -1,0 +1,109 @@
+"""The verbs of `hactl volume` that decide what hactld must not decide about a sick leg."""
+
+from __future__ import annotations
+
+import click
+
+from hactl.cli.changes import changing, unchanged
+from hactl.cli.client import Exit, fail, harmless, wait_until
+from hactl.cli.options import VOLUME, confirm, timeout_option, yes_option
+from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
+from hactl.cli.volume.luns import disk_of
+from hactl.cli.volume.plan import Plan, plan_option
+from hactl.protocol.changes import RetryLeg, ZeroBlocks
+from hactl.protocol.status import LegAction, SickLeg, VolumeStatus
+from hactl.volume.offline.disks import wwid_or_name
+
+
+def _served_mirror(name: str) -> tuple[str, VolumeStatus]:
+    state, volume = look(name)
+    server = able_server(state, volume)
+    if not volume.mirror:
+        fail("this command requires a volume with --stack mirror", Exit.USAGE)
+    if volume.comparison is None:
+        fail(f"{server} or this node runs an older release, which lacks this command", Exit.REFUSED)
+    return server, volume
+
+
+@click.command("retry-leg")
+@click.argument("name", type=VOLUME)
+@click.argument("leg")
+@click.option("--overwrite", is_flag=True, help="Erase the writes that only this leg has, after a restore.")
+@yes_option
+@plan_option
+@timeout_option(what="for the copy to begin")
+@changing
+def volume_retry_leg(name: str, leg: str, overwrite: bool, yes: bool, planning: bool, timeout_s: float) -> None:
+    """Use a leg again that hactl keeps out of its mirror.
+
+    LEG is a WWID, a device, or the node of a local disk. hactl forgets its failures, and copies what it has missed.
+
+    Example: hactl volume retry-leg v1 n2
+    """
+    server, volume = _served_mirror(name)
+    wwid = wwid_or_name(disk_of(leg, volume))
+    if volume.mirror.get(wwid, "witness").startswith("witness"):
+        fail(f"{leg} is not a leg of volume {name}; see `hactl volume show {name}`", Exit.USAGE)
+    protected = _protected(volume, wwid)
+    if protected and not overwrite:
+        fail(f"leg {leg}: {protected.reason}. --overwrite erases them. Nothing was changed", Exit.REFUSED)
+    step = f"{server} forgets the failures of leg {leg}, and copies what it has missed"
+    if protected:
+        step = f"{server} OVERWRITES leg {leg}; {protected.reason}"
+    Plan(volume=volume, steps=(step,), stall=NO_STALL, backups=volume.ready).agree(planning=planning)
+    if protected:
+        click.echo(step)
+        confirm("These writes will be lost. Continue?", yes=yes)
+    set_volume(server, RetryLeg(volume=name, retry=wwid, force=protected is not None))
+    wait_until(
+        lambda now: now.mirror.get(wwid) in ("copying", "complete") and not _protected(now, wwid),
+        read=lambda: look(name)[1],
+        show=lambda now: f"leg {leg} is {now.mirror.get(wwid, 'not reported')}",
+        what=f"volume {name}",
+        timeout_s=timeout_s,
+    )
+    click.echo(f"volume {name} uses leg {leg}; `hactl status` shows the copy until the leg is complete")
+
+
+def _protected(volume: VolumeStatus, wwid: str) -> SickLeg | None:
+    return next((leg for leg in volume.sick_legs if (leg.wwid, leg.action) == (wwid, LegAction.PROTECTED)), None)
+
+
+@click.command("zero-unreadable")
+@click.argument("name", type=VOLUME)
+@yes_option
+@plan_option
+@timeout_option(600, what="for the blocks to be replaced")
+@changing
+def volume_zero_unreadable(name: str, yes: bool, planning: bool, timeout_s: float) -> None:
+    """Replace the blocks that no leg can read with zeros.
+
+    The command lists the affected files first. They then read as zeros in those places, without an error. The copy or
+    comparison that found the blocks continues.
+
+    Example: hactl volume zero-unreadable v1 --plan
+    """
+    server, volume = _served_mirror(name)
+    if not volume.unreadable:
+        unchanged(f"volume {name} has no known unreadable blocks")
+    offsets = tuple(block.offset for block in volume.unreadable)
+    steps = tuple(harmless(f"4 KiB of {block.owner} become zeros", keep="") for block in volume.unreadable)
+    stall = "clients pause while each block is read once more and written"
+    Plan(volume=volume, steps=steps, stall=stall, backups=volume.ready).agree(planning=planning)
+    click.echo("\n".join(steps))
+    confirm("The data in these blocks will be lost. Continue?", yes=yes)
+    set_volume(server, ZeroBlocks(volume=name, zero=offsets))
+
+    def left(now: VolumeStatus) -> int:
+        return sum(block.offset in offsets for block in now.unreadable)
+
+    last = wait_until(
+        lambda now: not left(now),
+        read=lambda: look(name)[1],
+        show=lambda now: f"blocks left: {left(now)}",
+        what=f"volume {name}",
+        timeout_s=timeout_s,
+    )
+    if (last.server, last.epoch) != (server, volume.epoch):
+        fail(f"volume {name} has left {server}, so some blocks may remain; see `hactl status`", Exit.REFUSED)
+    click.echo("the blocks are replaced; restore the affected files from a backup")

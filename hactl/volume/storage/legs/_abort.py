@@ -1,0 +1,67 @@
+"""Ends the I/O that is stuck in a dropped leg. md and the guard wait for every request that they have sent.
+
+Only a transport can take a request back. For iSCSI, the connection is reset while the disk is offline, so that the
+disk's commands fail, and those of other LUNs are repeated after the next login. The session and its registration stay.
+Other transports keep the I/O until their own timeouts expire.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
+from hactl.volume.storage.local_disks import _initiator
+
+_log = logging.getLogger(__name__)
+
+_ATTEMPTS, _ATTEMPT_S = 3, 1.5
+_POLL_S = 0.05
+
+
+def abort_io(disk: str, released: Callable[[], bool], after_s: float) -> None:
+    """`released` returns whether the mirror has stopped waiting for the disk. This may block as long as the disk."""
+    try:
+        if _happens(released, after_s):
+            return
+        with ExitStack() as restore:
+            paths = dict(_iscsi_paths(os.path.basename(os.path.realpath(disk))))
+            for _ in range(_ATTEMPTS if paths else 0):
+                for state, session in paths.items():
+                    if (session / "recovery_tmo").read_text().strip() != "0" and _change(state, "running", "offline"):
+                        restore.callback(_change, state, "offline", "running")
+                _initiator.reset_sessions(paths.values())
+                if _happens(released, _ATTEMPT_S):
+                    return
+        _log.warning("%s: its I/O cannot be aborted, so clients wait until the storage's timeouts expire", disk)
+    except OSError as error:
+        _log.warning("%s: aborting its I/O failed: %s", disk, error)
+
+
+def _happens(condition: Callable[[], bool], within_s: float) -> bool:
+    until_s = time.monotonic() + within_s
+    while not condition():
+        if time.monotonic() >= until_s:
+            return False
+        time.sleep(_POLL_S)
+    return True
+
+
+def _iscsi_paths(name: str) -> Iterator[tuple[Path, Path]]:
+    """Yields the `state` attribute and the session of each path."""
+    for path in paths_of(name) if is_multipath(name) else [name]:
+        device = (SYS_BLOCK / path / "device").resolve()
+        yield from ((device / "state", _initiator.SESSIONS / part) for part in device.parts if part[:7] == "session")
+
+
+def _change(state: Path, before: str, after: str) -> bool:
+    """If hactld is killed while a disk is offline, iscsid sets it running after the next login."""
+    with suppress(OSError):  # The transport has blocked or removed the device.
+        if state.read_text().strip() == before:
+            state.write_text(f"{after}\n")
+            return True
+    return False
