@@ -316,6 +316,8 @@ class ClusterStatus:
     stopped: bool = False
     copying: bool = False
     """A leg of the mirror is being resynchronized."""
+    sick: tuple[str, ...] = ()
+    """The nodes whose leg the status names as sick, with its device."""
     present: tuple[str, ...] = ()
     """The nodes that are not `absent`."""
     reasons: tuple[str, ...] = ()

@@ -72,6 +72,7 @@ def parse_status(table: dict[str, Any], volume: str) -> ClusterStatus:
         reasons=tuple(f"{node['name']}: {reason}" for node in nodes for reason in node.get("reasons", ())),
         absent=tuple(node["name"] for node in nodes if _absent(node)),
         copying=bool(mine.get("copy")),
+        sick=tuple(leg["node"] for leg in mine.get("sick_legs", ()) if leg["device"]),
         present=tuple(node["name"] for node in nodes if not _absent(node)),
         drained=tuple(node["name"] for node in nodes if node.get("drained")),
         revoked=tuple(node["name"] for node in nodes if node.get("state") == "revoked"),

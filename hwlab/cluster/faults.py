@@ -284,7 +284,19 @@ FAULTS = {
         lambda host: _on_interfaces(host, [LAN, *_sans(host)], host_faults.unfiltered),
     ),
     "fail-disk": FaultKind(f"all I/O to {local_disks.FALLIBLE} fails", _script(local_disks.FAIL), undo="mend-disk"),
-    "mend-disk": FaultKind("undo fail-disk", _script(local_disks.MEND)),
+    "hang-disk": FaultKind("that disk stops answering", _script(local_disks.HANG), undo="mend-disk"),
+    "slow-disk": FaultKind(
+        f"that disk needs {local_disks.SLOW_MS} ms for each request", _script(local_disks.SLOW), undo="mend-disk"
+    ),
+    "spoil-disk": FaultKind(
+        "that disk fails in one block of the ext4 journal", _script(local_disks.FAIL_IN_JOURNAL), undo="mend-disk"
+    ),
+    "unplug-disk": FaultKind(
+        f"{local_disks.PLUGGABLE} leaves its bus, and returns under another name",
+        _script(local_disks.UNPLUG),
+        undo="mend-disk",
+    ),
+    "mend-disk": FaultKind("undo the faults of a local disk", _script(local_disks.MEND)),
     "squeeze-memory": FaultKind(
         f"occupy all but {local_disks.SPARE_MIB} MiB of the available memory",
         _script(local_disks.SQUEEZE_MEMORY),

@@ -16,7 +16,7 @@ from typing import Any
 from hwlab.cluster import host_faults, local_disks, service_faults, stock_hosts, users
 from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
-from hwlab.cluster.faults import DAEMON, NODEWATCH, without_lag
+from hwlab.cluster.faults import BOOT_S, DAEMON, NODEWATCH, without_lag
 from hwlab.errors import LabError
 from hwlab.image.package import MODULES_DIR, Release, ensure_package
 from hwlab.machines import bmc
@@ -300,6 +300,9 @@ def wait_until_serving(volume: LabVolume, nodes: Sequence[Host], since_s: float 
     """
     time.sleep(STATUS_LAG_S if since_s is None else max(since_s + STATUS_LAG_S - time.monotonic(), 0))
 
+    # The node with only a mirror witness has the most time to answer.
+    nodes = sorted(nodes, key=lambda node: node.name != volume.witness_node)
+
     def well() -> bool:
         now = status(nodes)
         mine = [each for each in now.get("volumes", []) if each["name"] == volume.name]
@@ -307,10 +310,13 @@ def wait_until_serving(volume: LabVolume, nodes: Sequence[Host], since_s: float 
             nodes[0].command.run(["hactl", "volume", "start", volume.name], timeout_s=90, check=False)
             return False
         ready = bool(mine) and all(node["ready"] for node in now["nodes"])
+        if ready and (mine[0].get("comparison") or {}).get("equalizing"):
+            return False
         return ready and mine[0]["state"] == "serving" and not degraded(mine[0])
 
+    timeout_s, every_s = (BOOT_S, 1.0) if volume.local_disks else (SERVING_TIMEOUT_S, 0.2)
     try:
-        wait_until(well, f"volume {volume.name} to be served and all nodes to be ready", SERVING_TIMEOUT_S)
+        wait_until(well, f"volume {volume.name} to be served and all nodes to be ready", timeout_s, every_s)
     except LabError as error:
         shown = nodes[0].command.run(["hactl", "status"], check=False)
         raise LabError(f"{error}\n{shown.text}{shown.stderr.decode(errors='replace')}") from error

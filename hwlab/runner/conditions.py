@@ -29,6 +29,7 @@ def in_status(step: ExpectStep, hosts: tuple[str, ...]) -> tuple[str, StatusTest
         "serving": ("the volume is serving", lambda status: bool(status.server)),
         "degraded": ("the volume is degraded", lambda status: status.degraded),
         "copying": ("a leg is being resynchronized", lambda status: status.copying),
+        "sick": (f"the status names the disk of {who}", lambda status: named == set(status.sick)),
         "up": (f"the daemons of {who} run", lambda status: named <= set(status.present)),
         "mirrored": ("the volume is mirrored", lambda status: bool(status.server) and not status.degraded),
     }

@@ -20,7 +20,7 @@ FOLDER = PACKAGE_DIR / "drills"
 ConditionName = Literal[
     "new-holder", "no-new-holder", "writes", "ready", "no-answer", "reads", "held-in-target", "held-in-socket",
     "serving", "degraded", "mirrored", "lock-refused", "settled", "drained", "fenced", "maintenance", "stopped",
-    "copying", "up",
+    "copying", "up", "sick",
 ]  # fmt: skip
 
 

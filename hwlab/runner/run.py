@@ -275,7 +275,10 @@ class DrillRun:
     def _answering(self) -> list[str]:
         """Nodes to ask, those first that nothing was done to."""
         touched = {mark.node for mark in self._marks if mark.kind == "fault"}
-        return sorted(set(self._stage.nodes.values()) - self._silent, key=lambda host: (host in touched, host))
+        # An emulated server needs its CPU. The node with the mirror witness has the same status.
+        idle = self._stage.target if self._slowdown > 1 else ""
+        running = set(self._stage.nodes.values()) - self._silent
+        return sorted(running, key=lambda host: (host in touched, host != idle, host))
 
     # ---- after ----
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from hwlab.checker.history import RunVerdict
 from hwlab.cluster.faults import FAULTS, REPAIRS
-from hwlab.cluster.local_disks import FALLIBLE
+from hwlab.cluster.local_disks import FALLIBLE, PLUGGABLE
 from hwlab.machines.protocols import Stage
 from hwlab.paths import LogFunction
 from hwlab.report import page, timeline
@@ -47,15 +47,19 @@ ONLY_ON_PRIMARY = (
 )
 NOT_DRAWN = ("saturate", "lag", "reinstall", "upgrade-hactl", "reboot-and-wait")
 """The first two are faults of the client, and other kinds cover the rest."""
+OF_DISK = ("fail-disk", "hang-disk", "slow-disk", "spoil-disk", "unplug-disk")
+DISK_EVERY = 4
+"""With fallible disks, a round whose number is one more than a multiple of this has a sick disk."""
 ONLY_LOCAL = (
-    *("shut-down", "cut-replication", "cut-partner", "fail-disk", "squeeze-memory"),
+    *("shut-down", "cut-replication", "cut-partner", *OF_DISK, "squeeze-memory"),
     *("upgrade-open-iscsi", "upgrade-rtslib"),
 )
 """These faults are drawn only for a mirror on local disks."""
 NOT_LOCAL = (*ONLY_ON_TARGET, "hang-storage", "reboot")
 """Such a mirror has no target, and hactl sets the timeouts of its sessions. `shut-down` replaces `reboot`."""
-SPARES_WITNESS = ("cut-replication", "cut-partner", "fail-disk", "clock-fast", "clock-slow")
+SPARES_WITNESS = ("cut-replication", "cut-partner", *OF_DISK, "clock-fast", "clock-slow")
 """The node with the mirror witness has no leg, and the observer on it needs a true clock."""
+RETRY_LEG = ("hactl", "volume", "retry-leg", "{volume}")
 ALL_NODES = "nodes"
 TOPOLOGY = "clientnet"
 """Of a lab that the soak starts itself."""
@@ -70,8 +74,9 @@ In every other round it must keep its lock, however long the outage lasts."""
 
 def kinds(*, several_paths: bool, client_network: bool, local_disks: Sequence[str]) -> dict[str, tuple[str, ...]]:
     """Everything that a round may do, and to whom. `local_disks` are the volume's legs, as in its topology."""
-    fallible = any(disk.endswith(FALLIBLE) for disk in local_disks)
-    excluded = (*NOT_LOCAL, *([] if fallible else ["fail-disk"])) if local_disks else ONLY_LOCAL
+    devices = {disk.partition(":")[2] for disk in local_disks}
+    impossible = () if PLUGGABLE in devices else ("unplug-disk",) if FALLIBLE in devices else OF_DISK
+    excluded = (*NOT_LOCAL, *impossible) if local_disks else ONLY_LOCAL
     found: dict[str, tuple[str, ...]] = {MOVE: ("primary",)}
     for kind in (kind for kind in FAULTS if kind not in excluded):
         if local_disks and kind in SPARES_WITNESS:
@@ -88,12 +93,16 @@ def kinds(*, several_paths: bool, client_network: bool, local_disks: Sequence[st
     return found
 
 
-def choose(rng: random.Random, possible: dict[str, tuple[str, ...]]) -> list[tuple[str, str]]:
-    """What is done to whom, of what is possible: one thing, or two to different hosts."""
+def choose(
+    rng: random.Random, possible: dict[str, tuple[str, ...]], preferred: Sequence[str] = ()
+) -> list[tuple[str, str]]:
+    """What is done to whom, of what is possible: one thing, or two to different hosts. The first is one of the
+    `preferred` kinds, if any of them is possible."""
     chosen: dict[str, str] = {}
     for _ in range(rng.choice((1, 2))):
         free = {kind: [role for role in roles if role not in chosen] for kind, roles in possible.items()}
-        kind = rng.choice([kind for kind, roles in free.items() if roles])
+        first_kinds = [kind for kind in preferred if kind in free and not chosen]
+        kind = rng.choice(first_kinds or [kind for kind, roles in free.items() if roles])
         chosen[rng.choice(free[kind])] = kind
     if chosen.get(TARGET) == "volatile":
         # Alone: an old owner that thaws writes to a disk that forgot its fence (docs/manual/checks.md).
@@ -119,7 +128,8 @@ def draw(
     rng = random.Random(f"{seed}/{number}")
     end: dict[str, Any] = {"server": "any", "recoveries_min": 0}
     if number % ORDER_EVERY:
-        chosen = choose(rng, kinds(several_paths=several_paths, client_network=client_network, local_disks=local_disks))
+        possible = kinds(several_paths=several_paths, client_network=client_network, local_disks=local_disks)
+        chosen = choose(rng, possible, OF_DISK if number % DISK_EVERY == 1 else ())
         steps, titles = disturbance(rng, chosen), []
         steps[0]["start"] = True
     else:
@@ -137,6 +147,8 @@ def draw(
         {"expect": "writes", "count": 50, "deadline_s": SERVED_S},
         {"expect": "ready", "on": "nodes", "deadline_s": READY_S},
         *([{"expect": "mirrored", "deadline_s": READY_S}] if local_disks else []),
+        # The leg has returned by itself. A few more rounds like this one would rightly keep it out.
+        *({"command": [*RETRY_LEG, f"{{{role}}}"], "on": role} for kind, role in chosen if kind in OF_DISK),
     ]
     name = f"soak-{seed}-{number}"
     foreign = any(kind == "hang-foreign-lun" for kind, _ in chosen)

@@ -134,9 +134,11 @@ def test_a_host_with_a_new_identity_and_an_earlier_clock_still_serves(lab):
 def test_a_full_thin_pool_and_a_shrunk_device_are_named(lab):
     node, reload = lab.hosts["n2"], 'dmsetup reload $1 --table "$2" && dmsetup resume $1'
     node.sh(THIN, POOL)
-    # The first copy goes from the smaller device to the larger one, and so fills the pool.
     lab.hosts["n1"].sh("dmsetup create leg --table '0 491520 linear /dev/ubdc 0'")
     lab.hosts["n1"].sh(ADD.format("/dev/mapper/leg"), timeout_s=180)
+    wait_until(lambda: status([node])["volumes"][-1]["state"] == "serving", "the new volume")
+    primary = lab.hosts[status([node])["volumes"][-1]["server"]]
+    primary.sh("dd if=/dev/zero of=/srv/v2/filler bs=1M count=180 conv=fsync", timeout_s=180)
     await_problem(lab, "on n2, the thin pool pool below")
     node.sh(reload, "pool", f"0 1048576 {POOL}")
     await_health(lab)

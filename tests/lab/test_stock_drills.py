@@ -26,9 +26,14 @@ LIGHT = LoadSettings(record_pause_ms=80, names_pause_ms=400, warm_up_records=20)
 
 
 def for_stock_hosts(lab, drill):
-    """The steps that wait for a host to boot get the time that a stock host needs."""
-    steps = (replace(s, deadline_s=BOOT_S) if getattr(s, "expect", "") in ("ready", "up") else s for s in drill.step)
-    return replace(drill, step=tuple(steps), load=drill.load if lab.topology.driver == QEMU else LIGHT)
+    """The steps that wait for a host to boot get the time that a stock host needs. Emulated hosts get it for all."""
+    emulated = lab.topology.driver == QEMU
+
+    def is_slow(step):
+        return hasattr(step, "expect") and (emulated or step.expect in ("ready", "up"))
+
+    steps = tuple(replace(step, deadline_s=BOOT_S) if is_slow(step) else step for step in drill.step)
+    return replace(drill, step=steps, load=drill.load if emulated else LIGHT)
 
 
 @pytest.fixture(scope="module")
@@ -58,6 +63,7 @@ def test_stock_hosts(lab, case):
         assert_clean_status(lab)
         assert_kernels_stay_quiet(lab)
     elif case == "equal-legs":
+        assert not any("status=11/SEGV" in node.console() for node in lab.with_role(HostRole.NODE))
         assert_legs_equal(lab)
         assert_clean_status(lab)
     else:

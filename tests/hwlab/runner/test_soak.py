@@ -45,7 +45,9 @@ def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
         assert missing == (set() if number == 1 else {"volatile"})
 
 
-@pytest.mark.parametrize(("topology", "missing"), [("local", {"fail-disk"}), ("localdm", set())])
+@pytest.mark.parametrize(
+    ("topology", "missing"), [("local", set(soak.OF_DISK)), ("localdm", {"unplug-disk"}), ("localbus", set())]
+)
 def test_a_round_on_local_disks_needs_no_target_and_ends_with_a_complete_mirror(topology, missing):
     legs = load(topology).volume.local_disks
     drills = rounds(local_disks=tuple(legs))
@@ -53,7 +55,7 @@ def test_a_round_on_local_disks_needs_no_target_and_ends_with_a_complete_mirror(
     assert set(soak.ONLY_LOCAL) - {kind for kind, _ in drawn} == missing
     assert {("kill", "third"), ("shut-down", "third")} <= drawn
     assert not [kind for kind, role in drawn if role == "target" or (role == "third" and kind in soak.SPARES_WITNESS)]
-    assert {drill.step[-1].expect for drill in drills} == {"mirrored"}
+    assert {[step.expect for step in drill.step if hasattr(step, "expect")][-1] for drill in drills} == {"mirrored"}
 
 
 def test_whatever_a_round_breaks_it_makes_whole_on_the_same_host_before_it_expects_anything() -> None:

@@ -1,0 +1,160 @@
+"""Local disks that hang, crawl, fail in one spot, or leave their bus."""
+
+import json
+import time
+
+import pytest
+
+from hwlab.cluster import local_disks
+from hwlab.cluster.faults import inject
+from hwlab.cluster.setup import serve, wait_until
+from tests.lab.labs import WritingClient, assert_valid, served_lab, server
+from tests.lab.test_local_disks import assert_legs_equal, await_writes, volume
+
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
+DATA_SECTOR = 8192
+MARKED = "/srv/v1/export/marked"
+FLOOD = "while :; do dd if=/dev/zero of=/srv/v1/flood bs=1M count=160 conv=notrunc,fsync; done"
+
+
+def write_topology(folder, base, *lines, kernel=None):
+    kernels = [f'hosts.{node}.kernel = "{kernel}"' for node in ("n1", "n2") if kernel]
+    (folder / "sick.toml").write_text("\n".join([f'base = "{base}"', *kernels, *lines, ""]))
+    return str(folder / "sick.toml")
+
+
+@pytest.fixture(scope="module", params=["6.1", "6.12", "7.2"], ids=lambda kernel: f"linux{kernel}_")
+def booted(request, tmp_path_factory):
+    topology = write_topology(tmp_path_factory.mktemp("sick"), "localbus", kernel=request.param)
+    with served_lab(f"sick{request.param.replace('.', '')}", topology) as made:
+        yield made
+
+
+@pytest.fixture
+def lab(booted):
+    serve(booted, print)
+    return booted
+
+
+def servers(lab):
+    primary = server(lab)
+    return primary, lab.hosts["n2" if primary.name == "n1" else "n1"]
+
+
+def state_of(lab, node):
+    now = volume(lab)
+    return next((now["mirror"].get(wwid) for wwid, host in now["hosts"].items() if host == node.name), None)
+
+
+def write_marked_file(primary):
+    """Returns the sector of the disk that holds a part of the file."""
+    primary.sh(f"tr '\\0' x </dev/zero | head -c 1M >{MARKED} && sync {MARKED}", timeout_s=60)
+    first = primary.sh(f"filefrag -e -b512 {MARKED} | grep '^ *0:'").split(":")[2].partition("..")[0]
+    return DATA_SECTOR + int(first) // 8 * 8 + 8
+
+
+def spoil(node, sector, *, heals):
+    """A sector that `heals` is readable again after a write, as on a disk with spare sectors."""
+    node.sh(local_disks.with_spot(sector, f"dust /dev/ubdb {sector} 4096" if heals else "error"))
+    if heals:
+        node.sh(f"for word in 'addbadblock {sector // 8}' enable; do dmsetup message fallible {sector} $word; done")
+
+
+@pytest.mark.parametrize("name", ["local-slow-disk", "local-unplug-disk", "local-spoil-disk", "local-hang-disk"])
+def test_a_drill_is_valid_and_leaves_equal_legs(lab, name):
+    assert_valid(lab, name)
+    assert_legs_equal(lab)
+
+
+def test_a_leg_is_not_copied_while_an_aborted_write_can_still_land(lab):
+    primary, backup = servers(lab)
+    sector = write_marked_file(primary)
+    backup.sh(f"dmsetup create trap --table '0 8 linear /dev/ubdb {sector}'")
+    backup.sh(f"{local_disks.with_spot(sector, 'linear /dev/mapper/trap 0')} && dmsetup suspend trap")
+    try:
+        for _ in ("the write that sticks", "a newer one"):
+            primary.sh(f"dd if=/dev/urandom of={MARKED} bs=64k count=1 conv=notrunc,fsync", timeout_s=30)
+        # LIO itself delays the next login of the old primary, but not the session of another node.
+        primary.sh("hactl volume move v1", timeout_s=90)
+        backup.sh(f"! hactl volume retry-leg v1 {backup.name} --timeout 20", timeout_s=60)
+        assert state_of(lab, backup).startswith("stale") and "commands of an earlier connection" in backup.console()
+    finally:
+        backup.sh("dmsetup resume trap")
+    assert_legs_equal(lab)
+    backup.sh("dmsetup remove trap")
+
+
+@pytest.mark.parametrize(("used", "heals"), [(False, False), (True, True)], ids=["free", "file"])
+def test_a_copy_gets_past_an_unreadable_sector(lab, used, heals):
+    (primary, backup), epoch = servers(lab), volume(lab)["epoch"]
+    inject("fail-disk", backup)
+    sector = write_marked_file(primary)
+    if not used:
+        primary.sh(f"rm {MARKED} && sync -f /srv/v1")
+    spoil(primary, sector, heals=heals)
+    inject("mend-disk", backup)
+    primary.sh(f"hactl volume retry-leg v1 {backup.name}", timeout_s=90)
+    if used:
+        wait_until(lambda: volume(lab)["unreadable"], "the status to name the block", every_s=1)
+        print(shown := lab.hosts["n3"].sh("hactl status"))
+        assert "no leg can read /export/marked (block " in shown and "s left" not in shown
+        assert "/export/marked" in backup.sh("hactl volume zero-unreadable v1 --plan")
+        primary.sh(f"! dd if={MARKED} of=/dev/null bs=4k iflag=direct")
+        backup.sh("hactl volume zero-unreadable v1 --yes", timeout_s=90)
+        assert int(primary.sh(f"dd if={MARKED} bs=4k iflag=direct | tr -d x | wc -c")) == 4096
+    wait_until(lambda: state_of(lab, backup) == "complete", "the copy to finish", every_s=1)
+    primary.sh(f"rm -f {MARKED} && touch /srv/v1/export && sync -f /srv/v1")
+    assert volume(lab)["epoch"] == epoch
+    if not heals:  # The mended disk would show what the sector held before it failed.
+        primary.sh(f"dd if=/dev/zero of=/dev/ubdb bs=4k seek={sector // 8} count=1 oflag=direct")
+    assert_legs_equal(lab)
+
+
+def test_a_comparison_repairs_a_sector_from_the_other_leg_and_its_result_outlasts_a_move(lab):
+    primary, backup = servers(lab)
+    spoil(backup, sector := write_marked_file(primary), heals=True)
+    assert primary.command.run(["hactl", "volume", "compare", "v1"], timeout_s=120, check=False).status == 5
+    read = f"dd if={local_disks.FALLIBLE} bs=4k skip={sector // 8} count=1 iflag=direct"
+    assert backup.sh(read) == "x" * 4096
+    primary.sh("hactl volume move v1", timeout_s=90)
+    wait_until(lambda: f"{backup.name}: the legs of its mirror differ" in str(volume(lab)["problems"]), "the result")
+    serve(lab, print)
+    backup.sh("hactl volume compare v1", timeout_s=120)
+    wait_until(lambda: not volume(lab)["problems"], "the report to end")
+
+
+def test_the_lun_of_an_array_is_dropped_when_it_hangs_in_a_session_with_other_luns(tmp_path):
+    """`slow_stamps_ms` puts a device of device-mapper below each LUN."""
+    with served_lab("sickarray", write_topology(tmp_path, "mirror", "slow_stamps_ms = 1")) as lab:
+        array, epoch, writer = lab.hosts["sana"], volume(lab)["epoch"], WritingClient(lab.hosts["c1"])
+        array.sh("dmsetup suspend --nolockfs a")
+        await_writes(lab)
+        wait_until(lambda: volume(lab)["sick_legs"], "the status to name the leg")
+        assert [leg["wwid"] for leg in volume(lab)["sick_legs"]] == [lab.disks["a"].wwid]
+        assert max(writer.end()["stalls"]) < 8000
+        array.sh("dmsetup resume --noudevsync a")
+        serve(lab, print)
+        assert volume(lab)["epoch"] == epoch
+        server(lab).sh("hactl volume compare v1", timeout_s=120)
+
+
+def test_no_leg_is_dropped_under_ten_minutes_of_saturating_writes_to_slow_disks(tmp_path):
+    """The disks are on the network, where netem limits them to 20 MB/s and 20 ms."""
+    sizes = [f"hosts.{node}.disks_mb = [1024]" for node in ("n1", "n2")]
+    with served_lab("saturated", write_topology(tmp_path, "localcache", *sizes, kernel="6.1")) as lab:
+        (primary, backup), epoch = servers(lab), volume(lab)["epoch"]
+        for node in (primary, backup):
+            node.sh("tc qdisc replace dev mgmt root netem delay 20ms rate 160mbit limit 100000")
+        writer = WritingClient(lab.hosts["c1"])
+        inject("saturate", lab.hosts["c1"])
+        primary.sh('systemd-run --collect --unit flood sh -c "$1"', FLOOD)
+        before, until_s = backup.sh("cat /sys/block/nbd0/stat").split(), time.monotonic() + 600
+        while time.monotonic() < until_s:
+            [now] = json.loads(lab.hosts["n3"].sh("hactl status --json", timeout_s=60))["volumes"]
+            assert (now["epoch"], now["data_on"]) == (epoch, ["n1", "n2"])
+            time.sleep(20)
+        after = backup.sh("cat /sys/block/nbd0/stat", timeout_s=60).split()
+        requests, _, sectors, waited_ms = (int(after[place]) - int(before[place]) for place in range(4, 8))
+        print(f"the disk wrote {sectors * 512 / 600e6:.1f} MB/s, with a latency of {waited_ms / requests:.0f} ms")
+        assert writer.end()["acknowledged"]
+        assert " is stale" not in primary.sh("journalctl -t hactld --no-pager", timeout_s=60)
