@@ -13,7 +13,7 @@ from hactl.protocol.status import ComparisonStatus, LegAction, SickLeg, Unreadab
 
 _OWNERS_SHOWN = 5
 _NEXT_STEPS: Mapping[str, str] = {
-    LegAction.KEPT: "it stays in use, because the volume cannot do without it; check that disk",
+    LegAction.KEPT: "it is still in use; check that disk",
     LegAction.RETRYING: "it was dropped, and is tried again automatically; check that disk",
     LegAction.EXCLUDED: "it keeps failing, and stays out; replace it with `hactl volume replace-lun {0} NEW`, "
     "or repair it and run `hactl volume retry-leg {0}`",

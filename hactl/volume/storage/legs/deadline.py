@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import NamedTuple
 
 from fs.mount.mirror.model import LegIo
@@ -23,6 +24,8 @@ _BUSY_SHARE = 0.8
 _LATENCY_SHARE = 0.2
 """Of the deadline. A slow leg needs more than this for the average request."""
 FACTOR = 10
+_REPORT_S = 2.5
+"""A leg that delays clients is reported after this time, even though its deadline has not passed."""
 
 
 class _Interval(NamedTuple):
@@ -41,7 +44,9 @@ class _Interval(NamedTuple):
 
 class _Pace(NamedTuple):
     stuck: bool
+    lags: bool
     slow: bool
+    """It lags, but still completes requests."""
     latency_s: float
     keeps_up: bool
     """While it was busy, it got as much done as a rotating disk."""
@@ -52,6 +57,9 @@ class Lateness(NamedTuple):
     reason: str
     droppable: bool
     """Another complete leg has just shown that it is healthy."""
+
+
+_LAGGING = Lateness("its requests take very long", droppable=False)
 
 
 @dataclass(slots=True)
@@ -79,13 +87,14 @@ class LegDeadlines:
         return {wwid for wwid, io in self._last.items() if not io.busy} if self._is_suspicious(deadline_s) else set()
 
     def _is_suspicious(self, deadline_s: float) -> bool:
-        return any(_busy_s(window) >= deadline_s / 2 for window in self._windows.values())
+        return any(_busy_s(window) >= min(deadline_s / 2, _REPORT_S) for window in self._windows.values())
 
     def _judge(self, complete: Collection[str], deadline_s: float) -> dict[str, Lateness]:
         paces = {wwid: _pace(list(window), deadline_s) for wwid, window in self._windows.items()}
         sick = {wwid: pace for wwid, pace in paces.items() if pace.stuck or pace.slow}
         others = {wwid: paces[wwid] for wwid in sorted(paces.keys() - sick) if wwid in complete and paces[wwid].answers}
-        late = {}
+        lagging = (wwid for wwid, window in self._windows.items() if _pace(_last(window, _REPORT_S), _REPORT_S).lags)
+        late = dict.fromkeys(lagging, _LAGGING)
         for wwid, pace in sick.items():
             faster = [other for other in others if others[other].latency_s * FACTOR <= pace.latency_s]
             if pace.stuck:
@@ -95,8 +104,13 @@ class LegDeadlines:
                 factor = float(f"{pace.latency_s / others[faster[0]].latency_s:.2g}")
                 late[wwid] = Lateness(f"{factor:.0f} times slower than leg {faster[0]}", True)
             else:
-                late[wwid] = Lateness(f"more than {deadline_s * _LATENCY_SHARE:g} s for each request", False)
+                late[wwid] = _LAGGING
         return late
+
+
+def _last(window: Sequence[_Interval], seconds: float) -> list[_Interval]:
+    totals = accumulate((interval.seconds for interval in reversed(window)), initial=0.0)
+    return list(window)[-sum(total < seconds for total in totals) :]
 
 
 def _busy_s(window: Sequence[_Interval]) -> float:
@@ -114,7 +128,7 @@ def _pace(window: Sequence[_Interval], deadline_s: float) -> _Pace:
     keeps_up = requests * _REQUEST_S + (last.bytes - first.bytes) / _BYTES_PER_S >= busy_s
     loaded = seconds >= deadline_s and first.busy and last.busy and busy_s >= seconds * _BUSY_SHARE
     recent = any(interval.answered for interval in window[len(window) // 2 :])
-    slow = loaded and recent and latency_s >= deadline_s * _LATENCY_SHARE and not keeps_up
+    lags = loaded and latency_s >= deadline_s * _LATENCY_SHARE and not keeps_up
     # A leg that has shared most of the other one's stall proves nothing by the requests that it completed since.
     stalled_s = sum(interval.seconds for interval in window if interval.is_stuck(0) or interval.is_stuck(1))
-    return _Pace(stuck, slow, latency_s, keeps_up, answers=recent and stalled_s < seconds / 2)
+    return _Pace(stuck, lags, lags and recent, latency_s, keeps_up, answers=recent and stalled_s < seconds / 2)

@@ -43,6 +43,14 @@ def test_load_and_a_common_delay_drop_no_leg_and_silence_is_not_health(a, b):
     assert not dropped(a, b)
 
 
+@pytest.mark.parametrize(("b", "reported"), [(HUNG, {"b"}), (SLOW, {"b"}), (SEEKING, set())])
+def test_a_sick_leg_is_reported_before_its_deadline(b, reported):
+    deadlines = LegDeadlines()
+    for step in range(15):
+        deadlines.add(step / 5, {"a": SSD(step / 5), "b": b(step / 5)}, "ab", 30)
+    assert deadlines.late.keys() == reported
+
+
 def test_a_pause_of_this_host_is_not_held_against_a_leg():
     deadlines = LegDeadlines()
     for now_s in (0, 0.2, 60, 60.2):
