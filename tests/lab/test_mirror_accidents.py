@@ -29,14 +29,14 @@ def lab(tmp_path_factory):
 
 
 def test_new_legs_are_equal_without_a_first_copy_although_one_disk_was_used_before(lab):
-    assert "recovery of RAID array" not in server(lab).console()
+    assert "repair done" in server(lab).console()
     assert "are identical" in server(lab).sh("hactl volume compare v1", timeout_s=120)
     assert_legs_equal(lab)
 
 
 def copy_disks(source, target):
     target.mkdir(exist_ok=True)
-    subprocess.run(["cp", "--sparse=always", *source.glob("*.cow"), source / "disk1.img", target], check=True)
+    subprocess.run(["cp", "--sparse=always", *source.glob("*.cow"), *source.glob("disk1.img"), target], check=True)
 
 
 def restore(lab, folder, names):
