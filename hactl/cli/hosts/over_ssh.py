@@ -21,7 +21,7 @@ from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding
 
 SSH_OPTIONS = ("ConnectTimeout=10", "ControlMaster=auto", "ControlPath=~/.ssh/hactl-%C", "ControlPersist=60")
 """One connection for all commands: ssh asks for a password or an unknown host's key once, if at all."""
-INSTALL_S = 600.0
+INSTALL_S = 1800.0
 READY_S = 90.0
 POLL_S = 0.5
 FROM_WHEEL = "pipx:"
