@@ -72,7 +72,9 @@ def status(state: ClusterStatus) -> str:
 
 
 def _mirrored(state: ClusterStatus) -> list[VolumeStatus]:
-    return [volume for volume in state.volumes if len(volume.data_on) == 2 and not volume.needs]
+    """The label of a volume that is down may be outdated, as it is after a restore."""
+    known = (volume for volume in state.volumes if volume.state != VolumeState.DOWN)
+    return [volume for volume in known if len(volume.data_on) == 2 and not volume.needs]
 
 
 def wrong(state: ClusterStatus) -> list[str]:
