@@ -193,6 +193,7 @@ class World:
             for late in [late for late in array.late_writes if late[0] <= self.now_s]:
                 array.late_writes.remove(late)
                 late[1](array)
+                self.check()
 
     def take(self, node):
         node.take()

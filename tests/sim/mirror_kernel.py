@@ -252,7 +252,9 @@ class Kernel:
                 completed = not self.node.reaches(wwid) or self._request(wwid, leg, 1)
                 accepted = self.node.reaches(wwid) and array.unit.may_write(self.node.nexus)
                 if accepted and not completed:
-                    array.late_writes.append((self.world.now_s + self.world.random.uniform(0, 40), write))
+                    # The model writes one chunk at a time, but a real disk has a queue with several.
+                    at_s, queued = self.world.now_s + self.world.random.uniform(0, 40), dict(array.chunks)
+                    array.late_writes += [(at_s, lambda disk, old=queued: disk.chunks.update(old)), (at_s, write)]
                     self.world.counts["late writes"] += 1
                 if accepted and completed and array.suffers(self.world.now_s) != "failing":
                     write(array)

@@ -45,17 +45,20 @@ PLANTED = {
     "late writes ignored": (World, "writes_ended", lambda world, wwid: True),
     "no deadline": (MirrorKeeper, "_note_late", lambda keeper, label, *rest: label),
     "hung I/O not aborted": (Kernel, "abort", Kernel.nothing),
-    "four whole votes": (members, "votes", lambda label: dict.fromkeys(set(label.wwids) - set(label.joining), 2)),
     "history ignored": (members, "lacks", lambda label, other: False),
     "files taken for free space": (BadBlocks, "unused", lambda blocks, offsets: set(offsets)),
 }
 BROKEN = "lacks an acknowledged write|the legs differ|is not served|without an order"
 LIKELY_SEED = {
-    "growth forgets a missing leg": 17,
-    "release too early": 4,
-    "epoch not compared": 10,
-    "bitmap lost": 6,
-    "restored leg trusted": 57,
+    "growth forgets a missing leg": 22,
+    "release too early": 6,
+    "epoch not compared": 160,
+    "bitmap lost": 7,
+    "restored leg trusted": 108,
+    "late writes ignored": 19,
+    "no deadline": 58,
+    "hung I/O not aborted": 58,
+    "history ignored": 78,
 }
 """The search begins with a seed that has caught the fault before."""
 

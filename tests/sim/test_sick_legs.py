@@ -131,6 +131,13 @@ def test_any_host_may_die_after_any_label_write_of_a_replacement(old, victim):
     assert 10 < writes < 99
 
 
+@pytest.mark.sim
+def test_four_whole_votes_would_stop_the_volume(monkeypatch):
+    monkeypatch.setattr(members, "votes", lambda label: dict.fromkeys(set(label.wwids) - set(label.joining), 2))
+    with pytest.raises(AssertionError, match="is not served"):
+        test_any_host_may_die_after_any_label_write_of_a_replacement("b", "b")
+
+
 def roll_back_two(world):
     snapshot = {wwid: copy.deepcopy(world.arrays[wwid]) for wwid in "bw"}
     world.run(20)
