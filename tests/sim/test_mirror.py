@@ -59,6 +59,7 @@ LIKELY_SEED = {
     "no deadline": 58,
     "hung I/O not aborted": 58,
     "history ignored": 78,
+    "files taken for free space": 56,
 }
 """The search begins with a seed that has caught the fault before."""
 
@@ -68,7 +69,7 @@ LIKELY_SEED = {
 def test_a_planted_fault_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*PLANTED[name])
     with pytest.raises(AssertionError, match=BROKEN) as caught:
-        for seed in range(LIKELY_SEED.get(name, 0), 300):
+        for seed in range(LIKELY_SEED[name], 300):
             run_seed(seed)
     print(caught.value)
 

@@ -104,6 +104,8 @@ def volume_zero_unreadable(name: str, yes: bool, planning: bool, timeout_s: floa
         what=f"volume {name}",
         timeout_s=timeout_s,
     )
-    if (last.server, last.epoch) != (server, volume.epoch):
-        fail(f"volume {name} has left {server}, so some blocks may remain; see `hactl status`", Exit.REFUSED)
+    # hactld also forgets the blocks when the volume moves or loses a leg.
+    continues = last.copy is not None or set(last.mirror.values()) == {"complete", "witness"}
+    if (last.server, last.epoch) != (server, volume.epoch) or not continues:
+        fail(f"volume {name} has moved or lost a leg, so some blocks may remain; see `hactl status`", Exit.REFUSED)
     click.echo("the blocks are replaced; restore the affected files from a backup")
