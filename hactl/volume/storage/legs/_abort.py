@@ -1,7 +1,6 @@
 """Ends the I/O that is stuck in a dropped leg. md and the guard wait for every request that they have sent.
 
-Only a transport can take a request back. For iSCSI, the connection is reset while the disk is offline, so that the
-disk's commands fail, and those of other LUNs are repeated after the next login. The session and its registration stay.
+Only a transport can take a request back. For iSCSI, the connection is reset, and the session and its registration stay.
 Other transports keep the I/O until their own timeouts expire.
 """
 
@@ -32,14 +31,28 @@ def abort_io(disk: str, released: Callable[[], bool], after_s: float) -> None:
             paths = dict(_iscsi_paths(os.path.basename(os.path.realpath(disk))))
             for _ in range(_ATTEMPTS if paths else 0):
                 for state, session in paths.items():
-                    if (session / "recovery_tmo").read_text().strip() != "0" and _change(state, "running", "offline"):
-                        restore.callback(_change, state, "offline", "running")
+                    _fail_at_once(state, session, restore)
                 _initiator.reset_sessions(paths.values())
                 if _happens(released, _ATTEMPT_S):
                     return
         _log.warning("%s: its I/O cannot be aborted, so clients wait until the storage's timeouts expire", disk)
     except OSError as error:
         _log.warning("%s: aborting its I/O failed: %s", disk, error)
+
+
+def _fail_at_once(state: Path, session: Path, restore: ExitStack) -> None:
+    """Keeps the disk's commands from waiting for the next login.
+
+    If the session has other LUNs, they must wait, so only this disk is set offline. The kernel blocks an offline disk
+    too, and a request that arrives after that waits for the session's replacement timeout."""
+    timeout = session / "recovery_tmo"
+    if (seconds := timeout.read_text().strip()) == "0":
+        return
+    if len(list(session.glob("device/target*/*/scsi_device"))) == 1:
+        timeout.write_text("0")
+        restore.callback(timeout.write_text, seconds)
+    elif _change(state, "running", "offline"):
+        restore.callback(_change, state, "offline", "running")
 
 
 def _happens(condition: Callable[[], bool], within_s: float) -> bool:
