@@ -21,6 +21,7 @@ class Outcome:
 
 
 REFUSALS: dict[str, Outcome] = {
+    "hactl volume compare v1": Outcome(1, "has no legs to compare"),
     "hactl volume snapshot list v1": Outcome(1, "snapshots need LVM"),
     "hactl witness show": Outcome(2, "no quorum witness is configured"),
     "journalctl -b -1 -n 50": Outcome(0, "no persistent journal"),
