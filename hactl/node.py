@@ -311,7 +311,7 @@ class Node:
             directives_stored=self.directives.are_stored,
             stopping=self.config.me in self._stopping,
             disk_troubles=self.local_disks.troubles | self.disk_watch.troubles,
-            disk_devices=self.local_disks.devices,
+            disk_devices=self.local_disks.devices if self.local_disks.known() else None,
             kept_secrets=self.local_disks.kept_secrets,
         )
 

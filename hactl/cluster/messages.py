@@ -272,7 +272,8 @@ class Report(FromAnyRelease):
     disk_troubles: dict[str, str] | None = None
     """Why it cannot export or reach a local disk, by WWID. None if its release has no local disks."""
     disk_devices: dict[str, str] | None = None
-    """The device behind each of its own local disks. None if its release does not answer a `ClosedSessionsQuery`."""
+    """The device behind each of its own local disks. None if the cluster has no local disks, or if its release does
+    not answer a `ClosedSessionsQuery`."""
     stopping: bool = False
     """Its host is about to shut down, and takes its local disks with it."""
     kept_secrets: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
@@ -560,6 +561,8 @@ Message = (
 _REQUIRED = {"Report": {"base", "unfit", "volumes"}, "Assign": {"base", "volumes", "kept_out", "fenced"}}
 """Every release sends these fields, and their defaults would be a statement. Other fields with a default may be
 missing."""
+_OF_MIRRORS = frozenset({"legs", "disk_devices"})
+"""These fields are omitted where they do not apply."""
 _KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in get_args(Message)}
 
 
@@ -572,7 +575,8 @@ def _plain(value: Any) -> Any:
     """As `dataclasses.asdict`, which copies every string of every volume and takes three times as long."""
     names = getattr(type(value), "__dataclass_fields__", None)
     if names is not None:
-        return {name: _plain(getattr(value, name)) for name in names}
+        sent = (name for name in names if name not in _OF_MIRRORS or getattr(value, name) is not None)
+        return {name: _plain(getattr(value, name)) for name in sent}
     if isinstance(value, dict):
         return {key: _plain(each) for key, each in value.items()}
     return value
