@@ -37,8 +37,8 @@ Proof. Let w' be its process that lost the state. What w' granted was granted be
 
 State that went *back* (a snapshot restored) is noticed by others: every heartbeat says how often the sender's state was
   written. A node that remembers more from an earlier process says so, and the node goes on without state. A process
-  that went back with its whole machine hears that heartbeats were received which it never sent, and starts anew. If all
-  who would remember were started since, nobody notices.
+  that went back with its whole machine hears that heartbeats were received which it never sent, and starts anew. Each
+  node stores the others' counts with its own state, so it also remembers them after a restart.
 """
 
 from __future__ import annotations

@@ -36,6 +36,8 @@ class Stable(FromAnyRelease):
     """The revocation of this node that it accepted, 0 = none: R8 of `lease/own.py`."""
     witness: Mapping[str, int] = field(default_factory=dict)
     """By WWID the epoch from which the witness may be claimed: W6 of `witness/rules.py`."""
+    peer_writes: tuple[tuple[int, int], ...] = field(default=(), compare=False)
+    """(node, `writes`) of the others. It goes with every write, and causes none."""
 
 
 def to_text(stable: Stable) -> str:

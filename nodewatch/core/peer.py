@@ -184,10 +184,13 @@ class Peer:
                 found |= 1 << link
         return found
 
+    @property
+    def known_writes(self) -> int:
+        return self.writes if self.status is None or self.went_back else self.status.writes
+
     def begin_process(self) -> None:
         """A new process of that node speaks: nothing holds that the one before reported."""
-        if self.status is not None:
-            self.writes = self.status.writes
+        self.writes = self.known_writes
         self.departed = False
         self.status, self.status_bytes, self.beat_seq = None, b"", 0
         self.my_entry, self.my_place, self.claim = None, 0, None

@@ -67,6 +67,8 @@ from nodewatch.witness.rules import Arbitration
 
 PUBLISH_MS = 1000
 STALL_WORTH_LOGGING_MS = 100
+_WRITES_JUMP_MAX = 4_000_000_000
+"""A heartbeat has 32 bits for the count."""
 
 
 class NodeWatch:
@@ -156,6 +158,9 @@ class NodeWatch:
             sending=SendingState(cipher=Cipher(key, config.uuid, me.number, stored.generation)),
         )
         self.state.add_peers()
+        for number, writes in stored.peer_writes:
+            if number in self.state.peers:
+                self.state.peers[number].writes = writes
 
     def step(self, event: ev.Event) -> tuple[ev.Effect, ...]:
         """Take in what happened; give what is to be done about it, in order."""
@@ -408,10 +413,14 @@ def _persist(state: State) -> None:
         witness=consensus.arbitration.base(),
     )
     if wanted != consensus.requested:
-        consensus.requested = replace(wanted, writes=wanted.writes + 1)
+        # A node that was away may remember a count from before this node lost its state, so the count jumps past it.
+        joins = wanted.joined and not consensus.requested.joined
+        least = min(state.generation // 1000, _WRITES_JUMP_MAX) if joins else 0
+        consensus.requested = replace(wanted, writes=max(wanted.writes + 1, least))
         _write(state)
 
 
 def _write(state: State) -> None:
     state.consensus.storing.asked(state.now_ms)
-    state.effects.append(ev.Persist(stable=state.consensus.requested))
+    seen = tuple((peer.number, peer.known_writes) for peer in state.watched if peer.config.voter)
+    state.effects.append(ev.Persist(stable=replace(state.consensus.requested, peer_writes=seen)))

@@ -110,7 +110,8 @@ def test_a_backup_whose_disk_was_replaced_joins_again_and_the_server_goes_on() -
     assert sim.takeovers == 0
 
 
-def test_a_node_restored_from_an_old_backup_is_noticed_by_the_others() -> None:
+@pytest.mark.parametrize("restarted", [(), (1, 3)])
+def test_a_node_restored_from_an_old_backup_is_noticed_by_the_others(restarted) -> None:
     sim = Simulation(1)
     sim.run_until(2000)
     backup = sim.nodes[2].stable
@@ -122,6 +123,9 @@ def test_a_node_restored_from_an_old_backup_is_noticed_by_the_others() -> None:
     assert sim.settled() is None, sim.settled()
     assert backup.writes < sim.nodes[2].stable.writes
     install_anew(sim.nodes[2], backup)
+    for number in restarted:
+        sim.nodes[number].power_off()
+        power_on(sim.nodes[number])
     power_on(sim.nodes[2])
     sim.run_until(sim.now + 6000)
     assert sim.settled() is None, sim.settled()
