@@ -33,6 +33,8 @@ class Rescue:
     _legs: tuple[frozenset[str], bool] | None = None
     _next: int | None = None
     """Where the search continues, if one is running."""
+    _limited: bool = False
+    """md's copy has a limit that has yet to be lifted."""
     _previous: int = 0
     _recheck_s: float = 0.0
     _search: Future[Searched] | None = None
@@ -58,12 +60,13 @@ class Rescue:
         if self._legs != (frozenset(sources), copying):
             self._begin(copying)
             self._legs = frozenset(sources), copying
-        if not self.busy:
+        if not (self.busy or self._limited):
             return
         self._collect()
         self._resolve(sources, copying)
         if copying:
             self.blocks.limit_copy(min(self._found, default=self._next))
+            self._limited = self.busy
         wanted = self._found or not copying or self.blocks.copied_to() >= self._previous
         if wanted and self._next is not None and self._search is None and len(self._found) < LOST_MAX:
             self._search = self.blocks.search(sources, self._next, batch_bytes, LOST_MAX, only_marked=copying)
@@ -74,6 +77,7 @@ class Rescue:
         self._found, self._given_up, self._unwritable, self.lost = set(), set(), set(), {}
         self._search = self._rewritten = self._names = None
         self._next, self._previous = self.blocks.copy_limit() if copying else None, 0
+        self._limited = self.busy
         if not copying:
             self.blocks.limit_copy(None)
 
