@@ -44,10 +44,12 @@ class VolumeService:
         self._inspector = Inspector(spec, self.file_system, self.nfs, self.address)
         self.space = SpaceWatch((*self.file_system.stack.members, *spec.room.partitions))
         self._prepared_until_s = 0.0
+        self._first_gate: tuple[GateMessages, float] | None = None
+        """The gate that was prepared for a new nfsd, and until when it may be used."""
 
     def prepare(self) -> None:
         """Does everything that needs neither the disk nor the right to serve."""
-        self._prepared_until_s = 0.0
+        self._prepared_until_s, self._first_gate = 0.0, None
         self.namespace.enter()  # New settings may have replaced the service since the thread last entered it.
         self.namespace.pin()
         self.file_system.prepare()
@@ -97,7 +99,10 @@ class VolumeService:
     def start_nfsd(self) -> bool:
         """Returns whether a grace period has begun, which is not so if an earlier hactld left nfsd running."""
         adopted = self.nfs.nfsd_runs()
+        # The gate must open soon after the grace period has begun, so a slow host cannot prepare it then.
+        gate = None if adopted else self.gate()
         self.nfs.start(self.address.client_hosts)
+        self._first_gate = gate and (gate, time.monotonic() + _PREPARED_S)
         return not adopted
 
     def answered_elsewhere(self) -> bool:
@@ -107,6 +112,9 @@ class VolumeService:
 
     def gate(self) -> GateMessages:
         """Returns the messages with which node watch opens the floating IP."""
+        first, self._first_gate = self._first_gate, None
+        if first and time.monotonic() < first[1]:
+            return first[0]
         self.ensure_prepared()
         self._prepared_until_s = 0.0
         return self.address.gate()
@@ -146,7 +154,7 @@ class VolumeService:
         """Begins a repair, after the gate was closed. Returns whether nfsd still runs; if not, it must be started.
 
         A running nfsd keeps its state, and opening the gate restores the link, the floating IP and the routes."""
-        self._prepared_until_s = 0.0
+        self._prepared_until_s, self._first_gate = 0.0, None
         if self.spec.exported and not self.nfs.nfsd.serving():
             return False
         self.remove_address()
@@ -174,7 +182,7 @@ class VolumeService:
             self.nfs.requests.finish(within_s, self.address.refuse_requests, withholding=self.address.withholds)
 
     def remove_address(self) -> None:
-        self._prepared_until_s = 0.0
+        self._prepared_until_s, self._first_gate = 0.0, None
         self._background.cancel_delayed()
         self.address.remove()
 
