@@ -363,7 +363,7 @@ def decode(block: bytes, *, device: str = "label") -> Label | None:
         )
     if len(block) < PAYLOAD_OFFSET:
         return _damaged(device, f"only {len(block)} bytes could be read")
-    _, version, length, number = _HEADER.unpack_from(block)
+    _, version, length, _ = _HEADER.unpack_from(block)
     if version < 1:
         return _damaged(device, "it has format 0")
     if version > FORMAT:
@@ -374,11 +374,19 @@ def decode(block: bytes, *, device: str = "label") -> Label | None:
         return _damaged(device, f"its length field is invalid ({length} bytes)")
     if hashlib.sha256(block[: _HEADER.size] + payload).digest() != block[_HEADER.size : PAYLOAD_OFFSET]:
         return _damaged(device, "its checksum does not match")
-    annex = annexes.decode(block[PAYLOAD_OFFSET + length :], block[_HEADER.size : PAYLOAD_OFFSET])
     try:
-        return replace(from_json(payload, version), round=number, annex=annex)
+        return _parse(bytes(block))
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         return _damaged(device, f"its checksum matches, but its content is invalid: {error}")
+
+
+@lru_cache(maxsize=8)
+def _parse(block: bytes) -> Label:
+    """The two copies are usually equal, and each is read several times before it changes."""
+    _, version, length, number = _HEADER.unpack_from(block)
+    end = PAYLOAD_OFFSET + length
+    annex = annexes.decode(block[end:], block[_HEADER.size : PAYLOAD_OFFSET])
+    return replace(from_json(block[PAYLOAD_OFFSET:end], version), round=number, annex=annex)
 
 
 def _damaged(device: str, how: str) -> NoReturn:

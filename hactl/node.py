@@ -172,7 +172,8 @@ class Node:
                 self.directives.issue(subject, directive, assign.term)
         self._assign = assign
         self.expected.follow(assign.volumes)
-        self.dirty.set()  # a leader that was restarted waits for a report with its `base`
+        if assign != known:
+            self.dirty.set()  # a leader that was restarted waits for a report with its `base`
         for name, each in list(self.volumes.seen.items()):
             self._follow(assign, name, each.runtime)
 

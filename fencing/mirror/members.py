@@ -55,7 +55,9 @@ def noted(label: Label, **values: Any) -> Label:
 
 
 def having(label: Label, *states: MemberState) -> set[str]:
-    return {wwid for wwid, each in of(label).items() if each.state in states}
+    if label.stack != MIRROR:
+        return set(label.wwids if COMPLETE in states else ())
+    return {wwid for wwid, state in zip(label.wwids, label.states, strict=True) if state in states}
 
 
 def legs(label: Label) -> set[str]:
@@ -145,7 +147,7 @@ def next_change(label: Label, current: Collection[str], in_use: Collection[str])
     """One step of a change, or the same label. `current`: who has this label. `in_use`: legs that get writes.
 
     One vote comes or goes at a time (Q5 of `quorum.py`). A complete leg stays until all that remain are complete."""
-    members, complete = of(label), having(label, COMPLETE)
+    members, complete = label.wwids, having(label, COMPLETE)
     pair = {wwid for wwid, weight in votes(label).items() if weight == 1}
     for wwid in sorted(pair.intersection(label.leaving) - complete - set(in_use)):
         if is_majority(after := _without(label, wwid, current), current):

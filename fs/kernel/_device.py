@@ -58,7 +58,7 @@ def kernel_name(device: str) -> str:
 
 def has_write_cache(device: str) -> bool:
     """The kernel drops every flush for a whole disk or mapping for which this returns False."""
-    return Path("/sys/block", kernel_name(device), "queue/write_cache").read_text().strip() == "write back"
+    return _libc.read_text(f"/sys/block/{kernel_name(device)}/queue/write_cache").strip() == "write back"
 
 
 def mirror(device: str, sysfs: Path = Path("/sys")) -> tuple[int, int]:

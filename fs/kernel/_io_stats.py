@@ -23,10 +23,11 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 
 from fs.kernel._device import device_number
-from fs.kernel._libc import Descriptor
+from fs.kernel._libc import Descriptor, read_text
 from fs.kernel.host_settings import IO_STATS, PASSTHROUGH_STATS
 
 SYS = Path("/sys")
@@ -139,7 +140,7 @@ def _counters(device: Path) -> list[int]:
 
 def _read_counters(device: Path) -> list[int]:
     try:
-        return [int(word) for word in (device / "stat").read_bytes().split()]
+        return [int(word) for word in read_text(f"{device}/stat").split()]
     except OSError:
         return []
 
@@ -196,13 +197,18 @@ def _folder_of(device: str) -> Path:
 
 
 def _folder(number: str) -> Path:
-    link = SYS / "dev/block" / number
     try:
-        return Path(os.path.normpath(link.parent / os.readlink(link)))
+        return _linked(SYS, os.readlink(f"{SYS}/dev/block/{number}"))
     except OSError:
-        return link
+        return SYS / "dev/block" / number
 
 
+@lru_cache(256)
+def _linked(sysfs: Path, target: str) -> Path:
+    return Path(os.path.normpath(sysfs / "dev/block" / target))
+
+
+@lru_cache(256)
 def _namespace(device: Path) -> Path | None:
     """The multipath NVMe namespace that the device is, or is a partition of."""
     return next((disk for disk in (device, device.parent) if disk.parent.name.startswith("nvme-subsys")), None)

@@ -7,6 +7,7 @@ import errno
 import os
 import struct
 from collections.abc import Sequence
+from functools import cache
 
 from fs.kernel._libc import ioctl_in_place
 
@@ -19,16 +20,21 @@ _READ_ONLY, _SUSPENDED, _SKIP_LOCKFS, _NO_FLUSH = 1, 1 << 1, 1 << 10, 1 << 11
 _TABLE, _DEFERRED = 1 << 4, 1 << 17
 
 
+@cache
+def _control() -> int:
+    return os.open("/dev/mapper/control", os.O_RDWR)
+
+
 def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = (), uuid: str = "") -> bytearray:
     size = _BUFFER_BYTES + sum(map(len, targets))
     header = _HEADER.pack(4, 0, 0, size, _HEADER.size, len(targets), 0, flags, 0, 0, 0, name.encode(), uuid.encode())
     buffer = bytearray(b"".join((header, *targets)).ljust(size, b"\0"))
-    with open("/dev/mapper/control", "r+b", buffering=0) as control:
-        try:
-            ioctl_in_place(control.fileno(), 0xC000FD00 | _HEADER.size << 16 | command, buffer)
-        except OSError as error:
-            error.filename = name
-            raise
+    control = _control()
+    try:
+        ioctl_in_place(control, 0xC000FD00 | _HEADER.size << 16 | command, buffer)
+    except OSError as error:
+        error.filename = name
+        raise
     return buffer
 
 

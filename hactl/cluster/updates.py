@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from hactl.cluster.messages import Assign, Message, Report, Update, UpdateWanted
-from hactl.config.directives import VOLUME_SUBJECT
+from hactl.config.directives import DISK_SUBJECT, VOLUME_SUBJECT
 from hactl.protocol.phases import VolumePhase
 from nodewatch.ipc.view import NodeView
 
@@ -47,12 +47,12 @@ def can_wait(before: Report, after: Report) -> bool:
 
 
 def _without_known_orders(report: Report, before: Report) -> Report:
-    """There may be an order for each of many volumes, so an update has only those that changed."""
+    """There may be an order for each of many volumes and disks, so an update has only those that changed."""
     if not report.directives or not before.directives:
         return report
     known = before.directives
-    orders = report.directives.items()
-    new = {key: order for key, order in orders if not key.startswith(VOLUME_SUBJECT) or known.get(key) != order}
+    orders, numerous = report.directives.items(), (VOLUME_SUBJECT, DISK_SUBJECT)
+    new = {key: order for key, order in orders if not key.startswith(numerous) or known.get(key) != order}
     return replace(report, directives=new)
 
 

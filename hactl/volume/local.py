@@ -13,7 +13,7 @@ from fs.model import Usage
 from hactl.background import Background
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.cluster.history.store import Takeover
-from hactl.cluster.messages import DELAYED, ORDER_NONE, ClientLinkReport, VolumeReport
+from hactl.cluster.messages import DELAYED, ORDER_NONE, ClientLinkReport, MirrorReport, VolumeReport
 from hactl.config.local_disks import is_local
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
@@ -155,12 +155,10 @@ class LocalVolume:
         states, well = self.storage.disk.states(), (MemberState.COMPLETE, MemberState.WITNESS)
         return [f"{wwid} of its mirror is {state}" for wwid, state in states.items() if state not in well]
 
-    @property
-    def degraded(self) -> str:
+    def _degraded(self, legs: MirrorReport | None) -> str:
         """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
         in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
         mirror = f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
-        legs = self.storage.disk.mirror_report()
         return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking, legs.difference if legs else "")))
 
     def key_and_epoch(self) -> tuple[int, int]:
@@ -177,7 +175,7 @@ class LocalVolume:
             why = machine.failure
         if machine.phase in SERVED:
             why = why or self.services or self._recorded_errors()
-        health = self.monitor.health
+        health, legs = self.monitor.health, self.storage.disk.mirror_report()
         fault, explanation = self._fault()
         if fault and not (fault == DELAYED and why):
             why = explanation
@@ -210,9 +208,9 @@ class LocalVolume:
             left=self.runtime.executor.timeline.left,
             sealed=self.runtime.executor.timeline.sealed,
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
-            degraded=self.degraded,
+            degraded=self._degraded(legs),
             mirror=self.storage.disk.states(),
-            legs=self.storage.disk.mirror_report(),
+            legs=legs,
             members=self._members(),
             fault=fault,
             unchecked=machine.phase in SERVED and not self.monitor.checked,

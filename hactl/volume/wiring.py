@@ -28,7 +28,7 @@ from hactl.volume.storage.changes.mirror import MirrorChanges
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.local_disks._write_cache import always_flush
-from hactl.volume.storage.mirrored import MirroredDisk, MirrorStorage, device_of
+from hactl.volume.storage.mirrored import MirroredDisk, MirrorStorage, device_of, guard_interval_s
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import Timeline
 
@@ -94,6 +94,7 @@ def _make_storage(
             listed=lambda: node.devices,
             open=_open,
             site=site,
+            guard_every_s=guard_interval_s(node.config.cluster.timing.heartbeat_ms),
             is_own=node.is_own_disk,
             ask_host=node.writes_ended,
         )

@@ -31,11 +31,13 @@ import struct
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping
+from functools import lru_cache
 from io import FileIO
 from pathlib import Path
 
 from fs.errors import Tolerated
 from fs.kernel._device import device_number, has_write_cache, mapped, retry_busy
+from fs.kernel._libc import read_text
 from fs.kernel._tools import load_modules
 from fs.mount import _dm, _udev
 from fs.mount.mirror._bad_blocks import BadBlocks, breaks_at_a_bad_sector
@@ -177,7 +179,8 @@ class MirrorDevice:
         with contextlib.ExitStack() as held:
             if still := self._changing.acquire(blocking=False):
                 held.callback(self._changing.release)
-            found = {wwid: self._condition(wwid, still and self.assembled()) for wwid in wwids}
+            settled = still and self.assembled()
+            found = {wwid: self._condition(wwid, settled) for wwid in wwids}
         return {wwid: condition for wwid, condition in found.items() if condition}
 
     def _condition(self, wwid: str, settled: bool) -> LegCondition | None:
@@ -463,7 +466,7 @@ class MirrorDevice:
 
     @property
     def _md(self) -> Path:
-        return Path(f"/sys/block/md_{self._name}_{self._number}/md")
+        return _md_directory(self._name, self._number)
 
     @property
     def _bitmap(self) -> Bitmap:
@@ -474,7 +477,7 @@ class MirrorDevice:
 
     def _get(self, name: str) -> str:
         with Tolerated(errno.ENOENT, errno.ENODEV, errno.EBUSY):  # it is not there, or is being removed
-            return (self._md / name).read_text().strip()
+            return read_text(f"{self._md}/{name}").strip()
         return ""
 
     def _set(self, name: str, value: object, within_s: float = _BUSY_S) -> None:
@@ -485,6 +488,11 @@ class MirrorDevice:
         except OSError as error:
             error.filename = f"{self._md / name} = {value}"
             raise
+
+
+@lru_cache(256)
+def _md_directory(name: str, number: int) -> Path:
+    return Path(f"/sys/block/md_{name}_{number}/md")
 
 
 def _flush(leg: str) -> None:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import contextlib
 import errno
 import hashlib
+import os
 import threading
 from collections.abc import Callable, Collection
-from functools import partial
-from pathlib import Path
+from functools import cache, partial
 
 from fs.kernel._device import mapped, retry_busy
+from fs.kernel._libc import read_text
 from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct
 from fs.mount.mirror.model import BLOCK_BYTES, LegIo
@@ -36,10 +37,10 @@ class LegLayers:
 
     def io(self, wwid: str) -> LegIo | None:
         """The leg's own counters also include the requests that wait in a blocked queue of its disk."""
-        folder = Path("/sys/block", Path(self.leg(wwid)).name)
+        directory = f"/sys/block/{os.path.basename(self.leg(wwid))}"
         try:
-            counters = [int(word) for word in (folder / "stat").read_bytes().split()]
-            reads, writes = map(int, (folder / "inflight").read_bytes().split()) if counters[8] else (0, 0)
+            counters = [int(word) for word in read_text(f"{directory}/stat").split()]
+            reads, writes = map(int, read_text(f"{directory}/inflight").split()) if counters[8] else (0, 0)
         except OSError:  # It has been removed.
             return None
         requests, sectors = counters[0] + counters[4], counters[2] + counters[6]
@@ -113,7 +114,12 @@ class LegLayers:
 
     def _named(self, kind: str, wwid: str) -> str:
         """A WWID may be too long for a name, or have spaces."""
-        return f"{self._name}-{kind}-{hashlib.sha256(wwid.encode()).hexdigest()[:12]}"
+        return f"{self._name}-{kind}-{_digest(wwid)}"
+
+
+@cache
+def _digest(wwid: str) -> str:
+    return hashlib.sha256(wwid.encode()).hexdigest()[:12]
 
 
 def region_sectors(sectors: int) -> int:

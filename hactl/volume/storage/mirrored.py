@@ -49,9 +49,13 @@ from nodewatch._host import NOTICE
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
-GUARD_EVERY_S = 0.1
-TEND_EVERY_S = 0.5
+GUARDS_PER_REPAIR = 5
 FIRST_WRITE_S = 1.0
+
+
+def guard_interval_s(heartbeat_ms: int) -> float:
+    """A host that needs slow heartbeats cannot afford ten checks a second either."""
+    return min(max(heartbeat_ms / 2000, 0.1), 0.5)
 
 
 def device_of(label: Label) -> MirrorDevice:
@@ -67,6 +71,7 @@ class MirroredDisk(FencedDisk):
     listed: Callable[[], Mapping[str, str]]
     open: Callable[[Mapping[str, str]], tuple[Lun, ...]]
     site: str
+    guard_every_s: float = 0.1
     is_own: Callable[[str], bool] = lambda wwid: False
     ask_host: Callable[[str], Coroutine[Any, Any, bool]] | None = None
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
@@ -354,7 +359,8 @@ class MirroredDisk(FencedDisk):
                 await self._owning.wait()
                 await asyncio.sleep(every_s)
 
-        await asyncio.gather(repeat("guarding", guard, GUARD_EVERY_S), repeat("repairing", tend, TEND_EVERY_S))
+        repairing = repeat("repairing", tend, self.guard_every_s * GUARDS_PER_REPAIR)
+        await asyncio.gather(repeat("guarding", guard, self.guard_every_s), repairing)
 
 
 class MirrorStorage(VolumeStorage):

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from fencing.devices._partitions import missing_tool, run_tool
 from fs.kernel._atomic_file import write_atomic
-from fs.kernel._libc import disconnect, pidfd_getfd
+from fs.kernel._libc import disconnect, pidfd_getfd, read_text
 from hactl.config.local_disks import PORT
 from hactl.errors import HaError
 from hactl.volume.storage.local_disks import plan
@@ -43,26 +43,39 @@ class IscsiSession:
 def sessions() -> dict[str, IscsiSession]:
     """Returns hactl's sessions by WWID. It waits for no target."""
     found = {}
-    for session in SESSIONS.glob("session*"):
+    for session in _entries([str(SESSIONS)], "session"):
         with suppress(OSError):  # The session is being created or removed.
-            if (target := (session / "targetname").read_text().strip()).startswith(TARGET_PREFIX):
-                disk = next(session.glob("device/target*/*/block/*"), None)
+            if (target := _attribute(session, "targetname")).startswith(TARGET_PREFIX):
+                units = _entries(_entries([f"{session}/device"], "target"))
+                disk = next(_entries(f"{unit}/block" for unit in units), None)
                 found[plan.wwid_of(target)] = IscsiSession(
-                    number=session.name.removeprefix("session"),
-                    working=(session / "state").read_text().strip() == "LOGGED_IN",
+                    number=session.rpartition("session")[2],
+                    working=_attribute(session, "state") == "LOGGED_IN",
                     port=_local_port(session),
-                    device=f"/dev/{disk.name}" if disk else None,
-                    has_capacity=disk is not None and (disk / "size").read_text().strip() != "0",
-                    secret=(session / "password").read_text().strip(),
-                    target_secret=(session / "password_in").read_text().strip(),
+                    device=f"/dev/{os.path.basename(disk)}" if disk else None,
+                    has_capacity=disk is not None and _attribute(disk, "size") != "0",
+                    secret=_attribute(session, "password"),
+                    target_secret=_attribute(session, "password_in"),
                 )
     return found
 
 
-def _local_port(session: Path) -> str:
+def _entries(directories: Iterable[str], prefix: str = "") -> Iterator[str]:
+    """hactld lists the sessions every few seconds, and `Path.glob` costs several times as much."""
+    for directory in directories:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            yield from (f"{directory}/{name}" for name in sorted(os.listdir(directory)) if name.startswith(prefix))
+
+
+def _attribute(directory: str, name: str) -> str:
+    return read_text(f"{directory}/{name}").strip()
+
+
+def _local_port(session: str) -> str:
     with suppress(OSError):  # It is not connected.
-        for port in session.glob("device/connection*/iscsi_connection/*/local_port"):
-            return port.read_text().strip()
+        connections = _entries([f"{session}/device"], "connection")
+        for connection in _entries(f"{device}/iscsi_connection" for device in connections):
+            return _attribute(connection, "local_port")
     return ""
 
 
