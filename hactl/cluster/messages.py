@@ -321,6 +321,11 @@ class Assignment(FromAnyRelease):
     unhurried: bool = False
     """`source` may wait for its idle lock holders before it leaves."""
 
+    @property
+    def whole_outage_ms(self) -> int | None:
+        """Returns None if the leader did not see the outage begin, as after a restart of all nodes."""
+        return self.outage_ms if self.ordered or self.left_unix_ms or self.heard_unix_ms or not self.source else None
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assign(FromAnyRelease):

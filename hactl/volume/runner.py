@@ -145,7 +145,8 @@ class VolumeRuntime:
         if assignment.order > self.machine.order and mine and not holding:
             self.executor.timeline.begin(assignment)
             # An outage of unknown length may have been long.
-            self._delayed_ms = now_ms - (REPORT_MS if assignment.outage_ms is None else assignment.outage_ms)
+            outage_ms = assignment.whole_outage_ms
+            self._delayed_ms = now_ms - (REPORT_MS if outage_ms is None else outage_ms)
         if assignment.stop:  # The administrator has the chance to remove the cause, so the next start does not wait.
             self.backoff = Backoff()
         if assignment.order > self.machine.order and not mine and holding:
