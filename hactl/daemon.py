@@ -67,6 +67,7 @@ from hactl.volume.inventory import Inventory
 from hactl.volume.local import NodeContext
 from hactl.volume.record import Records
 from hactl.volume.steps.turns import Turns
+from hactl.volume.storage.legs._abort import undo_interrupted_aborts
 from hactl.volume.storage.local_disks._backing import Backing
 from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.storage.nvme_notices import NvmeNotices
@@ -422,6 +423,7 @@ def main() -> None:
     start_logging("hactld", "hactl")
     logging.getLogger("hactl").addHandler(recent_log := RecentLog())
     extend_priority_to_session()
+    undo_interrupted_aborts()
     RawDisk.around_io = own_io
     gc.collect()
     gc.freeze()  # else a full collection walks all modules, for tens of milliseconds, also in a takeover

@@ -164,7 +164,7 @@ class MirroredDisk(FencedDisk):
     def _abort(self, wwid: str, after_s: float) -> None:
         """A leg that is being aborted is not attached again, or its new I/O would look like the old."""
         if disk := self.listed().get(wwid):
-            work = partial(abort_io, disk, partial(self.device.is_released, wwid), after_s)
+            work = partial(abort_io, self.volume, disk, partial(self.device.is_released, wwid), after_s)
             self._aborting[wwid] = thread = threading.Thread(target=work, daemon=True)
             thread.start()
 

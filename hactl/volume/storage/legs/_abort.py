@@ -14,15 +14,18 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
+from fs.kernel._atomic_file import write_atomic
 from hactl.volume.storage.local_disks import _initiator
 
 _log = logging.getLogger(__name__)
 
 _ATTEMPTS, _ATTEMPT_S = 3, 1.5
 _POLL_S = 0.05
+NOTES = Path("/run/hactl/aborts")
+"""The usual replacement timeout of each session whose I/O is being aborted."""
 
 
-def abort_io(disk: str, released: Callable[[], bool], after_s: float) -> None:
+def abort_io(volume: str, disk: str, released: Callable[[], bool], after_s: float) -> None:
     """`released` returns whether the mirror has stopped waiting for the disk. This may block as long as the disk."""
     try:
         if _happens(released, after_s):
@@ -35,9 +38,21 @@ def abort_io(disk: str, released: Callable[[], bool], after_s: float) -> None:
                 _initiator.reset_sessions(paths.values())
                 if _happens(released, _ATTEMPT_S):
                     return
-        _log.warning("%s: its I/O cannot be aborted, so clients wait until the storage's timeouts expire", disk)
+        _log.warning("volume=%s the I/O of %s cannot be aborted, so clients wait for its timeouts", volume, disk)
     except OSError as error:
-        _log.warning("%s: aborting its I/O failed: %s", disk, error)
+        _log.warning("volume=%s aborting the I/O of %s failed: %s", volume, disk, error)
+
+
+def undo_interrupted_aborts() -> None:
+    """Restores the timeouts that an earlier hactld of this boot left at 0. It must run before the first abort."""
+    for note in NOTES.glob("session*"):
+        with suppress(OSError):  # The session has ended.
+            _restore_timeout(note.name, note.read_text())
+
+
+def _restore_timeout(session: str, seconds: str) -> None:
+    (_initiator.SESSIONS / session / "recovery_tmo").write_text(seconds)
+    (NOTES / session).unlink(missing_ok=True)
 
 
 def _fail_at_once(state: Path, session: Path, restore: ExitStack) -> None:
@@ -49,8 +64,10 @@ def _fail_at_once(state: Path, session: Path, restore: ExitStack) -> None:
     if (seconds := timeout.read_text().strip()) == "0":
         return
     if len(list(session.glob("device/target*/*/scsi_device"))) == 1:
+        with suppress(OSError):  # A full /run must not keep clients waiting.
+            write_atomic(NOTES / session.name, seconds, stable=False)
+        restore.callback(_restore_timeout, session.name, seconds)
         timeout.write_text("0")
-        restore.callback(timeout.write_text, seconds)
     elif _change(state, "running", "offline"):
         restore.callback(_change, state, "offline", "running")
 

@@ -1,0 +1,48 @@
+import shutil
+
+import pytest
+
+from hactl.volume.storage.legs import _abort
+from hactl.volume.storage.local_disks import _initiator
+
+
+@pytest.fixture
+def session(tmp_path, monkeypatch):
+    session = tmp_path / "sys/session7"
+    device = session / "device/target1/1:0:0:0"
+    (device / "scsi_device").mkdir(parents=True)
+    (device / "state").write_text("running\n")
+    (session / "recovery_tmo").write_text("120\n")
+    (tmp_path / "block/disk").mkdir(parents=True)
+    (tmp_path / "block/disk/device").symlink_to(device)
+    monkeypatch.setattr(_abort, "SYS_BLOCK", tmp_path / "block")
+    monkeypatch.setattr(_abort, "NOTES", tmp_path / "notes")
+    monkeypatch.setattr(_initiator, "SESSIONS", session.parent)
+    return session
+
+
+def settings(session):
+    return [(session / name).read_text().strip() for name in ("recovery_tmo", "device/target1/1:0:0:0/state")]
+
+
+def abort(monkeypatch, at_reset):
+    seen = []
+    monkeypatch.setattr(_initiator, "reset_sessions", lambda _: seen.append(at_reset()))
+    _abort.abort_io("v1", "disk", lambda: bool(seen), 0)
+    return seen
+
+
+@pytest.mark.parametrize(("shared", "during"), [(False, ["0", "running"]), (True, ["120", "offline"])])
+def test_only_the_dropped_disk_fails_at_once_and_only_during_the_reset(session, monkeypatch, shared, during):
+    if shared:
+        (session / "device/target1/1:0:0:1/scsi_device").mkdir(parents=True)
+    assert abort(monkeypatch, lambda: settings(session)) == [during]
+    assert settings(session) == ["120", "running"] and not list(_abort.NOTES.glob("*"))
+
+
+def test_the_next_hactld_restores_the_timeout_after_a_kill(session, monkeypatch, tmp_path):
+    [left] = abort(monkeypatch, lambda: shutil.copytree(_abort.NOTES, tmp_path / "left"))
+    (session / "recovery_tmo").write_text("0")
+    monkeypatch.setattr(_abort, "NOTES", left)
+    _abort.undo_interrupted_aborts()
+    assert settings(session) == ["120", "running"]
