@@ -62,6 +62,7 @@ def spoil(node, sector, *, heals):
 
 @pytest.mark.parametrize("name", ["local-slow-disk", "local-unplug-disk", "local-spoil-disk", "local-hang-disk"])
 def test_a_drill_is_valid_and_leaves_equal_legs(lab, name):
+    server(lab).sh("echo 0 | tee /sys/block/dm-*/queue/iostats")  # Tuning tools do this.
     assert_valid(lab, name)
     assert_legs_equal(lab)
 

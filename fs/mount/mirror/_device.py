@@ -325,6 +325,8 @@ class MirrorDevice:
         """`far` legs are read only if no other one has the data. That waits for the end of a resynchronization, in
         which the flag would make md overwrite the leg that it has been reading from."""
         self._set("sync_speed_max", copy_mb_s * 10**6 >> 10)
+        for wwid in far:
+            self._layers.count_io(wwid)
         if self._get("sync_action") == "frozen":  # by a change that was interrupted
             self._set("sync_action", "idle")
         if self._resyncing():

@@ -9,9 +9,10 @@ import os
 import threading
 from collections.abc import Callable, Collection
 from functools import cache, partial
+from pathlib import Path
 
 from fs.kernel._device import mapped, retry_busy
-from fs.kernel._libc import read_text
+from fs.kernel._libc import read_text, try_read_text
 from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct
 from fs.mount.mirror.model import BLOCK_BYTES, LegIo
@@ -45,6 +46,12 @@ class LegLayers:
             return None
         requests, sectors = counters[0] + counters[4], counters[2] + counters[6]
         return LegIo((reads, writes), (counters[3], counters[7]), requests, sectors << 9)
+
+    def count_io(self, wwid: str) -> None:
+        """A tuning tool may switch the counters off, and the leg would then have no deadline."""
+        setting = f"/sys/block/{os.path.basename(self.leg(wwid))}/queue/iostats"
+        if try_read_text(setting) == "0\n":
+            Path(setting).write_text("1")
 
     def probe(self, wwid: str) -> None:
         """Starts a read of the leg, which shows in its counters."""
