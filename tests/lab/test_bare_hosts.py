@@ -19,7 +19,7 @@ from hwlab.image.package import ensure_package
 from hwlab.machines import netns
 from hwlab.machines.protocols import Lab
 from hwlab.machines.ssh import in_parallel
-from hwlab.machines.topology import MGMT, HostRole, load
+from hwlab.machines.topology import MGMT, QEMU, HostRole, load
 from tests.lab.labs import WritingClient, fresh_lab
 from tests.lab.stock_hosts import assert_clean_status
 from tests.lab.test_first_day import PAGE, first_day, prepare
@@ -68,7 +68,7 @@ def bare_lab(system, base, work):
             use_mirror = f"echo '{source}' >/etc/apt/sources.list"
             in_parallel(lambda node: node.sh(use_mirror), nodes)
             # The others have no lists of packages yet: `hactl init` sees to that.
-            nodes[0].sh("apt-get update", timeout_s=60)
+            nodes[0].sh("apt-get update", timeout_s=BOOT_S)
             yield lab
 
 
@@ -101,6 +101,8 @@ def test_five_commands_lead_from_bare_hosts_to_a_volume_that_survives_its_server
 def test_the_first_example_of_the_readme_needs_no_san(system, base, tmp_path):
     readme = (PAGE.parents[2] / "README.md").read_text()
     example = re.search(r"\$ (apt install .*?)\n```", readme, re.DOTALL)[1]
+    if emulated := load(base).driver == QEMU:  # The manual has a profile for emulated CPUs.
+        example = example.replace("--timing virtual", "--timing slow")
     commands = example.replace("n1:/dev/sdb n2:/dev/sdb", " ".join(load(base).volume.local_disks)).split("\n$ ")
     assert len(commands) <= 3
     with bare_lab(system, base, tmp_path) as lab:
@@ -116,5 +118,7 @@ def test_the_first_example_of_the_readme_needs_no_san(system, base, tmp_path):
         wait_until(mirrored, "the first copy", 180, every_s=3)
         assert_clean_status(lab)
         lab.hosts["c1"].sh("mkdir -p /mnt/v1 && mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/v1")
-        assert_survives_its_server(lab)
-        wait_until(mirrored, "the leg to return", 180, every_s=3)
+        lab.hosts["c1"].sh("echo text >/mnt/v1/file && sync /mnt/v1/file", timeout_s=120)
+        if not emulated:  # test_stock_drills.py kills these hosts, and each boot takes minutes.
+            assert_survives_its_server(lab)
+            wait_until(mirrored, "the leg to return", 180, every_s=3)
