@@ -45,6 +45,7 @@ RECORDS_OFFSET, RECORDS_END = MIB + (128 << 10), 3 * MIB
 LABEL_AREA_END = 4 * MIB
 QUIET_S = 0.5
 """udev is done with a disk in some 50 ms."""
+SLOW_QUIET_S, _TURNOVER = 10.0, 32
 RIVAL_S = 1.0
 """How long LIO gets to finish a reservation command, which includes a synchronous write of a file."""
 SECTOR_BYTES = 512
@@ -147,18 +148,34 @@ class DiskLabels(RawDisk):
     @contextmanager
     def quiet(self) -> Iterator[None]:
         """Waits until no command of this node is on its way to the disk, and keeps udev from reading it. Other readers
-        are not waited for longer than QUIET_S."""
+        are not waited for longer than QUIET_S, unless the disk is slow. Raises NotDelivered."""
         if self._reader < 0:
             self._reader = self._open(os.O_RDONLY)
         # not the reader if there is a writer, whose own lock would be in the way
         descriptor, end = self._writer if self._writer >= 0 else self._reader, time.monotonic() + QUIET_S
         with one_command_at_a_time(os.path.basename(self._device)):
-            while not (lock_against_udev(descriptor, fcntl.LOCK_EX) and self._idle()) and time.monotonic() < end:
-                time.sleep(0.001)
             try:
+                while not (lock_against_udev(descriptor, fcntl.LOCK_EX) and self._idle()):
+                    if time.monotonic() >= end:
+                        self._await_slow_commands()
+                        break
+                    time.sleep(0.001)
                 yield
             finally:
                 lock_against_udev(descriptor, fcntl.LOCK_SH if descriptor == self._writer else fcntl.LOCK_UN)
+
+    def _await_slow_commands(self) -> None:
+        """A command that outlasts the wait would deadlock LIO. A busy reader keeps the disk from ever being idle, but
+        its earlier commands have ended when many later ones have. A multipath map may queue I/O that no target has."""
+        attribute = partial(_device_mapper.attribute, os.path.basename(self._device))
+        if not self._wwid.startswith(LIO_WWID_PREFIX) or not (first := attribute("device/iodone_cnt")):
+            return
+        until_s = time.monotonic() + SLOW_QUIET_S
+        while not self._idle() and abs(int(attribute("device/iodone_cnt") or first, 16) - int(first, 16)) < _TURNOVER:
+            if time.monotonic() >= until_s:
+                what = "the disk has not completed this node's earlier commands"
+                raise NotDelivered(what, device=self._device, operation="preempt")
+            time.sleep(0.01)
 
     def _idle(self) -> bool:
         inflight = _device_mapper.attribute(os.path.basename(self._device), "inflight")

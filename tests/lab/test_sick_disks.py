@@ -15,6 +15,22 @@ pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 DATA_SECTOR = 8192
 MARKED = "/srv/v1/export/marked"
 FLOOD = "while :; do dd if=/dev/zero of=/srv/v1/flood bs=1M count=160 conv=notrunc,fsync; done"
+PREEMPT_BESIDE_READS = """
+import sys, threading, time
+from fencing.devices._disk import open_lun
+from fencing.port import evict
+from hactl.volume.storage.local_disks._initiator import sessions
+lun = open_lun(sessions()[sys.argv[1]].device)
+lun.labels.read_at(0, 4096)
+[victim] = lun.port.read().keys
+lun.port.register(0, victim + 1)
+for number in range(4):
+    threading.Thread(target=lun.labels.read_at, args=(number << 20, 4096)).start()
+    time.sleep(0.3)
+with lun.quiet():
+    assert evict(lun.port, victim + 1, victim)
+lun.port.register(victim + 1, 0)
+"""
 
 
 def write_topology(folder, base, *lines, kernel=None):
@@ -108,6 +124,18 @@ def test_a_copy_gets_past_an_unreadable_sector(lab, used, heals):
     assert volume(lab)["epoch"] == epoch
     if not heals:  # The mended disk would show what the sector held before it failed.
         primary.sh(f"dd if=/dev/zero of=/dev/ubdb bs=4k seek={sector // 8} count=1 oflag=direct")
+    assert_legs_equal(lab)
+
+
+def test_a_slow_disk_is_fenced_while_this_node_reads_it(lab):
+    """LIO deadlocks the session if a PREEMPT AND ABORT meets one of these reads."""
+    primary, backup = servers(lab)
+    [wwid] = [wwid for wwid, host in volume(lab)["hosts"].items() if host == primary.name]
+    primary.sh("hactl volume stop v1", timeout_s=90)
+    inject("slow-disk", primary)
+    backup.sh('PYTHONPATH=/usr/lib/hactl python3 -c "$1" "$2"', PREEMPT_BESIDE_READS, wwid, timeout_s=60)
+    inject("mend-disk", primary)
+    primary.sh("hactl volume start v1", timeout_s=90)
     assert_legs_equal(lab)
 
 

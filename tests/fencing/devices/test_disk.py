@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -49,6 +50,24 @@ def test_erased_copies_are_blank(disk: Path, label: Callable[..., Label]) -> Non
     labels.erase()
     assert labels.read() is None
     labels.close()
+
+
+@pytest.mark.parametrize(
+    ("idle_after_s", "done_per_s", "sent_after_s"), [(3, 1, 3), (99, 500, 0.6), (99, 0, None)], ids=str
+)
+def test_no_preempt_goes_to_lio_beside_a_slow_command(disk, monkeypatch, idle_after_s, done_per_s, sent_after_s):
+    name, slept = f"{_disk.LIO_WWID_PREFIX}1", []
+
+    def attribute(_, path):
+        return str(int(sum(slept) < idle_after_s)) if path == "inflight" else hex(int(sum(slept) * done_per_s))
+
+    monkeypatch.setattr(_disk, "wwid", lambda device: name)
+    monkeypatch.setattr(_disk._device_mapper, "attribute", attribute)
+    monkeypatch.setattr(_disk, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
+    sent = None
+    with closing(DiskLabels(str(disk), name)) as labels, suppress(NotDelivered), labels.quiet():
+        sent = round(sum(slept), 1)
+    assert sent == sent_after_s
 
 
 def test_a_disk_is_quiet_when_udev_is_done_and_nothing_is_on_its_way(
