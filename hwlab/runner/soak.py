@@ -148,7 +148,7 @@ def draw(
         {"expect": "ready", "on": "nodes", "deadline_s": READY_S},
         *([{"expect": "mirrored", "deadline_s": READY_S}] if local_disks else []),
         # The leg has returned by itself. A few more rounds like this one would rightly keep it out.
-        *({"command": [*RETRY_LEG, f"{{{role}}}"], "on": role} for kind, role in chosen if kind in OF_DISK),
+        *({"command": [*RETRY_LEG, f"{{{role}}}"], "on": "third"} for kind, role in chosen if kind in OF_DISK),
     ]
     name = f"soak-{seed}-{number}"
     foreign = any(kind == "hang-foreign-lun" for kind, _ in chosen)

@@ -60,7 +60,7 @@ def debian_mirror(lab: Lab, system: str, work: Path) -> Iterator[str]:
 def bare_lab(system, base, work):
     """n1 has the package, and all nodes can install from a Debian mirror."""
     (work / "bare.toml").write_text(TOPOLOGY.format(system, base))
-    with fresh_lab("bare", str(work / "bare.toml")) as lab:
+    with fresh_lab(f"bare{base[-2:]}", str(work / "bare.toml")) as lab:
         lab.up(print)
         nodes = lab.with_role(HostRole.NODE)
         prepare(lab)
