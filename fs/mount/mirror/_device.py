@@ -66,6 +66,8 @@ _CLEAR_S = 5
 _METADATA = "external:/hactl/0"
 """mdadm takes this for a member of a container. `mdadm --monitor` crashes on any other degraded array whose metadata
 it does not know, and then no longer watches the host's own arrays."""
+_DIRTY_PERCENT = 5
+"""The share of the host's dirty limit that a volume may use before it has written anything."""
 _BUSY_S = 3.0
 """md refuses changes until its own thread has seen the last one, which takes time on a busy host."""
 _BUSY_POLL_S = 0.002
@@ -152,6 +154,15 @@ class MirrorDevice:
             # Each leg gets a page separately, so the legs would differ if the file system changed it during the write.
             Path("/sys/block", os.path.basename(data), "queue/stable_writes").write_text("1")
             os.symlink(data, self.data)
+
+    def limit_dirty_pages(self) -> None:
+        """LIO allocates memory to write a leg of its own host, so dirty pages must never fill the page cache. The
+        host's dirty limit follows a shortage of memory only slowly, unless it is strict for the device."""
+        settings = Path(f"/sys/class/bdi/{device_number(self.data)}")
+        if (settings / "strict_limit").exists():  # Linux 6.2 and later have it.
+            (settings / "strict_limit").write_text("1")
+            with Tolerated(errno.EINVAL):  # Other devices have reserved the whole limit.
+                (settings / "min_ratio").write_text(str(_DIRTY_PERCENT))
 
     def stop(self) -> None:
         """Afterwards nothing writes to the legs. Their devices stay, because removing them takes much longer."""

@@ -235,6 +235,8 @@ class MirroredDisk(FencedDisk):
 
     def assemble(self) -> None:
         self.keeper.assemble()
+        if any(map(is_local, self.keeper.handle.proposed.wwids)):
+            self.device.limit_dirty_pages()
         threading.Thread(target=self._admit_first_write, args=[self.keeper], daemon=True).start()
 
     def _admit_first_write(self, keeper: MirrorKeeper) -> None:
