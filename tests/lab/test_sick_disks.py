@@ -12,6 +12,7 @@ from tests.lab.labs import WritingClient, assert_valid, served_lab, server
 from tests.lab.test_local_disks import assert_legs_equal, await_writes, volume
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
+DEFAULT_KERNEL = "7.2"
 DATA_SECTOR = 8192
 MARKED = "/srv/v1/export/marked"
 FLOOD = "while :; do dd if=/dev/zero of=/srv/v1/flood bs=1M count=160 conv=notrunc,fsync; done"
@@ -33,13 +34,13 @@ lun.port.register(victim + 1, 0)
 """
 
 
-def write_topology(folder, base, *lines, kernel=None):
-    kernels = [f'hosts.{node}.kernel = "{kernel}"' for node in ("n1", "n2") if kernel]
+def write_topology(folder, base, *lines, kernel=DEFAULT_KERNEL):
+    kernels = [f'hosts.{node}.kernel = "{kernel}"' for node in ("n1", "n2") if kernel != DEFAULT_KERNEL]
     (folder / "sick.toml").write_text("\n".join([f'base = "{base}"', *kernels, *lines, ""]))
     return str(folder / "sick.toml")
 
 
-@pytest.fixture(scope="module", params=["6.1", "6.12", "7.2"], ids=lambda kernel: f"linux{kernel}_")
+@pytest.fixture(scope="module", params=["6.1", "6.12", DEFAULT_KERNEL], ids=lambda kernel: f"linux{kernel}_")
 def booted(request, tmp_path_factory):
     topology = write_topology(tmp_path_factory.mktemp("sick"), "localbus", kernel=request.param)
     with served_lab(f"sick{request.param.replace('.', '')}", topology) as made:
@@ -167,10 +168,11 @@ def test_the_lun_of_an_array_is_dropped_when_it_hangs_in_a_session_with_other_lu
         server(lab).sh("hactl volume compare v1", timeout_s=120)
 
 
-def test_no_leg_is_dropped_under_ten_minutes_of_saturating_writes_to_slow_disks(tmp_path):
+@pytest.mark.parametrize("kernel", ["6.1", DEFAULT_KERNEL])
+def test_no_leg_is_dropped_under_ten_minutes_of_saturating_writes_to_slow_disks(tmp_path, kernel):
     """The disks are on the network, where netem limits them to 20 MB/s and 20 ms."""
     sizes = [f"hosts.{node}.disks_mb = [1024]" for node in ("n1", "n2")]
-    with served_lab("saturated", write_topology(tmp_path, "localcache", *sizes, kernel="6.1")) as lab:
+    with served_lab("saturated", write_topology(tmp_path, "localcache", *sizes, kernel=kernel)) as lab:
         (primary, backup), epoch = servers(lab), volume(lab)["epoch"]
         for node in (primary, backup):
             node.sh("tc qdisc replace dev mgmt root netem delay 20ms rate 160mbit limit 100000")
