@@ -2,7 +2,8 @@
 
 A leg is late if, for a whole deadline, it completes no read or no write that it has in flight, or if it is slow. Long
 latencies alone prove nothing, because a healthy disk has them under a deep queue. A slow leg therefore also gets less
-done than a rotating disk would.
+done than a rotating disk would. The whole queue waits at the slower of two legs, however small the difference is, so
+the other leg must also need much less time for its work.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ _BUSY_SHARE = 0.8
 _LATENCY_SHARE = 0.2
 """Of the deadline. A slow leg needs more than this for the average request."""
 FACTOR = 10
+_EFFORT_FACTOR = 3
 _REPORT_S = 2.5
 """A leg that delays clients is reported after this time, even though its deadline has not passed."""
 
@@ -48,8 +50,8 @@ class _Pace(NamedTuple):
     slow: bool
     """It lags, but still completes requests."""
     latency_s: float
-    keeps_up: bool
-    """While it was busy, it got as much done as a rotating disk."""
+    effort: float
+    """The time for which it was busy, divided by the time that a rotating disk needs for the same requests."""
     answers: bool
 
 
@@ -98,9 +100,9 @@ class LegDeadlines:
         for wwid, pace in sick.items():
             faster = [other for other in others if others[other].latency_s * FACTOR <= pace.latency_s]
             if pace.stuck:
-                healthy = bool(faster) or any(other.keeps_up for other in others.values())
+                healthy = bool(faster) or any(other.effort <= 1 for other in others.values())
                 late[wwid] = Lateness(f"no answer for {deadline_s:g} s", healthy)
-            elif faster:
+            elif faster := [other for other in faster if others[other].effort * _EFFORT_FACTOR <= pace.effort]:
                 factor = float(f"{pace.latency_s / others[faster[0]].latency_s:.2g}")
                 late[wwid] = Lateness(f"{factor:.0f} times slower than leg {faster[0]}", True)
             else:
@@ -125,10 +127,10 @@ def _pace(window: Sequence[_Interval], deadline_s: float) -> _Pace:
     sampled_s = sum(interval.seconds * sum(interval.after.in_flight) for interval in window)
     waited_s = max(sampled_s, (sum(last.waited_ms) - sum(first.waited_ms)) / 1000)
     latency_s = deadline_s if stuck else min(max(waited_s / max(requests, 1), 0.001), deadline_s)
-    keeps_up = requests * _REQUEST_S + (last.bytes - first.bytes) / _BYTES_PER_S >= busy_s
+    effort = busy_s / (max(requests, 1) * _REQUEST_S + (last.bytes - first.bytes) / _BYTES_PER_S)
     loaded = seconds >= deadline_s and first.busy and last.busy and busy_s >= seconds * _BUSY_SHARE
     recent = any(interval.answered for interval in window[len(window) // 2 :])
-    lags = loaded and latency_s >= deadline_s * _LATENCY_SHARE and not keeps_up
+    lags = loaded and latency_s >= deadline_s * _LATENCY_SHARE and effort > 1
     # A leg that has shared most of the other one's stall proves nothing by the requests that it completed since.
     stalled_s = sum(interval.seconds for interval in window if interval.is_stuck(0) or interval.is_stuck(1))
-    return _Pace(stuck, lags, lags and recent, latency_s, keeps_up, answers=recent and stalled_s < seconds / 2)
+    return _Pace(stuck, lags, lags and recent, latency_s, effort, answers=recent and stalled_s < seconds / 2)

@@ -43,6 +43,10 @@ def test_load_and_a_common_delay_drop_no_leg_and_silence_is_not_health(a, b):
     assert not dropped(a, b)
 
 
+def test_a_leg_is_kept_if_it_has_the_whole_queue_but_the_other_is_as_busy():
+    assert not dropped(disk(1, 1 / 20), disk(64, 64 / 20))
+
+
 @pytest.mark.parametrize(("b", "reported"), [(HUNG, {"b"}), (SLOW, {"b"}), (SEEKING, set())])
 def test_a_sick_leg_is_reported_before_its_deadline(b, reported):
     deadlines = LegDeadlines()
