@@ -159,10 +159,13 @@ def dead_nodes(view: View, known: Collection[str]) -> frozenset[str]:
 
 
 def addresses_to_drop(dead: Collection[LocalDisk], held: Iterable[Label]) -> set[str]:
-    """Returns where to reset the connections to the disks of dead nodes. The only complete leg of a held volume keeps
-    its connection: nothing could continue without it, and its node may only be restarting its daemons."""
-    complete = [members.having(label, members.COMPLETE) for label in held]
-    return {disk.address for disk in dead} - {disk.address for disk in dead if {disk.wwid} in complete}
+    """Returns where to reset the connections to the disks of dead nodes. A disk keeps its connection if a held volume
+    might not continue without it, because its node may only be restarting its daemons."""
+    needed: set[str] = set()
+    for label in held:
+        working = members.having(label, members.COMPLETE, members.COPYING, members.WITNESS)
+        needed |= {wwid for wwid in working if members.missing(label, working - {wwid})}
+    return {disk.address for disk in dead} - {disk.address for disk in dead if disk.wwid in needed}
 
 
 def session_settings(login: Login) -> Mapping[str, object]:
