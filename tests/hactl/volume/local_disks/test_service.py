@@ -83,11 +83,13 @@ def test_only_the_hosts_own_targets_are_restored_from_a_saved_configuration():
     assert _host_targets.without_hactl({kind: own[kind] + ours[kind] for kind in own}) == own
 
 
-@pytest.mark.parametrize(("own_leg", "dropped"), [("complete", {"192.0.2.2"}), ("copying", set())])
-def test_the_connection_to_the_only_complete_leg_is_not_reset(own_leg, dropped):
-    label = SimpleNamespace(stack="mirror", wwids=(A, B), sizes=(1, 1), seen=(0, 0), sites=("", ""))
-    label.states = own_leg, "complete"
-    assert plan.addresses_to_drop([DISKS[1]], [label]) == dropped
+@pytest.mark.parametrize(
+    ("legs", "kept"), [("complete complete", []), ("copying complete", [B]), ("stale complete", [B, W])]
+)
+def test_the_connection_to_a_disk_that_the_volume_needs_is_not_reset(legs, kept):
+    label = SimpleNamespace(stack="mirror", wwids=(A, B, W), joining=(), annex=SimpleNamespace(pair=()))
+    label.states = *legs.split(), "witness"
+    assert [disk.wwid for disk in DISKS if not plan.addresses_to_drop([disk], [label])] == kept
 
 
 def test_a_disk_that_left_its_bus_is_exported_again_once_its_label_is_found(kernel):
