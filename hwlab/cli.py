@@ -199,7 +199,7 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, roun
 @click.option("--seed", type=int, required=True, help="Random seed. The same seed gives the same faults.")
 @click.option("--first", default=1, show_default=True, type=click.IntRange(min=1), help="Number of the first round.")
 @_out_option("build/soak")
-@click.option("--topology", "name", help="Topology, as for `up`. The default for a new lab is `clientnet`.")
+@click.option("--topology", "name", help="Topology, as for `up`. The default for a new lab is `localbus`.")
 @click.pass_obj
 def soak(context: Context, hours: float, seed: int, first: int, out: Path, name: str | None) -> None:
     """Inject random faults for hours. The soak stops at the first invalid round. Exit codes are as for `drill`."""

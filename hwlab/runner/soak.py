@@ -61,7 +61,7 @@ SPARES_WITNESS = ("cut-replication", "cut-partner", *OF_DISK, "clock-fast", "clo
 """The node with the mirror witness has no leg, and the observer on it needs a true clock."""
 RETRY_LEG = ("hactl", "volume", "retry-leg", "{volume}")
 ALL_NODES = "nodes"
-TOPOLOGY = "clientnet"
+TOPOLOGY = "localbus"
 """Of a lab that the soak starts itself."""
 UNKNOWN_MAX = 3
 """After so many unknown rounds in a row the lab itself is broken."""
