@@ -23,6 +23,8 @@ SSH_OPTIONS = ("ConnectTimeout=10", "ControlMaster=auto", "ControlPath=~/.ssh/ha
 """One connection for all commands: ssh asks for a password or an unknown host's key once, if at all."""
 INSTALL_S = 1800.0
 READY_S = 90.0
+START_S = 300.0
+"""A new hactld may need this long to answer at all, as in hactld.service."""
 POLL_S = 0.5
 FROM_WHEEL = "pipx:"
 SOMEWHERE = ("192.0.2.1", "2001:db8::1")
@@ -155,23 +157,23 @@ def start(hosts: Sequence[Remote], files: dict[Path, str]) -> None:
 
 def wait_until_complete(host: Remote) -> None:
     """Until all nodes hear each other, as seen there. Raises HaError with what is missing."""
-    waited_s = wait(host, _missing)
+    waited_s = wait(host, _missing, START_S)
     click.echo(f"  all nodes are connected after {waited_s:.1f} s")
 
 
-def wait(host: Remote, missing: Callable[[ClusterStatus], str]) -> float:
+def wait(host: Remote, missing: Callable[[ClusterStatus], str], start_s: float = 0.0) -> float:
     """Until nothing is `missing` from the status that the host gives. Its hactld may be starting."""
-    began = time.monotonic()
+    began, limit_s = time.monotonic(), READY_S
     while True:
         try:
             lacking = missing(GetStatus().parse_reply(json.loads(host.run(STATUS))))
         except (HaError, ValueError) as wrong:
-            lacking = str(wrong)
+            lacking, limit_s = str(wrong), READY_S + min(time.monotonic() - began, start_s)
         waited_s = time.monotonic() - began
         if not lacking:
             return waited_s
-        if waited_s > READY_S:
-            raise HaError(f"after {READY_S:g} s the cluster is not complete: {lacking}. `hactl doctor` may show why")
+        if waited_s > limit_s:
+            raise HaError(f"after {limit_s:.0f} s the cluster is not complete: {lacking}. `hactl doctor` may show why")
         time.sleep(POLL_S)
 
 

@@ -1,8 +1,11 @@
 """Setting hosts up by ssh. Here `ssh HOST SCRIPT` runs the script on this machine, with a host's own answers."""
 
+import json
 import os
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -11,6 +14,7 @@ from hactl.cli.hosts import over_ssh
 from hactl.cli.hosts.init import init
 from hactl.cli.hosts.over_ssh import Found, Remote
 from hactl.errors import HaError
+from tests.hactl.cli.examples import STATE
 
 
 @pytest.fixture(autouse=True)
@@ -114,3 +118,17 @@ def test_the_package_lists_are_updated_only_if_a_dependency_cannot_be_downloaded
     (tmp_path / "bin/apt-get").chmod(0o755)
     Confined("n1").install(Path(__file__))
     assert (tmp_path / "log").read_text().split() == expected
+
+
+@pytest.mark.parametrize(("answers_after_s", "given_up"), [(200, False), (1000, True)])
+def test_a_new_hactld_gets_minutes_to_start(monkeypatch, answers_after_s, given_up):
+    slept = []
+
+    def run(_):
+        if sum(slept) < answers_after_s:
+            raise HaError("cannot connect")
+        return json.dumps(STATE)
+
+    monkeypatch.setattr(over_ssh, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
+    with pytest.raises(HaError, match="after 390 s") if given_up else nullcontext():
+        over_ssh.wait_until_complete(SimpleNamespace(run=run))
