@@ -102,7 +102,7 @@ class VolumeService:
         # The gate must open soon after the grace period has begun, so a slow host cannot prepare it then.
         gate = None if adopted else self.gate()
         self.nfs.start(self.address.client_hosts)
-        self._first_gate = gate and (gate, time.monotonic() + _PREPARED_S)
+        self._first_gate = (gate, time.monotonic() + _PREPARED_S) if gate else None
         return not adopted
 
     def answered_elsewhere(self) -> bool:

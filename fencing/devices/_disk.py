@@ -45,7 +45,9 @@ RECORDS_OFFSET, RECORDS_END = MIB + (128 << 10), 3 * MIB
 LABEL_AREA_END = 4 * MIB
 QUIET_S = 0.5
 """udev is done with a disk in some 50 ms."""
-SLOW_QUIET_S, _TURNOVER = 10.0, 32
+SLOW_QUIET_S = 10.0
+_TURNOVER = 32
+"""After so many completions, the commands from before are assumed to have ended."""
 RIVAL_S = 1.0
 """How long LIO gets to finish a reservation command, which includes a synchronous write of a file."""
 SECTOR_BYTES = 512

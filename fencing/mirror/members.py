@@ -147,14 +147,14 @@ def next_change(label: Label, current: Collection[str], in_use: Collection[str])
     """One step of a change, or the same label. `current`: who has this label. `in_use`: legs that get writes.
 
     One vote comes or goes at a time (Q5 of `quorum.py`). A complete leg stays until all that remain are complete."""
-    members, complete = label.wwids, having(label, COMPLETE)
+    complete = having(label, COMPLETE)
     pair = {wwid for wwid, weight in votes(label).items() if weight == 1}
     for wwid in sorted(pair.intersection(label.leaving) - complete - set(in_use)):
         if is_majority(after := _without(label, wwid, current), current):
             return after
     if label.joining:
         after = _with_next_voter(label) if set(label.joining) <= set(current) else label
-    elif len(members) == 1:
+    elif len(label.wwids) == 1:
         return plain(label, label.wwids[0]) if label.stack and complete else label
     elif complete.intersection(label.leaving):
         staying = legs(label) - set(label.leaving)

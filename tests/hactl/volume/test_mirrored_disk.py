@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -67,6 +68,7 @@ def test_a_mirror_that_cannot_be_unmounted_stays_guarded(disk):
 
 
 def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
+    disk.keeper.handle = SimpleNamespace(proposed=SimpleNamespace(wwids=()))
     disk.assemble()
     disk.device.writing.set()
     assert disk.device.admitted.wait(30)
