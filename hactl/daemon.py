@@ -10,7 +10,6 @@ import argparse
 import asyncio
 import contextlib
 import gc
-import itertools
 import logging
 import os
 import signal
@@ -82,7 +81,7 @@ WATCHDOG_S = 30
 """systemd kills a hactld that is silent for so long. Until its modules are imported, the unit's longer limit holds."""
 REACT_REST_FACTOR = 10
 """While volumes start, reports and decisions rest for this multiple of the time that they take."""
-BEATS_PER_NOTICE = 6
+NOTICE_EVERY_S = 3.0
 """To systemd, which waits ten times as long (WATCHDOG_S)."""
 CHECK_AGENTS_S = 600.0
 EXCHANGE_S = 2.0
@@ -359,9 +358,12 @@ class Hactld:
         return work
 
     async def _beat(self) -> None:
-        for count in itertools.count():
-            if count % BEATS_PER_NOTICE == 0:
+        """The notices go by the clock, because the beats of an overloaded host come late."""
+        due_s = 0.0
+        while True:
+            if (now_s := self.node.clock.monotonic_s()) >= due_s:
                 notify_systemd("WATCHDOG=1")
+                due_s = now_s + NOTICE_EVERY_S
             self.node.beat()
             for runtime in self.node.volumes.running():
                 runtime.tick()
