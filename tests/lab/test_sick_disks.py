@@ -140,6 +140,17 @@ def test_a_slow_disk_is_fenced_while_this_node_reads_it(lab):
     assert_legs_equal(lab)
 
 
+def test_a_degraded_mirror_is_not_interrupted_while_the_third_host_restarts_hactl(lab):
+    primary, third = server(lab), lab.hosts["n3"]
+    inject("hang-disk", primary)
+    wait_until(lambda: state_of(lab, primary) == "stale, unreachable", "the leg to be dropped", every_s=1)
+    logged = len(primary.console())
+    third.sh("systemctl stop hactl-nodewatch hactld", timeout_s=60)
+    primary.sh("for n in $(seq 8); do date >/srv/v1/probe && sync /srv/v1/probe && sleep 1 || exit; done", timeout_s=60)
+    assert "node=n3 alive->overdue" in (log := primary.console()[logged:]) and "serving->" not in log
+    serve(lab, print)
+
+
 def test_a_comparison_repairs_a_sector_from_the_other_leg_and_its_result_outlasts_a_move(lab):
     primary, backup = servers(lab)
     spoil(backup, sector := write_marked_file(primary), heals=True)
