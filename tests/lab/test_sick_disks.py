@@ -81,6 +81,7 @@ def spoil(node, sector, *, heals):
 def test_a_drill_is_valid_and_leaves_equal_legs(lab, name):
     server(lab).sh("echo 0 | tee /sys/block/dm-*/queue/iostats")  # Tuning tools do this.
     assert_valid(lab, name)
+    assert sorted(server(lab).sh("cat /sys/class/iscsi_session/*/recovery_tmo").split()) == ["0", "0", "10"]
     assert_legs_equal(lab)
 
 

@@ -6,8 +6,10 @@ Other transports keep the I/O until their own timeouts expire.
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
@@ -21,6 +23,7 @@ _log = logging.getLogger(__name__)
 
 _ATTEMPTS, _ATTEMPT_S = 3, 1.5
 _POLL_S = 0.05
+_RESTORE_EVERY_S = 1.0
 NOTES = Path("/run/hactl/aborts")
 """The usual replacement timeout of each session whose I/O is being aborted."""
 
@@ -44,14 +47,21 @@ def abort_io(volume: str, disk: str, released: Callable[[], bool], after_s: floa
 
 
 def undo_interrupted_aborts() -> None:
-    """Restores the timeouts that an earlier hactld of this boot left at 0. It must run before the first abort."""
+    """Restores the timeouts that an earlier hactld of this boot left at 0."""
     for note in NOTES.glob("session*"):
-        with suppress(OSError):  # The session has ended.
-            _restore_timeout(note.name, note.read_text())
+        _restore_timeout(note.name, note.read_text())
 
 
 def _restore_timeout(session: str, seconds: str) -> None:
-    (_initiator.SESSIONS / session / "recovery_tmo").write_text(seconds)
+    """The kernel refuses this until the session has logged in again, so it is repeated in the background."""
+    try:
+        (_initiator.SESSIONS / session / "recovery_tmo").write_text(seconds)
+    except OSError as error:
+        if error.errno != errno.ENOENT:  # The session still exists.
+            again = threading.Timer(_RESTORE_EVERY_S, _restore_timeout, (session, seconds))
+            again.daemon = True
+            again.start()
+            return
     (NOTES / session).unlink(missing_ok=True)
 
 

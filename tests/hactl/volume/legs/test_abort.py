@@ -1,4 +1,7 @@
+import errno
 import shutil
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -37,6 +40,16 @@ def test_only_the_dropped_disk_fails_at_once_and_only_during_the_reset(session, 
     if shared:
         (session / "device/target1/1:0:0:1/scsi_device").mkdir(parents=True)
     assert abort(monkeypatch, lambda: settings(session)) == [during]
+    assert settings(session) == ["120", "running"] and not list(_abort.NOTES.glob("*"))
+
+
+def test_the_timeout_is_restored_after_the_next_login(session, monkeypatch):
+    monkeypatch.setattr(_abort.threading, "Timer", timer := Mock())
+    with monkeypatch.context() as failed:
+        abort(monkeypatch, lambda: failed.setattr(Path, "write_text", Mock(side_effect=OSError(errno.EBUSY, "busy"))))
+    assert settings(session) == ["0", "running"] and timer.return_value.start.called
+    _, restore, arguments = timer.call_args.args
+    restore(*arguments)
     assert settings(session) == ["120", "running"] and not list(_abort.NOTES.glob("*"))
 
 
