@@ -41,7 +41,7 @@ def idle() -> Iterator[Cluster]:
 def cluster(idle: Cluster) -> Cluster:
     """Three nodes that serve one volume, and report nothing."""
     idle.start()
-    run(idle, 4000)
+    run(idle, 4000 + DOUBT_MS)  # A cold start ends an outage of unknown length, which stays named for this long.
     assert [complaints(host) for host in idle.hosts.values()] == [[], [], []]
     return idle
 
