@@ -9,6 +9,7 @@ from hactl.volume.steps.turns import Turns
 from .test_storage import run, running
 
 pytestmark = pytest.mark.sim
+STARTING = (VolumePhase.ACQUIRING, VolumePhase.MOUNTING, VolumePhase.EXPORTING)
 
 
 def runtimes(host):
@@ -27,8 +28,8 @@ def test_the_volumes_of_a_lost_node_start_two_at_a_time():
         lost.crash()
         for _ in range(1500):
             run(cluster, 2)
-            phases = [runtime.machine.phase for runtime in runtimes(other)]
-            most = max(most, sum(phase in (VolumePhase.MOUNTING, VolumePhase.EXPORTING) for phase in phases))
+            phases = [runtime.machine.phase for runtime in runtimes(other) if not runtime.queued]
+            most = max(most, sum(phase in STARTING for phase in phases))
         assert most == 2 and served(cluster) == list(cluster.volumes)
 
 
