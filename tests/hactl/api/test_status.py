@@ -177,6 +177,12 @@ def test_a_volume_wanted_stopped_is_stopped_and_no_problem() -> None:
     assert (state.volumes[0].state, state.volumes[0].problems) == ("stopped", ())
 
 
+def test_a_stop_is_doubted_until_the_other_nodes_have_reported_their_orders():
+    seen = facts(n1=node(volume(wanted="stopped")), n2=replace(node(), report=None), n3=node())
+    state = typed_status(placement.decide(PlacementPlan(), seen), **seen.nodes)
+    assert "it may have been started" in state.volumes[0].problems[0]
+
+
 def test_a_node_that_an_administrator_fenced_is_named_whether_it_is_on_or_off() -> None:
     fenced = "an administrator fenced it, so it serves nothing until `hactl unfence n3`"
     for member, reasons in ((node(revoked=True), (fenced,)), (gone(), ("unreachable", fenced))):
