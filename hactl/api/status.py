@@ -82,7 +82,7 @@ def cluster_status(
         volume = _volume(name, facts, plan)
         doubts = list(_doubts(volume, view, view_is_current, catching_up))
         if volume.wanted == Wanted.STOPPED and not (informed and view.quorum and view.leader):
-            doubts.append(f"it may have been started, because {view.me} has not heard from the whole cluster")
+            doubts.append(f"it may have been started, because {view.me} lacks current reports of other nodes")
         volumes.append(replace(volume, problems=(*volume.problems, *doubts)))
     votes = count_votes(view, config.cluster)
     state = ClusterStatus(
