@@ -76,6 +76,7 @@ class MirroredDisk(FencedDisk):
     ask_host: Callable[[str], Coroutine[Any, Any, bool]] | None = None
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     _keeper: MirrorKeeper | None = None
+    _limited: MirrorKeeper | None = None
     _comparisons: Comparisons | None = None
     _aborting: dict[str, threading.Thread] = field(default_factory=dict)
     _logged: set[str] = field(default_factory=set)
@@ -235,9 +236,14 @@ class MirroredDisk(FencedDisk):
 
     def assemble(self) -> None:
         self.keeper.assemble()
-        if any(map(is_local, self.keeper.handle.proposed.wwids)):
-            self.device.limit_dirty_pages()
+        self._limit_dirty_pages(self.keeper)
         threading.Thread(target=self._admit_first_write, args=[self.keeper], daemon=True).start()
+
+    def _limit_dirty_pages(self, keeper: MirrorKeeper) -> None:
+        """An earlier release may have assembled the mirror, and its first local disk may join while it is served."""
+        if self._limited is not keeper and any(map(is_local, keeper.handle.proposed.wwids)) and self.device.assembled():
+            self.device.limit_dirty_pages()
+            self._limited = keeper
 
     def _admit_first_write(self, keeper: MirrorKeeper) -> None:
         """Spares the mount the wait for the guard's next round, which also handles any error."""
@@ -344,6 +350,7 @@ class MirroredDisk(FencedDisk):
                 line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
                 _log.log(NOTICE, line, self.volume, action)
             copy = keeper.tend()
+            self._limit_dirty_pages(keeper)
             if (comparisons := self._comparisons) and comparisons.keeper is keeper:
                 comparisons.tend()
             return replace(copy, bytes_per_s=0, left_s=None) if copy and keeper.rescue.lost else copy
