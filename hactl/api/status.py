@@ -80,9 +80,7 @@ def cluster_status(
     volumes = []
     for name in facts.volumes():
         volume = _volume(name, facts, plan)
-        doubts = list(_doubts(volume, view, view_is_current, catching_up))
-        if volume.wanted == Wanted.STOPPED and not (informed and view.quorum and view.leader):
-            doubts.append(f"it may have been started, because {view.me} lacks current reports of other nodes")
+        doubts = _doubts(volume, view, catching_up, view_is_current=view_is_current, informed=informed)
         volumes.append(replace(volume, problems=(*volume.problems, *doubts)))
     votes = count_votes(view, config.cluster)
     state = ClusterStatus(
@@ -136,7 +134,9 @@ def _state_directory_problems(state: ClusterStatus) -> Iterator[str]:
         yield f"/var/lib/hactl is full on {', '.join(full)}: votes and epochs are still stored, but no other state"
 
 
-def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up: Collection[str]) -> Iterator[str]:
+def _doubts(
+    volume: VolumeStatus, view: View, catching_up: Collection[str], *, view_is_current: bool, informed: bool
+) -> Iterator[str]:
     """The problems of a volume that follow from the state of the cluster, or from what this node has missed."""
     if volume.wanted == Wanted.STARTED and volume.ready and not (view.quorum and view.leader):
         yield "it cannot fail over until a leader is elected"
@@ -146,6 +146,8 @@ def _doubts(volume: VolumeStatus, view: View, view_is_current: bool, catching_up
         yield f"its state may be outdated, because {volume.server} receives no heartbeats from {view.me}"
     if not view_is_current:
         yield f"its state is unknown, because {view.me} has no current view of the cluster"
+    if volume.wanted == Wanted.STOPPED and not (informed and view.quorum and view.leader):
+        yield f"it may have been started, because {view.me} lacks current reports of other nodes"
 
 
 def _missing(volume: str, *, informed: bool) -> str:
