@@ -49,7 +49,10 @@ def abort_io(volume: str, disk: str, released: Callable[[], bool], after_s: floa
 def undo_interrupted_aborts() -> None:
     """Restores the timeouts that an earlier hactld of this boot left at 0."""
     for note in NOTES.glob("session*"):
-        _restore_timeout(note.name, note.read_text())
+        try:
+            _restore_timeout(note.name, str(int(note.read_text())))
+        except (OSError, ValueError) as error:
+            _log.warning("the replacement timeout of iSCSI %s cannot be restored: %s", note.name, error)
 
 
 def _restore_timeout(session: str, seconds: str) -> None:

@@ -59,3 +59,10 @@ def test_the_next_hactld_restores_the_timeout_after_a_kill(session, monkeypatch,
     monkeypatch.setattr(_abort, "NOTES", left)
     _abort.undo_interrupted_aborts()
     assert settings(session) == ["120", "running"]
+
+
+def test_an_unreadable_note_does_not_stop_hactld(session, caplog):
+    _abort.NOTES.mkdir(exist_ok=True)
+    (_abort.NOTES / session.name).write_bytes(b"\xff")
+    _abort.undo_interrupted_aborts()
+    assert settings(session) == ["120", "running"] and "cannot be restored" in caplog.text
