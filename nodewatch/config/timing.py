@@ -14,7 +14,7 @@ WATCHDOG_TICK_MS = 1000
 POWER_RUNS = 3
 """Runs of a fence agent until a node's power is known to be off: status, off, status."""
 ANSWER_MS = 100
-"""A node that loses hactld or its lease takes no more requests for so long before it closes its gates, and answers
+"""A node that is about to lose its lease takes no more requests for so long before it closes its gates, and answers
 those that run. No value of `Timing` can be wrong for it: nothing is renewed then (R4), and R9 may end it sooner."""
 REGRACE_MS = 1500
 """Clients that were cut off from nfsd for this long need a new grace period. An idle Linux client is silent for up to
@@ -62,6 +62,12 @@ class Timing:
     def shut_ms(self) -> int:
         """R9: how old the newest acknowledged heartbeat may be before a node that runs shuts its own gates."""
         return min(self.lease_ms, self.overdue_ms + self.heartbeat_ms)
+
+    @property
+    def finish_ms(self) -> int:
+        """How long running requests may take once hactld is lost. A host that may pause for longer also answers more
+        slowly. The limit is below `REGRACE_MS`, so that a hactld which recovers meanwhile can keep its nfsd."""
+        return min(max(ANSWER_MS, self.overdue_ms // 8), 1000)
 
     @property
     def shut_guard_ms(self) -> int:
@@ -244,8 +250,8 @@ class Timing:
             f"{self.daemon_restart_ms} in whole seconds after it should have stopped; fed once a second until then"
         )
         hang = (
-            f"no keepalive for daemon_hang_ms = {self.daemon_hang_ms}, then at most {ANSWER_MS} to finish running "
-            "requests"
+            f"no keepalive for daemon_hang_ms = {self.daemon_hang_ms}, then at most {self.finish_ms} to finish "
+            "running requests"
         )
         rows = [TimingRow("detect", best, self.overdue_ms, silence)]
         if witness:
@@ -260,7 +266,7 @@ class Timing:
             TimingRow("gate of a cut-off node closes", least_gate, self.shut_ms, cut),
             TimingRow("gate of a stopped node watch closes", least_gate, self.lease_ms, gate),
             TimingRow(
-                "gate of a hung daemon closes", self.daemon_hang_ms - beat, self.daemon_hang_ms + ANSWER_MS, hang
+                "gate of a hung daemon closes", self.daemon_hang_ms - beat, self.daemon_hang_ms + self.finish_ms, hang
             ),
             TimingRow("watchdog resets who cannot stop", (self.watchdog_s - 1) * 1000, self.watchdog_s * 1000, reset),
         ]

@@ -2,7 +2,7 @@
 
     closed --renewed--> open --renewed--> open
     open --hactld is lost, or R9 is near--> open, takes no requests --renewed--> open
-                                                                   --ANSWER_MS or R9--> closed by us
+                                                                   --finish_ms or R9--> closed by us
     open --closed by us | its kernel lifetime ran out--> closed
 Latched: stays shut whatever the lease says, until hactld registers it anew after this node was restored.
 Expired: stays shut whatever the lease says, until hactld registers it with a newer nfsd (`closures.py`).
@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from nodewatch.config.timing import ANSWER_MS, Timing
+from nodewatch.config.timing import Timing
 from nodewatch.lease.closures import Closure
 
 GateState = Literal["open", "closed"]
@@ -176,7 +176,7 @@ class Gates:
             return ()
         found = tuple(volume for volume, gate in self.held.items() if now_ms < self._open_until_ms(gate))
         if found:
-            self.closes_ms = min(now_ms + ANSWER_MS, shut_by_ms)
+            self.closes_ms = min(now_ms + self.timing.finish_ms, shut_by_ms)
             self._cut(self.held, now_ms)
         return found
 
