@@ -76,6 +76,8 @@ class RawDisk:
         self._wwid = wwid
         self._reader = -1
         self._writer = -1
+        self.answered_s = 0.0
+        """The monotonic time at which the last read succeeded."""
 
     def read_at(self, offset: int, length: int) -> bytes:
         """Fewer bytes where the disk ends."""
@@ -84,6 +86,7 @@ class RawDisk:
         # an anonymous mapping begins at a page, which O_DIRECT wants for 4096-byte sectors
         with mmap.mmap(-1, length) as buffer, RawDisk.around_io(self._reader, length, False):
             got = os.preadv(self._reader, [buffer], offset)
+            self.answered_s = time.monotonic()
             return bytes(buffer[:got])
 
     def read_unaligned(self, offset: int, length: int) -> bytes:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from typing import Any, TypeVar
 
+from fencing.devices._disk import RawDisk
 from fencing.mirror.quorum import Lane
 from fencing.port import Lun
 
@@ -14,6 +15,8 @@ T = TypeVar("T")
 LINGER_S = 0.3
 """For the rest, once enough have answered. A leg that misses a takeover by that catches up afterwards."""
 GIVE_UP_S = 10.0
+"""A needed member may be silent for this long. A commit takes about ten requests, so a slow disk gets it for each."""
+SLOW_TASK_S = 60.0
 
 
 class Lanes:
@@ -23,6 +26,7 @@ class Lanes:
         self._lun = lun
         self._threads: dict[tuple[Lane, str], ThreadPoolExecutor] = {}
         self._last: dict[tuple[Lane, str], Future[Any]] = {}
+        self._opened: dict[str, Lun] = {}
 
     def __call__(
         self, lane: Lane, wwids: Iterable[str], task: Callable[[Lun], T], enough: Callable[[Mapping[str, T]], bool]
@@ -30,7 +34,7 @@ class Lanes:
         answers: dict[str, T] = {}
         errors: dict[str, Exception] = {}
         unasked, running = set(wwids), dict[Future[T], str]()
-        deadline_s = time.monotonic() + GIVE_UP_S
+        deadline_s, latest_s = time.monotonic() + GIVE_UP_S, time.monotonic() + SLOW_TASK_S
         while True:
             # Nothing is queued behind a task that hangs, and that is waited for only if its member is needed.
             busy = {wwid: last for wwid in unasked if (last := self._last.get((lane, wwid))) and not last.done()}
@@ -40,6 +44,10 @@ class Lanes:
                 busy, deadline_s = {}, min(deadline_s, time.monotonic() + LINGER_S)
             awaited = [*running, *busy.values()]
             done = wait(awaited, max(0, deadline_s - time.monotonic()), FIRST_COMPLETED).done if awaited else set()
+            if not done and awaited and lane is Lane.LABELS and not enough(answers):
+                deadline_s = min(latest_s, max(map(self._answered_s, [*running.values(), *busy])) + GIVE_UP_S)
+                if time.monotonic() < deadline_s:
+                    continue
             if not done:
                 return answers, errors
             for each in done.intersection(running):
@@ -52,8 +60,16 @@ class Lanes:
     def _start(self, lane: Lane, wwid: str, task: Callable[[Lun], T]) -> Future[T]:
         if (lane, wwid) not in self._threads:
             self._threads[lane, wwid] = ThreadPoolExecutor(1, lane.value)
-        started = self._last[lane, wwid] = self._threads[lane, wwid].submit(lambda: task(self._lun(wwid)))
+        started = self._last[lane, wwid] = self._threads[lane, wwid].submit(lambda: task(self._open(wwid)))
         return started
+
+    def _open(self, wwid: str) -> Lun:
+        self._opened[wwid] = lun = self._lun(wwid)
+        return lun
+
+    def _answered_s(self, wwid: str) -> float:
+        lun = self._opened.get(wwid)
+        return lun.labels.answered_s if lun and isinstance(lun.labels, RawDisk) else 0.0
 
     def idle(self, wwid: str) -> bool:
         return all(self._last[lane, wwid].done() for lane in Lane if (lane, wwid) in self._last)

@@ -176,7 +176,8 @@ class MirrorKeeper:
             if self._held_since_s is not None and now_s - self._held_since_s >= HOLD_S:
                 raise self._lose(error.what) from error
             raise
-        self._committed_s, self._held_since_s = now_s, None
+        # The pause counts from the end, because a leg can return only between two commits.
+        self._committed_s, self._held_since_s = self.handle.ports.clock(), None
         silent = self.handle.behind()
         self._labelled_s = {wwid: self._labelled_s.get(wwid, now_s) for wwid in silent}
 

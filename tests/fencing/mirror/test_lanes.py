@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import threading
 from contextlib import closing
+from types import SimpleNamespace
 
+import pytest
+
+from fencing.devices._disk import RawDisk
+from fencing.mirror import _lanes
 from fencing.mirror._lanes import Lanes
 from fencing.mirror.quorum import Lane
 
@@ -24,3 +29,22 @@ def test_a_member_that_hangs_is_waited_for_only_if_it_is_needed() -> None:
         threading.Timer(0.05, thawed.set).start()
         answers, errors = ask(Lane.KEYS, "01x", task, lambda some: len(some) > 2)
         assert answers == {"0": 0, "1": 1} and isinstance(errors["x"], ValueError)
+
+
+@pytest.mark.parametrize(("working_s", "waited_s"), [(0, 10), (25, 30), (1000, 60)])
+def test_a_needed_member_is_waited_for_while_its_disk_answers(monkeypatch, working_s, waited_s):
+    clock, disk, begun, thawed = [0.0], RawDisk("", ""), threading.Event(), threading.Event()
+
+    def wait(futures, timeout_s, when):
+        begun.wait(60)
+        clock[0] += timeout_s
+        if clock[0] < working_s:
+            disk.answered_s = clock[0]
+        return SimpleNamespace(done=set())
+
+    monkeypatch.setattr(_lanes, "wait", wait)
+    monkeypatch.setattr(_lanes, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    with closing(Lanes(lambda wwid: SimpleNamespace(labels=disk))) as ask:
+        ask(Lane.LABELS, "0", lambda lun: begun.set() or thawed.wait(60), bool)
+        thawed.set()
+    assert clock == [waited_s]

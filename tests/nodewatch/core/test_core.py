@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from nodewatch import events as ev
-from nodewatch.config.timing import ANSWER_MS
+from nodewatch.config.timing import ANSWER_MS, Timing
 from nodewatch.core.revocation import UNHEARD_PATIENCE_MS
 from nodewatch.core.state import UNDELIVERED
 from nodewatch.decode import structure
@@ -141,6 +141,13 @@ def test_running_requests_are_answered_before_a_gate_closes_that_yields() -> Non
         (ev.RefuseRequests, 0),
         (ev.CloseGates, ANSWER_MS),
     ]
+
+
+def test_running_requests_get_longer_on_hosts_that_may_pause():
+    sim = Simulation(3, exact_kernels=0.0, timing=Timing(overdue_ms=2400, lease_ms=3300))
+    sim.run_until(15_000)
+    wanted = ev.YieldWanted(now_ms=sim.nodes[1].clock(), yielded=True)
+    assert effects_of(sim, wanted) == [(ev.RefuseRequests, 0), (ev.CloseGates, 300)]
 
 
 def test_a_gate_that_has_begun_to_close_is_closed_though_hactld_is_back() -> None:
