@@ -27,6 +27,8 @@ _SILENCING = (
     *("stop-node", "reboot", "reboot-and-wait", "shut-down"),
 )
 """Faults after which a node no longer renews the lease of another."""
+_OF_DISK = ("fail-disk", "hang-disk", "spoil-disk", "unplug-disk")
+"""Faults that take a local disk away. A slow disk still works."""
 REGRACE_MS = 1500
 """nfsd is restarted once its floating IP has been blocked for this long (REGRACE_MS in
 nodewatch/config/timing.py)."""
@@ -129,7 +131,19 @@ def cause_of(history: RunHistory, server: str, since_ms: float, until_ms: float)
         return last
     kills = (mark for mark in done if mark.what == f"kill {server}")
     killed = next((kill for kill in kills if not served_again(history, kill, until_ms)), None)
-    return killed or _loss_of_quorum(history, server, since_ms, until_ms)
+    return killed or _loss_of_quorum(history, server, since_ms, until_ms) or _loss_of_disks(history, since_ms, until_ms)
+
+
+def _loss_of_disks(history: RunHistory, since_ms: float, until_ms: float) -> Mark | None:
+    """Returns the fault that left only one of a mirror's three local disks. The server has lost its storage then."""
+    last: dict[str, str] = {}
+    for mark in sorted(history.marks, key=lambda mark: mark.at_ms):
+        if mark.kind == "fault" and mark.at_ms <= until_ms and mark.node in history.nodes.values():
+            last[mark.node] = mark.what.partition(" ")[0]
+            lost = [fault for fault in last.values() if fault in (*_OF_DISK, "kill", "pause", "cut-storage")]
+            if len(lost) > 1 and set(lost) & set(_OF_DISK) and mark.at_ms > since_ms:
+                return mark
+    return None
 
 
 def _loss_of_quorum(history: RunHistory, server: str, since_ms: float, until_ms: float) -> Mark | None:
