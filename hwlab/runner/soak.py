@@ -130,6 +130,8 @@ def draw(
     if number % ORDER_EVERY:
         possible = kinds(several_paths=several_paths, client_network=client_network, local_disks=local_disks)
         chosen = choose(rng, possible, OF_DISK if number % DISK_EVERY == 1 else ())
+        if local_disks:  # The oldest release does not support them, so the manual rules that downgrade out.
+            chosen = [(kind.replace("oldest-release", "previous-release"), role) for kind, role in chosen]
         steps, titles = disturbance(rng, chosen), []
         steps[0]["start"] = True
     else:

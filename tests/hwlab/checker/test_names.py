@@ -154,9 +154,13 @@ def test_a_server_that_was_cut_off_and_begins_anew_has_forgotten_its_answers(his
 
 
 @pytest.mark.parametrize(
-    ("faults", "wrong"), [(("cut n2", "kill n3"), 0), (("cut n2",), 1), (("cut n2", "heal n2", "kill n3"), 1)]
+    ("faults", "wrong"),
+    [
+        *[(("cut n2", "kill n3"), 0), (("cut n2",), 1), (("cut n2", "heal n2", "kill n3"), 1)],
+        *[(("hang-disk n1", "unplug-disk n2"), 0), (("hang-disk n1",), 1), (("slow-disk n1", "unplug-disk n2"), 1)],
+    ],
 )
-def test_a_server_that_loses_both_other_nodes_is_cut_off_too(history, faults, wrong):
+def test_a_server_that_loses_both_other_nodes_or_two_disks_is_cut_off_too(history, faults, wrong):
     marks = [Mark(at_ms=FAULT_MS + n, what=what, kind="fault", node=what[-2:]) for n, what in enumerate(faults)]
     assert len(list(judge_names(replace(cut_and_back(history), marks=tuple(marks)), Judgement()))) == wrong
 
