@@ -151,7 +151,7 @@ def start(hosts: Sequence[Remote], files: dict[Path, str]) -> None:
     on_all(hosts, lambda host: host.run(INSTALL_UNITS))
     for path, content in files.items():
         on_all(hosts, lambda host, path=path, content=content: host.put(path, content))  # type: ignore[misc]
-    on_all(hosts, lambda host: host.run("systemctl enable --now hactl-nodewatch hactld"))
+    on_all(hosts, lambda host: host.run("systemctl enable --now hactl-nodewatch hactld", timeout_s=START_S))
     click.echo(f"  configured and started {', '.join(host.target for host in hosts)}")
 
 
