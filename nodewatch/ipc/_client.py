@@ -28,6 +28,7 @@ DEFAULT_SOCKET = "/run/hactl/nodewatch.sock"
 MAX_BODY_BYTES = 60_000
 _MAX_PACKET = 262_144
 _MAX_QUEUE = 1024
+_PACKETS_AT_ONCE = 16
 
 
 class NodeWatchUnreachable(Exception):
@@ -197,17 +198,22 @@ class NodeWatchClient:
         self._flush()
 
     def _readable(self) -> None:
-        if self._socket is None:
-            return
-        try:
-            packet = self._buffer[: self._socket.recv_into(self._buffer)]
-        except BlockingIOError:
-            return
-        except OSError:
-            packet = bytearray()
-        if not packet:
-            self._lost()
-            return
+        """With one packet for each pass of the event loop, an overloaded hactld would fall ever further behind."""
+        for _ in range(_PACKETS_AT_ONCE):
+            if self._socket is None:
+                return
+            try:
+                packet = self._buffer[: self._socket.recv_into(self._buffer)]
+            except BlockingIOError:
+                return
+            except OSError:
+                packet = bytearray()
+            if not packet:
+                self._lost()
+                return
+            self._take(packet)
+
+    def _take(self, packet: bytearray) -> None:
         message = json.loads(packet)
         if message["t"] == "view":
             self.view = structure(View, message)
