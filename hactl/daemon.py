@@ -56,21 +56,21 @@ from hactl.storage_checks.local_disks.watch import CHECK_DISKS_S, LocalDiskWatch
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.storage_checks.results import PreflightResults
-from hactl.volume.clients import LOOK_EVERY_S, Clients, agents
-from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes
 from hactl.volume.health.helper_check import CHECK_HELPERS_S, HelperCheck
 from hactl.volume.health.state_check import StateCheck
-from hactl.volume.health.upkeep import POLL_EVERY_S, PathWatch
 from hactl.volume.inventory import Inventory
 from hactl.volume.local import NodeContext
 from hactl.volume.record import Records
+from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.legs._abort import undo_interrupted_aborts
 from hactl.volume.storage.local_disks._backing import Backing
 from hactl.volume.storage.local_disks.service import LocalDisks
-from hactl.volume.storage.nvme_notices import NvmeNotices
 from hactl.volume.timeline import HostClock
+from hactl.volume.upkeep.clients import LOOK_EVERY_S, Clients, agents
+from hactl.volume.upkeep.nvme_notices import NvmeNotices
+from hactl.volume.upkeep.polling import POLL_EVERY_S, PathWatch
 from nodewatch._host import NOTICE, notify_systemd, start_logging
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 

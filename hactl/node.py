@@ -35,7 +35,6 @@ from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
 from hactl.errors import HaError
 from hactl.storage_checks.local_disks.watch import LocalDiskWatch
-from hactl.volume.gate import GateKeeper
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.helper_check import HelperCheck
 from hactl.volume.health.state_check import StateCheck
@@ -43,6 +42,7 @@ from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, VolumePhase, VolumeStep
+from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms

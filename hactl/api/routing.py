@@ -53,10 +53,10 @@ from hactl.protocol.volumes import (
 from hactl.storage_checks.local_disks.watch import PATH_ACTIONS
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, PreflightRelay
 from hactl.volume import admin
-from hactl.volume.clients import Clients
 from hactl.volume.health.expected import unreported
 from hactl.volume.storage.erasure.rules import NeededDisks, needed_by_labels, with_local_disks
 from hactl.volume.storage.sets import LunSet
+from hactl.volume.upkeep.clients import Clients
 from nodewatch.decode import structure
 
 R = TypeVar("R")

@@ -66,7 +66,7 @@ class ClientCounts(FromAnyRelease):
     cloned: tuple[str, ...] = ()
     """The first of the client identities that several hosts use, each with their addresses."""
     none_returned: tuple[str, ...] = ()
-    """The first of the awaited clients, if none has returned in time (`Absence` in `volume/health/reclaim.py`)."""
+    """The first of the awaited clients, if none has returned in time (`Absence` in `volume/steps/reclaim.py`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

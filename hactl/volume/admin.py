@@ -23,12 +23,12 @@ from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.codec import convert
 from hactl.protocol.volumes import SnapshotRow
+from hactl.volume.changes import mirror_rules
+from hactl.volume.changes.interface import OLDER_RELEASE, LunRequest
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import changed_label, with_settings
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.steps.executor import repair_advice
-from hactl.volume.storage.changes import mirror_rules
-from hactl.volume.storage.changes.interface import OLDER_RELEASE, LunRequest
 from hactl.volume.storage.fenced_disk import HandleLost
 
 _log = logging.getLogger(__name__)

@@ -18,13 +18,15 @@ from fencing.errors import some
 from fencing.label import Disk, Label
 from hactl.cluster.messages import ORDER_NONE, VolumeReport
 from hactl.volume import state_machine
-from hactl.volume.health import upkeep
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import HOLDING, GateExpired, VolumePhase
 from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.disks import Disks
+from hactl.volume.storage.mirrored import MirroredDisk
 from hactl.volume.storage.sets import LunSet
+from hactl.volume.upkeep.mirror import run_keeper
+from hactl.volume.upkeep.polling import poll
 from hactl.volume.wiring import make_volume
 from nodewatch.ipc.view import View
 
@@ -208,9 +210,10 @@ class Inventory:
             )
             for run in runs:
                 volume.runtime.launch(run)
-        self.node.background.start(upkeep.poll(volume))
+        self.node.background.start(poll(volume))
         volume.tasks.append(asyncio.create_task(volume.monitor.run()))
-        volume.tasks += volume.storage.start_tasks(volume.runtime.executor, self.node.background)
+        if isinstance(disk := volume.storage.disk, MirroredDisk):
+            volume.tasks.append(asyncio.create_task(run_keeper(disk, volume.runtime.executor, self.node)))
         self.found(label.volume, volume.runtime)
 
     def standing_by(self) -> dict[str, tuple[str, ...]]:

@@ -20,15 +20,15 @@ from hactl.errors import RequestRefused
 from hactl.protocol.codec import convert
 from hactl.protocol.metrics import VolumeCondition
 from hactl.volume import state_machine
-from hactl.volume.gate import GateKeeper
+from hactl.volume.changes.interface import LunChanges
 from hactl.volume.health.monitor import HealthMonitor
-from hactl.volume.health.verdict import REPAIRABLE
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
+from hactl.volume.state_machine.verdict import REPAIRABLE
 from hactl.volume.steps.executor import repair_advice
+from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
-from hactl.volume.storage.changes.interface import LunChanges
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.redundancy import PathCount

@@ -16,8 +16,6 @@ from hactl.background import Background
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
 from hactl.volume import state_machine
-from hactl.volume.health.backoff import Backoff
-from hactl.volume.health.verdict import REPORT_MS
 from hactl.volume.state_machine import (
     DOUBT_MS,
     SPACE_RETRY_MS,
@@ -31,7 +29,9 @@ from hactl.volume.state_machine import (
     VolumePhase,
     VolumeStep,
 )
+from hactl.volume.state_machine.backoff import Backoff
 from hactl.volume.state_machine.phases import Leaving
+from hactl.volume.state_machine.verdict import REPORT_MS
 from hactl.volume.steps.executor import Executor
 from hactl.volume.steps.turns import Turns
 from nodewatch._host import NOTICE

@@ -14,6 +14,10 @@ from fs._service import VolumeService
 from fs.address.links.parents import names_on
 from hactl.cluster.messages import OrderNumber
 from hactl.config.local_disks import is_local
+from hactl.volume.changes.adopted import AdoptedChanges
+from hactl.volume.changes.interface import LunChanges
+from hactl.volume.changes.lun_set import LunSetChanges
+from hactl.volume.changes.mirror import MirrorChanges
 from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
@@ -21,14 +25,10 @@ from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import Volume
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.adopted import AdoptedDisk, AdoptedStorage, mapping_of
-from hactl.volume.storage.changes.adopted import AdoptedChanges
-from hactl.volume.storage.changes.interface import LunChanges
-from hactl.volume.storage.changes.lun_set import LunSetChanges
-from hactl.volume.storage.changes.mirror import MirrorChanges
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.local_disks._write_cache import always_flush
-from hactl.volume.storage.mirrored import MirroredDisk, MirrorStorage, device_of, guard_interval_s
+from hactl.volume.storage.mirrored import MirroredDisk, MirrorStorage, device_of
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import Timeline
 
@@ -94,7 +94,6 @@ def _make_storage(
             listed=lambda: node.devices,
             open=_open,
             site=site,
-            guard_every_s=guard_interval_s(node.config.cluster.timing.heartbeat_ms),
             is_own=node.is_own_disk,
             ask_host=node.writes_ended,
         )

@@ -15,8 +15,8 @@ from fs.health.faults import ServiceCheck
 from hactl.cluster.placement import decision, effects, revocation, safety
 from hactl.cluster.placement.effects import Cause, Give, Release, Revoke, SwitchOff
 from hactl.config.directives import Directives
-from hactl.volume.gate import GateKeeper
 from hactl.volume.steps.executor import Executor
+from hactl.volume.steps.gate import GateKeeper
 from nodewatch.config.options import POWER, RESERVATION
 from nodewatch.config.timing import Timing
 from nodewatch.lease.closures import Closure

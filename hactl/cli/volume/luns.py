@@ -36,6 +36,7 @@ from hactl.protocol.status import ClusterStatus, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, trial
+from hactl.volume.changes.mirror_rules import withdrawn_voters
 from hactl.volume.offline.disks import (
     geometry_of_leg,
     label_on,
@@ -48,7 +49,6 @@ from hactl.volume.offline.disks import (
 )
 from hactl.volume.offline.recovery import Cancellation, LostLunReplacement
 from hactl.volume.offline.rules import refuse_servable, refuse_startable
-from hactl.volume.storage.changes.mirror_rules import withdrawn_voters
 
 GROW_S = 620.0
 """hactld itself ends the attempt a little earlier."""

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field, replace
 
 from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.volume.health.link_watch import LinkWatch
-from hactl.volume.health.verdict import REPORT_MS, Health, HealthVerdict
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
+from hactl.volume.state_machine.verdict import REPORT_MS, Health, HealthVerdict
 from nodewatch._host import NOTICE
 
 _log = logging.getLogger(__name__)

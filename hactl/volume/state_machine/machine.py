@@ -33,7 +33,7 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      still does when it ends is undone by rule 4; what it still writes, the disk refuses. So the gate of a volume that
      was withdrawn is closed beside the running step (`CLOSE`): at once, or, if clients are still being answered, after
      `STALL_MS` without progress.
- 10. A broken service (`health/verdict.py`) is repaired behind a closed gate, and opened again under rules 2 and 3. It
+ 10. A broken service (`verdict.py`) is repaired behind a closed gate, and opened again under rules 2 and 3. It
      stays closed while the client network is down: clients cannot renew their NFS leases then, so rule 3 must apply,
      counted from `Tenure.cut_off_ms`. To repair a lost mount, the node leaves the volume and takes it again.
  11. Rule 6 blocks the address only to spare clients I/O errors. As long as the kernel lets I/O wait for the disk, there

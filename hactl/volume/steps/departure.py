@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Protocol, TypeVar
 
 from fs._service import VolumeService
-from hactl.volume.gate import GateKeeper
 from hactl.volume.state_machine import VolumeStep
+from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.idle_wait import UPKEEP_S, IdleWait
 from hactl.volume.timeline import Timeline
 

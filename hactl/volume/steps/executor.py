@@ -26,12 +26,12 @@ from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
 from fs.nfs.load.statistics import NfsLoad
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
-from hactl.volume.gate import GateKeeper
-from hactl.volume.health.full_pool import NO_SPACE, Refusals
-from hactl.volume.health.reclaim import ReclaimWatch
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
 from hactl.volume.steps.activity import ThreadActivity
 from hactl.volume.steps.departure import Departure
+from hactl.volume.steps.full_pool import NO_SPACE, Refusals
+from hactl.volume.steps.gate import GateKeeper
+from hactl.volume.steps.reclaim import ReclaimWatch
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from fs._service import VolumeService
 from hactl.errors import HaError
-from hactl.volume.gate import GateKeeper
-from hactl.volume.health.reclaim import AWAITED_NAMED
+from hactl.volume.steps.gate import GateKeeper
+from hactl.volume.steps.reclaim import AWAITED_NAMED
 from hactl.volume.timeline import Timeline
 
 LOOK_S = 0.1

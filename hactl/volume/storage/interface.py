@@ -6,7 +6,6 @@ the volume moves, so the kind of a `VolumeStorage` never changes.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -19,8 +18,6 @@ from fs.kernel.record import Room
 from fs.model import DEFAULT_VERSIONS, VolumeSpec
 from fs.nfs import grace
 from fs.stack import Stack
-from hactl.background import Background
-from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.kinds import LUN_SET, StorageKind, kind_of
 from hactl.volume.storage.sets import LunSet
@@ -46,10 +43,6 @@ class VolumeStorage:
     def fits(self, label: Label) -> bool:
         """Returns whether the label describes this kind of storage."""
         return kind_of(label) is self.kind
-
-    def start_tasks(self, executor: Executor, background: Background) -> list[asyncio.Task[None]]:
-        """Starts the work that this storage needs until the volume is dropped."""
-        return []
 
     def refresh(self, found: LunSet | None) -> None:
         """Takes the result of a scan; None means that no LUN of the volume was found."""

@@ -7,8 +7,7 @@ import errno
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -31,10 +30,8 @@ from fs.mount._file_system import FileSystem, MirrorDevice
 from fs.mount.mirror.model import CopyProgress
 from fs.nfs.clients import printable
 from fs.stack import Stack
-from hactl.background import Background
 from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
-from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.keeper import MirrorKeeper
@@ -49,13 +46,7 @@ from nodewatch._host import NOTICE
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
-GUARDS_PER_REPAIR = 5
 FIRST_WRITE_S = 1.0
-
-
-def guard_interval_s(heartbeat_ms: int) -> float:
-    """A host that needs slow heartbeats cannot afford ten checks a second either."""
-    return min(max(heartbeat_ms / 2000, 0.1), 0.5)
 
 
 def device_of(label: Label) -> MirrorDevice:
@@ -71,17 +62,17 @@ class MirroredDisk(FencedDisk):
     listed: Callable[[], Mapping[str, str]]
     open: Callable[[Mapping[str, str]], tuple[Lun, ...]]
     site: str
-    guard_every_s: float = 0.1
     is_own: Callable[[str], bool] = lambda wwid: False
     ask_host: Callable[[str], Coroutine[Any, Any, bool]] | None = None
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
+    acquired: asyncio.Event = field(default_factory=asyncio.Event)
+    """It is set whenever this node becomes the owner."""
     _keeper: MirrorKeeper | None = None
     _limited: MirrorKeeper | None = None
     _comparisons: Comparisons | None = None
     _aborting: dict[str, threading.Thread] = field(default_factory=dict)
     _logged: set[str] = field(default_factory=set)
     _unfenced: dict[str, str] = field(default_factory=dict)
-    _owning: asyncio.Event = field(default_factory=asyncio.Event)
     _luns: dict[tuple[str, int], Lun] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -160,7 +151,7 @@ class MirroredDisk(FencedDisk):
             writes_ended=self._writes_ended,
         )
         self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
-        self._loop.call_soon_threadsafe(self._owning.set)
+        self._loop.call_soon_threadsafe(self.acquired.set)
 
     def _abort(self, wwid: str, after_s: float) -> None:
         """A leg that is being aborted is not attached again, or its new I/O would look like the old."""
@@ -187,6 +178,10 @@ class MirroredDisk(FencedDisk):
     def keeper(self) -> MirrorKeeper:
         if self._keeper is None:
             raise HandleLost(f"volume {self.volume}: this node does not own it")
+        return self._keeper
+
+    @property
+    def keeper_if_owned(self) -> MirrorKeeper | None:
         return self._keeper
 
     def acquire(self) -> Sequence[StepTime]:
@@ -329,47 +324,17 @@ class MirroredDisk(FencedDisk):
             _log.error("volume=%s mirror: %s; see `hactl status`", self.volume, line)
         self._logged = lines
 
-    async def keep(self, executor: Executor, background: Background) -> None:
-        """Runs the keeper whenever this node owns the volume, until it is cancelled."""
-        thread = ThreadPoolExecutor(1, f"guard-{self.volume}")
-        if self.volume in self.records.held():  # also if the volume is only to be left
-            with suppress(Exception):
-                await executor.on_disk(self.verify)
-
-        async def guard(keeper: MirrorKeeper) -> None:
-            try:
-                await self._loop.run_in_executor(thread, keeper.guard)
-            except LostRace:
-                if self._keeper is keeper:
-                    await executor.silence()
-                    await self._loop.run_in_executor(thread, keeper.abandon)
-
-        def look_after(keeper: MirrorKeeper) -> CopyProgress | None:
-            self._log_troubles()
-            if action := self.device.cancel_foreign_action():
-                line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
-                _log.log(NOTICE, line, self.volume, action)
-            copy = keeper.tend()
-            self._limit_dirty_pages(keeper)
-            if (comparisons := self._comparisons) and comparisons.keeper is keeper:
-                comparisons.tend()
-            return replace(copy, bytes_per_s=0, left_s=None) if copy and keeper.rescue.lost else copy
-
-        async def tend(keeper: MirrorKeeper) -> None:
-            self.copy = await executor.on_service(lambda _: look_after(keeper))
-
-        async def repeat(what: str, work: Callable[[MirrorKeeper], Awaitable[None]], every_s: float) -> None:
-            while True:
-                with background.attempt(f"{what} the mirror of volume {self.volume}"):
-                    if self._keeper is not None:
-                        await work(self._keeper)
-                    else:
-                        self._owning.clear()
-                await self._owning.wait()
-                await asyncio.sleep(every_s)
-
-        repairing = repeat("repairing", tend, self.guard_every_s * GUARDS_PER_REPAIR)
-        await asyncio.gather(repeat("guarding", guard, self.guard_every_s), repairing)
+    def resync_legs(self, keeper: MirrorKeeper) -> CopyProgress | None:
+        """Brings legs back and compares them. It may wait for a write that the guard holds."""
+        self._log_troubles()
+        if action := self.device.cancel_foreign_action():
+            line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
+            _log.log(NOTICE, line, self.volume, action)
+        copy = keeper.tend()
+        self._limit_dirty_pages(keeper)
+        if (comparisons := self._comparisons) and comparisons.keeper is keeper:
+            comparisons.tend()
+        return replace(copy, bytes_per_s=0, left_s=None) if copy and keeper.rescue.lost else copy
 
 
 class MirrorStorage(VolumeStorage):
@@ -377,9 +342,6 @@ class MirrorStorage(VolumeStorage):
 
     kind = MIRRORED
     disk: MirroredDisk
-
-    def start_tasks(self, executor: Executor, background: Background) -> list[asyncio.Task[None]]:
-        return [asyncio.create_task(self.disk.keep(executor, background))]
 
     def _identity(self, luns: LunSet) -> object:
         return luns.label.volume_uuid

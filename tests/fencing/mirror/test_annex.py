@@ -12,8 +12,8 @@ from fencing.mirror.annex import Annex, Branch, LegFault
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.cluster.messages import ORDER_NONE
 from hactl.errors import RequestRefused
+from hactl.volume.changes import mirror_rules
 from hactl.volume.record import Held, Records
-from hactl.volume.storage.changes import mirror_rules
 
 from .test_members import mirror
 

@@ -14,9 +14,9 @@ from hactl.background import Background
 from hactl.cluster import _fence_agent
 from hactl.cluster.messages import ClientsRequest
 from hactl.errors import RequestRefused
-from hactl.volume import clients
-from hactl.volume.clients import Clients
 from hactl.volume.state_machine import VolumePhase
+from hactl.volume.upkeep import clients
+from hactl.volume.upkeep.clients import Clients
 from nodewatch.config.options import Agent
 from nodewatch.config.parser import parse_config
 from tests.hactl.volume.fake_service import FakeService

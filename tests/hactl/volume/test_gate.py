@@ -11,7 +11,7 @@ import pytest
 
 from fs.model import GateMessages
 from hactl.errors import HaError
-from hactl.volume.gate import GateKeeper
+from hactl.volume.steps.gate import GateKeeper
 
 MESSAGES = GateMessages(fd=3, renew=b"", close=b"", refuse=b"", admit=b"", attach=b"", stay=b"")
 
@@ -63,7 +63,7 @@ def test_an_expired_gate_concerns_only_the_nfsd_that_ran_behind_it(monkeypatch):
     watch.view.gates_expired, watch.view.made_ms = ("v1",), 50_000
     keeper = GateKeeper(watch, wait_s=30.0)
     assert asyncio.run(keeper.open("v1", MESSAGES)) is False
-    monkeypatch.setattr("hactl.volume.gate.clock_ms", lambda: 50_000)
+    monkeypatch.setattr("hactl.volume.steps.gate.clock_ms", lambda: 50_000)
     keeper.nfsd_started("v1")
     assert not keeper.expired("v1")
     watch.view.made_ms = 52_500
@@ -86,5 +86,5 @@ def test_with_an_older_node_watch_any_closure_counts_as_too_long():
 
 @pytest.mark.parametrize(("now_ms", "admits"), [(1000, True), (25_000, False)])
 def test_an_old_view_does_not_show_that_clients_get_through(monkeypatch, now_ms, admits):
-    monkeypatch.setattr("hactl.volume.gate.clock_ms", lambda: now_ms)
+    monkeypatch.setattr("hactl.volume.steps.gate.clock_ms", lambda: now_ms)
     assert GateKeeper(nodewatch(v1="open"), wait_s=30.0).admits("v1") is admits

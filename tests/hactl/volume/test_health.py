@@ -3,9 +3,9 @@
 import pytest
 
 from fs.health.faults import ServiceCheck, ServiceFault
-from hactl.volume.health import backoff, verdict
-from hactl.volume.health.backoff import Backoff
-from hactl.volume.health.verdict import Health
+from hactl.volume.state_machine import backoff, verdict
+from hactl.volume.state_machine.backoff import Backoff
+from hactl.volume.state_machine.verdict import Health
 
 START_MS = 1_000_000
 

@@ -20,7 +20,7 @@ from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Crash
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import Cancelled
-from hactl.volume.storage.changes import lun_set, mirror_rules
+from hactl.volume.changes import lun_set, mirror_rules
 from tests.fencing.conftest import label_for
 from tests.hactl.volume.test_lun_change import (
     NEW,

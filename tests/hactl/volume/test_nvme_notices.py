@@ -7,8 +7,8 @@ import pytest
 
 from fencing.errors import NotDelivered
 from hactl.volume import state_machine
-from hactl.volume.storage import nvme_notices
-from hactl.volume.storage.nvme_notices import NvmeNotices
+from hactl.volume.upkeep import nvme_notices
+from hactl.volume.upkeep.nvme_notices import NvmeNotices
 
 
 class Runtime:

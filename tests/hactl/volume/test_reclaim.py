@@ -7,7 +7,7 @@ import pytest
 from fs.nfs import clients
 from fs.nfs.tracking.recorded import Recorded
 from hactl.cluster.history.forecast import reclaimed
-from hactl.volume.health.reclaim import ReclaimWatch
+from hactl.volume.steps.reclaim import ReclaimWatch
 
 
 class Server:

@@ -21,8 +21,8 @@ from hactl.cluster.messages import ORDER_NONE
 from hactl.errors import RequestRefused
 from hactl.protocol import changes
 from hactl.volume import admin
+from hactl.volume.changes import interface, mirror, mirror_rules
 from hactl.volume.local import LocalVolume
-from hactl.volume.storage.changes import interface, mirror, mirror_rules
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.wiring import make_volume
 from tests.fencing.conftest import CLUSTER, label_for

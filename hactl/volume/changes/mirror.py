@@ -17,8 +17,8 @@ from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import AddLeg, ChangeLuns, Compared, LegRepair, ZeroBlocks
 from hactl.protocol.codec import convert
-from hactl.volume.storage.changes import mirror_rules
-from hactl.volume.storage.changes.interface import LunChanges, LunRequest, size_if_empty
+from hactl.volume.changes import mirror_rules
+from hactl.volume.changes.interface import LunChanges, LunRequest, size_if_empty
 from hactl.volume.storage.mirrored import MirrorStorage
 
 

@@ -7,7 +7,7 @@ from typing import NoReturn
 
 from fencing.label import Label
 from hactl.errors import RequestRefused
-from hactl.volume.storage.changes.interface import LunChanges, LunRequest
+from hactl.volume.changes.interface import LunChanges, LunRequest
 
 
 class AdoptedChanges(LunChanges):

@@ -20,9 +20,9 @@ from fs.mount._file_system import Assembly
 from fs.stack import KINDS, Stack
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import AddLeg, RemoveLeg
-from hactl.volume.storage.changes.interface import OLDER_RELEASE, LunRequest, size_if_empty
-from hactl.volume.storage.changes.mirror import LegChanges
-from hactl.volume.storage.changes.mirror_rules import under_way
+from hactl.volume.changes.interface import OLDER_RELEASE, LunRequest, size_if_empty
+from hactl.volume.changes.mirror import LegChanges
+from hactl.volume.changes.mirror_rules import under_way
 from hactl.volume.storage.fenced_disk import HandleLost
 
 LUN_BYTES_MIN = 20 * MIB

@@ -1,0 +1,1 @@
+"""The periodic work on the volumes of this node."""
