@@ -26,9 +26,7 @@ from typing import Any, NoReturn
 from fencing.devices._disk import RawDisk
 from fs.address._floating_ip import watch_links
 from fs.mount._file_system import own_io
-from hactl.api.drivers.luns import ChangeDriver
-from hactl.api.drivers.reboots import RebootDriver
-from hactl.api.errands import Errands, systemctl
+from hactl.api.errands import Errands
 from hactl.api.handlers import Handlers
 from hactl.api.metrics import TakeoverCounts
 from hactl.api.recent_log import RecentLog
@@ -68,7 +66,7 @@ from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.legs._abort import undo_interrupted_aborts
 from hactl.volume.storage.local_disks._backing import Backing
-from hactl.volume.storage.local_disks.service import ADDRESSES_S, LocalDisks
+from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.timeline import HostClock
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, Clients, agents
 from hactl.volume.upkeep.nvme_notices import NvmeNotices
@@ -112,7 +110,6 @@ class Hactld:
         )
         self.node: Node = self._build_node(config, clock, messenger, takeovers)
         self.router: Router = self._build_router(messenger)
-        self._change_driver = ChangeDriver(node=self.node, router=self.router)
         self._witness = Witness(
             config=config,
             records=self.node.records,
@@ -130,7 +127,6 @@ class Hactld:
             takeovers=takeovers,
             recent_log=recent_log,
         )
-        self._reboot_driver = RebootDriver(node=self.node, state=self.handlers.state, systemctl=systemctl)
         nodewatch.on_view = self.node.on_view
         nodewatch.on_message = messenger.take
         nodewatch.on_witness = self._witness.on_order
@@ -167,7 +163,6 @@ class Hactld:
             link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
             is_own_disk=lambda wwid: self.node.local_disks.is_own(wwid),
-            uses_local_disks=lambda: self.node.local_disks.is_server(),
             writes_ended=lambda wwid: self.router.writes_ended(wwid),
             turns=make_turns(),
         )
@@ -175,7 +170,6 @@ class Hactld:
             config=config,
             clock=clock,
             boot=boot,
-            host_boot=boot_id()[:13],
             nodewatch=nodewatch,
             background=background,
             records=records,
@@ -223,8 +217,6 @@ class Hactld:
     def _directed(self) -> None:
         self.node.dirty.set()
         self.node.local_disks.on_directives()
-        self._change_driver.due.set()
-        self._reboot_driver.due.set()
 
     def _record_names(self) -> list[str]:
         return [*self.node.volumes.seen, *([RECORD] if self._witness.luns else [])]
@@ -344,9 +336,6 @@ class Hactld:
         paths = PathWatch(node.volumes.seen)
         work = [
             node.local_disks.run(),
-            self._change_driver.run(),
-            self._reboot_driver.run(),
-            repeat("checking the addresses of local disks", node.local_disks.check_addresses, ADDRESSES_S),
             repeat("testing the storage paths", node.disk_watch.check_paths, CHECK_DISKS_S),
             repeat("checking the devices of local disks", node.disk_watch.check_devices, CHECK_DISKS_S),
             repeat("restoring disk paths", paths.bring_back, REPEAT_S),
