@@ -231,6 +231,7 @@ class MirroredDisk(FencedDisk):
 
     def assemble(self) -> None:
         self.keeper.assemble()
+        self._limited = None  # A new device has no limit yet.
         self._limit_dirty_pages(self.keeper)
         threading.Thread(target=self._admit_first_write, args=[self.keeper], daemon=True).start()
 
