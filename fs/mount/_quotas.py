@@ -21,6 +21,7 @@ from fs.kernel._libc import PROJECT_INHERIT, project_of, set_attributes
 from fs.rules.table import PROJECTS, project_for
 
 STEP_S = 0.3
+"""Long work returns after this time, so that a planned move need not wait for all of it."""
 _SET_QUOTA, _NEXT_QUOTA = 0x80000802, 0x80000902
 """QCMD(Q_SETQUOTA or Q_GETNEXTQUOTA, PRJQUOTA) of quotactl(2)."""
 _QUOTA = struct.Struct("=Q16xQ32xII")

@@ -1,7 +1,7 @@
 """Snapshots of a volume on LVM: which there are, how much space one gets, and which make room for it. Pure.
 
 They are LVM's classic ones. Each has space of its own, into which device-mapper copies what the volume is about to
-overwrite. One that runs full is lost, and the volume goes on. `thin/` has the snapshots for every kind of storage.
+overwrite. One that runs full is lost, but the volume still works. `thin/` has the snapshots for every kind of storage.
 
 A snapshot is called after the second in which it was made, in UTC. What has such a name and is no snapshot was left by
 a node that failed while it made or removed one.

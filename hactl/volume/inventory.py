@@ -119,7 +119,8 @@ class Inventory:
                 self._add(luns, before)
         for name, volume in list(self.seen.items()):
             if volume.label.volume_uuid not in ours and not volume.runtime.machine.holding and self._has_left(volume):
-                _log.info("volume=%s was removed, or is no longer meant for this node", name)
+                removed = self.node.is_removed(volume.label.volume_uuid)
+                _log.info("volume=%s %s", name, "was removed" if removed else "has no leg on this node")
                 self.seen.pop(name).drop()
                 self.node.changed()
             else:

@@ -71,7 +71,13 @@ def test_a_full_volume_is_served_unconverted_and_an_interrupted_conversion_loses
     assert_all_there(client, writer.end()["acknowledged"])
     assert_intact(client, "v1")
     assert_intact(client, "v1", f"v1/.snapshots/{create(node)}")
+    node.sh("umount -l /srv/v1/export/.snapshots && touch /srv/v1/export/.snapshots/other")
     assert "is clean" in stopped(node, "v1", "check v1", "set v1 --mount-options prjquota")
+    wait_until(lambda: "see no .snapshots" in str(volumes(node)["v1"]["problems"]), "the status to say so", every_s=1)
+    client.sh("rm /mnt/v1/.snapshots/other")
+    wait_until(lambda: node.sh("ls /srv/v1/export/.snapshots"), "the snapshots to appear", every_s=1)
+    client.sh("umount /mnt/v1")
+    mount(client, "10.77.1.50", "v1")
 
 
 def test_a_restarted_hactld_ends_the_freeze_and_keeps_the_snapshots_visible(node, client):
@@ -225,8 +231,12 @@ def test_a_database_that_was_writing_starts_from_the_backup_and_at_the_second_si
     follow(other, receive)
     before = start_database(node, "/srv/v1/db", new=True)
     node.sh(f"{POSTGRES} pgbench -n -c 2 -R 5 -T 3000 >/dev/null 2>&1 &")
+    node.sh("for _ in 1 2 3; do hactl volume snapshot create v1; done", timeout_s=120)
+    names = "hactl volume snapshot list v1 | cut -d' ' -f1"
+    kept = node.sh(f"hactl volume snapshot schedule v1 none >/dev/null; {names}")
     for script in (*back_up, copy):
         follow(node, script)
+    assert node.sh(names) == kept
     node.sh("pgrep pgbench")
     wait_until(lambda: all(map(volumes(node)["v1"]["backups"].get, ("restic", "offsite"))), "both successes")
     stop_database(node)
@@ -237,6 +247,7 @@ def test_a_database_that_was_writing_starts_from_the_backup_and_at_the_second_si
     other.sh("rm -r /srv/v1/db/global /srv/v1/export/sub")  # An interrupted copy would leave a mixture, too.
     for script in take_over:
         follow(other, script)
+    other.sh("test ! -e /srv/v1/.hactl-accepts-v1")
     assert start_database(other, "/srv/v1/db") > before
     mount(client, "10.77.1.60", "v1")
     assert_intact(client, "v1")

@@ -187,7 +187,7 @@ class ThinPool:
                 self._change(partial(Catalog.forgetting, device=device))
 
     def make_room(self) -> None:
-        """Removes the oldest snapshots while the pool is low. A commit may free enough blocks by itself."""
+        """Removes the oldest snapshots while the pool is low. A commit alone may free enough blocks."""
         self._delete_unlisted()
         while self._is_low() and self._is_low(commit=True) and self.catalog.snapshots:
             self._change(self._without_oldest)

@@ -13,6 +13,7 @@ from fs.errors import NotPossible, Tolerated
 from fs.kernel import _device, _libc, mountinfo
 from fs.model import VolumeSpec
 from fs.mount._mount import SRV
+from fs.mount._quotas import STEP_S
 from fs.mount._snapshots import Snapshots
 from fs.mount.snapshots import PoolUsage, Snapshot, made_unix_s
 from fs.mount.thin._pool import ACTIVE, ThinPool
@@ -21,8 +22,6 @@ from fs.mount.thin.schedule import SnapshotSchedule
 from fs.stack import Stack
 
 _FITRIM, _TRIM_BYTES = 0xC0185879, 1 << 30
-STEP_S = 0.3
-"""Long work returns after this time, so that a planned move need not wait for all of it."""
 
 
 class ThinSnapshots(Snapshots):

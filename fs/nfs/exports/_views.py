@@ -48,34 +48,45 @@ class SnapshotViews:
         self._export, self._file = export, run / VIEW_PATHS
         self._table = ExportTable(())
         self._shelves: dict[str, _Shelf] = {}
+        self._paths: dict[str, str] = {}
         self._keys: dict[str, str] = {}
         self._shown: dict[str, Path] = {}
 
     def open(self, served: ServedExports) -> ServedExports:
         """Follows a new tree, or adopts what an earlier hactld has mounted."""
         self.close()
-        self._table, self.trouble, self._keys = served.table, "", {}
+        self._table, self._keys = served.table, {}
         if not served.table.plain or not served.table.exports:
             _detach(str(self._export / DIRECTORY))
-        for path, node in served.nodes.items():
-            if (export := served.table.at(node)) is None or export.directory is None:
-                continue
-            try:
-                self._shelves[node] = shelf = _mount_shelf(path)
-            except OSError as error:
-                if error.errno not in (*OF_ONE_EXPORT, errno.ENOTEMPTY):
-                    raise
-                self.trouble = f"clients of {node} see no {DIRECTORY} ({error.strerror}); fix that, and move the volume"
-                continue
-            self._register(shelf.path, SnapshotView.of(node, node), None)
+        exports = ((path, node, served.table.at(node)) for path, node in served.nodes.items())
+        self._paths = {node: path for path, node, export in exports if export and export.directory is not None}
+        self._mount_shelves()
         self._publish()
         self.show()
         self._forget_others()
         return replace(served, views=self.views)
 
+    def _mount_shelves(self) -> bool:
+        """Returns whether an export has got one."""
+        before, trouble = len(self._shelves), ""
+        for node in sorted(self._paths.keys() - self._shelves.keys()):
+            try:
+                self._shelves[node] = shelf = _mount_shelf(self._paths[node])
+            except OSError as error:
+                if error.errno not in (*OF_ONE_EXPORT, errno.ENOTEMPTY):
+                    raise
+                trouble = f"clients of {node} see no {DIRECTORY} ({error.strerror}); it appears when that is fixed"
+            else:
+                self._register(shelf.path, SnapshotView.of(node, node), None)
+        self.trouble = trouble
+        return len(self._shelves) > before
+
     def show(self, *, hide: bool = False) -> bool:
         """Returns whether the kernel's caches must be flushed."""
         snapshots = {} if hide else self._mounts()
+        if not hide and self._mount_shelves():
+            self._shown = {}
+            self._publish()
         for name in snapshots.keys() - self._shown.keys():
             for node, shelf in self._shelves.items():
                 self._add(node, shelf, name, snapshots[name] / self._export.name)
@@ -136,7 +147,7 @@ class SnapshotViews:
 
     def close(self) -> None:
         """The mounts stay."""
-        shelves, self._shelves, self._shown = self._shelves, {}, {}
+        shelves, self._shelves, self._shown, self._paths = self._shelves, {}, {}, {}
         for shelf in shelves.values():
             os.close(shelf.descriptor)
 
