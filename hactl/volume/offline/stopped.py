@@ -95,7 +95,9 @@ class StoppedVolume:
         if features := mount_options.features(self.luns.label.fstype, settings.mount_options or ()):
             with self._checker() as (checker, before_write):
                 checker.enable(features, before_write)
-        with self._owned(change=partial(changed_label, settings)):
+        # The check has raised the epoch, which the nodes may have reported by now.
+        current = self.find(self.name, self.cluster, self.state, self.say, force=self.force) if features else self
+        with current._owned(change=partial(changed_label, settings)):
             pass
 
     def check(self, *, repair: bool, discard_log: bool) -> tuple[CheckOutcome, int]:

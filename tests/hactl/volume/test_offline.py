@@ -90,6 +90,16 @@ def test_the_stop_of_a_volume_that_no_node_holds_reaches_the_label(storage: Stor
     assert (storage.label("a").wanted, storage.label("a").epoch) == ("stopped", 5)
 
 
+def test_quotas_are_enabled_although_the_nodes_report_the_epoch_of_that_step(storage, monkeypatch):
+    def enable(*_):
+        storage.state = StopState(epoch=storage.label("a").epoch)
+
+    storage.add(replace(STARTED, fstype="ext4"))
+    monkeypatch.setattr(stopped.Checker, "enable", enable)
+    storage.find().change(ChangeSettings(volume="v1", mount_options=("prjquota",)))
+    assert storage.label("a").mount_options == ("prjquota",) and storage.state.epoch == 5
+
+
 def test_a_leg_stays_if_the_other_leg_has_just_vanished(tmp_path):
     changes = Mock(listed=lambda: {"a": str(tmp_path / "gone")}, layout=lambda: LunLayout(wwids=("a", "b", "w")))
     changes.storage.disk.label = mirror(COMPLETE, COMPLETE)
