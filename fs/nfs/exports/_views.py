@@ -84,7 +84,7 @@ class SnapshotViews:
     def show(self, *, hide: bool = False) -> bool:
         """Returns whether the kernel's caches must be flushed."""
         snapshots = {} if hide else self._mounts()
-        if not hide and self._mount_shelves():
+        if is_late := not hide and self._mount_shelves():  # The recorder may have refused its handles for good.
             self._shown = {}
             self._publish()
         for name in snapshots.keys() - self._shown.keys():
@@ -100,7 +100,7 @@ class SnapshotViews:
         if gone:
             self._publish()
             self._forget_others()
-        return bool(gone)
+        return is_late or bool(gone)
 
     def _add(self, node: str, shelf: _Shelf, name: str, root: Path) -> None:
         """The mounts are put together elsewhere, so that no client sees a nested export without its rules."""
