@@ -85,7 +85,7 @@ def take_message(state: State, event: ev.MessageWanted) -> None:
         state.sending.pending[peer.number] = peer
         if not peer.alive or not peer.outbox.put(event.message, event.now_ms):
             state.lose_messages(1)
-    if not chosen:
+    if not chosen and event.to != "*":
         state.log(f"message to {event.to!r}: no such node", serious=True)
 
 
