@@ -43,7 +43,7 @@ def disk_list(json_wanted: bool) -> None:
 def disk_remove(wwid: str, yes: bool) -> None:
     """Stop sharing a local disk that no volume uses.
 
-    An interrupted `volume add` or `import` can leave such a disk behind. A device keeps its contents, and a
+    An interrupted `volume add`, `import` or `remove` can leave such a disk behind. A device keeps its contents, and a
     mirror witness is deleted.
     """
     row = next((row for row in call(GetDisks()) if row.wwid == wwid.strip().lower()), None)
