@@ -13,7 +13,7 @@ Figures = Mapping[str, Mapping[str, Sequence[float]]]
 # Runs on a host: memory and CPU time of all processes of systemd units, and packets sent, over some seconds. Memory
 # that processes share is divided between them (PSS), so that the figures can be added.
 METER = """
-import glob, json, subprocess, sys, time
+import glob, json, os, subprocess, sys, time
 interface, window_s, *units = sys.argv[1:]
 def sent():
     return int(open(f"/sys/class/net/{interface}/statistics/tx_packets").read())
@@ -22,10 +22,15 @@ def processes(unit):
     main = subprocess.run(argv, capture_output=True, text=True, check=True).stdout.strip()
     groups = glob.glob(f"/sys/fs/cgroup/system.slice/{unit.removesuffix('.service')}.service/cgroup.procs")
     return {main, *(pid for path in groups for pid in open(path).read().split())}
+def read(path):
+    try:
+        return list(open(path))
+    except OSError:  # The process has ended.
+        return []
 def lines(pids, name):
-    return [line.split() for pid in pids for path in glob.glob(f"/proc/{pid}/{name}") for line in open(path)]
+    return [line.split() for pid in pids for path in glob.glob(f"/proc/{pid}/{name}") for line in read(path)]
 def cpu_s(pids):
-    return sum(int(words[0]) for words in lines(pids, "task/*/schedstat")) / 1e9
+    return sum(int(ticks) for words in lines(pids, "stat") for ticks in words[13:17]) / os.sysconf("SC_CLK_TCK")
 def resident_mb(pids):
     return sum(int(words[1]) for words in lines(pids, "smaps_rollup") if words[0] == "Pss:") / 1000
 pids = {unit: processes(unit) for unit in units}

@@ -1,7 +1,6 @@
 """The part `local`: a mirror on local disks, compared with a shared LUN and with DRBD on the same hosts."""
 
 import tempfile
-from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -42,13 +41,17 @@ _PROMOTE_DRBD = "drbdadm wait-connect peer && drbdadm new-current-uuid --clear-b
 _REPLICATING = "cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C "
 
 
+def add_mirror(cluster: BenchCluster) -> None:
+    *servers, third = cluster.nodes
+    legs = [f"{node.name}:{HACTL_DISK}" for node in servers]
+    network = str(cluster.lab.topology.networks[SAN])
+    cluster.add_volume(LOCAL, [], *legs, "--witness", third.name, "--storage-network", network)
+
+
 def measure(measurement: Measurement) -> None:
     with measurement.new_lab("localbench") as lab:
         cluster = BenchCluster(lab, measurement)
-        *servers, third = cluster.nodes
-        legs = [f"{node.name}:{HACTL_DISK}" for node in servers]
-        network = str(lab.topology.networks[SAN])
-        cluster.add_volume(LOCAL, [], *legs, "--witness", third.name, "--storage-network", network)
+        add_mirror(cluster)
         for _ in range(measurement.runs):
             cluster.serve_only([SHARED])
             with cluster.loaded([SHARED]) as feed:
@@ -56,7 +59,7 @@ def measure(measurement: Measurement) -> None:
             cluster.fail_over(FAILOVER, [SHARED])
             cluster.serve_only([LOCAL])
             _measure_pauses(measurement, cluster)
-        _measure_writes(measurement, cluster, servers)
+        measure_writes(measurement, cluster)
 
 
 def _measure_pauses(measurement: Measurement, cluster: BenchCluster) -> None:
@@ -78,9 +81,9 @@ def _measure_pauses(measurement: Measurement, cluster: BenchCluster) -> None:
             events.record(measurement, name, {**run, "problems": run["problems"] + moved})
 
 
-def _measure_writes(measurement: Measurement, cluster: BenchCluster, servers: Sequence[Host]) -> None:
+def measure_writes(measurement: Measurement, cluster: BenchCluster) -> None:
     """Both NFS servers run on the second node, as in the part `throughput`."""
-    secondary, primary = servers
+    secondary, primary = cluster.nodes[:2]
     start_drbd(primary, secondary)
     plain = throughput.start_plain_server(cluster.lab, primary, DRBD_DEVICE)
     if cluster.settled()[LOCAL]["server"] != primary.name:
@@ -89,6 +92,7 @@ def _measure_writes(measurement: Measurement, cluster: BenchCluster, servers: Se
     with events.mounted(cluster.client, [cluster.addresses[LOCAL]]) as [point]:
         mounts = {throughput.HACTL: point, throughput.PLAIN: plain}
         throughput.take_turns(measurement, WRITES, LOADS, primary, cluster.client, mounts)
+    cluster.client.sh('umount "$1"', plain)
     check_drbd(primary)
     after = next(volume for volume in cluster.volumes() if volume["name"] == LOCAL)
     if after["epoch"] != before["epoch"] or degraded(after):
@@ -120,8 +124,11 @@ def check_drbd(primary: Host) -> None:
 
 
 def table(record: BenchRecord) -> list[str]:
-    lines = cases.table(record, (FAILOVER, MOVE, LOCAL_MOVE, *GOALS), GOALS)
-    lines += ["", "| Load | hactl | DRBD | Ratio | Goal |", "|---|---|---|---|---|"]
+    return [*cases.table(record, (FAILOVER, MOVE, LOCAL_MOVE, *GOALS), GOALS), "", *writes_table(record)]
+
+
+def writes_table(record: BenchRecord) -> list[str]:
+    lines = ["| Load | hactl | DRBD | Ratio | Goal |", "|---|---|---|---|---|"]
     for load, ours in record.values.get(f"{WRITES}: {throughput.HACTL}", {}).items():
         drbd = record.of(f"{WRITES}: {throughput.PLAIN}", load)
         cells = (load, spread(ours), spread(drbd), throughput.paired_ratio(ours, drbd), f"{THROUGHPUT_GOAL:g}")

@@ -11,6 +11,8 @@ from hwlab.paths import PROJECT_DIR
 
 RECORD = PROJECT_DIR / "records" / "bench.jsonl"
 PAGE = PROJECT_DIR / "docs" / "measurements.md"
+README = PROJECT_DIR / "README.md"
+"""It repeats the tables for which it has markers."""
 END = "<!-- end of what `make bench` writes -->\n"
 
 TableFunction = Callable[[BenchRecord], list[str]]
@@ -25,6 +27,8 @@ def publish(record: BenchRecord, table: TableFunction) -> None:
     with RECORD.open("a") as file:
         print(json.dumps({**asdict(record), "medians": medians(record.values)}), file=file)
     PAGE.write_text(with_table(PAGE.read_text(), record, table))
+    if begin(record.part) in (text := README.read_text()) and not record.error:
+        README.write_text(with_table(text, record, table))
 
 
 def newest(part: str) -> BenchRecord | None:

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 
-from hwlab.bench import local_disks, page, snapshots, takeover, throughput
+from hwlab.bench import headline, local_disks, page, snapshots, takeover, throughput
 from hwlab.bench.measurement import BenchRecord, Measurement
-from hwlab.bench.pauses import cases, peer
+from hwlab.bench.pauses import cases, many_volumes, peer
 from hwlab.bench.site import cycles, results
 from hwlab.errors import LabError
 from hwlab.paths import LogFunction
@@ -24,15 +24,19 @@ class BenchPart:
 
 
 PARTS = {
+    "headline": BenchPart(measure=headline.measure, table=headline.table),
     "site": BenchPart(measure=cycles.measure, table=results.table),
     "pauses": BenchPart(measure=cases.measure_pauses, table=cases.table),
-    "volumes": BenchPart(measure=cases.measure_volumes, table=cases.table),
+    "volumes": BenchPart(measure=many_volumes.measure_shared, table=many_volumes.table),
+    "many-local": BenchPart(measure=many_volumes.measure_local, table=many_volumes.table),
+    "sixty-four": BenchPart(measure=many_volumes.measure_most, table=many_volumes.table),
     "clients": BenchPart(measure=cases.measure_clients, table=cases.table),
     "peer": BenchPart(measure=peer.measure, table=peer.table),
     "throughput": BenchPart(measure=throughput.measure, table=throughput.table),
     "local": BenchPart(measure=local_disks.measure, table=local_disks.table),
     "snapshots": BenchPart(measure=snapshots.measure, table=snapshots.table),
     "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
+    "service-faults": BenchPart(measure=takeover.measure_service_faults, table=takeover.service_faults_table),
     "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),
 }
 

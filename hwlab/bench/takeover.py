@@ -9,7 +9,7 @@ from hwlab.bench.figures import meter, ratio, spread, whole_hosts
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
-from hwlab.image.package import ensure_oldest
+from hwlab.image.package import ensure_commit, ensure_oldest, ensure_package
 from hwlab.machines.open import open_lab
 from hwlab.machines.protocols import Lab, Stage
 from hwlab.machines.topology import HostRole
@@ -20,6 +20,7 @@ KILL = "kill-primary"
 DRILLS = (KILL, "planned-move", "hang-daemon")
 SERVICE_DRILLS = ("nfsd-stopped",)
 """The last release does not recover from these faults, so it does not play them."""
+FAULT_DRILLS, POLLING_BUILD = ("client-network-down", *SERVICE_DRILLS), "fca23508"
 UNITS = ("hactld", "hactl-nodewatch", "hactl-metrics")
 IDLE_S = 20
 THIS_BUILD, LAST_RELEASE = BUILDS = "this build", "last release"
@@ -42,6 +43,22 @@ def witness_table(record: BenchRecord) -> list[str]:
         "|---|---|---|",
         f"| `{KILL}` | {spread(record.of(WITH_WITNESS))} | {record.valid_runs(WITH_WITNESS)} |",
     ]
+
+
+def measure_service_faults(measurement: Measurement) -> None:
+    for build, release in ((POLLING_BUILD, ensure_commit(POLLING_BUILD)), (THIS_BUILD, ensure_package)):
+        with measurement.new_lab("clientnet") as lab:
+            for drill in FAULT_DRILLS:
+                play(measurement, f"{drill}: {build}", drill, LabStage(lab, release), runs=measurement.runs)
+
+
+def service_faults_table(record: BenchRecord) -> list[str]:
+    lines = [f"| Client pause, ms | This build | {POLLING_BUILD} | Ratio | Valid runs |", "|---|---|---|---|---|"]
+    for drill in FAULT_DRILLS:
+        rows = [f"{drill}: {build}" for build in (THIS_BUILD, POLLING_BUILD)]
+        valid = " and ".join(map(record.valid_runs, rows))
+        lines.append(f"| `{drill}` | {_compared(*map(record.of, rows))} | {valid} |")
+    return lines
 
 
 def measure_release(measurement: Measurement) -> None:

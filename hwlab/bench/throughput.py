@@ -10,6 +10,7 @@ core with the target and the client, so CPU time counts in full. A guest on the 
 
 import json
 import math
+import random
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from statistics import median
@@ -23,6 +24,8 @@ from hwlab.machines.topology import HostRole, LabVolume
 
 HACTL, PLAIN, UNDELEGATED = "hactl", "plain", "plain without delegations"
 PAIRS_PER_RUN = 4
+WRITE_GOAL, PAIRS_MAX = 0.95, 100
+"""Sequential writes on the default file system are repeated until their interval lies on one side of this ratio."""
 LOADS = {
     "write": "Sequential write, MiB/s",
     "read": "Sequential read, MiB/s",
@@ -140,10 +143,14 @@ def _primary(lab: Lab, volume: LabVolume) -> str:
     raise LabError(f"volume {volume.name} is not served")
 
 
-def turns(pair: int, servers: Collection[str]) -> list[str]:
-    """hactl's turn is next to that of each other server. The order alternates, which cancels a drift."""
-    order = [server for server in (UNDELEGATED, HACTL, PLAIN) if server in servers]
-    return order[::-1] if pair % 2 else order
+def turns(servers: Collection[str]) -> list[str]:
+    """A random order keeps the aftermath of one turn from always falling on the same server."""
+    return random.sample(sorted(servers), len(servers))
+
+
+def is_decided(ours: Sequence[float], plain: Sequence[float]) -> bool:
+    interval = _interval(_ratios(ours, plain))
+    return len(ours) >= PAIRS_MAX or (interval is not None and not interval[0] < WRITE_GOAL <= interval[1])
 
 
 def compare(measurement: Measurement, name: str, lab: Lab) -> None:
@@ -155,6 +162,9 @@ def compare(measurement: Measurement, name: str, lab: Lab) -> None:
         mounts[UNDELEGATED] = mounts[PLAIN]
     node.sh('hactl volume move "$1" "$2"', volume.name, node.name)
     take_turns(measurement, name, VOLUMES[name].loads, node, client, mounts)
+    pair = {server: mounts[server] for server in (HACTL, PLAIN)}
+    while name == "ext4" and not is_decided(*(measurement.values[f"{name}: {each}"][LOADS["write"]] for each in pair)):
+        take_turns(measurement, name, ["write"], node, client, pair)
     if _primary(lab, volume) != node.name:
         raise LabError(f"volume {volume.name} failed over during the measurement")
 
@@ -175,8 +185,8 @@ def take_turns(
 
     for server in mounts:  # The first run pays for nfsd's threads, and for memory that the guests have not touched yet.
         run(server)
-    for pair in range(PAIRS_PER_RUN * measurement.runs):
-        for server in turns(pair, mounts):
+    for _ in range(PAIRS_PER_RUN * measurement.runs):
+        for server in turns(mounts):
             rates = run(server)
             measurement.log(f"{name}, {server}: {', '.join(f'{load} {rate:.0f}' for load, rate in rates.items())}")
             for load, rate in rates.items():
@@ -190,18 +200,24 @@ def measure(measurement: Measurement) -> None:
             compare(measurement, name, lab)
 
 
-def paired_ratio(ours: Sequence[float], plain: Sequence[float]) -> str:
-    """The median of the pairs' ratios, and its 95 % confidence interval if there are enough pairs for one.
+def _ratios(ours: Sequence[float], plain: Sequence[float]) -> list[float]:
+    return sorted(one / other for one, other in zip(ours, plain, strict=False))
 
-    The interval assumes no distribution: each ratio lies below the true median with a probability of one half."""
-    ratios = sorted(one / other for one, other in zip(ours, plain, strict=False))
-    if not ratios:
-        return "-"
+
+def _interval(ratios: Sequence[float]) -> tuple[float, float] | None:
+    """It assumes no distribution: each ratio lies below the true median with a probability of one half."""
     count, outside = len(ratios), 0
     while sum(math.comb(count, below) for below in range(outside + 1)) <= 0.025 * 2**count:
         outside += 1
-    interval = f" ({ratios[outside - 1]:.2f} to {ratios[-outside]:.2f})" if outside else ""
-    return f"{median(ratios):.2f}{interval}"
+    return (ratios[outside - 1], ratios[-outside]) if outside else None
+
+
+def paired_ratio(ours: Sequence[float], plain: Sequence[float]) -> str:
+    """The median of the pairs' ratios, and its 95 % confidence interval if there are enough pairs for one."""
+    if not (ratios := _ratios(ours, plain)):
+        return "-"
+    interval = _interval(ratios)
+    return f"{median(ratios):.2f}" + (f" ({interval[0]:.2f} to {interval[1]:.2f})" if interval else "")
 
 
 def table(record: BenchRecord) -> list[str]:

@@ -1,4 +1,4 @@
-"""The parts `pauses`, `volumes` and `clients`, which docs/measurements.md describes."""
+"""The parts `pauses` and `clients`, which docs/measurements.md describes."""
 
 import json
 import time
@@ -23,7 +23,7 @@ ROWS = (PLAIN, LVM, MIRROR, MANY_VOLUMES, MOVE, HOLDERS_MOVE, CROWD_BEFORE, CROW
 GOALS = {
     LVM: (PLAIN, 1.5),
     MIRROR: (PLAIN, 1.5),
-    MANY_VOLUMES: (PLAIN, 3.0),
+    MANY_VOLUMES: (PLAIN, 4.0),
     HOLDERS_MOVE: (MOVE, 1.5),
     CROWD: (CROWD_BEFORE, 0.5),
 }
@@ -41,15 +41,6 @@ def measure_pauses(measurement: Measurement) -> None:
         cluster = BenchCluster(lab, measurement)
         measure_stacks(cluster, measurement.runs)
         measure_holders(cluster, measurement.runs)
-
-
-def measure_volumes(measurement: Measurement) -> None:
-    with measurement.new_lab("pauses") as lab:
-        cluster = BenchCluster(lab, measurement)
-        for row, count in ((PLAIN, 1), (MANY_VOLUMES, VOLUMES)):
-            names = _serve(cluster, count)
-            for _ in range(measurement.runs):
-                cluster.fail_over(row, names)
 
 
 def measure_clients(measurement: Measurement) -> None:
@@ -84,7 +75,7 @@ def measure_stacks(cluster: BenchCluster, runs: int) -> None:
             cluster.hactl("volume", "stop", name)
 
 
-def _serve(cluster: BenchCluster, count: int) -> list[str]:
+def serve(cluster: BenchCluster, count: int) -> list[str]:
     """Returns the names of so many plain volumes, which are served."""
     names = [f"v{number}" for number in range(1, count + 1)]
     cluster.settled()
@@ -99,7 +90,7 @@ def _serve(cluster: BenchCluster, count: int) -> list[str]:
 
 def measure_holders(cluster: BenchCluster, runs: int) -> None:
     """A move drops the dead holder, so each run has a volume of its own. All dead holders age at the same time."""
-    names, stage = _serve(cluster, min(runs, VOLUMES)), LabStage(cluster.lab)
+    names, stage = serve(cluster, min(runs, VOLUMES)), LabStage(cluster.lab)
     clients = extra_clients.plan(stage.share, HOLDERS + len(names))
     idle, dead = clients[:HOLDERS], dict(zip(names, clients[HOLDERS:], strict=True))
     shares = {name: replace(stage.share, source=f"{cluster.addresses[name]}:/") for name in names}

@@ -19,7 +19,7 @@ from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import Feed
 
-FIRST_ADDRESS = 30
+FIRST_ADDRESS = 130
 """Further volumes get their floating IPs from this host number on."""
 
 

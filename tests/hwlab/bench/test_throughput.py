@@ -10,10 +10,13 @@ from hwlab.bench.measurement import BenchRecord
 from hwlab.bench.throughput import HACTL, PLAIN, UNDELEGATED
 
 
-def test_the_servers_take_turns_in_going_first() -> None:
-    orders = [throughput.turns(pair, {HACTL, PLAIN}) for pair in range(3)]
-    assert orders == [[HACTL, PLAIN], [PLAIN, HACTL], [HACTL, PLAIN]]
-    assert throughput.turns(1, {HACTL, PLAIN, UNDELEGATED}) == [PLAIN, HACTL, UNDELEGATED]
+def test_the_servers_take_their_turns_in_every_order() -> None:
+    assert len({tuple(throughput.turns({HACTL, PLAIN, UNDELEGATED})) for _ in range(300)}) == 6
+
+
+def test_writes_are_repeated_until_their_interval_decides():
+    series = [0.9] * 3, [0.9, 1.0] * 10, [0.9] * 20, [1.0] * 20, [0.9, 1.0] * 50
+    assert [throughput.is_decided(ours, [1] * len(ours)) for ours in series] == [False, False, True, True, True]
 
 
 def test_file_creation_is_compared_without_delegations_and_with_them():
