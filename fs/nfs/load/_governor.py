@@ -10,6 +10,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 
 from fs.kernel import _libc
 from fs.kernel._io_stats import io_times
@@ -42,6 +43,8 @@ class Governor:
         """None while nfsd must be left alone."""
         self._waits = NullWaits()
         self._late = False
+        self._ended: int | None = None
+        """At least so many requests had ended at the last sample. nfsd counts a request when it begins."""
 
     def start_threads(self, running: int) -> None:
         """Brings nfsd up to its minimum. A failover starts no more threads than that."""
@@ -54,6 +57,7 @@ class Governor:
         self.stop()
         with self._changing:
             self._woken = woken = threading.Event()
+            self._ended = None
             self._set_limit(None)
             self._watcher = threading.Thread(target=self._watch, args=(woken,), name="load", daemon=True)
             self._watcher.start()
@@ -109,7 +113,13 @@ class Governor:
                 look_in_s = _RETRY_S
 
     def _adjust(self, before: PoolPlan) -> float | None:
-        sample = self._sample()
+        counters = self._counters()
+        if counters and self._ended is not None and before.can_skip(counters.requests - self._ended, time.monotonic()):
+            with self._changing:
+                self._plan = replace(before, flowing_s=time.monotonic()) if self._plan is before else self._plan
+            return before.look_in_s
+        sample = self._sample(counters)
+        self._ended = counters.requests - sample.busy if counters else None
         if not sample.threads:  # Another process stopped nfsd. Only a repair may start it again.
             return None
         plan = before.after(sample)
@@ -131,8 +141,8 @@ class Governor:
             )
         return plan.look_in_s
 
-    def _sample(self) -> PoolSample:
-        threads, counters = self._server.threads(), self._counters()
+    def _sample(self, counters: NfsCounters | None) -> PoolSample:
+        threads = self._server.threads()
         idle, blocked, running = self._threads.states()
         # Threads that an earlier release started are unknown. A late reply suggests that none of them is free.
         unknown = max(0, threads - idle - blocked - running) if self._late and not idle else 0

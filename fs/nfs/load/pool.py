@@ -77,6 +77,11 @@ class PoolPlan:
     def first(cls, minimum: int, threads: int, now_s: float) -> PoolPlan:
         return cls(minimum=minimum, threads=threads, alert_until_s=now_s + ALERT_S, window_s=now_s, flowing_s=now_s)
 
+    def can_skip(self, busy_at_most: int, now_s: float) -> bool:
+        """Returns whether a sample would change nothing. It would read every thread."""
+        is_plain = self.threads == self.minimum and self.limit is None and not self.stuck
+        return is_plain and self.look_in_s == self._interval_s(now_s) and 0 <= 4 * busy_at_most < 3 * self.threads
+
     def after(self, sample: PoolSample) -> PoolPlan:
         now_s, moved = sample.now_s, sample.progress != self.progress
         crowded = 4 * sample.busy >= 3 * sample.threads

@@ -146,3 +146,9 @@ def test_nfs3_calls_are_counted_with_the_operations_of_the_same_name():
 def test_a_wait_falls_into_the_first_bucket_that_holds_it():
     waits = NullWaits().added(0.001).added(0.03).added(9.0)
     assert (waits.counts, waits.total_s) == ((1, 0, 0, 1, 0, 0, 0, 1), pytest.approx(9.031))
+
+
+def test_a_sample_is_skipped_only_if_too_few_requests_have_begun_to_crowd_the_pool():
+    plan = PoolPlan.first(8, 8, 0)
+    assert [plan.can_skip(busy, 1) for busy in (-1, 0, 5, 6)] == [False, True, True, False]
+    assert not plan.can_skip(0, plan.alert_until_s) and not PoolPlan.first(8, 16, 0).can_skip(0, 1)
