@@ -389,7 +389,7 @@ def decode(block: bytes, *, device: str = "label") -> Label | None:
         return _damaged(device, f"its checksum matches, but its content is invalid: {error}")
 
 
-@lru_cache(maxsize=8)
+@lru_cache(maxsize=128)
 def _parse(block: bytes) -> Label:
     """The two copies are usually equal, and each is read several times before it changes."""
     _, version, length, number = _HEADER.unpack_from(block)

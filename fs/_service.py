@@ -147,7 +147,7 @@ class VolumeService:
         """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread.
 
         A changed host setting is restored at once. It is not a fault, because a repair or a move would only do harm."""
-        HOST.restore()
+        HOST.restore_for(self.spec.name)
         return self._inspector.check(served=served)
 
     def trouble(self) -> str:

@@ -25,7 +25,7 @@ from typing import Any, NoReturn
 
 from fencing.devices._disk import RawDisk
 from fs.address._floating_ip import watch_links
-from fs.mount._file_system import own_io
+from fs.mount._file_system import own_io, udev_pauses
 from hactl.api.drivers.commands import RelayedCommands
 from hactl.api.drivers.luns import ChangeDriver
 from hactl.api.drivers.reboots import RebootDriver
@@ -163,6 +163,7 @@ class Hactld:
             gate=gate,
             clock=clock,
             changed=changed,
+            stepped=lambda: self.node.stepped(),
             finished=lambda takeover: replica.record(TAKEOVER, takeover.as_json()),
             forbid=lambda volume, step: self.node.veto_reason(volume, step),
             all_read_labels=lambda label_format: self.node.all_read_labels(label_format),
@@ -223,12 +224,13 @@ class Hactld:
                 background=background,
                 changed=lambda: self.node.dirty.set(),
                 rescan=context.scan_due.set,
+                rest=context.turns.rest,
                 held=lambda: self.node.held_labels(),
             ),
         )
 
     def _directed(self) -> None:
-        self.node.dirty.set()
+        self.node.changed()
         self.node.local_disks.on_directives()
         self._change_driver.due.set()
         self._reboot_driver.due.set()
@@ -403,7 +405,7 @@ class Hactld:
                 due_s = now_s + NOTICE_EVERY_S
             self.node.beat()
             for runtime in self.node.volumes.running():
-                runtime.tick()
+                runtime.beat()
             await asyncio.sleep(BEAT_S)
 
     async def _react(self) -> None:
@@ -473,7 +475,8 @@ async def run_process(run: Callable[[], Coroutine[Any, Any, None]]) -> NoReturn:
     """Ends the process itself: Python would first wait for every thread, even for one that a silent disk blocks."""
     status = 1
     try:
-        await run()
+        with udev_pauses():
+            await run()
         status = 0
     except (HaError, NodeWatchUnreachable) as failed:
         print(f"hactld: {failed}", file=sys.stderr)

@@ -87,6 +87,8 @@ class Node:
     """Something changed, here or on another node: `react` is due."""
     _assign: Assign | None = None
     _reported: Report | None = None
+    _reuses_reports: bool = False
+    """The volumes at rest are described again only after `changed`, and once a second."""
     _held: asyncio.TimerHandle | None = None
     _history: HistoryState = field(default_factory=HistoryState)
     """As it was reported a second ago: an entry more must not cause a report."""
@@ -218,11 +220,15 @@ class Node:
         runtime.feed(LeaseChanged(held=self._lease))
         if self._assign is not None and self._assign.term >= self.view.term:
             self._follow(self._assign, name, runtime)
-        self.dirty.set()
+        self.changed()
 
     # -- what goes out ------------------------------------------------------------------------------------------
 
     def changed(self) -> None:
+        self._reuses_reports = False
+        self.stepped()
+
+    def stepped(self) -> None:
         self.dirty.set()
         if self.config.cluster.watchdog_fences:
             self.beat()  # before a step that begins now: D5 of nodewatch/lease/watchdog.py
@@ -237,6 +243,7 @@ class Node:
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
         self._follow_shutdowns()
+        self._reuses_reports &= not repeat
         self._renew_report()
         if self.leads:
             self._lead(repeat)
@@ -244,11 +251,12 @@ class Node:
     def report_now(self) -> None:
         """A node that gets a reply after this call also has the present report, unless it has missed an update."""
         if self._reported is not None:  # The first report must wait until all volumes are adopted.
+            self._reuses_reports = False
             self._renew_report()
             self._publish()
 
     def _renew_report(self) -> None:
-        report = self._report()
+        report, self._reuses_reports = self._report(), True
         if report != self._reported:
             before, self._reported = self._reported, report
             self.members.add(self.config.me, 0, report)
@@ -306,7 +314,7 @@ class Node:
             without_state=self.view.waits_for is not None,
             unfit=unfit,
             state_full=self.state_check.full,
-            volumes=self.volumes.reports(unfit),
+            volumes=self.volumes.reports(unfit, reuse=self._reuses_reports),
             version=__version__,
             label_format=label.FORMAT,
             history=self._history,

@@ -17,7 +17,7 @@ from fencing.devices import _device_mapper
 from fencing.devices._disk import LABEL_OFFSETS, DiskLabels, size_bytes, wwid
 from fencing.devices._partitions import follow_growth
 from fencing.errors import FencingError, LabelError, LabelProblem
-from fencing.label import MAGIC, Disk
+from fencing.label import MAGIC, Disk, Label
 
 _WHOLE_DISKS = re.compile(r"sd[a-z]+|dm-\d+|nvme\d+n\d+")
 
@@ -28,6 +28,8 @@ def disks() -> list[Disk]:
     context, found = pyudev.Context(), []
     for name in sorted(filter(_WHOLE_DISKS.fullmatch, os.listdir("/sys/block"))):  # udev's own list costs much more
         with contextlib.suppress(OSError, pyudev.DeviceNotFoundError):  # it is gone meanwhile
+            if name.startswith("dm-") and not _device_mapper.is_multipath(name):
+                continue
             if _may_carry_a_volume(pyudev.Devices.from_sys_path(context, f"/sys/block/{name}")):
                 found.append(_listed(f"/dev/{name}"))
     return [disk for disk in found if disk.size_bytes]
@@ -70,6 +72,29 @@ def look_at(device: str) -> Disk:
     return replace(disk, label=found.label, problem=found.damage, size_bytes=size_bytes(device))
 
 
+def look_again(known: Disk) -> Disk:
+    """As `look_at`, for a device that the kernel still lists with the same WWID and size. It reads only the label."""
+    with contextlib.suppress(FencingError), contextlib.closing(DiskLabels(known.device, "")) as labels:
+        if known.wwid and not known.problem and not isinstance(old := known.label, FencingError):
+            found = labels.read()
+            if found is None and old is None:
+                return known
+            if found and old and not found.damage and _place(found.label, known) == _place(old, known):
+                return replace(known, label=found.label)
+    return look_at(known.device)
+
+
+def _place(label: Label, disk: Disk) -> object:
+    return label.volume_uuid, label.epoch, label.wwids, label.size_of(disk.wwid)
+
+
+def device_generation() -> object:
+    """Returns a value that changes whenever the kernel adds, changes or removes any device."""
+    with contextlib.suppress(OSError), open("/sys/kernel/uevent_seqnum", "rb", buffering=0) as counter:
+        return counter.read(64)
+    return object()
+
+
 def _has_other_data(labels: DiskLabels, error: FencingError) -> bool:
     with contextlib.suppress(OSError):
         if isinstance(error, LabelError) and error.problem is LabelProblem.DAMAGED:
@@ -80,7 +105,5 @@ def _has_other_data(labels: DiskLabels, error: FencingError) -> bool:
 def _may_carry_a_volume(device: pyudev.Device) -> bool:
     name = device.sys_name
     if device.properties.get("DM_MULTIPATH_DEVICE_PATH") == "1":
-        return False
-    if name.startswith("dm-") and not _device_mapper.is_multipath(name):
         return False
     return not any(map(_device_mapper.is_multipath, _device_mapper.holders_of(name)))

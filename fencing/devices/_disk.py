@@ -5,9 +5,9 @@ Labels are read and written with O_DIRECT: what counts is what the device has, n
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
-import mmap
 import os
 import stat
 import time
@@ -58,6 +58,13 @@ assert LABEL_OFFSETS[0] + LABEL_BYTES_MAX <= LABEL_OFFSETS[1]
 assert LABEL_OFFSETS[1] + LABEL_BYTES_MAX <= RECORDS_OFFSET
 
 
+def _aligned(length: int) -> memoryview:
+    """Returns a buffer for O_DIRECT. A new mapping for each read would cost more than the read."""
+    room = bytearray(length + BLOCK_BYTES)
+    start = -ctypes.addressof(ctypes.c_char.from_buffer(room)) % BLOCK_BYTES
+    return memoryview(room)[start : start + length]
+
+
 class RawDisk:
     """A whole disk, read and written past the cache, with sectors of up to 4096 bytes. OSError if that fails.
 
@@ -71,7 +78,7 @@ class RawDisk:
     this I/O from that of a file system."""
 
     def __init__(self, device: str, wwid: str) -> None:
-        """Nothing is opened before it is needed; then `wwid` must still be the disk's."""
+        """Nothing is opened before it is needed; then `wwid` must still be the disk's, unless it is empty."""
         self._device = device
         self._wwid = wwid
         self._reader = -1
@@ -83,8 +90,7 @@ class RawDisk:
         """Fewer bytes where the disk ends."""
         if self._reader < 0:
             self._reader = self._open(os.O_RDONLY)
-        # an anonymous mapping begins at a page, which O_DIRECT wants for 4096-byte sectors
-        with mmap.mmap(-1, length) as buffer, RawDisk.around_io(self._reader, length, False):
+        with _aligned(length) as buffer, RawDisk.around_io(self._reader, length, False):
             got = os.preadv(self._reader, [buffer], offset)
             self.answered_s = time.monotonic()
             return bytes(buffer[:got])
@@ -96,7 +102,7 @@ class RawDisk:
 
     def write_at(self, offset: int, data: bytes) -> int:
         """How many bytes were written."""
-        with mmap.mmap(-1, len(data)) as buffer, RawDisk.around_io(self.writer(), len(data), True):
+        with _aligned(len(data)) as buffer, RawDisk.around_io(self.writer(), len(data), True):
             buffer[:] = data
             return os.pwrite(self.writer(), buffer, offset)
 
@@ -116,7 +122,7 @@ class RawDisk:
     def _open(self, flags: int) -> int:
         descriptor = os.open(self._device, flags | os.O_DIRECT | os.O_CLOEXEC)
         try:
-            now = wwid(self._device)
+            now = self._wwid and wwid(self._device)
             if now != self._wwid:
                 raise OSError(errno.ENODEV, f"this device name now refers to disk {now} instead of {self._wwid}")
         except OSError:
@@ -370,6 +376,8 @@ def in_use(device: str) -> str:
     Of a multipath device the partitions are dm devices above it; they alone are no use of it.
     """
     name = os.path.basename(os.path.realpath(device))
+    if not name.startswith("dm-"):
+        return _exclusively_open(name)
     partitions = _device_mapper.partitions_of(name)
     others = sorted(set(_device_mapper.holders_of(name)) - set(partitions.values()))
     if not partitions:

@@ -64,6 +64,14 @@ def legs(label: Label) -> set[str]:
     return set(label.wwids) - having(label, WITNESS)
 
 
+def is_pulse(before: Label, after: Label) -> bool:
+    """Returns whether the labels differ at most by the counters that the owner writes every few seconds."""
+    same_size = len(before.seen) == len(after.seen)
+    return before == after or (
+        same_size and replace(before, seq=after.seq, seen=after.seen, annex=after.annex) == after
+    )
+
+
 def is_whole(label: Label) -> bool:
     """Returns whether the mirror has two complete legs, and no change is in progress."""
     return not (label.joining or label.leaving) and label.states.count(COMPLETE) == len(legs(label)) == 2

@@ -25,7 +25,7 @@ from pyroute2.netlink.rtnl.ifaddrmsg import IFA_F_NODAD, ifaddrmsg
 from fs.address import frames
 from fs.address._defence import Defence
 from fs.address._filters import admission, deadline_filters, hook, refusal, release, remove_deadline, withholding
-from fs.address._link_events import watch_links
+from fs.address._link_events import NetworkEvents, watch_links
 from fs.address._namespace import Link, Namespace, change_link
 from fs.address._peer_file import PeerFile, connected
 from fs.address._probe import host_interfaces, who_has
@@ -78,6 +78,9 @@ class FloatingAddress:
         self._peers_before: frozenset[TcpPeer] = frozenset()
         """The peers of one look earlier, because the last look may have come after nfsd closed all connections."""
         self._calls = Calls()
+        self._events: NetworkEvents | None = None
+        self._is_prepared = self._is_permanent = False
+        """Both were found since the kernel last reported a change in the namespace."""
         self._background = background
         self._defence = Defence(spec.name, background, is_here=self.is_here, announce=self.announce)
         self._gate_socket: socket.socket | None = None
@@ -91,12 +94,22 @@ class FloatingAddress:
 
     def prepare(self) -> bool:
         """Creates the links, and returns whether the floating IP is absent."""
-        self.namespace.make_links(self.spec.interfaces)
-        idle = self.left_s() is None
+        self._follow_events()
+        was_prepared, self._is_prepared, links = self._is_prepared, False, self.namespace.links
+        if not was_prepared:
+            self.namespace.make_links(self.spec.interfaces)
+        idle = was_prepared or self._left_s(self.namespace.netlink) is None
         self.network.prepare(idle=idle)
-        self.admit_requests()
-        self._open_sockets()
+        if not was_prepared or links != self.namespace.links:
+            self.admit_requests()
+            self._open_sockets()
+        self._is_prepared = idle
         return idle
+
+    def _follow_events(self) -> None:
+        self._events = self._events or self.namespace.watch(self.spec.interface.version)
+        if self._events.changed():
+            self._is_prepared = self._is_permanent = False
 
     def admit_requests(self) -> None:
         """Undoes `refuse_requests` and `withhold_renewals`, even those of an earlier hactld."""
@@ -187,7 +200,10 @@ class FloatingAddress:
 
     def left_s(self) -> int | None:
         """For how many seconds it will live without a renewal; None if it is not there."""
-        return self._left_s(self.namespace.netlink)
+        self._follow_events()
+        left_s = FOREVER if self._is_permanent else self._left_s(self.namespace.netlink)
+        self._is_permanent = left_s == FOREVER
+        return left_s
 
     def is_here(self) -> bool:
         """Does the kernel have the address now? For the background thread, on a socket of its own."""

@@ -22,6 +22,7 @@ from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
+from fs.address._link_events import ADDRESSES_AND_ROUTES, FILTERS, LINKS, RULES, NetworkEvents
 from fs.address.links import _interfaces, _kinds
 from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import LINK
@@ -108,6 +109,11 @@ class Namespace:
             _RUN_NETNS.mkdir(exist_ok=True)
             self.path.touch()
             _libc.mount("/proc/thread-self/ns/net", str(self.path), "none", _libc.MS_BIND)
+
+    def watch(self, version: int) -> NetworkEvents:
+        """Reports changes of the links, filters, addresses, routes and rules in the namespace until `leave`."""
+        events = NetworkEvents(LINKS | FILTERS | ADDRESSES_AND_ROUTES[version] | RULES[version])
+        return self._sockets.enter_context(contextlib.closing(events))
 
     def leave(self) -> None:
         """Closes this process's sockets; the namespace stays."""

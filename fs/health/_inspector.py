@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from fs.address._floating_ip import FloatingAddress, Namespace
+from fs.address._link_events import NetworkEvents
 from fs.health import _network
 from fs.health._network import Finding
 from fs.health._probes import NfsProbe, WriteProbe
@@ -28,6 +29,9 @@ class Inspector:
         self._nfs = NfsProbe(spec.interface.version, int(spec.versions[-1][0]))
         self._write = WriteProbe(files.path)
         self._file_system_due = 0
+        self._events: NetworkEvents | None = None
+        self._sound: object = None
+        """The links and routes that had no fault, as long as the kernel reports no change."""
 
     def frozen(self) -> bool:
         """May be called by any thread."""
@@ -43,7 +47,11 @@ class Inspector:
         if not served:
             self._nfs.close()
             return ServiceCheck(faults=faults)
-        faults.update(_network.link_faults(self._namespace, links, routed))
+        self._events = self._events or self._namespace.watch(self._address.spec.interface.version)
+        if self._events.changed() or self._sound != (links, routed):
+            self._sound = None
+            faults.update(_network.link_faults(self._namespace, links, routed))
+            self._sound = None if faults else (links, routed)
         if self.exported:
             if text := self._server.nfs3.fault():
                 faults[ServiceFault.TRACKER] = text

@@ -7,9 +7,12 @@ import errno
 import fcntl
 import os
 import re
+import select
 import stat
+import threading
 import time
 from collections.abc import Callable
+from functools import cache
 from io import FileIO
 from pathlib import Path
 from typing import TypeVar
@@ -21,6 +24,7 @@ T = TypeVar("T")
 
 _BUSY_WITHIN_S = 0.6
 _BUSY_POLL_S = 0.02
+_MOUNTS = "/proc/self/mountinfo"
 _BLKRRPART = 0x125F
 
 
@@ -65,7 +69,7 @@ def mirror(device: str, sysfs: Path = Path("/sys")) -> tuple[int, int]:
     """How many disks of an md array are up to date, and how many are not; (0, 0) for any other device."""
     array = sysfs / "class/block" / kernel_name(device) / "md"
     try:
-        disks, lost = (int((array / name).read_text()) for name in ("raid_disks", "degraded"))
+        disks, lost = (int(_libc.read_text(array / name)) for name in ("raid_disks", "degraded"))
     except (OSError, ValueError):
         return 0, 0
     return disks - lost, lost
@@ -117,9 +121,31 @@ def try_ioctl(path: Path | str, request: int, argument: bytes = b"") -> None:
         ioctl(path, request, argument)
 
 
+class _MountTable:
+    """Reads the table again only after the kernel has reported a change (proc_pid_mounts(5))."""
+
+    def __init__(self) -> None:
+        self._lock, self._file = threading.Lock(), FileIO(_MOUNTS)
+        self._changes = select.poll()
+        self._changes.register(self._file, select.POLLPRI)
+        self._mounts: tuple[mountinfo.Mount, ...] = ()
+
+    def read(self) -> tuple[mountinfo.Mount, ...]:
+        with self._lock:
+            if self._changes.poll(0):
+                self._mounts = ()
+            if not self._mounts:
+                self._mounts = mountinfo.parse(_libc.read_text(_MOUNTS))
+            return self._mounts
+
+
+_mount_table = cache(_MountTable)
+os.register_at_fork(after_in_child=_mount_table.cache_clear)
+
+
 def mounts() -> tuple[mountinfo.Mount, ...]:
-    """All that the calling thread sees."""
-    return mountinfo.parse(_libc.read_text("/proc/thread-self/mountinfo"))
+    """It may lack the options that a file system has set after an error, because the kernel does not report those."""
+    return _mount_table().read()
 
 
 def busy(volume: str, device: str, path: Path, last_seen: tuple[str, ...] = ()) -> Busy:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from pathlib import Path
 
 from fs.kernel import _libc
 from fs.kernel.host_settings import HostSetting
 
 _log = logging.getLogger(__name__)
+_SHARED_S = 0.25
 _BOOLEANS = {"N": "0", "Y": "1"}
 
 
@@ -20,6 +22,7 @@ class HostSettings:
         self.root = root
         self.changes = 0
         """How often a watched setting was restored."""
+        self._due_s, self._checker = 0.0, ""
         self._lock = threading.RLock()
         self._watched: dict[tuple[HostSetting, str], int] = {}
         self._failures: dict[HostSetting, str] = {}
@@ -65,6 +68,12 @@ class HostSettings:
                     )
                     if setting not in before:
                         _log.error("%s", failure)
+
+    def restore_for(self, user: str) -> None:
+        """As `restore`, unless the health check of another volume has just done that."""
+        if (now_s := time.monotonic()) >= self._due_s or user == self._checker:
+            self._due_s, self._checker = now_s + _SHARED_S, user
+            self.restore()
 
     def trouble(self, user: str) -> str:
         """Describes the settings of this user that the last check could not restore, or returns ""."""

@@ -186,7 +186,7 @@ def _enable(device: Path) -> Iterator[str]:
         wanted[disk / PASSTHROUGH_STATS.path] = str(PASSTHROUGH_STATS.value)
     for setting, value in wanted.items():
         with contextlib.suppress(OSError):  # the device is gone, or this kernel lacks the setting
-            if setting.read_text().strip() != value:
+            if read_text(setting).strip() != value:
                 setting.write_text(value)
                 yield f"{setting.parent.parent.name}/queue/{setting.name}={value}"
 

@@ -31,6 +31,7 @@ def parse(text: str) -> tuple[Mount, ...]:
     return tuple(_parse_line(line) for line in text.split("\n") if " - " in line)
 
 
+@lru_cache(maxsize=1024)
 def _parse_line(line: str) -> Mount:
     left, _, right = line.partition(" - ")
     words, tail = left.split(" "), right.split(" ")

@@ -15,18 +15,22 @@ from fs.kernel._libc import ioctl_in_place
 _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
 _TARGET = struct.Struct("=QQiI16s")
 _BUFFER_BYTES = 2048
-_CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE = 3, 4, 6, 9, 12, 14
+_LISTED = struct.Struct("=QI")
+CONTROL = "/dev/mapper/control"
+_LIST, _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE = 2, 3, 4, 6, 9, 12, 14
 _READ_ONLY, _SUSPENDED, _SKIP_LOCKFS, _NO_FLUSH = 1, 1 << 1, 1 << 10, 1 << 11
-_TABLE, _DEFERRED = 1 << 4, 1 << 17
+_TABLE, _BUFFER_FULL, _DEFERRED = 1 << 4, 1 << 8, 1 << 17
 
 
 @cache
 def _control() -> int:
-    return os.open("/dev/mapper/control", os.O_RDWR)
+    return os.open(CONTROL, os.O_RDWR)
 
 
-def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = (), uuid: str = "") -> bytearray:
-    size = _BUFFER_BYTES + sum(map(len, targets))
+def _call(
+    command: int, name: str, flags: int = 0, targets: Sequence[bytes] = (), uuid: str = "", size: int = _BUFFER_BYTES
+) -> bytearray:
+    size += sum(map(len, targets))
     header = _HEADER.pack(4, 0, 0, size, _HEADER.size, len(targets), 0, flags, 0, 0, 0, name.encode(), uuid.encode())
     buffer = bytearray(b"".join((header, *targets)).ljust(size, b"\0"))
     control = _control()
@@ -36,6 +40,23 @@ def _call(command: int, name: str, flags: int = 0, targets: Sequence[bytes] = ()
         error.filename = name
         raise
     return buffer
+
+
+def names(prefix: str) -> list[str]:
+    """Lists the devices whose names begin so, including those without a table."""
+    size, found = _BUFFER_BYTES << 3, []
+    try:
+        while _HEADER.unpack_from(answer := _call(_LIST, "", size=size))[7] & _BUFFER_FULL:
+            size *= 4
+    except FileNotFoundError:  # Device-mapper is not loaded.
+        return []
+    at, step = _HEADER.size, 1
+    while step:
+        device, step = _LISTED.unpack_from(answer, at)
+        if device and answer.startswith(prefix.encode(), start := at + _LISTED.size):
+            found.append(answer[start : answer.index(0, start)].decode())
+        at += step
+    return found
 
 
 def create(name: str, *targets: tuple[int, str], uuid: str = "", read_only: bool = False) -> str:

@@ -39,7 +39,7 @@ class Ext4Errors:
         """Since "ext4: don't set SB_RDONLY after filesystem errors" (6.12, and 6.1 stable), the mount options do not
         show an aborted journal; "emergency_ro" came with 6.15. So the count of errors decides."""
         try:
-            if self.count() <= int(_libc.read_text(self._count_at_mount)):
+            if not (count := self.count()) or count <= int(_libc.read_text(self._count_at_mount)):
                 return False
         except (OSError, ValueError):
             return False

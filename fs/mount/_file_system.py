@@ -15,9 +15,11 @@ from fs.mount._check import Checker
 from fs.mount._mount import MountPoint
 from fs.mount._quotas import ExportQuotas
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
+from fs.mount._udev import udev_pauses
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._device import MirrorDevice
 from fs.mount.mirror._new_legs import both_legs
+from fs.mount.mirror._watch import DeviceWatch
 from fs.mount.thin._devices import PoolDevices, prepare_host
 from fs.mount.thin._layer import NoLayer, ThinLayer
 from fs.mount.thin._offline import checked_layer, new_layer, read_catalog
@@ -25,8 +27,9 @@ from fs.mount.thin._snapshots import ThinSnapshots
 from fs.stack import Stack
 
 __all__ = [
-    "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "FileSystem", "MirrorDevice", "Snapshots", "ThinSnapshots",
-    "both_legs", "checked_layer", "md_superblock", "new_layer", "own_io", "prepare_host", "read_catalog",
+    "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "DeviceWatch", "FileSystem", "MirrorDevice", "Snapshots",
+    "ThinSnapshots", "both_legs", "checked_layer", "md_superblock", "new_layer", "own_io", "prepare_host",
+    "read_catalog", "udev_pauses",
 ]  # fmt: skip
 
 _GROW_WITHIN_S = 600.0

@@ -100,7 +100,8 @@ class MountPoint:
         found = self._find()
         if found is None:
             return False
-        if self._writes_failed or found.options & _STOPPED or self._errors.stopped_file_system():
+        options = found.options.union(self._errors.options())
+        if self._writes_failed or options & _STOPPED or self._errors.stopped_file_system():
             return True
         try:
             os.close(os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 
 from fencing.errors import some
 from fencing.label import Disk, Label
+from fencing.mirror import members
 from hactl.cluster.messages import ORDER_NONE, VolumeReport
 from hactl.config.local_disks import is_local
 from hactl.volume import state_machine
@@ -26,7 +27,8 @@ from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.disks import Disks
 from hactl.volume.storage.mirrored import MirroredDisk
 from hactl.volume.storage.sets import LunSet
-from hactl.volume.upkeep.mirror import run_keeper
+from hactl.volume.upkeep.lookout import Lookout
+from hactl.volume.upkeep.mirror import KeeperLoops
 from hactl.volume.upkeep.polling import poll
 from hactl.volume.wiring import make_volume
 from nodewatch.ipc.view import View
@@ -50,6 +52,7 @@ class Inventory:
     unusable: dict[str, str] = field(default_factory=dict)
     """Device (or "volume NAME") -> why it is not used."""
     _disks: Disks = field(init=False)
+    _lookout: Lookout = field(default_factory=Lookout)
     _scanned: bool = False
 
     def __post_init__(self) -> None:
@@ -95,15 +98,15 @@ class Inventory:
     async def watch(self) -> None:
         """Find volumes that came or changed. For ever."""
         while True:
-            await self.node.turns.rest(self.node.scan_due, SCAN_EVERY_S)
+            asked = await self.node.turns.rest(self.node.scan_due, SCAN_EVERY_S)
             self.node.scan_due.clear()
-            await self.scan()
+            await self.scan(routine=not asked)
 
-    async def scan(self) -> None:
+    async def scan(self, *, routine: bool = False) -> None:
         """Read every disk."""
         found = None
         with self.node.background.attempt("scanning the disks"):
-            found = await self._disks.scan()
+            found = await self._disks.scan(routine=routine)
         if found is None:
             return
         self._note_devices(found)
@@ -172,9 +175,10 @@ class Inventory:
         claims = {volume.label.volume_uuid: volume.storage.luns.identify()}
         claims |= {rival.label.volume_uuid: rival.identify() for rival in rivals}
         label = luns.label if luns is not None and luns.label.epoch >= volume.label.epoch else volume.label
-        if (label, claims) != (volume.label, volume.claims):
-            volume.claims = claims
-            volume.relabel(label)
+        is_news = claims != volume.claims or not members.is_pulse(volume.label, label)
+        volume.claims = claims
+        volume.relabel(label)
+        if is_news:
             self.node.changed()
 
     def _rename(self, volume: LocalVolume, label: Label) -> None:
@@ -203,7 +207,7 @@ class Inventory:
         self.seen[label.volume] = volume
         found = some(tuple(luns.devices))
         _log.info("volume=%s found on %s (%s), epoch=%s", label.volume, luns.describe(), found, label.epoch)
-        held = self.node.records.held().get(label.volume)
+        held = self.node.records.held(label.volume).get(label.volume)
         if held is not None and held.label.volume_uuid == label.volume_uuid:
             volume.runtime.machine, runs = state_machine.adopting(
                 volume.runtime.machine,
@@ -217,7 +221,8 @@ class Inventory:
         self.node.background.start(poll(volume))
         volume.tasks.append(asyncio.create_task(volume.monitor.run()))
         if isinstance(disk := volume.storage.disk, MirroredDisk):
-            volume.tasks.append(asyncio.create_task(run_keeper(disk, volume.runtime.executor, self.node)))
+            loops = KeeperLoops(disk, volume.runtime.executor, self.node, self._lookout)
+            volume.tasks.append(asyncio.create_task(loops.run()))
         self.found(label.volume, volume.runtime)
 
     def standing_by(self) -> dict[str, tuple[str, ...]]:
@@ -235,9 +240,14 @@ class Inventory:
         lost = sum(machine.lost for machine in busy)
         return len(busy) - lost, lost
 
-    def reports(self, unfit: str) -> dict[str, VolumeReport]:
+    def reports(self, unfit: str, *, reuse: bool = False) -> dict[str, VolumeReport]:
         """`unfit` is the reason why this node can take no volume at all, or ""."""
-        return {name: volume.report(unfit) for name, volume in sorted(self.seen.items())}
+        found = {}
+        for name, volume in sorted(self.seen.items()):
+            is_at_rest = volume.runtime.machine.is_at_rest
+            found[name] = (volume.reported if reuse and is_at_rest else None) or volume.report(unfit)
+            volume.reported = found[name] if is_at_rest else None
+        return found
 
     def served(self, name: str) -> LocalVolume:
         """Raises RequestRefused unless this node serves the volume."""

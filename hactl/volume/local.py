@@ -78,6 +78,8 @@ class NodeContext:
     is_move_due: Callable[[str, int], bool] = lambda uuid, epoch: False
     """Returns whether the volume got settings in this epoch that need a move to take effect."""
     is_removed: Callable[[str], bool] = lambda uuid: False
+    stepped: Callable[[], None] = lambda: None
+    """Like `changed`, for a volume that has cleared its own `reported`."""
     turns: Turns = field(default_factory=lambda: Turns(1))
     devices: dict[str, str] = field(default_factory=dict)
     """The device of every disk that the last scan listed, by WWID."""
@@ -129,6 +131,8 @@ class LocalVolume:
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
     """The health checks and the upkeep of a mirror. They are cancelled when the volume is dropped."""
     ordered: OrderReport | None = None
+    reported: VolumeReport | None = None
+    """The last report, while the volume has been at rest since and no change was announced."""
     dropped: bool = False
 
     @property

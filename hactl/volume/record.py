@@ -150,11 +150,11 @@ class Records:
             with contextlib.suppress(FileNotFoundError):
                 (folder / f"{volume}.json").unlink()
 
-    def held(self) -> dict[str, Held]:
+    def held(self, only: str = "*") -> dict[str, Held]:
         """The handles of this boot. A corrupt one is left out, and its volume is not adopted."""
         found = {}
-        for path in sorted(self._handles.glob("*.json")):
-            with contextlib.suppress(ValueError, KeyError, TypeError):
+        for path in sorted(self._handles.glob(f"{only}.json")):
+            with contextlib.suppress(FileNotFoundError, ValueError, KeyError, TypeError):
                 body = json.loads(path.read_text())
                 order, label = OrderNumber(**body["order"]), from_json(body["label"])
                 label = self._with_annex(path.stem, label) if label.states else label

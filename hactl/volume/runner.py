@@ -69,6 +69,7 @@ class VolumeRuntime:
     resumed_ms: int | None = None
     """When the last overdue interruption or long fault ended."""
     _timer: asyncio.TimerHandle | None = None
+    _followed: tuple[Assignment | None, bool] = (None, False)
     queued: bool = False
     """A step waits for its turn."""
     _unrecorded: bool = False
@@ -130,10 +131,14 @@ class VolumeRuntime:
             if cause := after.failure if recurs else self.handover_cause:
                 self.backoff = self.backoff.failed(cause, self.now_ms())
 
-    def tick(self) -> None:
+    def beat(self) -> None:
         """Must be called at least twice a second."""
         if self.machine.takes_requests or self.executor.departure.idle_wait.awaited:
             self._observe(self.executor.note_admitting)
+        if not self.machine.is_at_rest:
+            self.tick()
+
+    def tick(self) -> None:
         if self.executor.departure.idle_wait.awaited:  # No client has been kept waiting yet.
             self._delayed_ms = self.now_ms()
         leaving = self.machine.running is VolumeStep.SHUT
@@ -155,6 +160,9 @@ class VolumeRuntime:
             # Without the record, a restarted hactld would keep serving clients whose renewals were withheld.
             urgent = self._unrecorded or self.handover_cause
             self.executor.departure.idle_wait.wanted = assignment.unhurried and not urgent
+        elif self.machine.is_at_rest and (assignment, mine, mine) == (*self._followed, self.machine.mine):
+            return
+        self._followed = assignment, mine
         self.tick()
         self.feed(
             Assigned(
@@ -219,6 +227,8 @@ class VolumeRuntime:
             answer = await self.executor.run(run)
         self.tick()
         self.feed(answer)
+        if run.step is VolumeStep.OPEN:
+            self.beat()
         if run.step is VolumeStep.WATCH_GRACE:
             self._observe(self.changed)  # how many clients are back is reported
 

@@ -42,7 +42,8 @@ def make_volume(
 
     def changed() -> None:
         volume.monitor.follow_phase()
-        node.changed()
+        volume.reported = None
+        node.stepped()
 
     storage, changes = _make_storage(node, luns, known=lambda: volume.label, machine=lambda: volume.runtime.machine)
     runtime = VolumeRuntime(

@@ -3,7 +3,6 @@ shipped code (`seams`)."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import zlib
@@ -389,7 +388,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.cluster.witness.open_lun": lambda device: open_lun(process().host, device),
             "hactl.cluster._fence_agent._execute": lambda *run: process().host.cluster.agents.execute(*run[:2]),
             "hactl.daemon.NvmeNotices": NoNotices,
-            "hactl.daemon.watch_links": lambda changed: asyncio.Event().wait(),
+            "hactl.daemon.watch_links": lambda changed: process().host.kernel.watch_links(changed),
             "hactl.daemon.make_turns": lambda: Turns(2),
             "hactl.daemon.boot_id": lambda: str(process().host.boots),
             "hactl.daemon.Records": SimRecords,
@@ -407,6 +406,8 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.upkeep.polling.queueing_s": lambda luns: dict.fromkeys(luns, process().host.cluster.queue_s),
             "hactl.volume.steps.activity.sample_thread": sample_thread,
             "hactl.volume.storage.disks.disks": disks,
+            "hactl.volume.storage.disks.device_generation": object,
+            "hactl.volume.storage.disks.look_again": lambda old: look_at(old.device, process().host.paths[old.device]),
             "hactl.volume.storage.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
             "hactl.volume.wiring.open_lun": lambda device, labelled: open_lun(process().host, device),
             "hactl.volume.wiring.VolumeService": lambda spec: SimVolumeService(process().host, spec),

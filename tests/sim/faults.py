@@ -410,8 +410,8 @@ class Faults:
             path.log_in(new_nexus=True)
 
     def _client_network_down(self, host: Host, lasts: float, dice: random.Random) -> None:
-        host.kernel.connected = False
-        self._after(lasts * SERVICE_FACTOR, lambda: setattr(host.kernel, "connected", True))
+        host.kernel.connect(False)
+        self._after(lasts * SERVICE_FACTOR, lambda: host.kernel.connect(True))
 
     def _client_switch_down(self, host: Host, lasts: float, dice: random.Random) -> None:
         for each in self._cluster.hosts.values():
@@ -478,7 +478,7 @@ class Faults:
         for unit in self._cluster.units.values():
             unit.full = ""
         for host in self._cluster.hosts.values():
-            host.kernel.connected = True
+            host.kernel.connect(True)
             for mount in host.kernel.mounts.values():
                 mount.frozen = mount.overloaded = False
             host.files.slow = False

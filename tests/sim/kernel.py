@@ -6,6 +6,7 @@ system answers reads from its cache: so a node that serves for too long gives ou
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -92,6 +93,7 @@ class Kernel:
         self.refusing: set[str] = set()
         """Their requests are answered, and no new ones accepted."""
         self.connected = True
+        self.link_changed: Callable[[], object] = lambda: None
         """The interface to the client network has a carrier. A reboot does not change that."""
         self.vlan = 0
         """The VLAN of that interface. The clients are in VLAN 0."""
@@ -166,6 +168,16 @@ class Kernel:
     def reachable(self, volume: str) -> bool:
         """Whether packets pass between the clients and the floating IP."""
         return self.answers_in(0, volume)
+
+    def connect(self, connected: bool) -> None:
+        before, self.connected = self.connected, connected
+        if before != connected:
+            self.link_changed()
+
+    async def watch_links(self, changed: Callable[[], None]) -> None:
+        loop = asyncio.get_running_loop()
+        self.link_changed = lambda: loop.call_soon(changed)
+        await asyncio.Event().wait()
 
     def answers_in(self, vlan: int, volume: str) -> bool:
         return self.connected and self.vlan == vlan and volume not in self.without_address and self.gate_open(volume)

@@ -142,6 +142,11 @@ class Node:
         )
 
         def guard() -> None:
+            legs = self.kernel.attached.values()
+            stirred = any(any(leg.in_flight) or leg.condition.name in ("FAILED", "CUT") for leg in legs)
+            if keeper.is_calm and not stirred and self.world.now_s < keeper.pulse_due_s:
+                self.world.counts["rests"] += 1
+                return
             try:
                 keeper.guard()
             except LostRace:

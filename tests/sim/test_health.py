@@ -70,7 +70,7 @@ def reported_everywhere(cluster: Cluster, *texts: str) -> bool:
 
 def test_a_volume_leaves_a_primary_whose_client_network_is_down(cluster: Cluster) -> None:
     old = server(cluster)
-    old.kernel.connected = False
+    old.kernel.connect(False)
     run(cluster, 2000)
     assert server(cluster) is not old and server(cluster).kernel.takes_writes("v1")
     assert clients_are_served(cluster)
@@ -80,12 +80,12 @@ def test_a_volume_leaves_a_primary_whose_client_network_is_down(cluster: Cluster
 def test_nothing_moves_when_the_client_network_is_down_everywhere(cluster: Cluster) -> None:
     primary, takeovers = server(cluster), cluster.checker.takeovers
     for host in cluster.hosts.values():
-        host.kernel.connected = False
+        host.kernel.connect(False)
     run(cluster, 12_000)
     assert reported_everywhere(cluster, "n1, n2, n3: the interface to the client network is down")
     back_at = cluster.world.now
     for host in cluster.hosts.values():
-        host.kernel.connected = True
+        host.kernel.connect(True)
     run(cluster, 1000)
     assert clients_are_served(cluster)
     assert primary.kernel.grace_since["v1"] > back_at
@@ -298,10 +298,10 @@ def test_a_new_primary_is_not_healthy_before_it_has_checked_its_service(cluster)
 
 def test_a_volume_is_named_for_a_moment_after_a_long_interruption(cluster):
     for host in cluster.hosts.values():
-        host.kernel.connected = False
+        host.kernel.connect(False)
     run(cluster, 6000)
     for host in cluster.hosts.values():
-        host.kernel.connected = True
+        host.kernel.connect(True)
     run(cluster, 2500)
     assert reported_everywhere(cluster, "only just resumed")
     run(cluster, 6000)

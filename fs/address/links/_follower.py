@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 import socket
 from collections.abc import Callable, Iterable
 
+from fs.address._link_events import ADDRESSES_AND_ROUTES, LINKS, NetworkEvents
 from fs.address._namespace import Link, Namespace
 from fs.address.links import _kinds
 from fs.address.links._host_path import HostPath
 from fs.address.links._neighbours import Neighbours
 from fs.address.links._routes import RouteCopies
-from fs.errors import NotPossible, Tolerated
+from fs.errors import NotPossible
 from fs.model import VolumeSpec
 
 _log = logging.getLogger(__name__)
 
-_GROUPS = {4: 0x1 | 0x10 | 0x40, 6: 0x1 | 0x100 | 0x400}
-"""RTMGRP_LINK, and the groups for the addresses and routes of an IP version."""
 _NO_HOST_PATH = "this node cannot reach the floating IP while it serves the volume"
 
 
@@ -37,7 +35,7 @@ class HostFollower:
         """Why no interface suited when the links were last idle. They then stay where they were."""
         self._choice_due = True
         self._path = HostPath(namespace, spec.interfaces)
-        self._events: socket.socket | None = None
+        self._events: NetworkEvents | None = None
         self._read_for: tuple[Link, ...] = ()
         """The links for which the host was last read with success."""
         self._applied = False
@@ -94,18 +92,9 @@ class HostFollower:
     def _host_changed(self) -> bool:
         if self._events is None:
             with _kinds.visiting(_kinds.HOST_NAMESPACE):
-                events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
-            events.bind((0, _GROUPS[self._spec.interface.version]))
-            self._events = events
-            return True
-        changed = False
-        while True:
-            try:
-                with Tolerated(errno.ENOBUFS):  # Events were lost, which also shows a change.
-                    self._events.recv(1)
-            except BlockingIOError:
-                return changed
-            changed = True
+                groups = LINKS | ADDRESSES_AND_ROUTES[self._spec.interface.version]
+                self._events = NetworkEvents(groups, lambda message: not self._path.is_of_another_volume(message))
+        return self._events.changed()
 
     def _attempt(self, step: Callable[[], None], failure: str = _NO_HOST_PATH) -> bool:
         try:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import socket
+import struct
 from dataclasses import dataclass
 from typing import Any
 
@@ -28,6 +29,8 @@ from fs.model import Interface
 
 PROTOCOL = 77
 """Marks the routes, so that node watch can ignore them (`nodewatch/liveness/_links.py`)."""
+_KIND_AND_PROTOCOL = struct.Struct("=4xH15xB")
+_ROUTE_EVENTS = ((rtnl.RTM_NEWROUTE, PROTOCOL), (rtnl.RTM_DELROUTE, PROTOCOL))
 _PERMANENT = 0x80
 _LOOSE = 2
 _SET = NLM_F_CREATE | NLM_F_REPLACE
@@ -82,6 +85,11 @@ class HostPath:
             for _ in range(2):  # An ipvlan link clears IFF_NOARP when it goes up.
                 change_link(host, found["index"], set_flags=IFF_UP | IFF_NOARP)
         return found
+
+    def is_of_another_volume(self, message: bytes) -> bool:
+        """Returns whether this netlink notification is about the host's route to another floating IP."""
+        is_path = _KIND_AND_PROTOCOL.unpack_from(message) in _ROUTE_EVENTS
+        return is_path and not any(served.ip.packed in message for served in self._served)
 
     def is_used_by(self, clients: frozenset[str]) -> bool:
         return any(str(end.address) in clients for end in self._ends.values())

@@ -31,12 +31,13 @@ import struct
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from io import FileIO
 from pathlib import Path
 
 from fs.errors import Tolerated
-from fs.kernel._device import device_number, has_write_cache, mapped, retry_busy
+from fs.kernel._device import device_number, has_write_cache, kernel_name, retry_busy
 from fs.kernel._libc import read_text
 from fs.kernel._tools import load_modules
 from fs.mount import _dm, _udev
@@ -44,6 +45,7 @@ from fs.mount.mirror._bad_blocks import BadBlocks, breaks_at_a_bad_sector
 from fs.mount.mirror._bitmaps import BITMAP_AT, BitmapArea
 from fs.mount.mirror._comparison import OwnComparison
 from fs.mount.mirror._layers import LegLayers, remove_mapped
+from fs.mount.mirror._watch import DeviceWatch
 from fs.mount.mirror.model import (
     BITMAP_BYTES,
     CLEAR_S,
@@ -67,6 +69,8 @@ _METADATA = "external:/hactl/0"
 it does not know, and then no longer watches the host's own arrays."""
 _DIRTY_PERCENT = 5
 """The share of the host's dirty limit that a volume may use before it has written anything."""
+_HOLD_RESYNC_S = 2.0
+"""The mount and the returning clients get the disks first. md reads from one leg until the legs are equal."""
 _BUSY_S = 3.0
 """md refuses changes until its own thread has seen the last one, which takes time on a busy host."""
 _BUSY_POLL_S = 0.002
@@ -105,6 +109,7 @@ class MirrorDevice:
             records_bytes=self._records_bytes,
         )
         self._synced: set[str] = set()
+        self._held_until_s = 0.0
         self._copy_began: tuple[float, int] | None = None
 
     @staticmethod
@@ -145,7 +150,8 @@ class MirrorDevice:
                 self._set("array_state", "active")
             self._set("safe_mode_delay", 0)
             self._locate_bitmap(BITMAP_AT >> 9)
-            self._start_copy(dirty)
+            self._held_until_s = time.monotonic() + _HOLD_RESYNC_S
+            self._start_copy(dirty, held=bool(dirty) and len(legs) > 1)
             os.makedirs(os.path.dirname(self.data), exist_ok=True)
             split = self._records_bytes >> 9
             os.symlink(_dm.create(f"{self._name}-records", (split, f"linear {array} 0")), self.records)
@@ -166,10 +172,11 @@ class MirrorDevice:
     def stop(self) -> None:
         """Afterwards nothing writes to the legs. Their devices stay, because removing them takes much longer."""
         with self._changing:
-            for link, part in ((self.data, "data"), (self.records, "records")):
+            for link in (self.data, self.records):
                 Path(link).unlink(missing_ok=True)
-                self.bad_blocks.owners.stop()
-                remove_mapped(f"{self._name}-{part}")
+            self.bad_blocks.owners.stop()
+            with ThreadPoolExecutor(len(_TOP)) as threads:  # Each removal waits for the kernel's RCU.
+                list(threads.map(remove_mapped, self._top_devices()))
             if self._get("array_state") not in ("", "clear"):
                 self._set("array_state", "clear")
             self._comparison.forget()
@@ -209,6 +216,17 @@ class MirrorDevice:
         if settled and (unplaced or ("in_sync" in state and self._get(f"{member}/slot") == "none")):
             return LegCondition.FAILED  # `attach` was interrupted
         return LegCondition.WORKING
+
+    def watch(self, disks: Mapping[str, str]) -> DeviceWatch:
+        """Device-mapper announces a failed write, and md a failed read or a new action. A leg that hangs shows only
+        by its requests in flight, and a setting that another program changes is not announced either."""
+        legs = [kernel_name(self._layers.leg(wwid)) for wwid in disks]
+        states = ["array_state", "sync_action", *(f"dev-{leg}/state" for leg in legs)]
+        expected = {f"/sys/block/{name}/inflight": "0 0" for name in (*legs, kernel_name(self.data))}
+        expected |= {f"/sys/block/{leg}/queue/iostats": "1" for leg in legs}
+        caches = (f"/sys/block/{kernel_name(disk)}/queue/write_cache" for disk in disks.values())
+        expected |= {path: read_text(path) for path in caches}
+        return DeviceWatch([_dm.CONTROL, *(f"{self._md}/{name}" for name in states)], expected)
 
     def errors(self, wwid: str) -> str | None:
         """Returns which kind of I/O has failed on a leg that is not cut yet."""
@@ -337,8 +355,8 @@ class MirrorDevice:
         self._set("sync_speed_max", copy_mb_s * 10**6 >> 10)
         for wwid in far:
             self._layers.count_io(wwid)
-        if self._get("sync_action") == "frozen":  # by a change that was interrupted
-            self._set("sync_action", "idle")
+        if self._get("sync_action") == "frozen" and time.monotonic() >= self._held_until_s:
+            self._set("sync_action", "idle")  # The assembly or an interrupted change has left it frozen.
         if self._resyncing():
             return
         for wwid, avoided in far.items():
@@ -413,8 +431,11 @@ class MirrorDevice:
     def continue_io(self) -> None:
         """Ends a pause of the I/O, also that of a process which was killed. It waits only for a masked leg."""
         self._layers.unmask()
-        for name in mapped(self._name).keys() & {f"{self._name}-{part}" for part in _TOP}:
+        for name in self._top_devices():
             _dm.resume(name)
+
+    def _top_devices(self) -> set[str]:
+        return {f"{self._name}-{part}" for part in _TOP}.intersection(_dm.names(self._name))
 
     @contextlib.contextmanager
     def _suspended(self) -> Iterator[None]:
@@ -446,11 +467,14 @@ class MirrorDevice:
 
         retry_busy(attempt, _BUSY_S, _BUSY_POLL_S)
 
-    def _start_copy(self, chunks: int) -> None:
-        """md clears the other bits that it has read, without a copy."""
+    def _start_copy(self, chunks: int, *, held: bool = False) -> None:
+        """md clears the other bits that it has read, without a copy. A `held` copy waits for `tune`."""
+        if held:
+            self._set("sync_action", "frozen")
         self._dirty(chunks)
         self._set("bitmap/time_base", CLEAR_S)
-        self._set("sync_action", "idle")
+        if not held:
+            self._set("sync_action", "idle")
         self._set("array_state", "active")
 
     def _resyncing(self) -> bool:

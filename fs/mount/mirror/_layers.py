@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from functools import cache, partial
 from pathlib import Path
 
-from fs.kernel._device import mapped, retry_busy
+from fs.kernel._device import retry_busy
 from fs.kernel._libc import read_text, try_read_text
 from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct
@@ -71,7 +71,7 @@ class LegLayers:
         _dm.load(self._named("leg", wwid), *(target for target in targets if target[0]))
 
     def unmask(self) -> None:
-        for name in mapped(f"{self._name}-leg"):
+        for name in _dm.names(f"{self._name}-leg"):
             count, table = _dm.first_target(name)
             if count > 1:
                 _dm.load(name, (self._void()[1], table))
@@ -135,5 +135,5 @@ def region_sectors(sectors: int) -> int:
 
 
 def remove_mapped(prefix: str) -> None:
-    for name in mapped(prefix):
+    for name in _dm.names(prefix):
         retry_busy(partial(_dm.remove, name))

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from fs.errors import FsError, NotPossible, Tolerated
-from fs.kernel._device import device_number, kernel_name, mapped, retry_busy
+from fs.kernel._device import device_number, kernel_name, retry_busy
 from fs.kernel._host_settings import HOST
 from fs.kernel._io_stats import io_done
 from fs.kernel._libc import try_read_text
@@ -150,7 +150,7 @@ class PoolDevices:
             self.state(commit=True)
 
     def _snapshots(self, device: int | None) -> Iterator[str]:
-        for name in mapped(f"{self._prefix}snap{'' if device is None else f'{device}-'}"):
+        for name in _dm.names(f"{self._prefix}snap{'' if device is None else f'{device}-'}"):
             with Tolerated(errno.ENXIO):
                 if _dm.first_target(name)[1].startswith("thin "):
                     yield name

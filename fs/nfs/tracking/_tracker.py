@@ -18,6 +18,7 @@ from io import FileIO
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, Tolerated
+from fs.kernel._libc import read_text
 from fs.kernel._processes import PreloadedProgram, StartDeadline, process_works, terminate
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room
@@ -47,7 +48,7 @@ class Tracker:
         self.volume = volume
         self.pipefs = pipefs
         self.log = run / f"{self.name}.log"
-        self._run = run
+        self._run, self._admitting = run, f"{run}/{ADMITTING}"
         self._options = (f"{_recorder.EXPORT_OPTION}{quote(export)}",) if export else ()
         self._record = Record(room)
         place = (str(room.offset), str(room.size), *room.partitions)
@@ -135,12 +136,16 @@ class Tracker:
     def note_admitting(self) -> None:
         """Tells the process that clients get through (`keeper.py`). May be called by any thread."""
         now_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-        with contextlib.suppress(OSError), FileIO(self._run / ADMITTING, "a") as file:
-            os.utime(file.fileno(), ns=(now_ns, now_ns))
+        with contextlib.suppress(OSError):
+            try:
+                os.utime(self._admitting, ns=(now_ns, now_ns))
+            except FileNotFoundError:
+                with FileIO(self._admitting, "a") as file:
+                    os.utime(file.fileno(), ns=(now_ns, now_ns))
 
     def idle_clients(self) -> IdleClients:
         try:
-            return IdleClients.decode((self._run / IDLE_CLIENTS).read_bytes())
+            return IdleClients.decode(read_text(self._run / IDLE_CLIENTS).encode())
         except (OSError, ValueError):
             return IdleClients()
 
@@ -207,7 +212,7 @@ def _running(*names: str) -> list[tuple[str, int]]:
     found = []
     for comm in Path("/proc").glob("[0-9]*/comm"):
         with contextlib.suppress(OSError):
-            if (name := comm.read_text().strip()) in names:
+            if (name := read_text(comm).strip()) in names:
                 found.append((name, int(comm.parent.name)))
     return found
 

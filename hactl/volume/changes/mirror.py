@@ -80,6 +80,7 @@ class MirrorChanges(LegChanges):
     """LUNs join and leave without a move, until only one leg is left."""
 
     storage: MirrorStorage
+    _extended: object = None
 
     async def begin(self, request: LunRequest) -> Label:
         if isinstance(request, AddLeg):
@@ -150,7 +151,10 @@ class MirrorChanges(LegChanges):
     async def _continue(self, label: Label) -> None:
         self._trouble = await self._release_loose(label)
         if self.storage.fits(label):
-            await self._extend_legs(label, members.legs(label) & self.storage.disk.keeper.handle.current)
+            legs = members.legs(label) & self.storage.disk.keeper.handle.answering
+            if (wanted := (label.epoch, label.data_bytes, label.states, legs)) != self._extended:
+                await self._extend_legs(label, current := legs & self.storage.disk.keeper.handle.current)
+                self._extended = wanted if current == legs else None
 
 
 def _measure(device: str) -> mirror_rules.LegSize:

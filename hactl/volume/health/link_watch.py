@@ -35,6 +35,12 @@ class LinkWatch:
         same_role = self._report is not None and self._report.serves == self.runtime.machine.takes_requests
         return self._report if fresh and same_role else None
 
+    def next_round_ms(self) -> int:
+        """Returns the time until `look` has work, which is 0 until the link has been tested."""
+        if not self.started():
+            return self._round_ms
+        return self._asked_ms + self._round_ms + 1 - self.runtime.now_ms() if self._report else 0
+
     def look(self, *, connected: bool) -> dict[ServiceFault, str]:
         """Begins the next round if it is due, and returns the fault, if there is one. `connected` is false while the
         interface is down, which is a fault of its own."""
@@ -53,8 +59,9 @@ class LinkWatch:
         others, neighbours = self.others(), address.neighbours
         answers = neighbours.answers()
         if answers is not None and now_ms - self._asked_ms < REPORTED_ROUNDS * self._round_ms:
+            at_ms = (self._asked_ms + now_ms) // 2  # The link may have failed at any time since the question.
             self.link = self.link.after(
-                answers, others, lambda: neighbours.candidates(address.client_hosts), serving=serving, now_ms=now_ms
+                answers, others, lambda: neighbours.candidates(address.client_hosts), serving=serving, now_ms=at_ms
             )
             self._report, self._answered_ms = self.link.report(others, serving=serving), now_ms
         neighbours.ask(self.link.questions(str(address.spec.interface.ip), others, serving=serving))

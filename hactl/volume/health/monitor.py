@@ -11,7 +11,7 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
-from hactl.volume.state_machine.verdict import REPORT_MS, Health, HealthVerdict
+from hactl.volume.state_machine.verdict import CHECK_EVERY_MS, REPORT_MS, Health, HealthVerdict
 from nodewatch._host import NOTICE
 
 _log = logging.getLogger(__name__)
@@ -30,6 +30,8 @@ class HealthMonitor:
     """Since the volume was last opened, a check has found it healthy or has confirmed a fault."""
     _shown: tuple[object, ...] = ()
     _restarting: bool = False
+    _dozing: bool = False
+    """A healthy backup node waits for the next round of its link test, or for the kernel to report a change."""
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def run(self) -> None:
@@ -38,7 +40,9 @@ class HealthMonitor:
             self._woken.clear()
             with self.runtime.background.attempt(f"checking the health of volume {self.runtime.name}"):
                 await self._check()
-            await self.runtime.turns.rest(self._woken, self.health.next_check_ms / 1000, can_wait=self._can_wait)
+            self._dozing = self._can_wait() and not self.runtime.queued and not self.links.link.worse_rounds
+            rest_ms = max(self.health.next_check_ms, self.links.next_round_ms() if self._dozing else 0)
+            await self.runtime.turns.rest(self._woken, rest_ms / 1000, can_wait=self._can_wait)
 
     def _can_wait(self) -> bool:
         """Before a volume starts here, only the network is checked. A change of an interface still wakes the check,
@@ -53,6 +57,9 @@ class HealthMonitor:
     def follow_phase(self) -> None:
         """Must be called when the phase changes. It starts no check while clients reclaim, which would delay them."""
         phase = self.runtime.machine.phase
+        if self._dozing and phase is not VolumePhase.STANDBY:
+            self._dozing = False
+            asyncio.get_running_loop().call_later(CHECK_EVERY_MS / 1000, self.wake)
         if phase not in SERVED:
             self.checked = False
         elif phase is VolumePhase.SERVING and not self.checked:
@@ -61,13 +68,21 @@ class HealthMonitor:
     async def _check(self) -> None:
         before = self.runtime.machine
         served, restarting = before.takes_requests, self._restarting
-        checking = asyncio.ensure_future(self.runtime.executor.check_service(served))
-        while not (await asyncio.wait([checking], timeout=REPORT_MS / 1000))[0]:
+        later = asyncio.get_running_loop().call_later
+        timer: asyncio.TimerHandle
+
+        def report_delay() -> None:
+            nonlocal timer
+            timer = later(REPORT_MS / 1000, report_delay)
             self._judge(ServiceCheck(faults={ServiceFault.UNCHECKED: "the health check does not finish"}))
+
+        timer = later(REPORT_MS / 1000, report_delay)
         try:
-            check = checking.result()
+            check = await self.runtime.executor.check_service(served)
         except Exception as error:
             check = ServiceCheck(faults={ServiceFault.UNCHECKED: f"the health check failed: {error}"})
+        finally:
+            timer.cancel()
         after = self.runtime.machine
         if served and (not after.takes_requests or after.progress != before.progress):
             # The state machine took the service apart meanwhile.

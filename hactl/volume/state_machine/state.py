@@ -153,6 +153,12 @@ class MachineState:
                 return None
 
     @property
+    def is_at_rest(self) -> bool:
+        """Time alone changes nothing before `due_ms`."""
+        steady = self.phase is (VolumePhase.SERVING if self.mine else VolumePhase.STANDBY)
+        return steady and self.task is None and self.exposed == self.mine
+
+    @property
     def exposed(self) -> bool:
         return self.tenure.gate is not Exposure.CLOSED
 

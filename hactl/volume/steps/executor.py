@@ -408,12 +408,12 @@ class Executor:
             service.call_clients(self._reclaim.awaited)
 
     def _record_clients(self, service: VolumeService) -> GraceStatus | None:
+        self.disk.tend_labels()
         self._call_clients(service)
         return service.save_peers() if self._gate.admits(self._volume) else None
 
     async def tend_clients(self) -> None:
         """Records them for the next server, counts them, and calls those that are not back."""
-        await self.on_service(lambda _: self.disk.tend_labels())
         if status := await self.on_service(self._record_clients):
             self._reclaim.count(status, self._now_s())
 

@@ -12,13 +12,14 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from fencing.devices._discover import disks, look_at, one_of_each
+from fencing.devices._discover import device_generation, disks, look_again, look_at, one_of_each
 from fencing.errors import NotDelivered
 from fencing.label import Disk
 
 ANSWER_S = 1.0
 """How long a scan waits for a disk; a later answer counts for the next scan."""
 AT_ONCE = 8
+THOROUGH_EVERY = 12
 SILENT_MAX = 256
 """While so many disks do not answer, no others are read: each holds a thread."""
 
@@ -30,6 +31,9 @@ class Disks:
     late: Callable[[], None]
     unread: bool = False
     """The last scan listed a disk that has never answered."""
+    _listed: list[Disk] = field(default_factory=list)
+    _generations: tuple[object, object] = (None, None)
+    _scans: int = 0
     _answers: dict[str, Disk] = field(default_factory=dict)
     _reading: set[str] = field(default_factory=set)
     _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(SILENT_MAX + 1, "disks"))
@@ -43,12 +47,20 @@ class Disks:
         """What is known of a disk until it is read."""
         self._answers[disk.device] = disk
 
-    async def scan(self) -> list[Disk]:
-        """Every disk with its last answer; all are read again but those that have not answered yet."""
-        listed = await self.listed()
+    async def scan(self, *, routine: bool = False) -> list[Disk]:
+        """Every disk with its last answer; all are read again but those that have not answered yet. A `routine` scan
+        reads only the label of a known disk, and lists the disks only after the kernel has reported a change."""
+        self._scans += 1
+        thorough, generation = not routine or not self._scans % THOROUGH_EVERY, device_generation()
+        # udev may finish its work on a device only after the first listing.
+        if thorough or self._generations != (generation, generation):
+            self._listed = await self.listed()
+        listed, self._generations = self._listed, (self._generations[1], generation)
         self._answers = {each.device: self._answers[each.device] for each in listed if each.device in self._answers}
-        idle = [each.device for each in listed if each.device not in self._reading]
-        await asyncio.gather(*map(self._read, idle[: max(0, SILENT_MAX - len(self._reading))]))
+        idle = [each for each in listed if each.device not in self._reading]
+        await asyncio.gather(
+            *map(partial(self._read, thorough=thorough), idle[: max(0, SILENT_MAX - len(self._reading))])
+        )
         self.unread = any(each.device in self._reading and each.device not in self._answers for each in listed)
         known = self._answers.keys() | self._reading
         return one_of_each(self._known(each) for each in listed if each.device in known)
@@ -65,9 +77,13 @@ class Disks:
         )
         return replace(listed, label=silent)
 
-    async def _read(self, device: str) -> None:
+    async def _read(self, listed: Disk, *, thorough: bool) -> None:
         async with self._turns:
-            answer = asyncio.get_running_loop().run_in_executor(self._threads, look_at, device)
+            device, known = listed.device, self._answers.get(listed.device)
+            look = partial(look_at, device)
+            if known and not thorough and (known.wwid, known.size_bytes) == (listed.wwid, listed.size_bytes):
+                look = partial(look_again, known)
+            answer = asyncio.get_running_loop().run_in_executor(self._threads, look)
             self._reading.add(device)
             answer.add_done_callback(partial(self._answered, device))
             await asyncio.wait({answer}, timeout=ANSWER_S)

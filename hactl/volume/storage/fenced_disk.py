@@ -194,7 +194,7 @@ class FencedDisk:
             _log.info("volume=%s key=%s node=%s epoch=%s %s", self.volume, key, key.node, key.epoch, what)
 
     def _held(self) -> Held:
-        held = self.records.held().get(self.volume)
+        held = self.records.held(self.volume).get(self.volume)
         if held is None:
             raise HandleLost(f"volume {self.volume}: no reservation has been recorded since this node booted")
         return held
@@ -250,7 +250,7 @@ class FencedDisk:
         snapshots. It refuses a disk with one copy of the label that it cannot read, so both must say it. The next
         hactld of this boot must know it before it reads a disk."""
         label = self.update(change)
-        self.records.hold(self.volume, replace(self.records.held()[self.volume], label=label))
+        self.records.hold(self.volume, replace(self.records.held(self.volume)[self.volume], label=label))
         return label
 
     def states(self) -> dict[str, str]:

@@ -59,6 +59,8 @@ class MirrorKeeper:
     _unended_s: dict[str, float] = field(default_factory=dict)
     """Since when Q8 has kept a leg from being copied."""
     _source_unreadable: bool = False
+    _guarded: Label | None = None
+    """The label of the last `guard`, if that found exactly its complete legs working and idle."""
     _closed: bool = False
     _committed_s: float = 0.0
     _held_since_s: float | None = None
@@ -81,7 +83,7 @@ class MirrorKeeper:
         """LostRace: the handle has ended, and `abandon` is due."""
         handle = self.handle
         with self.proposing:
-            label, now_s = handle.proposed, handle.ports.clock()
+            label, now_s, self._guarded = handle.proposed, handle.ports.clock(), None
             legs = self.device.legs(members.legs(label))
             broken = {wwid for wwid, each in legs.items() if each in (FAILED, CUT)}
             complete = members.having(label, COMPLETE)
@@ -105,6 +107,22 @@ class MirrorKeeper:
             if not members.having(handle.proposed, COMPLETE):
                 raise self._lose("no complete leg of its mirror is left")
             self._drop(legs, dropped | (legs.keys() - used), broken)
+            if wanted is label and not dropped and legs.keys() == complete and self._deadlines.is_idle:
+                self._guarded = handle.proposed
+
+    @property
+    def is_calm(self) -> bool:
+        """Until `pulse_due_s`, only a change of the devices gives `guard` work. Any thread may ask."""
+        handle, label = self.handle, self._guarded
+        if label is None or label is not handle.proposed or handle.lost or label.joining or label.leaving:
+            return False
+        complete = members.having(label, COMPLETE)
+        returning = (handle.answering - handle.current) | (handle.current & (members.legs(label) - complete))
+        return not (returning or complete & handle.failing)
+
+    @property
+    def pulse_due_s(self) -> float:
+        return self._committed_s + PULSE_S
 
     def _note_late(self, label: Label, working: Collection[str], now_s: float) -> Label:
         """A late leg is better than none, so it stays unless the other members can commit its loss."""

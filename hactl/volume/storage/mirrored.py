@@ -67,6 +67,9 @@ class MirroredDisk(FencedDisk):
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     acquired: asyncio.Event = field(default_factory=asyncio.Event)
     """It is set whenever this node becomes the owner."""
+    stir: Callable[[], None] = lambda: None
+    """Ends the rest of the keeper. It runs on the event loop."""
+    _tended: Label | None = None
     _keeper: MirrorKeeper | None = None
     _limited: MirrorKeeper | None = None
     _comparisons: Comparisons | None = None
@@ -131,7 +134,7 @@ class MirroredDisk(FencedDisk):
         return device
 
     def _record(self, label: Label) -> None:
-        held = self.records.held().get(self.volume)
+        held = self.records.held(self.volume).get(self.volume)
         if held is not None and held.epoch == label.epoch:
             self.records.hold(self.volume, replace(held, label=label))
             for wwid, member in members.of(label).items():
@@ -152,6 +155,7 @@ class MirroredDisk(FencedDisk):
         )
         self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
         self._loop.call_soon_threadsafe(self.acquired.set)
+        self._loop.call_soon_threadsafe(self.stir)
 
     def _abort(self, wwid: str, after_s: float) -> None:
         """A leg that is being aborted is not attached again, or its new I/O would look like the old."""
@@ -204,6 +208,9 @@ class MirroredDisk(FencedDisk):
                 self._adopt()
         except LostRace as lost:
             raise HandleLost(f"{lost.device}: {lost.what}") from lost
+        finally:
+            if not self.is_calm:
+                self._loop.call_soon_threadsafe(self.stir)
 
     def _log_unfenced(self, unfenced: dict[str, str]) -> None:
         for wwid, why in unfenced.items() - self._unfenced.items():
@@ -325,8 +332,17 @@ class MirroredDisk(FencedDisk):
             _log.error("volume=%s mirror: %s; see `hactl status`", self.volume, line)
         self._logged = lines
 
+    @property
+    def is_calm(self) -> bool:
+        """As `MirrorKeeper.is_calm`, but it also covers `resync_legs`."""
+        keeper, comparisons = self._keeper, self._comparisons
+        if keeper is None or comparisons is None or self._tended is not keeper.handle.proposed:
+            return False
+        return keeper.is_calm and comparisons.is_idle and not keeper.rescue.busy
+
     def resync_legs(self, keeper: MirrorKeeper) -> CopyProgress | None:
         """Brings legs back and compares them. It may wait for a write that the guard holds."""
+        label, self._tended = keeper.handle.label, None
         self._log_troubles()
         if action := self.device.cancel_foreign_action():
             line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
@@ -335,6 +351,8 @@ class MirroredDisk(FencedDisk):
         self._limit_dirty_pages(keeper)
         if (comparisons := self._comparisons) and comparisons.keeper is keeper:
             comparisons.tend()
+        if label and keeper.is_calm and self.device.idle() and self.device.data_bytes() >= label.data_bytes:
+            self._tended = label
         return replace(copy, bytes_per_s=0, left_s=None) if copy and keeper.rescue.lost else copy
 
 

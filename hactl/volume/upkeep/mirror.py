@@ -5,14 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from typing import TypeVar
 
 from fencing.errors import LostRace
+from fencing.mirror import members
 from hactl.volume.local import NodeContext
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.keeper import MirrorKeeper
 from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.upkeep.lookout import Lookout
 
+T = TypeVar("T")
 GUARDS_PER_REPAIR = 5
 
 
@@ -21,32 +25,77 @@ def guard_interval_s(heartbeat_ms: int) -> float:
     return min(max(heartbeat_ms / 2000, 0.1), 0.5)
 
 
-async def run_keeper(disk: MirroredDisk, executor: Executor, node: NodeContext) -> None:
-    """Runs until it is cancelled."""
-    loop, thread = asyncio.get_running_loop(), ThreadPoolExecutor(1, f"guard-{disk.volume}")
-    if disk.volume in disk.records.held():  # This is also needed if the volume is only to be released.
-        with suppress(Exception):
-            await executor.on_disk(disk.verify)
+class KeeperLoops:
+    """Both loops poll while the mirror has work or I/O in flight. Otherwise they rest until they are stirred."""
 
-    async def guard(keeper: MirrorKeeper) -> None:
+    def __init__(self, disk: MirroredDisk, executor: Executor, node: NodeContext, lookout: Lookout) -> None:
+        self._disk, self._executor, self._node, self._lookout = disk, executor, node, lookout
+        self._thread = ThreadPoolExecutor(1, f"guard-{disk.volume}")
+        self._guard_due, self._repair_due = asyncio.Event(), asyncio.Event()
+        self._watch = ExitStack()
+        self._watched: object = None
+        disk.stir = self._stir
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        if self._disk.records.held(self._disk.volume):  # This is also needed if the volume is only to be released.
+            with suppress(Exception):
+                await self._executor.on_disk(self._disk.verify)
+        with self._watch:
+            await asyncio.gather(
+                self._repeat("guarding", self._guard, self._guard_due, 1),
+                self._repeat("repairing", self._resync, self._repair_due, GUARDS_PER_REPAIR),
+            )
+
+    def _stir(self) -> None:
+        self._guard_due.set()
+        self._repair_due.set()
+
+    async def _blocking(self, call: Callable[[], T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, call)
+
+    async def _guard(self, keeper: MirrorKeeper) -> None:
         try:
-            await loop.run_in_executor(thread, keeper.guard)
+            await self._blocking(keeper.guard)
         except LostRace:
-            if disk.keeper_if_owned is keeper:
-                await executor.silence()
-                await loop.run_in_executor(thread, keeper.abandon)
+            if self._disk.keeper_if_owned is keeper:
+                await self._executor.silence()
+                await self._blocking(keeper.abandon)
+        legs = members.having(keeper.handle.proposed, members.COMPLETE)
+        if self._watched != (keeper.handle, legs):
+            self._unwatch()
+        if not self._disk.is_calm:
+            self._repair_due.set()
+        elif self._watched is None:
+            with suppress(OSError, KeyError):  # A device has just gone. Without a watch, the loops poll.
+                disks = {wwid: self._node.devices[wwid] for wwid in legs}
+                watch = await self._blocking(lambda: keeper.device.watch(disks))
+                self._watch.enter_context(self._lookout.watching(watch, lambda: self._disk.is_calm, self._stir))
+                self._watched = keeper.handle, legs
 
-    async def resync(keeper: MirrorKeeper) -> None:
-        disk.copy = await executor.on_service(lambda _: disk.resync_legs(keeper))
+    def _unwatch(self) -> None:
+        self._watched = None
+        self._watch.close()
 
-    async def repeat(what: str, work: Callable[[MirrorKeeper], Awaitable[None]], intervals: int) -> None:
+    async def _resync(self, keeper: MirrorKeeper) -> None:
+        self._disk.copy = await self._executor.on_service(lambda _: self._disk.resync_legs(keeper))
+
+    async def _repeat(
+        self, what: str, work: Callable[[MirrorKeeper], Awaitable[None]], due: asyncio.Event, intervals: int
+    ) -> None:
+        disk, node = self._disk, self._node
         while True:
+            due.clear()
             with node.background.attempt(f"{what} the mirror of volume {disk.volume}"):
                 if keeper := disk.keeper_if_owned:
                     await work(keeper)
                 else:
                     disk.acquired.clear()
+                    self._unwatch()
             await disk.acquired.wait()
-            await asyncio.sleep(intervals * guard_interval_s(node.config.cluster.timing.heartbeat_ms))
-
-    await asyncio.gather(repeat("guarding", guard, 1), repeat("repairing", resync, GUARDS_PER_REPAIR))
+            interval_s = intervals * guard_interval_s(node.config.cluster.timing.heartbeat_ms)
+            await asyncio.sleep(interval_s)
+            if keeper and self._watched and disk.is_calm:
+                # The guard's pulse ends the rest of the other loop, whose own timer is therefore later.
+                rest_s = keeper.pulse_due_s - node.clock.monotonic_s() + interval_s
+                await node.turns.rest(due, rest_s, can_wait=lambda: False)

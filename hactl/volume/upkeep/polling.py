@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from fencing.devices._disk import path_states
 from fencing.devices._scsi_paths import bring_back, retired
+from fencing.mirror import members
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.errors import HaError
 from hactl.volume.local import OVERDUE_S, READY_S, LocalVolume
@@ -92,12 +93,12 @@ async def _check_readiness(volume: LocalVolume) -> None:
         blocker = str(error) or None
         if blocker != volume.readiness_blocker:
             node.scan_due.set()  # The volume may have other LUNs now.
-    before = volume.unready(), volume.label
+    unready, known = volume.unready(), volume.label
     volume.readiness_blocker, volume.checked_s, volume.awaits = blocker, began_s, ""
     volume.note_waiting(False)
     if label is not None and not volume.runtime.machine.holding:
         volume.relabel(label)
-    if (volume.unready(), volume.label) != before:
+    if volume.unready() != unready or not members.is_pulse(known, volume.label):
         node.changed()
 
 

@@ -1,8 +1,7 @@
 """udev's queue always runs again. A script stands in for udevadm."""
 
 import os
-import subprocess
-import sys
+import socket
 
 import pytest
 
@@ -20,16 +19,38 @@ def calls(tmp_path, monkeypatch):
         yield opened
 
 
-def test_the_queue_runs_again_after_the_caller_was_killed(calls):
-    script = (
-        "import os; from fs.mount import _udev as u; u.CPUS_MAX = 9999; u.pause(); u.pause(); os.kill(os.getpid(), 9)"
-    )
-    assert subprocess.run([sys.executable, "-c", script], check=False).returncode == -9
-    assert [calls.readline(), calls.readline()] == [b"--stop-exec-queue\n", b"--start-exec-queue\n"]
+@pytest.fixture
+def control(monkeypatch):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as listener:
+        listener.bind("")
+        listener.listen()
+        monkeypatch.setattr(_udev, "CONTROL", listener.getsockname())
+        monkeypatch.setattr(os, "cpu_count", lambda: 1)
+        yield listener
 
 
-def test_a_node_with_many_cpus_leaves_udev_alone(calls, monkeypatch):
-    monkeypatch.setattr(os, "cpu_count", lambda: _udev.CPUS_MAX + 1)
-    _udev.pause()
+def test_the_queue_runs_again_after_the_pause(calls, control, monkeypatch):
+    monkeypatch.setattr(_udev, "PAUSE_S", 0)
+    with _udev.udev_pauses():
+        _udev.pause()
+        assert calls.readline() == b"--start-exec-queue\n"
+    with control.accept()[0] as connection:
+        assert connection.recv(300)[16:].hex() == "ea1dadde02".ljust(2 * 264, "0")
+
+
+def test_the_queue_runs_again_before_hactld_ends(calls, control, monkeypatch):
+    monkeypatch.setattr(_udev, "PAUSE_S", 3600)
+    with _udev.udev_pauses():
+        _udev.pause()
+        _udev.pause()
     os.set_blocking(calls.fileno(), False)
-    assert calls.read(100) is None
+    assert calls.read(100) == b"--start-exec-queue\n"
+
+
+def test_a_command_and_a_node_with_many_cpus_leave_udev_alone(calls, control, monkeypatch):
+    _udev.pause()
+    monkeypatch.setattr(os, "cpu_count", lambda: _udev.CPUS_MAX + 1)
+    with _udev.udev_pauses():
+        _udev.pause()
+    with pytest.raises(BlockingIOError):
+        control.accept()

@@ -662,7 +662,7 @@ def test_the_recorder_learns_whether_clients_get_through(admitting):
         rig.assign(1)
         await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
         rig.ports.admitting, rig.ports.stamps = admitting, 0
-        rig.runtime.tick()
+        rig.runtime.beat()
         assert rig.ports.stamps == admitting
 
     asyncio.run(go())

@@ -37,6 +37,11 @@ class Comparisons:
         wanted, found = self._wanted, self.keeper.device.comparison()
         return Comparison(running=wanted) if wanted or found.equalizing else found
 
+    @property
+    def is_idle(self) -> bool:
+        label = self.keeper.handle.proposed
+        return not (self._wanted or self.state.running or (label.annex.unequal_from and members.is_whole(label)))
+
     def request(self) -> None:
         self._scheduled = False
         self._wanted = not self.followed().running or self._wanted

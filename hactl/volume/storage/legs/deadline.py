@@ -74,6 +74,12 @@ class LegDeadlines:
     def is_due(self, now_s: float) -> bool:
         return now_s - self._last_s >= (BUSY_SAMPLE_S if any(io.busy for io in self._last.values()) else IDLE_SAMPLE_S)
 
+    @property
+    def is_idle(self) -> bool:
+        """No leg can become late before it has requests in flight again."""
+        recent = (window[-1].before for window in self._windows.values() if window)
+        return not self.late and not any(io.busy for io in (*self._last.values(), *recent))
+
     def add(self, now_s: float, sample: Mapping[str, LegIo], complete: Collection[str], deadline_s: float) -> None:
         """`sample` has the legs that are attached and have not failed."""
         self._windows = {wwid: self._windows.get(wwid, deque()) for wwid in sample if wwid in self._last}

@@ -7,7 +7,7 @@ import errno
 import os
 import shutil
 import socket
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -15,13 +15,14 @@ from pathlib import Path
 
 from fencing.devices._partitions import missing_tool, run_tool
 from fs.kernel._atomic_file import write_atomic
-from fs.kernel._libc import disconnect, pidfd_getfd, read_text
+from fs.kernel._libc import disconnect, pidfd_getfd, read_text, try_read_text
 from hactl.config.local_disks import PORT
 from hactl.errors import HaError
 from hactl.volume.storage.local_disks import plan
 from hactl.volume.storage.local_disks.plan import TARGET_PREFIX, Login, target_of
 
 SESSIONS = Path("/sys/class/iscsi_session")
+CONNECTIONS = "/sys/class/iscsi_connection"
 RECORDS = (Path("/etc/iscsi/nodes"), Path("/var/lib/iscsi/nodes"))
 """Which of them open-iscsi uses depends on the distribution."""
 MODULES = ("iscsi_tcp", "sd_mod")
@@ -42,10 +43,12 @@ class IscsiSession:
     target_secret: str = field(repr=False)
 
 
-def sessions() -> dict[str, IscsiSession]:
-    """Returns hactl's sessions by WWID. It waits for no target."""
-    found = {}
-    for session in _entries([str(SESSIONS)], "session"):
+def sessions(known: Mapping[str, IscsiSession] | None = None) -> dict[str, IscsiSession]:
+    """Returns hactl's sessions by WWID. It waits for no target. A `known` one is not read again while it has the same
+    connection and its disk."""
+    found = {wwid: session for wwid, session in (known or {}).items() if _is_unchanged(wwid, session)}
+    unchanged = {f"{SESSIONS}/session{session.number}" for session in found.values()}
+    for session in sorted(set(_entries([str(SESSIONS)], "session")) - unchanged):
         with suppress(OSError):  # The session is being created or removed.
             if (target := _attribute(session, "targetname")).startswith(TARGET_PREFIX):
                 units = _entries(_entries([f"{session}/device"], "target"))
@@ -61,6 +64,18 @@ def sessions() -> dict[str, IscsiSession]:
                     target_secret=_attribute(session, "password_in"),
                 )
     return found
+
+
+def _is_unchanged(wwid: str, session: IscsiSession) -> bool:
+    if not (session.working and session.has_capacity and session.port and connections([session]) == [session.port]):
+        return False
+    disk = f"/sys/block/{os.path.basename(session.device or '')}"
+    return try_read_text(f"{disk}/device/wwid").strip() == wwid and try_read_text(f"{disk}/size") not in ("", "0\n")
+
+
+def connections(known: Iterable[IscsiSession]) -> list[str]:
+    """Returns the present `port` of each session, at a small part of the cost of `sessions`."""
+    return [try_read_text(f"{CONNECTIONS}/connection{session.number}:0/local_port").strip() for session in known]
 
 
 def _entries(directories: Iterable[str], prefix: str = "") -> Iterator[str]:

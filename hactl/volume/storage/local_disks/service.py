@@ -6,13 +6,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
+from fencing.devices._discover import device_generation
 from fencing.devices._disk import in_use
 from fencing.label import Label
 from fs.address._floating_ip import host_interfaces
@@ -37,6 +38,7 @@ T = TypeVar("T")
 LOOK_S = 2.0
 BUSY_LOOK_S = 0.3
 """The interval after a change, since the kernel finds the disk of a new session a moment after the login."""
+THOROUGH_EVERY = 30
 RETRY_S = 5.0
 RESCANS_MAX = 64
 ADDRESSES_S = 10.0
@@ -55,6 +57,8 @@ class LocalDisks:
     rescan: Callable[[], None]
     held: Callable[[], Collection[Label]] = tuple
     """Returns the labels of the volumes that this node holds or is taking. Any thread may call it."""
+    rest: Callable[[asyncio.Event, float], Awaitable[object]]
+    """Waits for the event or for the seconds, and longer while volumes start."""
     kept_secrets: KeptSecrets = field(default_factory=dict)
     troubles: dict[str, str] = field(default_factory=dict)
     """Why a disk could not be exported or reached, by WWID."""
@@ -78,6 +82,10 @@ class LocalDisks:
     _kept_by_others: Mapping[str, KeptSecrets] = field(default_factory=dict)
     _outdated: Collection[str] = ()
     """The unused sessions that had an old secret at the last look."""
+    _addresses: Collection[Interface] = ()
+    _settled: object = None
+    """The inputs of the last look, if that left nothing to do."""
+    _looks: int = 0
     _scanned: dict[str, IscsiSession] = field(default_factory=dict)
     _sessions: Mapping[str, IscsiSession] = field(default_factory=dict)
 
@@ -105,7 +113,7 @@ class LocalDisks:
     async def check_addresses(self) -> None:
         config = self.config()
         mine = [disk for disk in self.known().values() if disk.node == config.me]
-        own = await asyncio.to_thread(_own_addresses) if mine else []
+        self._addresses = own = await asyncio.to_thread(_own_addresses) if mine else []
         present = ((disk, plan.present_address(disk, config.cluster.me(config.me).address, own)) for disk in mine)
         if (new := {disk.wwid: address for disk, address in present if address != disk.address}) != self.new_addresses:
             self.new_addresses = new
@@ -184,13 +192,15 @@ class LocalDisks:
                 wait_s = RETRY_S
                 with self.background.attempt("sharing the local disks"):
                     wait_s = await self._look(disks, gone)
-            try:
-                await asyncio.wait_for(self._due.wait(), wait_s)
-            except TimeoutError:
-                continue
+            await (self._due.wait() if wait_s is None else self.rest(self._due, wait_s))
 
     async def _look(self, disks: Mapping[str, LocalDisk], gone: Collection[str]) -> float | None:
         """Returns the time until the next look."""
+        inputs, settled, self._settled = (disks, gone, await self._blocking(self._inputs)), self._settled, None
+        self._looks += 1
+        if inputs == settled and self._looks % THOROUGH_EVERY:
+            self._settled = settled
+            return LOOK_S
         kept = self.kept_secrets
         troubles = await self._blocking(partial(self._reconcile, disks, gone, self.config(), self._alive))
         for wwid, why in troubles.items() - self.troubles.items():
@@ -198,11 +208,26 @@ class LocalDisks:
         if (troubles, kept) != (self.troubles, self.kept_secrets):
             self.troubles = troubles
             self.changed()
-        before, self._sessions = self._sessions, await self._blocking(_initiator.sessions)
+        known = self._sessions if self._looks % THOROUGH_EVERY else None
+        before, self._sessions = self._sessions, await self._blocking(partial(_initiator.sessions, known))
         if self._sessions != before:
             self.rescan()
             return BUSY_LOOK_S
+        pending = troubles or self.kept_secrets or self._outdated or self._rescans
+        if disks and not pending and all(self._is_settled(disk) for disk in disks.values()):
+            self._settled = inputs
         return LOOK_S if disks or troubles else None
+
+    def _inputs(self) -> object:
+        """Returns a value that changes whenever `_reconcile` may have new work."""
+        held = [label.wwids for label in self.held()]
+        cluster = self.config(), self.key(), self._alive, self._primaries, self._kept_by_others, self._addresses, held
+        return cluster, device_generation(), _target.exported(), _initiator.connections(self._sessions.values())
+
+    def _is_settled(self, disk: LocalDisk) -> bool:
+        if (session := self._sessions.get(disk.wwid)) is None or disk.node not in self._alive:
+            return True
+        return session.working and session.has_capacity and not self.has_outdated_session(disk.wwid)
 
     def _reconcile(
         self, disks: Mapping[str, LocalDisk], gone: Collection[str], config: Config, alive: Collection[str]
@@ -219,7 +244,8 @@ class LocalDisks:
                 troubles.setdefault(wwid, f"{what}: {' '.join(str(error).split())}")
                 lost.extend([wwid] if isinstance(error, DiskNotFound) else [])
 
-        key, backing, exported, sessions = self.key(), self.backing(), _target.exported(), _initiator.sessions()
+        key, backing, exported = self.key(), self.backing(), _target.exported()
+        sessions = _initiator.sessions(self._sessions)
         logins = plan.logins(disks.values(), config, key, _own_addresses)
         to_replace = self._review_secrets(logins, sessions)
         kept = {**self._kept_by_others, config.me: self.kept_secrets}

@@ -1,0 +1,39 @@
+"""Notices that the devices of a resting mirror need attention."""
+
+from __future__ import annotations
+
+import os
+import select
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
+from io import FileIO
+
+_BYTES = 256
+
+
+class DeviceWatch:
+    """Watches files that announce their changes, and sysfs attributes that do not. Raises OSError if one is missing."""
+
+    def __init__(self, announcing: Iterable[str], expected: Mapping[str, str]) -> None:
+        with ExitStack() as opened:
+            self._events = opened.enter_context(select.epoll())
+            for path in announcing:  # A file in sysfs is always readable, and signals with EPOLLPRI.
+                wanted = select.EPOLLPRI if path.startswith("/sys/") else select.EPOLLIN
+                self._events.register(opened.enter_context(FileIO(path)), wanted | select.EPOLLET)
+            self._expected = [(opened.enter_context(FileIO(path)), text.encode()) for path, text in expected.items()]
+            self.close = opened.pop_all().close
+
+    def fileno(self) -> int:
+        """It is readable from an announcement until `acknowledge`."""
+        return self._events.fileno()
+
+    def acknowledge(self) -> bool:
+        """Returns whether there was an announcement since the last call."""
+        return bool(self._events.poll(0))
+
+    def is_as_expected(self) -> bool:
+        """It may wait for a disk that hangs."""
+        try:
+            return all(os.pread(file.fileno(), _BYTES, 0).split() == text.split() for file, text in self._expected)
+        except (OSError, ValueError):  # The device was removed, or the watch is closed.
+            return False
