@@ -33,7 +33,7 @@ _NO_RESERVATIONS = "No Registrations or Reservations\n"
 _DEVICE_NUMBER = re.compile(r"Major: (\d+) Minor: (\d+)")
 _OPTIMAL_BYTES = 1 << 20
 """By default, LIO calls the largest possible transfer the optimal one, and initiators read twice that much ahead."""
-_CLOSING_S, _POLL_S = 8.0, 0.005
+_CLOSING_S, _POLL_S, _POLL_MAX_S = 8.0, 0.005, 0.25
 _DATA_OUT_S = 60
 """LIO ends a connection if the data of a write takes longer. The thread that receives the data also submits writes, so
 a busy disk can exceed the default of 3 s."""
@@ -182,7 +182,7 @@ def await_closed_sessions(wwid: str, within_s: float = _CLOSING_S) -> None:
     LIO lets other sessions write meanwhile, and a PREEMPT AND ABORT skips these commands. It counts the session
     until they have ended."""
     target, until_s = TARGETS / target_of(wwid), time.monotonic() + within_s
-    counter = target / "fabric_statistics/iscsi_instance/sessions"
+    counter, pause_s = target / "fabric_statistics/iscsi_instance/sessions", _POLL_S
     while True:
         before = int(counter.read_text())
         live = sum("TARG_CONN_STATE_LOGGED_IN" in info.read_text() for info in target.glob("tpgt_1/acls/*/info"))
@@ -190,7 +190,8 @@ def await_closed_sessions(wwid: str, within_s: float = _CLOSING_S) -> None:
             return
         if time.monotonic() >= until_s:
             raise HaError("the disk has not completed the commands of an earlier connection")
-        time.sleep(_POLL_S)
+        time.sleep(pause_s)
+        pause_s = min(pause_s * 1.5, _POLL_MAX_S)  # A disk can hang for hours, and a slow host needs its CPU.
 
 
 def disable(wwid: str) -> None:
