@@ -61,7 +61,8 @@ SPARES_WITNESS = ("cut-replication", "cut-partner", *OF_DISK, "clock-fast", "clo
 """The node with the mirror witness has no leg, and the observer on it needs a true clock."""
 RETRY_LEG = ("hactl", "volume", "retry-leg", "{volume}")
 _CREATE = "hactl volume snapshot create {volume} --keep 4"
-KEEP_SNAPSHOTTING = ("systemd-run", "--collect", "sh", "-c", "; ".join([_CREATE] * 3))
+_ALONE = ("flock", "/run/soak-snapshots")
+KEEP_SNAPSHOTTING = ("systemd-run", "--collect", *_ALONE, "sh", "-c", "; ".join([_CREATE] * 3))
 """Snapshots are taken and removed while the faults of a round begin."""
 _MOUNTED = "findmnt -rno SOURCE,TARGET | grep ' /run/.*/snapshots/' | cut -d ' ' -f 1"
 CHECK_SNAPSHOTS = ("sh", "-ec", f"{_CREATE}; for device in $({_MOUNTED}); do e2fsck -fn $device; done")
@@ -160,6 +161,7 @@ def draw(
         *([{"expect": "mirrored", "deadline_s": READY_S}] if local_disks else []),
         # The leg has returned by itself. A few more rounds like this one would rightly keep it out.
         *({"command": [*RETRY_LEG, f"{{{role}}}"], "on": "third"} for kind, role in chosen if kind in OF_DISK),
+        *([{"command": [*_ALONE, "true"], "on": "third", "deadline_s": READY_S}] if snapshots else []),
         *([{"command": [*CHECK_SNAPSHOTS], "on": "server", "deadline_s": READY_S}] if snapshots else []),
     ]
     name = f"soak-{seed}-{number}"
