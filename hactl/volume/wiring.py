@@ -41,8 +41,8 @@ def make_volume(
     label = luns.label
 
     def changed() -> None:
-        volume.monitor.follow_phase()
         volume.reported = None
+        volume.monitor.follow_phase()
         node.stepped()
 
     storage, changes = _make_storage(node, luns, known=lambda: volume.label, machine=lambda: volume.runtime.machine)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from random import Random
 
 sys.path.insert(0, "/usr/lib/hactl")
 
+from fs.mount import _dm
 from fs.mount.mirror._device import MirrorDevice
 from fs.mount.mirror.model import CLEAR_S, Bitmap, LegCondition
 
@@ -65,6 +67,9 @@ class Rig:
         while not done():
             assert time.monotonic() < deadline_s, Path("/proc/mdstat").read_text()
             time.sleep(0.05)
+
+    def release_copy(self, mb_s):
+        self.wait(lambda: self.device.tune(mb_s, {}) or self.device._get("sync_action") != "frozen")
 
     def clean(self) -> bool:
         """Returns whether md has cleared all bits on both legs."""
@@ -137,6 +142,7 @@ def large(folder: Path) -> dict[str, object]:
         before, began_s = rig.written_sectors("b"), time.monotonic()
         rig.assemble()
         seen: dict[str, object] = {"assembly_s": round(time.monotonic() - began_s, 2)}
+        rig.release_copy(200)
         rig.wait(rig.device.idle)
         seen["converted_mib"] = (rig.written_sectors("b") - before) >> 11
         seen["small_is_void"] = rig.small.decode(read(rig.disks["a"], SMALL_BITMAP_AT)) == rig.small.everything
@@ -248,8 +254,10 @@ def torn_write(folder: Path) -> dict[str, object]:
         write(rig.disks["a"], SMALL_BITMAP_AT, rig.small.encode(rig.small.everything))
         write(rig.disks["a"], DATA_AT + at, block_for(at))
         rig.assemble()
-        rig.device.tune(1, {})
         values = {read(rig.device.data, at)}
+        rig.assemble()  # A stop must keep the marks of a copy that is still held.
+        assert rig.device._get("sync_action") == "frozen"
+        rig.release_copy(1)
         rig.device.tune(1, far)
         values.add(read(rig.device.data, at))
         copying = not rig.device.idle()
@@ -257,6 +265,7 @@ def torn_write(folder: Path) -> dict[str, object]:
         rig.wait(rig.device.idle)
         rig.device.tune(1000, far)
         values.add(read(rig.device.data, at))
+        assert not rig.missing([at])
         return {"values": len(values), "during_copy": copying, "avoided": Path("/proc/mdstat").read_text().count("(W)")}
     finally:
         rig.close()
@@ -309,7 +318,42 @@ def foreign_check(folder: Path) -> dict[str, object]:
         rig.close()
 
 
-SCENARIOS = (large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, foreign_check)
+def announced(folder):
+    """Each of these events must end the rest of a keeper."""
+    rig, seen = Rig(folder, 16 * MIB, 16 * MIB), {}
+    loop, sectors = rig.disks["b"], (DATA_AT + 16 * MIB) >> 9
+    rig.disks["b"] = _dm.create("fallible", (sectors, f"linear {loop} 0"))
+    rig.assemble()
+    write(rig.device.data, 0, block_for(0))
+    rig.device.tune(100, dict.fromkeys(rig.disks, False))  # Linux 6.1 creates the legs with `iostats` off.
+    watch = rig.device.watch(rig.disks)
+
+    def is_quiet():
+        watch.acknowledge()
+        return rig.device.idle() and watch.is_as_expected() and not select.select([watch], [], [], 0.5)[0]
+
+    def announces(action):
+        action()
+        return bool(select.select([watch], [], [], 10)[0])
+
+    rig.wait(is_quiet)
+    seen["check"] = announces(lambda: rig.device._set("sync_action", "check"))
+    rig.wait(is_quiet)
+    _dm.load("fallible", (sectors, "error"))
+    rig.wait(is_quiet)
+    writer = threading.Thread(target=write, args=(rig.device.data, 0, block_for(1)))
+    seen["failed write"] = announces(writer.start)
+    seen["in flight"] = not watch.is_as_expected()
+    rig.device.cut(["b"])
+    rig.device.unblock("b")
+    writer.join()
+    rig.disks["b"] = loop
+    rig.close()
+    _dm.remove("fallible", deferred=True)
+    return seen
+
+
+SCENARIOS = (announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, foreign_check)
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(dir="/var/tmp") as made:

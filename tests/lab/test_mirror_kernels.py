@@ -49,3 +49,7 @@ def test_a_disk_that_gains_a_write_cache_gets_every_flush(drive):
 def test_the_check_of_another_program_is_cancelled_and_has_no_result(drive):
     seen = drive("foreign_check")
     assert seen == {"results": [None, *[64 << 10] * 3], "cancelled": [None, "check", "repair"], "repaired": False}
+
+
+def test_the_kernel_announces_what_a_resting_keeper_must_know(drive):
+    assert drive("announced") == {"check": True, "failed write": True, "in flight": True}

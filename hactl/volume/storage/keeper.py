@@ -83,7 +83,8 @@ class MirrorKeeper:
         """LostRace: the handle has ended, and `abandon` is due."""
         handle = self.handle
         with self.proposing:
-            label, now_s, self._guarded = handle.proposed, handle.ports.clock(), None
+            label, now_s = handle.proposed, handle.ports.clock()
+            has_rested, self._guarded = self._guarded is not None, None
             legs = self.device.legs(members.legs(label))
             broken = {wwid for wwid, each in legs.items() if each in (FAILED, CUT)}
             complete = members.having(label, COMPLETE)
@@ -91,7 +92,7 @@ class MirrorKeeper:
                 raise self._lose("no complete leg of its mirror works")
             if complete - broken - handle.failing:  # no write need find out
                 broken |= handle.failing.intersection(legs)
-            wanted = self._note_late(label, legs.keys() - broken, now_s)
+            wanted = self._note_late(label, legs.keys() - broken, now_s, at_once=has_rested)
             dropped = broken | self._late
             synced = {wwid for wwid in members.having(label, COPYING) if legs.get(wwid) is SYNCED} - dropped
             wanted = members.changed(wanted, complete & dropped, state=STALE)
@@ -124,11 +125,11 @@ class MirrorKeeper:
     def pulse_due_s(self) -> float:
         return self._committed_s + PULSE_S
 
-    def _note_late(self, label: Label, working: Collection[str], now_s: float) -> Label:
+    def _note_late(self, label: Label, working: Collection[str], now_s: float, *, at_once: bool) -> Label:
         """A late leg is better than none, so it stays unless the other members can commit its loss."""
         handle, deadlines = self.handle, self._deadlines
         self._late.intersection_update(working)
-        if self._late or not deadlines.is_due(now_s):
+        if self._late or not (at_once or deadlines.is_due(now_s)):
             return label
         sample = self.device.io(working)
         deadlines.add(now_s, sample, members.having(label, COMPLETE), label.leg_deadline_s)

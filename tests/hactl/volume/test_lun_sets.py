@@ -6,7 +6,7 @@ import pytest
 
 from fencing.devices import _discover
 from fencing.errors import FencingError, LabelError, LabelProblem, some
-from fencing.label import MAGIC, Disk, Label
+from fencing.label import MAGIC, Disk, FoundLabel, Label
 from hactl.volume.storage.sets import LunSet, by_name, gather
 
 CLUSTER = "5d0c9a52-0000-4000-8000-000000000001"
@@ -107,3 +107,16 @@ def test_disks_of_others_are_neither_ours_nor_unused() -> None:
 def test_many_names_are_shortened() -> None:
     assert some(("a", "b")) == "a, b"
     assert some(tuple("abcdefg")) == "a, b, c, d and 3 more"
+
+
+def test_a_routine_scan_examines_a_disk_whose_label_has_changed_or_is_damaged(monkeypatch):
+    known = seen("/dev/sda", "naa.1", old := label("naa.1"))
+    monkeypatch.setattr(_discover, "look_at", lambda device: "examined")
+
+    def again(found, damage=""):
+        answer = found and FoundLabel(label=found, slot=0, copies=(found, found), damage=damage)
+        monkeypatch.setattr(_discover.DiskLabels, "read", lambda self: answer)
+        return _discover.look_again(known)
+
+    assert again(newer := replace(old, seq=old.seq + 1)) == replace(known, label=newer)
+    assert again(None) == again(old, "a copy is damaged") == again(replace(old, epoch=old.epoch + 1)) == "examined"

@@ -1,5 +1,6 @@
 """Targets and sessions through a change of the cluster key, and after another tool has recreated a target."""
 
+import asyncio
 from dataclasses import replace
 from ipaddress import ip_interface
 from types import SimpleNamespace
@@ -147,3 +148,20 @@ def test_a_session_follows_its_disk_unless_a_volume_still_works_through_it(kerne
 def test_a_disk_follows_the_address_of_its_host_but_stays_in_its_network(network, leg, own, expected):
     disk = replace(DISKS[0], address="192.0.2.1", network=network, leg=leg)
     assert plan.present_address(disk, "heartbeats", [ip_interface(f"{own}/24")]) == expected
+
+
+@pytest.mark.parametrize("change", ["connections", "exported", "generation", "key"])
+def test_settled_disks_are_examined_again_only_after_a_change(kernel, monkeypatch, change):
+    monkeypatch.setattr(service, "device_generation", kernel.generation)
+    monkeypatch.setattr(service.LocalDisks, "_reconcile", reconcile := Mock(return_value={}))
+    disks = node(kernel, "n1")
+    disks.key, disks.rescan = kernel.key, Mock()
+
+    def looks(count):
+        for _ in range(count):
+            asyncio.run(disks._look({disk.wwid: disk for disk in DISKS}, ()))
+        return reconcile.call_count
+
+    assert looks(5) == 2
+    getattr(kernel, change).return_value = {}
+    assert looks(1) == looks(5) == 3 and looks(service.THOROUGH_EVERY) == 4
