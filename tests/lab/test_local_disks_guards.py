@@ -8,7 +8,8 @@ from tests.lab.labs import served_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 SETTINGS = "--export none --format --address 10.77.1"
-WRAPPER = "/usr/local/sbin/udevadm"
+DELAY = "/run/delay"
+HOOK = f"pause = lambda real=pause: os.system('sh {DELAY}') if os.path.exists('{DELAY}') else real()"
 
 
 @pytest.fixture(scope="module")
@@ -23,13 +24,15 @@ def volume(lab, name="v1"):
 
 @pytest.mark.parametrize(("delay", "withdrawn"), [("nice sh -c 'while :; do :; done'", False), ("sleep 20", True)])
 def test_a_start_is_withdrawn_only_if_it_does_no_work(lab, delay, withdrawn):
-    """The assembly of a mirror waits for udevadm."""
+    """The assembly of a mirror is made to wait for a program."""
     target = lab.hosts[volume(lab)["next"]]
     if "children" not in target.sh("ls /proc/thread-self/"):
         pytest.skip("the kernel lacks CONFIG_PROC_CHILDREN")
-    script = f'#!/bin/sh\ncase "$*" in *--stop-exec-queue) timeout 12 {delay};; esac\nexec /usr/bin/udevadm "$@"\n'
-    target.command.put({WRAPPER: script.encode()}, mode=0o755)
-    target.sh(f"hactl volume move v1; rm {WRAPPER}", timeout_s=120)
+    target.sh('echo "$1" >>/usr/lib/hactl/fs/mount/_udev.py && systemctl restart hactld', HOOK)
+    wait_until(lambda: any(each["next"] for each in status([target]).get("volumes", ())), "the node to be ready")
+    serve(lab, print)
+    target.command.put({DELAY: f"timeout 12 {delay}".encode()})
+    target.sh(f"hactl volume move v1; rm {DELAY}", timeout_s=120)
     serve(lab, print)
     print(history := target.sh("hactl history"))
     assert ("makes no progress" in history) is withdrawn
