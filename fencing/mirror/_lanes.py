@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from typing import Any, TypeVar
 
@@ -20,10 +20,11 @@ SLOW_TASK_S = 60.0
 
 
 class Lanes:
-    """A `quorum.Ask`. `lun` gives the open LUN of a WWID, and may hang or raise."""
+    """A `quorum.Ask`. `lun` gives the open LUN of a WWID, and may hang or raise. `dropping` returns the legs whose
+    loss is being committed. Clients wait for that commit, so it waits for such a leg only if it needs its vote."""
 
-    def __init__(self, lun: Callable[[str], Lun]) -> None:
-        self._lun = lun
+    def __init__(self, lun: Callable[[str], Lun], dropping: Callable[[], Collection[str]] = tuple) -> None:
+        self._lun, self._dropping = lun, dropping
         self._threads: dict[tuple[Lane, str], ThreadPoolExecutor] = {}
         self._last: dict[tuple[Lane, str], Future[Any]] = {}
         self._opened: dict[str, Lun] = {}
@@ -41,7 +42,8 @@ class Lanes:
             running |= {self._start(lane, wwid, task): wwid for wwid in unasked - busy.keys()}
             unasked = set(busy)
             if enough(answers):
-                busy, deadline_s = {}, min(deadline_s, time.monotonic() + LINGER_S)
+                is_urgent = lane is Lane.LABELS and set(running.values()).issubset(self._dropping())
+                busy, deadline_s = {}, min(deadline_s, time.monotonic() + (0 if is_urgent else LINGER_S))
             awaited = [*running, *busy.values()]
             done = wait(awaited, max(0, deadline_s - time.monotonic()), FIRST_COMPLETED).done if awaited else set()
             if not done and awaited and lane is Lane.LABELS and not enough(answers):

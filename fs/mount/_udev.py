@@ -16,8 +16,9 @@ import time
 from collections.abc import Iterator
 
 CPUS_MAX = 2
-PAUSE_S, PAUSE_MAX_S = 1.5, 10.0
-"""The first covers the mount, the start of nfsd and the return of the clients. Further volumes extend the pause."""
+PAUSE_S, PAUSE_MAX_S = 4.0, 10.0
+"""The first covers the start of a volume, and the loss of a leg that follows if the old primary is shutting down.
+Further volumes extend the pause."""
 CONTROL = "/run/udev/control"
 _ANSWER_S = 0.2
 _STOP_QUEUE, _END = (struct.pack("=16sII256x", b"udev-hactl", 0xDEAD1DEA, kind) for kind in (2, 0))

@@ -338,9 +338,10 @@ def announced(folder):
 
     rig.wait(is_quiet)
     seen["check"] = announces(lambda: rig.device._set("sync_action", "check"))
+    rig.wait(rig.clean)  # md's own write to the bitmap would fail first.
     rig.wait(is_quiet)
     _dm.load("fallible", (sectors, "error"))
-    rig.wait(is_quiet)
+    watch.acknowledge()
     writer = threading.Thread(target=write, args=(rig.device.data, 0, block_for(1)))
     seen["failed write"] = announces(writer.start)
     seen["in flight"] = not watch.is_as_expected()

@@ -50,6 +50,8 @@ class MirrorKeeper:
     writes_ended: Callable[[str], bool]
     """Q8. Returns whether no write can still land on this leg that has already been reported as failed."""
     rescue: Rescue = field(init=False)
+    dropping: set[str] = field(default_factory=set)
+    """The legs for whose release the clients are waiting."""
     _deadlines: LegDeadlines = field(default_factory=LegDeadlines)
     _retries: retries.LegRetries = field(default_factory=retries.LegRetries)
     _late: set[str] = field(default_factory=set)
@@ -93,7 +95,7 @@ class MirrorKeeper:
             if complete - broken - handle.failing:  # no write need find out
                 broken |= handle.failing.intersection(legs)
             wanted = self._note_late(label, legs.keys() - broken, now_s, at_once=has_rested)
-            dropped = broken | self._late
+            dropped = self.dropping = broken | self._late
             synced = {wwid for wwid in members.having(label, COPYING) if legs.get(wwid) is SYNCED} - dropped
             wanted = members.changed(wanted, complete & dropped, state=STALE)
             wanted = members.changed(wanted, synced - set(label.leaving), state=COMPLETE)
@@ -149,7 +151,7 @@ class MirrorKeeper:
         for wwid in new:
             self.abort(wwid, 0 if wwid in self._late else handle.proposed.leg_deadline_s)
         self._release(legs, wwids)
-        self._late.clear()
+        self._late, self.dropping = set(), set()
         for wwid, reason in errors.items():
             if reason and wwid not in handle.failing and handle.answers(wwid):
                 handle.commit(retries.failed(handle.proposed, wwid, reason, handle.ports.unix_s()))

@@ -80,7 +80,7 @@ class MirroredDisk(FencedDisk):
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._lanes = Lanes(self._lun)
+        self._lanes = Lanes(self._lun, lambda: keeper.dropping if (keeper := self._keeper) else ())
         self._ports = MirrorPorts(
             identity=self.identity,
             ask=self._ask,

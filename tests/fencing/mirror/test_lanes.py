@@ -48,3 +48,13 @@ def test_a_needed_member_is_waited_for_while_its_disk_answers(monkeypatch, worki
         ask(Lane.LABELS, "0", lambda lun: begun.set() or thawed.wait(60), bool)
         thawed.set()
     assert clock == [waited_s]
+
+
+def test_a_commit_waits_for_a_leg_that_it_drops_only_if_it_needs_that_vote(monkeypatch):
+    monkeypatch.setattr(_lanes, "LINGER_S", 60)
+    monkeypatch.setattr(_lanes, "GIVE_UP_S", 60)
+    thawed = threading.Event()
+    with closing(Lanes(str, lambda: "0")) as ask:
+        assert ask(Lane.LABELS, "012", lambda wwid: wwid != "0" or thawed.wait(20), bool)[0].keys() == {"1", "2"}
+        threading.Timer(0.05, thawed.set).start()
+        assert ask(Lane.LABELS, "01", int, lambda some: len(some) > 1)[0].keys() == {"0", "1"}
