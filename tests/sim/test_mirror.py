@@ -43,7 +43,7 @@ PLANTED = {
     "bitmap lost": (Kernel, "assemble", lose_bitmap),
     "restored leg trusted": (members, "forgetting", lambda label, wwids: members.changed(label, wwids, seen=0)),
     "late writes ignored": (World, "writes_ended", lambda world, wwid: True),
-    "no deadline": (MirrorKeeper, "_note_late", lambda keeper, label, *rest: label),
+    "no deadline": (MirrorKeeper, "_note_late", lambda keeper, label, *rest, **more: label),
     "hung I/O not aborted": (Kernel, "abort", Kernel.nothing),
     "history ignored": (members, "lacks", lambda label, other: False),
     "files taken for free space": (BadBlocks, "unused", lambda blocks, offsets: set(offsets)),

@@ -49,7 +49,12 @@ def test_a_change_finishes_although_its_primary_is_killed_after_any_step(change)
             break
         world.switch_off(world.primary()[0] or world.servers[0])
         label = finish(world)
-        assert order.edit.holds_for(label.wwids) and world.shared() == set(label.wwids)
+        if "no other leg of volume v1 is complete" in str(world.directives):
+            # The primary died with the staying leg before the change began. The last complete leg must not leave.
+            assert change == "remove-leg" and set(label.wwids) == set(order.before) == world.shared()
+            assert members.having(label, members.COMPLETE) == {B}
+        else:
+            assert order.edit.holds_for(label.wwids) and world.shared() == set(label.wwids)
         assert members.is_whole(world.follow_the_status())
         world.stop()
     world.stop()

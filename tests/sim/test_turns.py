@@ -62,7 +62,9 @@ def test_a_node_that_starts_volumes_checks_only_those_in_service_and_scans_only_
         for runtime in runtimes(host):
             note(runtime.executor, "check_service", runtime.name)
         scan = Inventory.scan
-        monkeypatch.setattr(Inventory, "scan", lambda self: (self is inventory and done.add("scan")) or scan(self))
+        monkeypatch.setattr(
+            Inventory, "scan", lambda self, **how: (self is inventory and done.add("scan")) or scan(self, **how)
+        )
         held = {runtime.name for runtime in runtimes(host) if runtime.machine.holding}
         assert held < set(cluster.volumes)
         with monkeypatch.context() as starting:
