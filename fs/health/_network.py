@@ -1,6 +1,6 @@
 """Checks the way between clients and a volume: the host's interface, the volume's link, floating IP and routes.
 
-The checks run twice a second, so they use ioctls and unconnected sockets. Decoding netlink dumps costs ten times more.
+The checks are frequent, so they use ioctls and unconnected sockets. Decoding netlink dumps costs ten times more.
 No packet is sent.
 """
 
