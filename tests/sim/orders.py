@@ -126,7 +126,8 @@ class Orders(Observer):
         if not (self.possible(Kind.STOP, volume) or (primary is not None and self._restricted(primary))):
             return False
         now = self._served_since[volume] = self._world.now
-        self.placements[volume][:] = self.placements[volume] or [Placement(now, answered_at=now)]
+        if not any(each.answered_at <= now for each in self.placements[volume]):  # A refusal removes the others.
+            self.placements[volume].insert(0, Placement(now, answered_at=now))
         return True
 
     def opened(self, host: Host, volume: str) -> None:
