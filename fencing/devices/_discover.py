@@ -74,7 +74,7 @@ def look_at(device: str) -> Disk:
 
 def look_again(known: Disk) -> Disk:
     """As `look_at`, for a device that the kernel still lists with the same WWID and size. It reads only the label."""
-    with contextlib.suppress(FencingError), contextlib.closing(DiskLabels(known.device, "")) as labels:
+    with contextlib.suppress(FencingError), contextlib.closing(DiskLabels(known.device, known.wwid)) as labels:
         if known.wwid and not known.problem and not isinstance(old := known.label, FencingError):
             found = labels.read()
             if found is None and old is None:

@@ -78,7 +78,7 @@ class RawDisk:
     this I/O from that of a file system."""
 
     def __init__(self, device: str, wwid: str) -> None:
-        """Nothing is opened before it is needed; then `wwid` must still be the disk's, unless it is empty."""
+        """Nothing is opened before it is needed; then `wwid` must still be the disk's."""
         self._device = device
         self._wwid = wwid
         self._reader = -1
@@ -122,7 +122,7 @@ class RawDisk:
     def _open(self, flags: int) -> int:
         descriptor = os.open(self._device, flags | os.O_DIRECT | os.O_CLOEXEC)
         try:
-            now = self._wwid and wwid(self._device)
+            now = wwid(self._device)
             if now != self._wwid:
                 raise OSError(errno.ENODEV, f"this device name now refers to disk {now} instead of {self._wwid}")
         except OSError:
