@@ -224,7 +224,6 @@ class Hactld:
                 background=background,
                 changed=lambda: self.node.dirty.set(),
                 rescan=context.scan_due.set,
-                rest=context.turns.rest,
                 held=lambda: self.node.held_labels(),
             ),
         )

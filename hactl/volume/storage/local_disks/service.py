@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -57,8 +57,6 @@ class LocalDisks:
     rescan: Callable[[], None]
     held: Callable[[], Collection[Label]] = tuple
     """Returns the labels of the volumes that this node holds or is taking. Any thread may call it."""
-    rest: Callable[[asyncio.Event, float], Awaitable[object]]
-    """Waits for the event or for the seconds, and longer while volumes start."""
     kept_secrets: KeptSecrets = field(default_factory=dict)
     troubles: dict[str, str] = field(default_factory=dict)
     """Why a disk could not be exported or reached, by WWID."""
@@ -192,7 +190,10 @@ class LocalDisks:
                 wait_s = RETRY_S
                 with self.background.attempt("sharing the local disks"):
                     wait_s = await self._look(disks, gone)
-            await (self._due.wait() if wait_s is None else self.rest(self._due, wait_s))
+            try:
+                await asyncio.wait_for(self._due.wait(), wait_s)
+            except TimeoutError:
+                continue
 
     async def _look(self, disks: Mapping[str, LocalDisk], gone: Collection[str]) -> float | None:
         """Returns the time until the next look."""

@@ -39,7 +39,7 @@ def kernel(monkeypatch):
 
 
 def node(kernel, name, held=()):
-    unused = dict.fromkeys(("directives", "background", "changed", "rescan", "rest"))
+    unused = dict.fromkeys(("directives", "background", "changed", "rescan"))
     given = {"config": lambda: on(name), "key": lambda: NEW_KEY, "backing": lambda: kernel, "held": lambda: held}
     return service.LocalDisks(**given, **unused)
 

@@ -13,7 +13,7 @@ WWID = WWID_PREFIX + "a" * 20
 @pytest.fixture
 def rescans(tmp_path, monkeypatch):
     """Returns a function that shows hactld the session in this state, and counts the resulting rescans."""
-    unused = dict.fromkeys(("config", "key", "directives", "backing", "background", "changed", "rescan", "rest"))
+    unused = dict.fromkeys(("config", "key", "directives", "backing", "background", "changed", "rescan"))
     disks = service.LocalDisks(**unused)
     login = SimpleNamespace(wwid=WWID, address="192.0.2.1", credentials=SimpleNamespace(secret="secret"))
     monkeypatch.setattr(_initiator, "SESSIONS", tmp_path)
