@@ -84,7 +84,7 @@ class SnapshotViews:
     def show(self, *, hide: bool = False) -> bool:
         """Returns whether the kernel's caches must be flushed."""
         snapshots = {} if hide else self._mounts()
-        if is_late := not hide and self._mount_shelves():  # The recorder may have refused its handles for good.
+        if is_late := not hide and self._mount_shelves():  # The recorder may have refused its handles permanently.
             self._shown = {}
             self._publish()
         for name in snapshots.keys() - self._shown.keys():

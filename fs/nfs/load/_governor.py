@@ -44,7 +44,7 @@ class Governor:
         self._waits = NullWaits()
         self._late = False
         self._ended: int | None = None
-        """At least so many requests had ended at the last sample. nfsd counts a request when it begins."""
+        """A lower bound of the requests that had ended at the last sample. nfsd counts a request when it begins."""
 
     def start_threads(self, running: int) -> None:
         """Brings nfsd up to its minimum. A failover starts no more threads than that."""

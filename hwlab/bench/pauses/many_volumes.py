@@ -17,7 +17,7 @@ from hwlab.machines.topology import SAN
 CPU, MEMORY = "CPU, %", "resident, MB"
 ROLES = {"primary": "server", "backup node": "next"}
 IDLE_S, SERVE_S, MOST_VOLUMES = 12, 1800, 64
-ENDURANCE, UNORDERED = "adding and serving", "failovers that nobody ordered"
+ENDURANCE, UNORDERED = "adding and serving", "unplanned failovers"
 _LEGS = [f"/dev/ubd{disk}{number}" for disk in "cd" for number in range(1, 9)]
 _PARTITION = "for disk in c d; do (echo label: gpt; yes ,256M | head -n 8) | sfdisk -q /dev/ubd$disk; done"
 
