@@ -15,7 +15,7 @@ from hactl.api.storage_status.disks import disk_rows, lun_change, pending_step, 
 from hactl.api.storage_status.legs import with_legs
 from hactl.cluster import placement
 from hactl.cluster.explain import count_votes
-from hactl.cluster.members import UNREACHABLE, ClusterFacts, hears_nothing, node_reasons
+from hactl.cluster.members import ClusterFacts, hears_nothing, node_reasons
 from hactl.cluster.messages import ORDER_NONE, ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.cluster.placement.copies import Copies, copies_of
@@ -24,6 +24,9 @@ from hactl.protocol.codec import convert
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import (
     CLONES_REMEDY,
+    NO_BACKUP,
+    ONE_COPY,
+    UNREACHABLE,
     ClusterStatus,
     ConfigProgress,
     CopyStatus,
@@ -248,7 +251,7 @@ def _volume(volume: str, facts: ClusterFacts, plan: PlacementPlan) -> VolumeStat
 
 
 def _single_copy(copies: Copies, server: VolumeReport | None) -> str:
-    what = f"its data is only on {copies.only}"
+    what = f"{ONE_COPY} {copies.only}"
     if server is None or server.copy is None:
         return what
     copying = (copies.hosts.get(wwid, wwid) for wwid, state in server.members.items() if state == MemberState.COPYING)
@@ -300,7 +303,7 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
             "if a LUN is lost permanently, see docs/manual/luns.md"
         )
     if wanted == Wanted.STARTED and server and not others:
-        problems.append("no other node could take it now")
+        problems.append(NO_BACKUP)
     elif wanted == Wanted.STARTED and server and (domain := facts.shared_domain(server, others[0])):
         problems.append(f"{server} and its backup node {others[0]} are in the same failure domain: {domain}")
     for name, report in sorted(facts.reports_of(volume).items()):

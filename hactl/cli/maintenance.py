@@ -6,10 +6,10 @@ import time
 
 import click
 
-from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import NODE, confirm, timeout_option, whole_seconds, yes_option
+from hactl.cli.show import problems
 from hactl.protocol.client import call
 from hactl.protocol.nodes import DrainNode, ResumeNode, SetDrained, SetMaintenance
 from hactl.protocol.phases import VolumePhase
@@ -53,7 +53,7 @@ def node_drain(name: str | None, timeout_s: float) -> None:
                 call(SetDrained(node=name, on=False))
             fail(f"no other node is ready to take {names}: {node.name} keeps them. See `hactl status`", Exit.REFUSED)
         if now - began >= timeout_s:
-            fail(f"{node.name} still holds {names} and stays on standby; see `hactl status`", Exit.UNKNOWN)
+            fail(f"{node.name} still holds {names} and stays drained; see `hactl status`", Exit.UNKNOWN)
         time.sleep(POLL_S)
     wait_until(
         lambda reasons: not reasons,
@@ -62,12 +62,12 @@ def node_drain(name: str | None, timeout_s: float) -> None:
         what=f"the drain of {node.name}",
         timeout_s=timeout_s,
         began=began,
-        hint=lambda reasons: "It serves nothing and stays on standby, but do not stop it yet",
+        hint=lambda reasons: "It serves nothing and stays drained, but do not stop it yet",
         slowly=lambda reasons: True,
     )
     if not new and not _held(before, node.name):
-        unchanged(f"{node.name} is already on standby and has no volume")
-    click.echo(f"{node.name} is on standby and has no volume, after {time.monotonic() - began:.1f} s")
+        unchanged(f"{node.name} is already drained and has no volume")
+    click.echo(f"{node.name} is drained and has no volume, after {time.monotonic() - began:.1f} s")
 
 
 def _held(state: ClusterStatus, name: str) -> list[VolumeStatus]:
@@ -93,7 +93,7 @@ def node_resume(name: str | None) -> None:
     if node.name == state.me:
         call(ResumeNode())
     elif node.standby and not node.drained and node.state == NodeStanding.ALIVE:
-        fail(f"{node.name} was put on standby locally; run `hactl node resume` there", Exit.REFUSED)
+        fail(f"{node.name} was drained locally; run `hactl node resume` there", Exit.REFUSED)
     if not changed and (node.name != state.me or not node.standby):
         unchanged(f"{node.name} is not drained")
     click.echo(f"{name or 'this node'} may take volumes again")
@@ -140,7 +140,7 @@ def maintenance_on(for_s: int | None) -> None:
     if not call(SetMaintenance(on=True, for_s=for_s or 0)).changed:
         unchanged("maintenance mode is already on")
     mode = call(GetStatus()).maintenance
-    click.echo(render.maintenance(mode) if mode else "maintenance mode was on, and has already ended")
+    click.echo(problems.maintenance(mode) if mode else "maintenance mode was on, and has already ended")
 
 
 @maintenance.command("off")

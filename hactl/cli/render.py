@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import click
 
 from hactl.cli.client import harmless
+from hactl.cli.show.problems import explained, is_unreachable
+from hactl.cli.show.problems import wrong as wrong
 from hactl.protocol.codec import encode
-from hactl.protocol.status import VolumeState
+from hactl.protocol.status import ON_STANDBY, UNREACHABLE, VolumeState
 
 if TYPE_CHECKING:
     from hactl.protocol.history import ClusterEvent, HistoryEntry
@@ -20,7 +22,6 @@ if TYPE_CHECKING:
     from hactl.protocol.status import (
         ClusterStatus,
         LogLine,
-        MaintenanceStatus,
         MemberStatus,
         VolumeStatus,
         WitnessStatus,
@@ -52,19 +53,20 @@ def plain(value: object) -> str:
     return "-" if value in (None, "") else str(value)
 
 
-def status(state: ClusterStatus) -> str:
+def status(state: ClusterStatus, devices: Mapping[str, str] | None = None, *, verbose: bool = False) -> str:
     """The whole cluster; what is wrong comes last, where the eye stays."""
-    lines = wrong(state)
+    lines = wrong(state) if verbose else explained(state, devices or {})
+    term = f" (term {state.term})" if verbose else ""
+    watchdog = f" (watchdog {'off' if state.watchdog is None else 'on'})" if verbose else ""
     risks = [harmless(f"volume {row.name}: {_risk(row)}", keep="") for row in state.volumes if row.risk]
     parts = [
-        f"cluster {state.cluster}   leader {plain(state.leader)} (term {state.term})   "
-        f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me} "
-        f"(watchdog {'off' if state.watchdog is None else 'on'})",
-        "\n".join([volumes(state.volumes), *reclaiming(state.volumes), *delaying(state.volumes)]),
+        f"cluster {state.cluster}   leader {plain(state.leader)}{term}   "
+        f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me}{watchdog}",
+        "\n".join([volumes(state.volumes, brief=not verbose), *reclaiming(state.volumes), *delaying(state.volumes)]),
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
         *[f"volume {each.name}: its data is on both {' and '.join(each.data_on)}" for each in _mirrored(state)],
         *[f"volume {volume.name}: {snapshot_summary(volume)}" for volume in state.volumes if volume.snapshots],
-        nodes(state),
+        nodes(state, brief=not verbose),
         *([witness(state.witness)] if state.witness else []),
         *(["\n  ".join(["Accepted risks:", *risks])] if risks else []),
         "\n  ".join(["Wrong:", *(harmless(line, keep="") for line in lines)]) if lines else "Nothing is wrong.",
@@ -95,48 +97,16 @@ def utc(unix_s: int) -> str:
     return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d at %H:%M} UTC"
 
 
-def wrong(state: ClusterStatus) -> list[str]:
-    """Lists each problem once. The JSON repeats a problem of a volume for every node, and among each node's reasons."""
-    listed = {(row.name, problem) for row in state.volumes for problem in row.problems}
-    lines = [*([maintenance(state.maintenance)] if state.maintenance else []), *state.problems]
-    for node in state.nodes:
-        for reason in node.reasons:
-            volume, _, cause = reason.partition(": ")
-            if (volume, f"{node.name}: {cause}") not in listed:
-                lines.append(f"node {node.name}: {reason}")
-    names = {node.name for node in state.nodes}
-    return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in _merged(row, names)]
-
-
 def _risk(volume: VolumeStatus) -> str:
     return f"its storage fails requirements ({volume.risk}); for the risk, see docs/manual/checks.md"
 
 
-def maintenance(mode: MaintenanceStatus) -> str:
-    until = "until `hactl maintenance off`" if mode.left_s is None else f"for {timedelta(seconds=mode.left_s)} more"
-    return f"maintenance mode is on {until}, so no volume fails over (set by {mode.by})"
-
-
-def _merged(volume: VolumeStatus, nodes: Collection[str]) -> list[str]:
-    """Names all nodes with the same cause on one line. An outage and its only cause share a line, too."""
-    general: list[str] = []
-    nodes_by_cause: dict[str, list[str]] = {}
-    for problem in dict.fromkeys(volume.problems):
-        node, _, cause = problem.partition(": ")
-        if node in nodes:
-            nodes_by_cause.setdefault(cause, []).append(node)
-        else:
-            general.append(problem)
-    causes = [f"{', '.join(names)}: {cause}" for cause, names in nodes_by_cause.items()]
-    if volume.state == VolumeState.DOWN and len(general) == len(causes) == 1:
-        return [f"{general[0]}; {causes[0]}"]
-    return general + causes
-
-
-def volumes(rows: Sequence[VolumeStatus]) -> str:
+def volumes(rows: Sequence[VolumeStatus], *, brief: bool = False) -> str:
     if not rows:
         return "no volumes; add one with `hactl volume add NAME DISK --address …`"
     shown = [encode(row) | {"volume": row.name, "state": row.state.replace(VolumeState.DOWN, "DOWN")} for row in rows]
+    if brief:
+        return table("volume state primary next address", (row | {"primary": row["server"]} for row in shown))
     return table("volume state server epoch key next address", shown)
 
 
@@ -171,13 +141,22 @@ def delaying(rows: Sequence[VolumeStatus]) -> list[str]:
     ]
 
 
-def nodes(state: ClusterStatus, details: bool = False) -> str:
-    rows = state.nodes
-    columns = "node number state daemon ready" + (" fenced" if any(row.fenced for row in rows) else "")
-    shown = [
-        encode(row) | {"node": row.name, "links": " ".join(row.links), "ready": _ready(row, state)} for row in rows
-    ]
-    return table(columns + (" links config_version" if details else ""), shown)
+def nodes(state: ClusterStatus, details: bool = False, *, brief: bool = False) -> str:
+    """Every revoked node is fenced by reservation, so the brief table has that column only for further levels."""
+    shown = []
+    for row in state.nodes:
+        cells = encode(row) | {"node": row.name, "links": " ".join(row.links), "ready": _ready(row, state)}
+        if is_unreachable(row):
+            cells |= {"daemon": "unknown", "state": UNREACHABLE if brief else row.state}
+        shown.append(cells)
+    columns = "node state daemon ready" if brief else "node number state daemon ready"
+    fenced = " fenced" if any(len(row.fenced or ()) > brief for row in state.nodes) else ""
+    return table(columns + fenced + (" links config_version" if details else ""), shown)
+
+
+def drained(text: str) -> str:
+    """The JSON calls a drained node "on standby", which other products say of a backup node."""
+    return text.replace(ON_STANDBY, "drained")
 
 
 def _ready(node: MemberStatus, state: ClusterStatus) -> bool | str:
@@ -195,7 +174,7 @@ def node(one: NodeDetail) -> str:
         f"node {one.name} (number {one.number})   {one.state}   seen from {one.seen_from} {one.seen_ms_ago} ms ago\n",
         *one.verdicts,
         f"generation {one.generation}" + (f", round trip {one.rtt_ms:g} ms" if one.rtt_ms else ""),
-        *[f"not ready: {reason}" for reason in one.reasons],
+        *[f"not ready: {drained(reason)}" for reason in one.reasons],
         *[f"volume {volume}: {phase}" for volume, phase in one.volumes.items()],
     ]
     links = table("link from address state heard_ms_ago rtt_ms loss_percent hears_us why", one.links)
@@ -214,9 +193,10 @@ def placed(volume: Succession, last: HistoryEntry | None) -> str:
     if last is not None:
         when = datetime.fromtimestamp(last.unix_ms / 1000)
         result = "" if last.verdict == "serving" else " FAILED"
-        lines.append(f"last failover or move{result}: {when:%Y-%m-%d %H:%M:%S}, by {last.to}: {last.cause} ({last.id})")
+        cause = drained(last.cause)
+        lines.append(f"last failover or move{result}: {when:%Y-%m-%d %H:%M:%S}, by {last.to}: {cause} ({last.id})")
     for number, each in enumerate(volume.others, 1):
-        why = f"cannot take it: {each.cannot}" if each.cannot else "could take it now"
+        why = f"cannot take it: {drained(each.cannot)}" if each.cannot else "could take it now"
         why += f"; it ranks above the next node because {each.before}" if each.before else ""
         lines.append(f"{'-' if each.cannot else number}  {each.node} {why}")
     return "\n  ".join(lines)

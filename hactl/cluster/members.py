@@ -15,11 +15,10 @@ from hactl.cluster.messages import Report, VolumeReport
 from hactl.config.directives import Directive
 from hactl.config.orders import Orders
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.status import ON_STANDBY
+from hactl.protocol.status import ON_STANDBY, UNREACHABLE
 from nodewatch.ipc.view import NodeView
 
 SAME_NAME = "another volume has the same name"
-UNREACHABLE = "unreachable"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,6 +43,7 @@ class ClaimDisk(RootRequest[ClaimedDisk]):
 class DiskRow(Payload):
     wwid: str
     node: str | None
+    device: str | None = None
     kind: str
     address: str
     network: str | None

@@ -42,7 +42,7 @@ def obstacle(state: ClusterStatus, name: str) -> str:
             return f"{node.name} cannot vote; see `hactl status`"
         if node.name != name and not _is_in_place(node):
             local = node.standby and not node.drained
-            advice = f" (to keep it on standby, run `hactl node drain {node.name}`)" if local else ""
+            advice = f" (to keep it drained, run `hactl node drain {node.name}`)" if local else ""
             return f"{node.name} is not ready: {'; '.join(node.reasons)}{advice}"
     for volume in state.volumes:
         if reason := volume.reason_to_keep(name):

@@ -11,6 +11,8 @@ from hactl.protocol.codec import DaemonRequest, Payload
 
 ON_STANDBY = "on standby"
 """The reason that is shown for a node on standby. Decisions use `MemberStatus.standby`."""
+UNREACHABLE = "unreachable"
+NO_BACKUP, ONE_COPY = "no other node could take it now", "its data is only on"
 CLONES_REMEDY = "give each of them its own host name or nfs4_unique_id: docs/manual/clients.md#cloned-clients"
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from fencing.testing.fake import FakeLabels
-from hactl.cli.render import wrong
+from hactl.cli.show.problems import explained, wrong
 
 if TYPE_CHECKING:
     from hactl.protocol.status import ClusterStatus
@@ -40,7 +40,13 @@ def status_on(host: Host) -> ClusterStatus | None:
 def complaints(host: Host) -> list[str] | None:
     """Returns the lines that make `hactl status --check` fail on this host, or None if its hactld cannot answer."""
     status = status_on(host)
-    return None if status is None else list(wrong(status))
+    if status is None:
+        return None
+    lines, shown = wrong(status), explained(status, {})
+    assert bool(shown) == bool(lines), (lines, shown)
+    for subject in (f"volume {volume.name}:" for volume in status.volumes if volume.problems):
+        assert any(line.startswith(subject) for line in shown), (lines, shown)
+    return lines
 
 
 class Outages:

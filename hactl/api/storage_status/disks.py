@@ -18,7 +18,15 @@ from hactl.protocol.status import LunChangeStatus, VolumeState, VolumeStatus
 from hactl.volume.changes.next_step import Await, ChangeStep, next_step, settings_step
 
 
+def local_devices(facts: ClusterFacts) -> dict[str, str]:
+    """Returns the device of each leg on its own host, by WWID."""
+    reports = (node.report for node in facts.nodes.values() if node.report)
+    return {wwid: device for report in reports for wwid, device in (report.disk_devices or {}).items()}
+
+
 def disk_rows(facts: ClusterFacts) -> list[DiskRow]:
+    devices = local_devices(facts)
+
     def problems(wwid: str) -> Iterator[str]:
         for name, report in facts.working():
             if report is not None and (trouble := (report.disk_troubles or {}).get(wwid)):
@@ -28,6 +36,7 @@ def disk_rows(facts: ClusterFacts) -> list[DiskRow]:
         DiskRow(
             wwid=wwid,
             node=disk.node or None,
+            device=devices.get(wwid) if disk.leg else None,
             kind="leg" if disk.leg else "witness",
             address=disk.address,
             network=disk.network or None,

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from hactl.api.storage_status.disks import local_devices
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import MirrorReport
 from hactl.protocol.codec import convert
@@ -25,8 +26,7 @@ _NEXT_STEPS: Mapping[str, str] = {
 def with_legs(volume: VolumeStatus, legs: MirrorReport | None, facts: ClusterFacts) -> VolumeStatus:
     if legs is None and not volume.hosts:
         return volume
-    reports = (node.report for node in facts.nodes.values() if node.report)
-    devices = {wwid: device for report in reports for wwid, device in (report.disk_devices or {}).items()}
+    devices = local_devices(facts)
     names = {wwid: f"{node}:{devices[wwid]}" if wwid in devices else node for wwid, node in volume.hosts.items()}
 
     def named(text: str) -> str:

@@ -32,7 +32,7 @@ def disk() -> None:
 def disk_list(json_wanted: bool) -> None:
     """List the shared local disks and mirror witnesses."""
     rows = call(GetDisks())
-    text = render.table("wwid node kind address volume problems", rows) if rows else "no local disks are shared"
+    text = render.table("wwid node kind address volume device problems", rows) if rows else "no local disks are shared"
     render.show(rows, text, json_wanted)
 
 

@@ -150,7 +150,7 @@ def row(entry: HistoryEntry) -> dict[str, str]:
         "what": what,
         "stall": "" if stall_ms is None else f"{stall_ms / 1000:.1f} s",
         "decided_by": by,
-        "why": entry.cause,
+        "why": render.drained(entry.cause),
     }
 
 

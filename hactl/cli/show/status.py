@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 
 import click
 
 from hactl.cli import render
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import json_option
+from hactl.cli.show.problems import WWID
 from hactl.errors import CommandFailed, HaError
 from hactl.protocol.client import call, stream
-from hactl.protocol.status import GetStatus, WatchStatus
+from hactl.protocol.disks import GetDisks
+from hactl.protocol.status import ClusterStatus, GetStatus, WatchStatus
+
+SYS_BLOCK = Path("/sys/block")
+NAMES_S = 1.0
 
 
 @click.command()
 @json_option
 @click.option("--check", "checking", is_flag=True, help="Exit with code 5 if there is a problem.")
-def status(json_wanted: bool, checking: bool) -> None:
+@click.option("--verbose", "-v", is_flag=True, help="Also show epochs, reservation keys, WWIDs and fencing.")
+def status(json_wanted: bool, checking: bool, verbose: bool) -> None:
     """Show the volumes, the nodes and any problems.
 
-    SERVER is the primary of a volume, and NEXT is the node to which it would fail over.
+    PRIMARY is the node that serves a volume, and NEXT is the node to which it would fail over.
 
     Example: hactl status --check
     """
@@ -30,7 +37,7 @@ def status(json_wanted: bool, checking: bool) -> None:
         if error.code == Exit.UNREACHABLE and (remedy := _lost_addresses()):
             fail(remedy, Exit.UNREACHABLE)
         raise
-    render.show(state, render.status(state), json_wanted)
+    render.show(state, "" if json_wanted else render.status(state, _devices(state), verbose=verbose), json_wanted)
     if checking and render.wrong(state):
         raise SystemExit(int(Exit.DEGRADED))
 
@@ -44,7 +51,24 @@ def watch(json_wanted: bool) -> None:
             if not json_wanted:
                 click.clear()
             events = "\n".join(render.event(entry) for entry in state.events)
-            render.show(state, f"{render.status(state)}\n\n{events}", json_wanted)
+            render.show(
+                state, "" if json_wanted else f"{render.status(state, _devices(state))}\n\n{events}", json_wanted
+            )
+
+
+def _devices(state: ClusterStatus) -> dict[str, str]:
+    """Returns NODE:DEVICE by WWID, or the host of a mirror witness. It reads no disk, because disks may hang."""
+    found: dict[str, str] = {}
+    if any(map(WWID.search, render.wrong(state))):
+        for path in sorted([*SYS_BLOCK.glob("*/device/wwid"), *SYS_BLOCK.glob("*/wwid")]):
+            with suppress(OSError):
+                device = path.relative_to(SYS_BLOCK).parts[0]
+                found.setdefault(path.read_text(errors="replace").strip(), f"{state.me}:/dev/{device}")
+        found |= {wwid: host for volume in state.volumes for wwid, host in volume.hosts.items()}
+        with suppress(HaError):
+            for row in call(GetDisks(), NAMES_S):
+                found[row.wwid] = ":".join(filter(None, (row.node, row.device))) or row.wwid
+    return found
 
 
 def _lost_addresses() -> str | None:

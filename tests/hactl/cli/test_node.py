@@ -58,7 +58,7 @@ def test_a_drain_ends_when_this_node_has_nothing_in_hand(daemon: dict[str, Any])
     daemon.update(drain={"ok": True, "result": {}}, status=served("n2", None))
     result = run("node", "drain")
     assert result.exit_code == 0, result.output
-    assert "n1 is on standby and has no volume" in result.output
+    assert "n1 is drained and has no volume" in result.output
 
 
 def test_a_drain_that_nobody_can_take_over_is_refused_and_undone(

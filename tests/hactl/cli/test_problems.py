@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from hactl.cli import render
+from hactl.cli.show import problems, status
 from hactl.protocol.codec import encode
 from tests.hactl.api.examples import typed_status
 from tests.hactl.cli.examples import run
-from tests.hactl.cluster.examples import SERVED, node, volume
+from tests.hactl.cluster.examples import SERVED, gone, node, volume
 
 NO_NETWORK = "no interface of this node has an address in 203.0.113.0/24"
 UNREADY = volume(ready=False, why=NO_NETWORK)
@@ -64,3 +65,54 @@ def test_a_node_that_can_take_no_volume_is_not_ready():
 def test_many_exceptions_are_counted():
     state = with_volumes(SERVED, **dict.fromkeys(("v2", "v3", "v4", "v5"), UNREADY))
     assert ready_column(state) == ["except for 4 volumes"] * 3
+
+
+def on_local_disks(*texts, members=SERVED, **fields):
+    state = typed_status(**members)
+    hosts = {"naa.a1": "n1", "naa.b2": "n2", "naa.c3": "n3"}
+    return replace(state, volumes=(replace(state.volumes[0], hosts=hosts, problems=texts, **fields),))
+
+
+def test_a_server_without_power_is_one_problem_of_the_node_and_one_of_the_volume():
+    texts = (
+        "no other node could take it now",
+        "its data is only on n1",
+        "n1: naa.b2 of its mirror is stale, unreachable",
+    )
+    state = on_local_disks(*texts, members=SERVED | {"n2": gone()})
+    state = replace(state, problems=("local disk naa.b2: on n1, the login failed",))
+    of_node, of_volume = problems.explained(state, {})
+    assert of_node.startswith("node n2: unreachable; next: switch it on")
+    assert of_volume == "volume v1: no other node could take it now, and its data is only on n1; next: bring n2 back"
+    assert "n2    unreachable  unknown  no\n" in render.status(state)
+    for word in ("EPOCH", "KEY", "term", "watchdog", "naa."):
+        assert word not in render.status(state) and word in render.status(state, verbose=True)
+
+
+def test_the_state_of_a_disk_is_kept_if_no_other_line_explains_it():
+    state = on_local_disks("n1: naa.b2 of its mirror is blank; naa.c3 of its mirror is witness, unreachable")
+    assert [line.partition("; next: ")[0] for line in problems.explained(state, {"naa.b2": "n2:/dev/sdb"})] == [
+        "volume v1: n1: leg n2:/dev/sdb is blank",
+        "volume v1: n1: the mirror witness on n3 does not answer",
+    ]
+
+
+def test_a_remedy_ends_its_problem_and_a_command_keeps_its_wwid():
+    remedy = "if it does not return automatically, run `hactl volume recover v1 --leg naa.a1` on n1"
+    members = SERVED | {"n2": node(volume(ready=False, why="v1: leg naa.b2 is old"))}
+    state = on_local_disks("no node serves it", "n2: v1: leg n2 is old", remedy, members=members, state="down")
+    assert problems.explained(state, {}) == [f"volume v1: no node serves it; n2: leg n2 is old; next: {remedy}"]
+
+
+def test_the_command_names_local_disks_by_their_hosts_and_luns_by_their_devices(daemon, tmp_path, monkeypatch):
+    for device, wwid in (("sdx", "naa.b2"), ("sdy", "naa.ff")):
+        (tmp_path / device / "device").mkdir(parents=True)
+        (tmp_path / device / "device/wwid").write_text(f"{wwid}\n")
+    monkeypatch.setattr(status, "SYS_BLOCK", tmp_path)
+    state = on_local_disks("naa.b2 and naa.ff are slow")
+    daemon["status"] = {"ok": True, "result": encode(state)}
+    assert f"v1: n2 and {state.me}:/dev/sdy are slow; next: " in run("status").output
+    row = {"wwid": "naa.b2", "node": "n2", "device": "/dev/vdb", "kind": "leg", "address": "", "problems": []}
+    daemon["disks"] = {"ok": True, "result": [row | {"network": None, "volume": "v1"}]}
+    assert "v1: n2:/dev/vdb and " in run("status").output
+    assert "naa.b2 and naa.ff are slow" in run("status", "--json").output
