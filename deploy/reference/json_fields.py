@@ -14,7 +14,7 @@ import click
 from deploy.reference.commands import PROGRAMS, walk
 from deploy.reference.text import document, load, require_described, table, wrap
 from fencing.preflight.promises import Finding, Verdict
-from hactl.cli.changes import JSON_HELP
+from hactl.cli.changes import JSON_HELP, ChangeResult
 from hactl.cli.disks.paths import StoragePathRow
 from hactl.cli.hosts.doctor import SharedDiskRow
 from hactl.doctor.reach import FloatingIpRow
@@ -26,6 +26,7 @@ from hactl.storage_checks.preflight import DeviceReport
 SCALARS = {str: "string", int: "integer", float: "number", bool: "boolean", NoneType: "null", object: "any"}
 ADDED_FIELDS: Mapping[type, Mapping[str, Any]] = {
     Succession: {"last_takeover": HistoryEntry | None},
+    ChangeResult: {"would_change": bool},
     Finding: {"says": str},
 }
 """Fields that a command adds to the dataclass before it prints it."""

@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, redirect_stdout
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import wraps
 from typing import Any, NoReturn
 
@@ -25,6 +25,10 @@ JSON_HELP = "Print the result as JSON, and all text on stderr."
 class ChangeResult:
     changed: bool
     output: str
+
+
+class _Unchanged(click.exceptions.Exit):
+    """What the command asks for is already true."""
 
 
 class _Relayed(io.StringIO):
@@ -55,16 +59,18 @@ def changing(command: Callable[..., None]) -> Callable[..., None]:
     @click.option("--json", "json_wanted", is_flag=True, help=JSON_HELP)
     @wraps(command)
     def run(json_wanted: bool, **values: Any) -> None:
-        text, changed = _Relayed(), True
+        text, changed, has_work = _Relayed(), True, True
         with _relayed_to(text) if json_wanted else nullcontext():
             try:
                 command(**values)
             except click.exceptions.Exit as ended:
                 if ended.exit_code:
                     raise
-                changed = False
+                changed, has_work = False, not isinstance(ended, _Unchanged)
         if json_wanted:
-            render.show(ChangeResult(changed=changed, output=text.getvalue().strip()), "", json_wanted)
+            result = asdict(ChangeResult(changed=changed, output=text.getvalue().strip()))
+            planned = {"changed": False, "would_change": has_work} if values.get("planning") else {}
+            render.show(result | planned, "", json_wanted)
 
     return run
 
@@ -72,7 +78,7 @@ def changing(command: Callable[..., None]) -> Callable[..., None]:
 def unchanged(state: str) -> NoReturn:
     """Ends a command successfully, because what it asks for is already true."""
     click.echo(f"{state}; nothing was changed")
-    raise click.exceptions.Exit(0)
+    raise _Unchanged
 
 
 def in_history(*words: str) -> bool:

@@ -117,6 +117,8 @@ def volume_move(
         after = backups(state, before, target)
         plan = Plan(volume=before, steps=planned_move(before, target), stall=lambda: stall_of_move(name), backups=after)
         plan.agree(planning=planning, force=force)
+    elif planning:
+        fail(f"no other node is ready to take {name}; see `hactl explain {name}`", Exit.REFUSED)
     began = time.monotonic()
     goal = call(MoveVolume(volume=name, node=target or "", now=now)).target
     progress(f"moving volume {name} {f'from {before.server} ' if before.server else ''}to {goal}")

@@ -308,7 +308,10 @@ def _change_once(
     require_project_quotas(name, new, before.mount_options)
     seen = exports_digest(before.clients, before.exports)
     change = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=seen)
-    steps = tuple(_differences(old, new)) or (f"the exports of volume {name} stay as they are",)
+    is_same, same = exports_digest(clients, exports) == seen, f"the exports of volume {name} stay as they are"
+    if planning and is_same:
+        unchanged(same)
+    steps = tuple(_differences(old, new)) or (same,)
     _warn(_without(syntax.doubts(new), syntax.doubts(old)))
     _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old, new, each))
     label_format = format_of(before.address, clients, exports)
@@ -323,8 +326,8 @@ def _change_once(
         able = backups(state, before, server, label_format=label_format)
         Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=options["force"])
         set_volume(server, change)
-    if exports_digest(clients, exports) == seen:
-        unchanged(f"the exports of volume {name} stay as they are")
+    if is_same:
+        unchanged(same)
     _await_change(before)
     click.echo("\n".join(steps))
 

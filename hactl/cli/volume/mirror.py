@@ -106,13 +106,13 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], planning: b
         fail("this command requires a volume with --stack mirror, and a setting such as --copy-mb-s", Exit.USAGE)
     if given.keys() - {"copy_mb_s"}:
         refuse_older_nodes(SINCE["leg_deadline_s"], "--leg-deadline-s and --compare-days")
-    steps = (f"{server} writes the settings to the volume's label",)
-    Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
     sites_by_wwid = {wwid_or_name(disk): site for disk, site in sites}
     label = label_on(one, state.me, ())
     present = dict(zip(label.wwids, label.sites, strict=False)) if label else {}
     if label and all(getattr(label, key) == given[key] for key in given) and sites_by_wwid.items() <= present.items():
         unchanged(f"volume {name} already has these settings")
+    steps = (f"{server} writes the settings to the volume's label",)
+    Plan(volume=one, steps=steps, stall=NO_STALL, backups=one.ready).agree(planning=planning)
     set_volume(server, TuneMirror(volume=name, sites=sites_by_wwid, **given))
     click.echo(f"volume {name} is changed")
 

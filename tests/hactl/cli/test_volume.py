@@ -381,3 +381,27 @@ def test_a_comparison_succeeds_only_if_it_found_the_legs_identical(daemon, reply
     daemon["set-volume"] = {"ok": True, "result": reply}
     result = run("volume", "compare", "v1")
     assert (result.exit_code, text in result.output) == (code, True), result.output
+
+
+@pytest.mark.parametrize(
+    ("words", "would_change"),
+    [
+        ("volume set v1 --threads 8", False),
+        ("volume set v1 --threads 9", True),
+        ("volume move v1 n1", False),
+        ("volume move v1 n2", True),
+        ("export remove v1 /absent", False),
+        ("export add v1 /new 192.0.2.7", True),
+        ("volume snapshot schedule v1 hourly=3", False),
+        ("volume snapshot schedule v1 hourly=4", True),
+    ],
+)
+def test_a_plan_says_in_its_json_whether_anything_would_change(daemon, words, would_change):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "snapshot_schedule": "hourly=3"}]})
+    result = json.loads(run(*words.split(), "--plan", "--json").stdout)
+    assert (result["changed"], result["would_change"]) == (False, would_change)
+
+
+def test_a_planned_move_without_a_backup_node_orders_nothing(daemon):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "next": None, "ready": []}]})
+    assert "no other node is ready" in run("volume", "move", "v1", "--plan").stderr

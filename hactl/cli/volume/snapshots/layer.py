@@ -16,6 +16,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import VOLUME, config_option, confirm, yes_option
 from hactl.cli.volume.change import (
+    NO_STALL,
     READ_BACK_S,
     able_server,
     change_stopped,
@@ -67,9 +68,10 @@ def snapshot_enable(volume: str, planning: bool, config: Path) -> None:
 @click.command("schedule")
 @click.argument("volume", type=VOLUME)
 @click.argument("periods", nargs=-1, required=True, metavar="PERIOD=NUMBER...")
+@plan_option
 @config_option
 @changing
-def snapshot_schedule(volume: str, periods: tuple[str, ...], config: Path) -> None:
+def snapshot_schedule(volume: str, periods: tuple[str, ...], planning: bool, config: Path) -> None:
     """Set how many scheduled snapshots a volume keeps.
 
     The periods are minutely, hourly, daily, weekly and monthly. Surplus snapshots are removed after the next scheduled
@@ -83,6 +85,8 @@ def snapshot_schedule(volume: str, periods: tuple[str, ...], config: Path) -> No
     state, before = look(volume)
     if (before.snapshot_schedule or "") == wanted:
         unchanged(f"volume {volume} already has this schedule")
+    steps, able = (f"the snapshot schedule becomes {wanted or 'none'}",), before.ready if before.is_served else None
+    Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning)
     change = ChangeSettings(volume=volume, snapshot_schedule=wanted)
     if is_stopped(before):
         change_stopped(change, config)
