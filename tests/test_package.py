@@ -47,6 +47,11 @@ def test_the_changelog_is_installed_where_the_manual_says(package: Path) -> None
     assert gzip.decompress((package / "usr/share/doc/hactl/changelog.gz").read_bytes()).startswith(b"# Changelog")
 
 
+def test_the_ansible_role_is_where_ansible_looks_for_it(package):
+    role = package / "usr/share/ansible/roles/hactl"
+    assert (role / "README.md").is_file() and (role / "tasks/main.yml").is_file()
+
+
 def test_the_monitoring_files_are_not_compressed(package: Path) -> None:
     installed = package / "usr/share/doc/hactl/prometheus"
     assert {path.name for path in installed.iterdir()} == {path.name for path in PROMETHEUS.iterdir()}

@@ -47,6 +47,7 @@ VOLUMES = [
         "witness": "n3",
         "address": "10.77.1.51/24",
         "add_options": ["--storage-network=10.77.2.0/24"],
+        "snapshots": "hourly=6",
         "exports": ["/ 10.77.1.0/24(rw)"],
     },
 ]
@@ -54,7 +55,7 @@ HOST_STATE = """
 find /etc/hactl /etc/systemd/system /var/lib/dpkg/status /var/lib/apt/lists ! -type d -printf '%p %m %T@\\n' | sort
 systemctl show --property=MainPID,UnitFileState hactl-nodewatch hactld
 """
-VOLUME_STATE = ("name", "uuid", "epoch", "server", "address", "threads", "clients", "exports")
+VOLUME_STATE = ("name", "uuid", "epoch", "server", "address", "threads", "clients", "exports", "snapshot_schedule")
 
 
 @pytest.fixture(scope="module")
@@ -84,7 +85,7 @@ class Site:
         self._environment, self._work = environment, work
         self.output = ""
 
-    def play(self, *options, volumes=VOLUMES, **keywords):
+    def play(self, *options, volumes=VOLUMES, fails_on=("error",), **keywords):
         """Returns the names of the tasks that report a change."""
         login = {"ansible_python_interpreter": "/usr/bin/python3", "ansible_ssh_private_key_file": str(self._key)}
         hosts = {node.name: {"ansible_host": node.addresses[MGMT], **login} for node in self.nodes}
@@ -96,6 +97,7 @@ class Site:
                 for number, node in enumerate(self.nodes, start=1)
             ],
             "hactl_init_options": ["--metrics-port=9747"],
+            "hactl_doctor_fails_on": list(fails_on),
             "hactl_volumes": volumes,
         }
         play = {"hosts": "all", "gather_facts": False, "roles": ["hactl"], "vars": variables, **keywords}
@@ -194,7 +196,8 @@ def test_the_first_run_serves_the_exports_and_prints_no_key(site):
     assert site.play("-vvv", "--diff")
     [key] = {node.command.run(["cat", KEY]).stdout for node in site.nodes}
     assert key.decode().strip() not in site.output and base64.b64encode(key).decode() not in site.output
-    assert {node.sh(f"stat --format=%a {KEY}") for node in site.nodes} == {"600"}
+    assert {node.sh(f"stat --format=%a {KEY} {CONFIG}") for node in site.nodes} == {"600\n644"}
+    assert [volume["snapshot_schedule"] for volume in status(site.nodes)["volumes"]] == [None, "hourly=6"]
     assert (site.exported("v1"), site.exported("v2")) == (["/home", "/images"], ["/"])
     write = 'mount -t nfs4 -o vers=4.2,hard "$1" /mnt && echo data >/mnt/file && cat /mnt/file && umount /mnt'
     for source in ("10.77.1.50:/home", "10.77.1.50:/images", "10.77.1.51:/"):
@@ -208,13 +211,17 @@ def test_the_second_run_changes_nothing(site):
     assert site.state() == before
     # `export import` always reaches the primary, which completes an interrupted change and records the request.
     assert [command for command in site.commands()[len(commands) :] if " replaces=" not in command] == []
-    assert site.play("--check") == set()
+    with pytest.raises(AssertionError, match=r"NOTE n\d: a storage pause"):  # The lab's iSCSI timeouts are short.
+        site.play("--check", fails_on=["note"])
+    assert not re.search(r" changed=[1-9]", site.output)
 
 
 def test_check_mode_reports_a_new_declaration(site):
     volumes = deepcopy(VOLUMES)
     volumes[0] |= {"settings": ["--threads=16"], "exports": ["/home 10.77.1.0/24(ro)"]}
+    volumes[1] |= {"snapshots": "daily=3"}
     expected = {"Apply the settings of volume v1", "Apply the exports of volume v1"}
+    expected.add("Apply the snapshot schedule of volume v2")
     before, commands = site.state(), site.commands()
     assert site.play(volumes=volumes, check_mode=True) == expected
     assert (site.state(), site.commands()) == (before, commands)

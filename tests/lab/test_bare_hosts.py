@@ -37,10 +37,10 @@ hosts.n3.system = "{0}"
 
 
 @contextmanager
-def debian_mirror(lab: Lab, system: str, work: Path) -> Iterator[str]:
+def debian_mirror(lab: Lab, system: str, work: Path, further=()) -> Iterator[str]:
     """An apt source with the packages that the nodes lack, served by this machine: lab hosts reach no other."""
     installed = lab.hosts["n1"].sh("cat /var/lib/dpkg/status")
-    debs = Archive(system, work).missing([str(ensure_package(print).file)], installed, recommended=True)
+    debs = Archive(system, work).missing([str(ensure_package(print).file), *further], installed, recommended=True)
     print(f"{system}: {len(debs)} packages to install, {sum(deb.stat().st_size for deb in debs) >> 20} MB")
     folder = debs[0].parent
     (folder / "Packages").write_text(run(["dpkg-scanpackages", "--multiversion", "."], folder))

@@ -38,6 +38,11 @@ argument_specs:
         description: Further arguments of `hactl init`, such as --metrics-port=9747. They apply only to a new cluster.
         type: list
         elements: str
+      hactl_doctor_fails_on:
+        description: The kinds of findings of `hactl doctor` that fail the play. All findings are printed.
+        type: list
+        elements: str
+        choices: [error, warning, note]
       hactl_volumes:
         description: Volumes to create or change. Other volumes are left alone.
         type: list
@@ -67,6 +72,9 @@ argument_specs:
             description: Arguments that both `hactl volume add` and `hactl volume set` accept, such as --threads=16.
             type: list
             elements: str
+          snapshots:
+            description: Snapshot schedule, such as "hourly=24 daily=14". A new volume then gets the snapshot layer.
+            type: str
           exports:
             description: One or more lines as in exports(5), which replace all exports. Omit it to leave them alone.
             type: list

@@ -62,7 +62,7 @@
         dest: /etc/hactl/{{ hostvars[hactl_source].hactl_files.results[item].item }}
         owner: root
         group: root
-        mode: "0600"
+        mode: "{{ ['0600', '0644'][item] }}"
       loop: [0, 1]
       no_log: true
       diff: false

@@ -49,3 +49,7 @@
         label: "{{ hactl_volume.name }}"
       # Only the two servers can use local disks.
       when: hactl_me == (hactl_volume.disks[0].split(':')[0] if hactl_volume.disks[0] is match(hactl_local_disk) else hactl_nodes[0].name)
+
+    - name: Check the hosts
+      ansible.builtin.import_tasks: doctor.yml
+      when: hactl_running and hactl_me == hactl_nodes[0].name

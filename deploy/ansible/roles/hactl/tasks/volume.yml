@@ -29,7 +29,8 @@
         # A volume that starts without a client that may write lacks the protection of holes until its next move.
         # This rule admits no other host, and the declared exports replace it.
         hactl_clients: "{{ ['--clients=127.0.0.1/32'] if 'exports' in hactl_volume else ['--export=none'] }}"
-        hactl_options: "{{ hactl_clients + hactl_settings + hactl_volume.add_options | default([]) }}"
+        hactl_layer: "{{ ['--snapshots'] if 'snapshots' in hactl_volume else [] }}"
+        hactl_options: "{{ hactl_clients + hactl_layer + hactl_settings + hactl_volume.add_options | default([]) }}"
       register: hactl_add
       changed_when: hactl_add.rc == 0 and (hactl_add.stdout | from_json).changed
 
@@ -46,14 +47,11 @@
   changed_when: false
   when: not hactl_checking
 
-# With --plan, the field `changed` is always false, so check mode reads the text.
 - name: Apply the settings of volume {{ hactl_volume.name }}
   ansible.builtin.command:
     argv: "{{ ['hactl', 'volume', 'set', hactl_volume.name, '--json'] + hactl_settings + hactl_plan }}"
   register: hactl_set
-  changed_when: >-
-    hactl_set.rc == 0
-    and ('already has these settings' not in hactl_set.stdout if hactl_checking else (hactl_set.stdout | from_json).changed)
+  changed_when: hactl_set.rc == 0 and (hactl_set.stdout | from_json).get(hactl_verdict, true)
   check_mode: false
   when: hactl_exists
 
@@ -64,8 +62,14 @@
   vars:
     hactl_newline: "\n"
   register: hactl_import
-  changed_when: >-
-    hactl_import.rc == 0
-    and ('stay as they are' not in hactl_import.stdout if hactl_checking else (hactl_import.stdout | from_json).changed)
+  changed_when: hactl_import.rc == 0 and (hactl_import.stdout | from_json).get(hactl_verdict, true)
   check_mode: false
   when: "'exports' in hactl_volume and (hactl_exists or not hactl_checking)"
+
+- name: Apply the snapshot schedule of volume {{ hactl_volume.name }}
+  ansible.builtin.command:
+    argv: "{{ ['hactl', 'volume', 'snapshot', 'schedule', hactl_volume.name, hactl_volume.snapshots, '--json'] + hactl_plan }}"
+  register: hactl_schedule
+  changed_when: hactl_schedule.rc == 0 and (hactl_schedule.stdout | from_json)[hactl_verdict]
+  check_mode: false
+  when: "'snapshots' in hactl_volume and (hactl_exists or not hactl_checking)"
