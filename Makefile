@@ -42,7 +42,8 @@ setup-dev:
 setup:
 	@deploy/scripts/setup lab
 
-deb: setup
+deb:
+	@deploy/scripts/setup deb
 	@deploy/scripts/build-deb
 
 image: setup

@@ -88,3 +88,15 @@ def test_an_upgrade_from_a_release_with_a_short_drain_waits_for_services(package
 
     assert drain_timeout_s(preinst("upgrade", "1.0")) > UNITS_S + FINISH_S
     assert preinst("install") == ""
+
+
+def test_make_deb_installs_only_what_the_build_needs(tmp_path):
+    for tool, body in (("dpkg-query", "exit 1"), ("apt-get", f'echo "$@" >>{tmp_path}/asked')):
+        (tmp_path / tool).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / tool).chmod(0o755)
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "XDG_CACHE_HOME": str(tmp_path)}
+    set_up, _ = subprocess.check_output(["make", "-n", "deb"], cwd=TOP, env=environment, text=True).splitlines()
+    subprocess.run(set_up.split(), cwd=TOP, env=environment, check=True, timeout=60)
+    asked = set((tmp_path / "asked").read_text().split())
+    assert {"debhelper", "click-man"} <= asked and not {"corosync", "mmdebstrap"} & asked
+    assert not list(tmp_path.glob("hactl/venv*"))

@@ -98,6 +98,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments == ["--packages"]:
         print(" ".join(sorted({*TOOLS.values(), *COMPILERS, *MORE_PACKAGES, *needed_by_hactl("Build-Depends")})))
         return 0
+    if "--build-packages" in sys.argv:
+        print("build-essential", *needed_by_hactl("Build-Depends"))
+        return 0
     problem = machine_problem()
     if problem is not None:
         print(f"hwlab: {problem}", file=sys.stderr)
