@@ -15,7 +15,7 @@ from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign
 from hactl.cluster.placement.progress import note_withdrawal, stall_timers, stalled
 from hactl.cluster.placement.ranking import candidates
 from hactl.cluster.placement.revocation import node_effects, nodes_to_restore
-from hactl.cluster.placement.safety import cleared, fencing_verdicts, longest_wait, shorten_wait
+from hactl.cluster.placement.safety import SPARED, cleared, fencing_verdicts, longest_wait, shorten_wait
 from hactl.protocol.phases import VolumePhase
 
 
@@ -240,10 +240,10 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
 
 
 def _can_only_release(name: str, verdict: FencingVerdict, facts: ClusterFacts) -> bool:
-    """Returns whether no level of fencing will ever clear this node, which could still unmount the volume itself."""
+    """Returns whether no level of fencing is about to clear this node, which could still unmount the volume itself."""
     node = facts.nodes[name]
     hopeless = verdict.level is None and not verdict.power and node.proof.reset_in_ms is None
-    return hopeless and node.alive and node.daemon == "ok"
+    return verdict is SPARED or (hopeless and node.alive and node.daemon == "ok")
 
 
 def _unserved_since(

@@ -5,12 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from hactl.cluster import levels
-from hactl.cluster.levels import FencingVerdict
+from hactl.cluster.levels import FencingVerdict, Power
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Assignment
 from hactl.cluster.placement.effects import Cause, SwitchOff, knows_all_orders, permitted
 from hactl.cluster.placement.plan import PlacementPlan
 from hactl.cluster.placement.progress import stalled
+
+SPARE_MS = 5000
+"""How long a new leader lets a revoked node that works release its volumes, before it switches that node off."""
+SPARED = FencingVerdict(level=None, why="it is reachable again, and gets a few seconds to release the volume")
 
 
 def cleared(plan: PlacementPlan, name: str, volume: str, facts: ClusterFacts) -> bool:
@@ -45,9 +49,11 @@ def fencing_verdicts(plan: PlacementPlan, volume: str, choice: str, facts: Clust
         released = works and not facts.holds(name, volume)
         if name != choice and node.revoked and node.confirmed and not released:
             may_switch = permitted(SwitchOff(Cause.FAULT, name), plan, facts) or not knows_all_orders(plan, facts)
-            verdicts[name] = levels.judge(
-                facts.levels, node.proof, reserves=holds, refused=refused, may_switch=may_switch
-            )
+            verdict = levels.judge(facts.levels, node.proof, reserves=holds, refused=refused, may_switch=may_switch)
+            # A new leader may have inherited the revocation from an outage that has ended.
+            is_back = works and not node.deaf and name not in facts.orders.fenced and node.proof.power is Power.UNTRIED
+            is_spared = verdict.power and is_back and facts.now_ms - plan.begun_ms < SPARE_MS
+            verdicts[name] = SPARED if is_spared else verdict
     return verdicts
 
 

@@ -11,6 +11,7 @@ from hactl.cluster import placement
 from hactl.cluster.levels import CONFIRMED, NO_PROOF, Level, Power, Proof, judge, status
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.placement import PlacementPlan
+from hactl.cluster.placement.safety import SPARE_MS
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, volume
 
 R, P, W = Level.RESERVATION, Level.POWER, Level.WATCHDOG
@@ -153,3 +154,12 @@ def test_a_taker_need_not_wait_for_the_lease_of_a_node_without_power() -> None:
     assert (after.order, after.node, after.wait_ms) == (order, "n2", 0)
     other = {**taking, "n3": gone(500)}
     assert placement.decide(plan, lost(OFF, distrust="", **other)).table["v1"].wait_ms == 900
+
+
+def test_a_new_leader_lets_a_healthy_revoked_primary_release_the_volume_before_it_switches_it_off():
+    back = replace(node(volume("suspended")), revoked=True, confirmed=True)
+    seen = lost(n1=back, order=(P, R), distrust="")
+    plan = placement.decide(placement.PlacementPlan(), seen)
+    assert (plan.power, plan.table["v1"].node) == (frozenset(), "")
+    assert placement.decide(plan, replace(seen, now_ms=seen.now_ms + SPARE_MS)).power == {"n1"}
+    assert placement.decide(plan, lost(order=(P, R), distrust="")).power == {"n1"}, "it has fallen silent"
