@@ -226,7 +226,7 @@ class GraceStatus:
     cloned: tuple[str, ...] = ()
     """Names each identity that several hosts use, with their addresses."""
     unfinished: tuple[str, ...] = ()
-    """Names the clients that have returned and have yet to send RECLAIM_COMPLETE. NFSv4.0 has no such request."""
+    """Names the clients that have returned and have yet to send RECLAIM_COMPLETE, or with NFSv4.0 still lack locks."""
     record_unreadable: bool = False
     """During a grace period, the tracking database cannot be read, so any client may be unfinished."""
     awaited_ids: frozenset[bytes] = frozenset()

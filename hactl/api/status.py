@@ -292,6 +292,11 @@ def _problems(volume: str, facts: ClusterFacts, wanted: str, server: str, fit: l
         problems.append(f"its health is unknown, because hactld on {server} is {facts.nodes[server].daemon}")
     if held is not None and held.nfs is not None:
         problems += [f"{clones_problem(client)}; {CLONES_REMEDY}" for client in held.nfs.cloned]
+        if held.nfs.record_unreadable and held.phase == VolumePhase.RECLAIMING:
+            problems.append(
+                f"{server} cannot read the record of clients, so the grace period lasts up to "
+                f"{held.nfs.grace_left_s} s more; check its disks with `journalctl -k` there"
+            )
         if held.nfs.none_returned:
             problems.append(
                 f"no awaited client has returned since {server} took over: {', '.join(held.nfs.none_returned)}; "

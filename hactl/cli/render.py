@@ -114,7 +114,7 @@ def reclaiming(rows: Sequence[VolumeStatus]) -> list[str]:
     """After a takeover: how far its clients are."""
     lines = []
     for row in rows:
-        if row.state == VolumeState.RECLAIMING and (nfs := row.nfs):
+        if row.state == VolumeState.RECLAIMING and (nfs := row.nfs) and nfs.known:
             had = f" of {nfs.states_before}" if nfs.states_before else ""
             lines.append(
                 f"  {row.name}: {nfs.back} of {nfs.known} clients are back, with {nfs.states}{had} opens "

@@ -69,6 +69,7 @@ class ClientCounts(FromAnyRelease):
     """The first of the client identities that several hosts use, each with their addresses."""
     none_returned: tuple[str, ...] = ()
     """The first of the awaited clients, if none has returned in time (`Absence` in `volume/steps/reclaim.py`)."""
+    record_unreadable: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,7 @@ server, the contender's request arrives first. The owner may lose the lock in on
 NFS lease or the grace period runs out on a server from which a wrong VLAN has cut it off.
 
 Sometimes the owner misses the first announcements of a new primary, and stays away until it hears a later one.
+Sometimes it connects to the first new primary, and then stalls for longer than `grace_s` before it reclaims.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ LEASE_MS = LEASE_S * 1000
 POLL_MS = 200
 IDLE_MS = 3000
 DEAF_MS = 2000
+STALL_MS = 12_000
 RENEW_AGAIN_MS = 5000
 """The shortest time of a Linux client's renewal timer (nfs4_schedule_state_renewal)."""
 
@@ -66,6 +68,7 @@ class Nfsd:
         self._in_grace = bool(self._may_reclaim)
         self._renewed_ms: dict[LockClient, int] = {}
         self._owner: LockClient | None = None
+        self._stalled: LockClient | None = None
         self.withholds = False
         self.was_astray = False
         """It has been in the wrong VLAN since it last heard the lock's owner."""
@@ -79,7 +82,7 @@ class Nfsd:
     def end_grace(self) -> None:
         if self._in_grace:
             self._in_grace = False
-            if self._lock.owner not in self._renewed_ms:
+            if self._lock.owner not in self._renewed_ms or self._stalled:
                 self._lock.forfeit(self)
             self._lock.record(self, set(self._renewed_ms))
 
@@ -91,7 +94,8 @@ class Nfsd:
             active=self.in_grace,
             known=known,
             returned=back,
-            reclaimed=back,
+            reclaimed=back - bool(self._stalled),
+            unfinished=(self._stalled.name,) if self._stalled and self.in_grace else (),
             states=states,
             connected=len(self._renewed_ms),
             awaited=tuple(awaited),
@@ -105,19 +109,21 @@ class Nfsd:
         return (owner.name,) if idle and owner.withheld_by is not self else ()
 
     def renew(self, client: LockClient) -> bool:
-        """Every request renews the NFS lease. Returns False if a new client must wait for the recorder."""
+        """Every request renews the NFS lease. Returns False if the client waits for the recorder, or stalls."""
         if client not in self._renewed_ms:
             if self._lock.volume not in self.host.kernel.tracked:
                 return False
             if client.holds and self.in_grace and client in self._may_reclaim:
-                self._owner = client
-                self._lock.reclaims += 1
+                self._stalled = client
             self._lock.record(self, self._lock.recorded | {client})
+        if client is self._stalled and self.in_grace and not self._lock.is_stalling():
+            self._owner, self._stalled = client, None
+            self._lock.reclaims += 1
         self._renewed_ms[client] = self.host.clock_ms()
         self.was_astray = self.was_astray and client is not self._owner
-        if self._in_grace and self._may_reclaim <= self._renewed_ms.keys():
+        if self._in_grace and not self._stalled and self._may_reclaim <= self._renewed_ms.keys():
             self.end_grace()
-        return True
+        return client is not self._stalled or not self._in_grace
 
     def try_lock(self, client: LockClient) -> str | None:
         """Outside the grace period: returns why the lock was free, or None if it is refused."""
@@ -151,6 +157,13 @@ class ContendedLock:
         self._busy = self._dice.choice((0.0, 0.02, 0.5, 0.5))
         """The probability that the owner does I/O in one interval of `POLL_MS`."""
         self.misses_announcements = random.Random(f"deaf {volume} {cluster.world.seed}").random() < 0.2
+        self.stalls = False
+        self._stalls_until = 0.0
+
+    def is_stalling(self) -> bool:
+        if self.stalls:
+            self.stalls, self._stalls_until = False, self._world.now + STALL_MS
+        return self._world.now < self._stalls_until
 
     def start(self) -> None:
         self._world.after(self._dice.uniform(0, POLL_MS), self._turn)

@@ -113,6 +113,8 @@ def run_seed(
     with seams(world):
         gc.collect()  # The coroutines of an earlier run must not be finalized in the middle of this one.
         cluster = Cluster(world, **{**asdict(setup), "timing": setup.timing, **changes})
+        for lock in cluster.locks.values():
+            lock.stalls = seed % 10 == 7
         try:
             _live(world, cluster, drawn if schedule is None else schedule, whole, outcome)
         except Violation as violation:

@@ -1,5 +1,6 @@
 """After its clients were cut off for long, an nfsd never gets requests again: a new one begins a grace period."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -8,6 +9,7 @@ from nodewatch.core.watch import NodeWatch
 
 from .test_hangs import server
 from .test_storage import run, running
+from .world import Violation
 
 pytestmark = pytest.mark.sim
 
@@ -118,4 +120,19 @@ def test_an_owner_that_misses_the_first_announcements_is_called_again_and_keeps_
         lock.misses_announcements, owner, reclaims = True, lock.owner, lock.reclaims
         server(cluster).freeze()
         run(cluster, 16_000)
+        assert lock.owner is owner and lock.reclaims == reclaims + 1
+
+
+@pytest.mark.parametrize("awaited", [True, False])
+def test_an_owner_that_stalls_before_its_reclaim_keeps_its_lock_only_because_it_is_awaited(awaited, monkeypatch):
+    if not awaited:
+        monkeypatch.setattr("fs.nfs.grace.UNFINISHED_S", 3.0)
+    with (
+        running(locks=True) as cluster,
+        nullcontext() if awaited else pytest.raises(Violation, match="nobody reclaimed"),
+    ):
+        lock = cluster.locks["v1"]
+        lock.stalls, owner, reclaims = True, lock.owner, lock.reclaims
+        server(cluster).freeze()
+        run(cluster, 20_000)
         assert lock.owner is owner and lock.reclaims == reclaims + 1

@@ -68,6 +68,7 @@ class ReclaimWatch:
                 grace_left_s=max(math.ceil(left_s), 0),
                 lock_grace_left_s=status.locks.left_s,
                 none_returned=self._absent(status, now_s),
+                record_unreadable=status.record_unreadable,
             )
             if left_s > 0 and not status.all_done:
                 return False

@@ -1,12 +1,14 @@
 """The times of a volume, and when a grace period is over."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from fs.model import GraceStatus
-from fs.nfs import grace
+from fs.nfs import clients, grace
 from fs.nfs.grace import QUIET_S, Reclaiming
+from fs.peers import NfsClient
 
 GRACE_S = 10
 
@@ -83,3 +85,12 @@ def test_times_that_lose_locks_or_that_no_server_takes_are_reported_and_correcte
 def test_the_kernel_gets_no_time_that_it_refuses() -> None:
     assert grace.longest_s(10) == 60
     assert grace.longest_s(3600) == 3600
+
+
+@pytest.mark.parametrize(("locks", "unfinished"), [(1, True), (2, False)])
+def test_a_client_of_nfs40_is_unfinished_while_it_has_fewer_locks_than_before(locks, unfinished):
+    fields = {"entry": "1", "address": "192.0.2.21", "status": "confirmed", "silent_s": 0, "opens": 1}
+    client = clients.Client(name=b"c1", version="4.0", locks=locks, **fields)
+    recorded = SimpleNamespace(may_reclaim={b"c1": b""}, done={})
+    found = clients.status(True, recorded, [client], {b"c1": NfsClient("192.0.2.21", 3, 2)})
+    assert bool(found.unfinished) is unfinished

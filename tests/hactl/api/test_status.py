@@ -189,3 +189,9 @@ def test_a_node_that_an_administrator_fenced_is_named_whether_it_is_on_or_off() 
     for member, reasons in ((node(revoked=True), (fenced,)), (gone(), ("unreachable", fenced))):
         state = typed_status(orders=Orders(fenced=frozenset({"n3"})), **{**SERVED, "n3": member})
         assert [(row.excluded, row.reasons) for row in state.nodes] == [(False, ()), (False, ()), (True, reasons)]
+
+
+def test_an_unreadable_record_of_clients_is_named_instead_of_being_counted_as_empty():
+    clients = ClientCounts(record_unreadable=True, grace_left_s=19)
+    text = render.status(typed_status(**SERVED | {"n1": node(volume("reclaiming", nfs=clients))}))
+    assert "volume v1: n1 cannot read the record of clients" in text and "0 of 0" not in text
