@@ -4,7 +4,7 @@ import pytest
 
 from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import serve, status, wait_until
-from tests.lab.labs import served_lab
+from tests.lab.labs import WritingClient, assert_all_there, served_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 SETTINGS = "--export none --format --address 10.77.1"
@@ -37,6 +37,21 @@ def test_a_start_is_withdrawn_only_if_it_does_no_work(lab, delay, withdrawn):
     print(history := target.sh("hactl history"))
     assert ("makes no progress" in history) is withdrawn
     assert (volume(lab)["server"] != target.name) is withdrawn
+
+
+def test_a_hactld_that_is_killed_between_the_seal_and_the_disassembly_cleans_up_after_its_restart(lab):
+    old, source = lab.hosts[volume(lab)["server"]], "/usr/lib/hactl/hactl/volume/steps/executor.py"
+    old.sh(f"echo SEALED_REST_S = 600 >>{source} && systemctl restart hactld && sed -i '$d' {source}", timeout_s=90)
+    wait_until(lambda: old.command.run(["hactl", "status", "--check"], check=False).status == 0, "the adoption")
+    writer = WritingClient(lab.hosts["c1"])
+    old.sh("hactl volume move v1", timeout_s=90)
+    assert "hactl" in old.sh("dmsetup ls") and volume(lab)["phases"][old.name] == "leaving"
+    old.sh("systemctl kill --kill-who=main --signal=KILL hactld")
+    wait_until(lambda: status([lab.hosts["n3"]])["volumes"][0]["next"] == old.name, "the node to be ready")
+    assert "hactl" not in old.sh("dmsetup ls")
+    old.sh(f"hactl volume move v1 {old.name}", timeout_s=90)
+    assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
+    serve(lab, print)
 
 
 def test_after_a_reinstallation_no_disk_of_a_volume_can_be_erased(lab):

@@ -126,6 +126,20 @@ class Node:
             self.keeper.handle.label = None
             self.world.start(self, self.daemon, run)
 
+    def hand_over(self, successor):
+        """As `MirroredDisk.seal`. md stops, even in a copy, and the old keeper's threads go on for a while."""
+
+        def seal():
+            self.serving = False
+            self.kernel.busy.__enter__()  # The writes in flight end, and no further one begins.
+            self.keeper.close()
+            self.world.counts["handovers"] += 1
+            self.world.sleep(1000)
+
+        self.world.start(self, self.daemon, seal)
+        self.world.run(0.5)
+        self.world.take(successor)
+
     def crash(self) -> None:
         self.world.kill(self.daemon)
         self.world.kill(self.in_kernel)
@@ -384,6 +398,8 @@ class World:
                 node.frozen_s = until_s
             case "restart":
                 node.restart()
+            case "take" if owners and self.counts[kind] % 2:
+                node.hand_over(random.choice([each for each in self.nodes if each is not node]))
             case "take":
                 for each in random.sample(self.nodes, random.choice((1, 1, 2))):
                     each.take()
