@@ -59,21 +59,24 @@ _OPPOSITES = {
 }
 _BY_FLAVOR = frozenset((READ_ONLY, INSECURE, ROOT_SQUASH, ALL_SQUASH))
 """In exports(5), these apply only to the flavors of the `sec=` before them."""
-_WITHOUT_EFFECT = re.compile(r"sync|no_subtree_check|(no_)?wdelay|hide|nocrossmnt|acl|no_pnfs|(mp|mountpoint)(=.*)?")
+_WITHOUT_EFFECT = re.compile(
+    r"sync|no_subtree_check|(no_)?wdelay|hide|nocrossmnt|acl|no_pnfs|reexport=none|(mp|mountpoint)(=.*)?"
+)
 IGNORED = {
     "async": "changes are on the disk before the reply, because a failover would lose them otherwise",
     **dict.fromkeys(("crossmnt", "nohide"), "a volume is one file system, and other ones below it are not exported"),
-    "no_acl": "Linux does not implement it",
+    **dict.fromkeys(("no_acl", "squash_uids", "squash_gids"), "Linux does not implement it"),
+    "replicas": "clients are told of no other server",
     "pnfs": "all data passes through the primary",
 }
 """Options of exports(5) that hactl does not honour, but without which no client gains access or loses data."""
 _REFUSED = {
     **{name: f"{reason}; remove the option" for name, reason in IGNORED.items()},
     "subtree_check": "it makes the file handles of renamed files stale; use no_subtree_check",
-    **dict.fromkeys(("refer", "replicas", "reexport", "security_label"), "remove the option"),
+    **dict.fromkeys(("refer", "reexport", "security_label"), "remove the option"),
 }
 _IDS = ("anonuid", "anongid")
-_ID = re.compile(r"(anon[ug]id)=(-?[0-9]{1,10})")
+_ID = re.compile(r"(anon[ug]id)=([-+]?[0-9]{1,10})")
 _NAME = re.compile(r"[a-z0-9_*?\[][a-z0-9_.*?\[\]!-]{0,252}")
 _NETGROUP = re.compile(r"@[A-Za-z0-9_][A-Za-z0-9_.+-]{0,252}")
 
@@ -228,7 +231,7 @@ def options_of(words: Iterable[str]) -> tuple[str, ...]:
                 else:
                     each.add(word)
         elif name == "sec":
-            current = [f"sec={flavor}" for flavor in value.split(":")]
+            current = ["sec=sys" if flavor == "unix" else f"sec={flavor}" for flavor in value.split(":")]
             if not set(current) <= FLAVORS.keys():
                 raise ValueError(f"the option {word!r} is not supported; the flavors are sys, krb5, krb5i and krb5p")
             by_flavor |= {flavor: set(chosen) for flavor in current if flavor not in by_flavor}
@@ -236,9 +239,11 @@ def options_of(words: Iterable[str]) -> tuple[str, ...]:
             values[name] = _transport(word)
         elif name in _IDS:
             values[name] = _anonymous_id(word)
+        elif _WITHOUT_EFFECT.fullmatch(word):
+            continue
         elif name in _REFUSED:
             raise ValueError(f"the option {name!r} is not supported: {_REFUSED[name]}")
-        elif not _WITHOUT_EFFECT.fullmatch(word):
+        else:
             known = "ro, rw, no_root_squash, all_squash, anonuid=, anongid=, insecure, sec= and xprtsec="
             raise ValueError(f"unknown option {word!r}; the usual ones are {known}")
     if any((each ^ chosen) & _BY_FLAVOR for each in by_flavor.values()):

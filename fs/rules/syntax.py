@@ -61,9 +61,9 @@ class WrittenExport:
         for word in words:
             unused = word if word.startswith("-") else None
             if unused:
-                defaults += filter(None, word[1:].split(","))
+                defaults += _split_options(word[1:])
             elif found := _RULE.fullmatch(word):
-                errors += self._read_rule(found[1] or "*", [*defaults, *filter(None, (found[2] or "").split(","))])
+                errors += self._read_rule(found[1] or "*", [*defaults, *_split_options(found[2] or "")])
             else:
                 errors.append(f"{word!r} is not CLIENT(OPTION,...); the list of options must not contain blanks")
                 break
@@ -74,6 +74,8 @@ class WrittenExport:
 
     def _read_rule(self, client: str, options: list[str]) -> Iterator[str]:
         """Yields every error."""
+        if [option for option in options if option.endswith("subtree_check")][-1:] == ["no_subtree_check"]:
+            options = [option for option in options if option != "subtree_check"]
         self.warnings += (f"the option {name!r} is ignored: {IGNORED[name]}" for name in options if name in IGNORED)
         try:
             own = self._take(client, options)
@@ -116,6 +118,12 @@ class WrittenExport:
         )
 
 
+def _split_options(text: str) -> list[str]:
+    """Ignored options lose their values, which may contain commas. Blanks can occur between quotation marks."""
+    bare = re.sub(r"\b(squash_[ug]ids)=[-0-9]+(?:,[0-9][-0-9]*)*|\b(replicas)=[^,]*", r"\1\2", text)
+    return list(filter(None, (option.lstrip(" \t") for option in bare.split(","))))
+
+
 def _error_in(client: str, options: list[str]) -> str | None:
     try:
         WrittenExport()._take(client, options)
@@ -148,7 +156,7 @@ def _size_of(quota: int) -> str:
 
 def checked_fsid(text: str) -> str:
     """exportfs reads numbers as C does, and ignores the punctuation of a UUID."""
-    digits = re.sub(r"[-:.{}]", "", text.lower())
+    digits = re.sub(r"[-:._{}]", "", text.lower())
     if re.fullmatch(r"[0-9a-f]{32}", digits):
         return digits
     if text == "root":
@@ -185,7 +193,9 @@ def _lines(text: str) -> Iterator[tuple[int, list[str]]]:
     is not closed is a word of its own."""
     words: list[str] = []
     number = first = 1
-    for token in _TOKEN.finditer(re.sub(r"\r\n?", "\n", text.removeprefix("\ufeff")) + "\n\n"):
+    # Each of several concatenated files may begin with a byte order mark, and `copy` of Windows appends a Ctrl-Z.
+    text = re.sub(r"(?m)^[\ufeff\f\x1a]+", "", re.sub(r"\r\n?", "\n", text))
+    for token in _TOKEN.finditer(text + "\n\n"):
         if token["word"] or token["quote"]:
             first = first if words else number
             words.append(token["quote"] or token["word"].replace('"', ""))

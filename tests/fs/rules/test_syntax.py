@@ -182,3 +182,25 @@ def test_any_text_is_refused_or_can_be_stored_and_read_back(pieces: list[str]) -
     with contextlib.suppress(ValueError):
         found = import_file("/" + "".join(pieces))
     assert found is None or table_of((), found.entries).exports == found.exports
+
+
+@pytest.mark.parametrize(
+    ("spelling", "plain"),
+    [
+        ("a(sec=unix:krb5)", "a(sec=sys:krb5)"),
+        ("a(anonuid=+7,anongid=007)", "a(anonuid=7,anongid=7)"),
+        ("a(reexport=none,replicas=/x@b+c,rw)", "a(rw)"),
+        ("a(squash_uids=0-15,20,25-50,rw,squash_gids=5)", "a(rw)"),
+        ("-subtree_check a(no_subtree_check)", "a"),
+        ('"a(rw, no_root_squash)"', "a(rw,no_root_squash)"),
+    ],
+)
+def test_a_harmless_spelling_that_exportfs_accepts_is_accepted(spelling, plain):
+    assert import_file(f"/x {spelling}").entries == import_file(f"/x {plain}").entries
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_concatenated_files_mean_the_same_as_one(encoding):
+    parts = ["# first\r\n/x a(rw)\r\n", "# second\n/x a(rw) b\n", "/y c\r\n\x1a"]
+    joined = syntax.decoded(b"".join(part.encode(encoding) for part in parts))
+    assert import_file(joined).entries == import_file("/x a(rw) b\n/y c").entries
