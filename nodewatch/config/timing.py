@@ -232,8 +232,7 @@ class Timing:
         best, least_guard = least_overdue - least_beat, self._elsewhere_ms(least_lease)
         least_gate = max(0, min(self.shut_ms, least_lease) - 2 * least_beat)
         silence = (
-            f"overdue_ms = {self.overdue_ms} without heartbeats, the last up to heartbeat_ms = {beat} before the "
-            "fault"
+            f"overdue_ms = {self.overdue_ms} without heartbeats, the last up to heartbeat_ms = {beat} before the fault"
         )
         ended = (
             f"lease_ms * (1 + d) / (1 - d) + {ROUNDING_MS} = {guard} after its last heartbeat, d = "

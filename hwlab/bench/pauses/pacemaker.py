@@ -72,7 +72,7 @@ class Pacemaker:
         in_parallel(configure, self._nodes)
         self._power_on()
         first = self._nodes[0]
-        replace = "until cibadmin --replace --scope configuration --xml-text \"$1\"; do sleep 1; done"
+        replace = 'until cibadmin --replace --scope configuration --xml-text "$1"; do sleep 1; done'
         setup.wait_until(lambda: bool(self._state().findall(_ONLINE)), "Pacemaker to start", ANSWER_S, every_s=2)
         first.sh(replace, self._configuration(settings), timeout_s=ANSWER_S)
 
@@ -143,7 +143,7 @@ class Pacemaker:
         fencing = _pairs("instance", "fence", fence) + _pairs("meta", "fence", {"provides": "unfencing"})
         group = "".join(
             f'<primitive id="{agent}" class="ocf" provider="heartbeat" type="{agent}">'
-            f'{_pairs("instance", agent, values)}<operations>'
+            f"{_pairs('instance', agent, values)}<operations>"
             f'<op id="{agent}-monitor" name="monitor" interval="30s" timeout="60s"/>'
             f'<op id="{agent}-start" name="start" interval="0" timeout="120s"/>'
             f'<op id="{agent}-stop" name="stop" interval="0" timeout="120s"/></operations></primitive>'
@@ -153,7 +153,7 @@ class Pacemaker:
             "<configuration><crm_config/><nodes/><resources>"
             f'<primitive id="fence" class="stonith" type="fence_scsi">{fencing}</primitive>'
             f'<group id="{GROUP}">{group}</group></resources><constraints/>'
-            f'<rsc_defaults>{_pairs("meta", "defaults", {"resource-stickiness": "100"})}</rsc_defaults></configuration>'
+            f"<rsc_defaults>{_pairs('meta', 'defaults', {'resource-stickiness': '100'})}</rsc_defaults></configuration>"
         )
 
 

@@ -25,7 +25,7 @@ def test_real_hosts_and_luns_may_have_their_usual_names(tmp_path):
         (b"# caf\xe9\n", "line 1: the byte 0xe9 is not valid UTF-8"),
         ('base = "own.toml"', "is its own base"),
         (RACK.replace("\noff =", "\nof ="), "power: 'of' is not one of"),
-        (RACK.replace("{ lan = \"lan\"", "{ LAN = \"lan\""), "interfaces: 'LAN'"),
+        (RACK.replace('{ lan = "lan"', '{ LAN = "lan"'), "interfaces: 'LAN'"),
         (RACK.replace('"ext4"', '"ext5"'), "'ext5' is not one of ext4, xfs"),
         (RACK.replace("10.77.1.50/24", "10.77.1.50"), "needs a prefix length"),
     ],
