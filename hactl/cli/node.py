@@ -16,13 +16,13 @@ from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named
 from hactl.cli.hosts import reinstall
 from hactl.cli.hosts.addresses import node_set_address
-from hactl.cli.hosts.over_ssh import Remote, look_at
+from hactl.cli.hosts.over_ssh import Remote
 from hactl.cli.hosts.reconfigure import ConfigChanged, change_members
 from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
 from hactl.cli.options import NODE, config_option, confirm, json_option, timeout_option, yes_option
 from hactl.cluster.config_changes.requests import addition
-from hactl.config.files import changed, for_node
-from hactl.config.settings import Paths, read_cluster, read_text
+from hactl.config.files import ConfigFile, changed, for_node
+from hactl.config.settings import Paths, load, read_cluster, read_text
 from hactl.errors import RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.nodes import (
@@ -102,8 +102,10 @@ _address = click.option(
 
 @node.command("add")
 @click.argument("name")
-@_number
+@click.option("--number", type=click.IntRange(1, 4095), help="Node number; never reuse one. Default: the next one.")
 @_address
+@click.option("--ssh", is_flag=True, help="Also set up the host over ssh as root, and start its daemons.")
+@reinstall.package_option
 @click.option("--votes-only", is_flag=True, help="The node runs only hactl-nodewatch and never serves a volume.")
 @click.option("--domain", default="", help="Failure domain, such as a rack name.")
 @click.option("--prepare", is_flag=True, help="Only print the hactl.toml for the new node.")
@@ -113,8 +115,10 @@ _address = click.option(
 @json_option
 def node_add(
     name: str,
-    number: int,
+    number: int | None,
     addresses: tuple[str, ...],
+    ssh: bool,
+    package: Path | None,
     votes_only: bool,
     domain: str,
     prepare: bool,
@@ -125,12 +129,14 @@ def node_add(
 ) -> None:
     """Add a node to the running cluster.
 
-    First print the hactl.toml of the new node with --prepare. Copy that file and cluster.key (mode 0600) to the new
-    host and start its daemons. Then repeat the command without --prepare. `hactl invite` and `hactl join` do all of
-    this for you.
+    Without --ssh, first print the hactl.toml of the new node with --prepare. Copy that file and cluster.key (mode 0600)
+    to the new host and start its daemons. Then repeat the command without --prepare.
 
-    Example: hactl node add n4 --number 4 --address 192.0.2.14 --prepare
+    Example: hactl node add n4 --address 192.0.2.14 --ssh
     """
+    if (package and not ssh) or (ssh and (prepare or votes_only or read_cluster(config).engine != BUILTIN)):
+        fail("--package needs --ssh, which excludes --prepare, --votes-only and corosync", Exit.USAGE)
+    number = number or load(config).numbers.get(name) or next_number(config)
     request = AddNode(node=name, number=number, addresses=addresses, votes_only=votes_only, domain=domain, force=force)
     if not prepare and _is_member(config, request):
         _show(_as_it_is(f"{name} is already a node"), json_wanted)
@@ -139,8 +145,14 @@ def node_add(
     if prepare:
         click.echo(text, nl=False)
         return
+    if ssh:
+        with redirect_stdout(sys.stderr):
+            reinstall.prepare_host(name, package, read_cluster(config).uuid)
+            reinstall.start_host(name, text, read_cluster(config).key_file)
     result = change_members(request, timeout_s)
-    if name in result.unheard:
+    if ssh:
+        reinstall.await_joined([name])
+    elif name in result.unheard:
         click.echo(
             f"{name} is unreachable. Copy {config} and cluster.key (mode 0600) to its /etc/hactl, then:", err=True
         )
@@ -150,21 +162,27 @@ def node_add(
 
 @node.command("remove")
 @click.argument("name", type=NODE)
+@click.option("--ssh", is_flag=True, help="First move its volumes away and disable its daemons, over ssh as root.")
 @_force
 @_timeout
 @json_option
-def node_remove(name: str, force: bool, timeout_s: float, json_wanted: bool) -> None:
+def node_remove(name: str, ssh: bool, force: bool, timeout_s: float, json_wanted: bool) -> None:
     """Remove a node from the running cluster.
 
-    The node must not serve a volume, and it may be powered off. Its node number cannot be used again.
+    Without --ssh, the node must not serve a volume, and it may be powered off. Its node number cannot be used again.
 
     Example: hactl node remove n4
     """
     if name not in [each.name for each in call(GetStatus()).nodes] and in_history(RemoveNode.VERB, name):
         _show(_as_it_is(f"{name} is already removed"), json_wanted)
         return
+    if ssh:
+        if blocker := next(reinstall.reasons_to_run(name, call(GetStatus()), force=force), None):
+            fail(f"{blocker}. Nothing was changed", Exit.REFUSED)
+        reinstall.stop_host(name)
     result = change_members(RemoveNode(node=name, force=force), timeout_s)
-    click.echo(f"If {name} is still running, run `systemctl disable --now hactl-nodewatch hactld` there", err=True)
+    if not ssh:
+        click.echo(f"If {name} is still running, run `systemctl disable --now hactl-nodewatch hactld` there", err=True)
     _show(result, json_wanted)
 
 
@@ -252,8 +270,8 @@ def _replace_over_ssh(
         fail("--ssh cannot replace this node itself, a running one of seven voters, or a node of corosync", Exit.USAGE)
     for removal in last:
         Remote(removal.node).look()
-    if add in steps and cluster.uuid not in Remote(add.node).run(f"cat {Paths.config} 2>/dev/null || true"):
-        look_at([Remote(add.node)], package)
+    if add in steps:
+        reinstall.prepare_host(add.node, package, cluster.uuid)
     for step in (step for step in steps if step not in last):
         if step is add:
             reinstall.start_host(add.node, prepared(config, add), cluster.key_file)
@@ -293,6 +311,13 @@ def _as_it_is(what: str) -> ConfigChanged:
     state = call(GetStatus()).config
     unheard = tuple(name for name, version in state.versions.items() if version == 0)
     return ConfigChanged(what=what, version=state.version, seconds=0.0, unheard=unheard, changed=False)
+
+
+def next_number(config: Path) -> int:
+    """It is above those of the present nodes, and of the removed ones that the record of changes has."""
+    cluster = load(config)
+    changes = ConfigFile(cluster, config, Paths.stable).changes.values()
+    return max(*cluster.numbers.values(), *(change.remove for change in changes), 0) + 1
 
 
 def prepared(config: Path, request: AddNode) -> str:

@@ -265,10 +265,21 @@ def test_links_addresses_and_settings_change_while_a_client_writes(lab):
     wait_until(lambda: all(":9750" in ports for ports in on_all(lab, "ss -ltn")), "the metrics", every_s=2)
 
 
+def test_a_node_is_added_and_removed_with_one_command_each(lab):
+    writer, n4 = WritingClient(lab.hosts["c1"]), lab.hosts["n4"]
+    assert "(number 4)" in hactl(lab, "hactl node add n4 --address 10.77.1.14 --ssh")
+    assert "nothing was changed" in hactl(lab, "hactl node add n4 --address 10.77.1.14 --ssh")
+    assert [node["state"] for node in status([n4])["nodes"]] == ["alive"] * 4
+    hactl(lab, "hactl node remove n4 --ssh")
+    assert n4.sh(f"systemctl is-active {DAEMONS}; rm -r /etc/hactl /var/lib/hactl").split() == ["inactive"] * 2
+    assert "number = 5" in hactl(lab, "hactl node add n4 --address 10.77.1.14 --prepare")
+    assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
+
+
 def test_the_primarys_host_is_replaced_and_the_new_disk_returns_in_a_third_host(lab):
     writer, n1 = WritingClient(lab.hosts["c1"]), lab.hosts["n1"]
     hactl(lab, "hactl volume move v1 n2")
-    hactl(lab, "hactl node replace n2 n4 --number 4 --address 10.77.1.14 --ssh --disk /dev/ubdb")
+    hactl(lab, "hactl node replace n2 n4 --number 5 --address 10.77.1.14 --ssh --disk /dev/ubdb")
     wait_until(lambda: n1.command.run(["hactl", "status", "--check"], check=False).status == 0, "health", every_s=2)
     hosts = status([n1])["volumes"][0]["hosts"]
     assert sorted(hosts.values()) == [node["name"] for node in status([n1])["nodes"]] == ["n1", "n3", "n4"]
@@ -278,7 +289,7 @@ def test_the_primarys_host_is_replaced_and_the_new_disk_returns_in_a_third_host(
     power_cycle(lab.hosts["n2"])
     wait_until(lambda: status([n1])["nodes"][-1]["state"] == "revoked", "n4 to be missed", every_s=2)
     assert "shares it as it is" in hactl(
-        lab, "hactl node replace n4 n2 --number 5 --address 10.77.1.12 --ssh --disk ubdb"
+        lab, "hactl node replace n4 n2 --number 6 --address 10.77.1.12 --ssh --disk ubdb"
     )
     serve(lab, print)
     assert volume(lab)["hosts"].keys() == hosts.keys()

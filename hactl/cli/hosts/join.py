@@ -31,15 +31,13 @@ from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import Remote, start, wait_until_complete
 from hactl.cli.hosts.reconfigure import change_members
 from hactl.cli.hosts.units import ensure_units
-from hactl.cli.node import prepared
+from hactl.cli.node import next_number, prepared
 from hactl.cli.options import config_option
-from hactl.config.files import ConfigFile
 from hactl.config.settings import load
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import AddNode
 from hactl.protocol.status import GetStatus
-from hactl.volume.offline.disks import STABLE
 from nodewatch.config.rules import DEFAULT_PORT
 
 CONFIG = Path("/etc/hactl/hactl.toml")
@@ -173,8 +171,7 @@ def invite(config: Path) -> None:
     """
     cluster = load(config)
     own = next(node for node in cluster.cluster.nodes if node.name == cluster.me)
-    files = ConfigFile(cluster, config, STABLE)
-    number = max(*cluster.numbers.values(), *(change.remove for change in files.changes.values()), 0) + 1
+    number = next_number(config)
 
     def addition(name: str, address: str) -> AddNode:
         # force: the cluster may need the new node for its majority, and it runs already

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
 import click
@@ -50,6 +50,12 @@ def node_reinstall(names: tuple[str, ...], package: Path | None, config: Path) -
     await_joined(lost)
     _replace_witnesses(lost)
     click.echo(f"{', '.join(lost)} joined the cluster; `hactl status` shows what remains to be done")
+
+
+def prepare_host(name: str, package: Path | None, cluster_uuid: str) -> None:
+    """An interrupted command may have given the host this cluster's files already."""
+    if cluster_uuid not in Remote(name).run(f"cat {Paths.config} 2>/dev/null || true"):
+        look_at([Remote(name)], package)
 
 
 def start_host(name: str, config_text: str, key_file: str) -> None:
@@ -115,6 +121,25 @@ def replace_disks(replacements: Sequence[list[str]]) -> None:
     for words in replacements:
         with volume_replace_lun.make_context("replace-lun", [*words], click.get_current_context()) as context:
             volume_replace_lun.invoke(context)
+
+
+def reasons_to_run(name: str, state: ClusterStatus, *, force: bool) -> Iterator[str]:
+    """Yields why this node must not be stopped for its removal. The leader can refuse only after the stop."""
+    node = named("node", name, state.nodes)
+    if name == state.me:
+        yield "run this command on a node that stays"
+    for volume in state.volumes:
+        if reason := volume.reason_to_keep(name):
+            yield reason
+        if name in volume.hosts.values() and not force:
+            yield f"{name} has a disk of volume {volume.name}; use `hactl node replace --ssh`, or --force"
+        if volume.server == name and not volume.next:
+            yield f"no other node is ready to take {volume.name}"
+    if name not in state.non_voters:
+        if node.state == NodeStanding.ALIVE and (state.spare_votes or 0) < 1:
+            yield f"the cluster has no majority without {name}"
+        if len(state.nodes) - len(state.non_voters) + bool(state.witness) <= 3 and not force:
+            yield "the other nodes could not survive a failure; use `hactl node replace`, or --force"
 
 
 def stop_host(name: str) -> None:

@@ -235,3 +235,21 @@ def test_wrong_input_for_a_new_node_is_a_usage_error(config: Path) -> None:
         name, number, address = wrong
         words = ["node", "add", name, "--number", number, "--address", address, "--config", str(config)]
         assert run(*words).exit_code == 2, wrong
+
+
+@pytest.mark.parametrize(
+    ("words", "volume", "state", "reason"),
+    [
+        ((), {}, {}, "could not survive a failure"),
+        ((), {"hosts": {"naa.1": "n3"}}, {}, "has a disk of volume v1"),
+        (("--force",), {"needs": ["n3"], "data_on": ["n3"]}, {}, "only complete leg"),
+        (("--force",), {"server": "n3", "next": None}, {}, "no other node is ready"),
+        (("--force",), {}, {"spare_votes": 0}, "no majority without n3"),
+        (("--force",), {}, {"me": "n3"}, "a node that stays"),
+    ],
+)
+def test_a_node_that_is_needed_is_not_stopped_for_its_removal(daemon, monkeypatch, words, volume, state, reason):
+    monkeypatch.setattr("hactl.cli.hosts.reinstall.stop_host", pytest.fail)
+    daemon["status"] = {"ok": True, "result": STATE | {"me": "n1", "volumes": [STATE["volumes"][0] | volume]} | state}
+    result = run("node", "remove", "n3", "--ssh", *words)
+    assert result.exit_code == 1 and reason in result.stderr
