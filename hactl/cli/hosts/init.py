@@ -6,6 +6,8 @@ import json
 import os
 import re
 import secrets
+import shlex
+import sys
 import uuid
 from dataclasses import replace
 from functools import partial
@@ -16,9 +18,9 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts import over_ssh
-from hactl.cli.hosts.timing_profiles import PROFILES, timing_section, virtual_machine_advice
+from hactl.cli.hosts.timing_profiles import PROFILES, default_profile, timing_section
 from hactl.cli.hosts.units import ensure_units
-from hactl.cli.options import config_option, milliseconds
+from hactl.cli.options import config_option, milliseconds, warn
 from hactl.config.files import node_table, write_file
 from hactl.config.installation import WheelInstallation
 from hactl.config.review import mistakes
@@ -35,7 +37,7 @@ EVEN = (
     "Warning: {} nodes have no majority when half of them fail, and then stop serving. Add a quorum witness "
     "(--witness) or a node that only votes: docs/manual/two-nodes.md"
 )
-ADD_VOLUME = "list the shared disks with `hactl doctor`, then create a volume with `hactl volume add`."
+ADD_VOLUME = "check the hosts with `hactl doctor`, then create a volume with `hactl volume add`."
 INVITE = "`hactl invite`, once for each additional node."
 _token = milliseconds(corosync.TOKEN_MIN_MS, 60_000)
 _directory = partial(
@@ -67,7 +69,8 @@ _directory = partial(
 @click.option(
     "--timing",
     type=click.Choice(list(PROFILES)),
-    help="physical (the default) fails over soonest, virtual tolerates pauses of 2 s, and slow suits emulated CPUs.",
+    help="physical fails over soonest, virtual tolerates pauses of 2 s, and slow suits emulated CPUs. The default is "
+    "physical, or virtual if you set up virtual machines from a terminal.",
 )
 @_directory(default=Path("/etc/hactl"))
 @changing
@@ -125,7 +128,6 @@ engine = "{COROSYNC}"
 # Longer than corosync needs to form a new membership: `hactl timing`, docs/manual/timing.md.
 lease_ms = {corosync.recommended_timing(token).lease_ms}
 """
-    text += timing_section(timing)
     by_itself = not nodes
     members = [_node(each) for each in nodes]
     if _is_created(config, cluster, members, witness, remotes if by_itself else []):
@@ -135,6 +137,11 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     if by_itself:
         found = enumerate(over_ssh.look_at(remotes, package), start=1)
         members = [NodeConfig(name=each.name, number=number, address=each.address) for number, each in found]
+    if timing is None:
+        timing, note = default_profile(remotes, corosync=engine == COROSYNC, at_terminal=sys.stdout.isatty())
+        if note:
+            click.echo(note, err=True)
+    text += timing_section(timing)
     if engine == BUILTIN and not witness:
         members[VOTERS:] = [replace(each, voter=False) for each in members[VOTERS:]]
     text += "".join(f"\n[[node]]\n{node_table(each).as_string().rstrip()}\n" for each in members)
@@ -149,8 +156,6 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         fail(f"{wrong.field}: {wrong.problem}; {wrong.action}", Exit.USAGE)
     if sum(each.voter for each in members) % 2 == 0 and not witness:
         click.echo(EVEN.format(len(members)), err=True)
-    if timing is None and (advice := virtual_machine_advice(remotes, corosync=engine == COROSYNC)):
-        click.echo(advice, err=True)
     secret = secrets.token_bytes(KEY_BYTES).hex() + "\n"
     if by_itself:
         try:
@@ -158,7 +163,7 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
             over_ssh.wait_until_complete(remotes[0])
         except HaError as wrong:
             fail(str(wrong), Exit.UNKNOWN)
-        if witness:
+        if witness := tuple(wwid for wwid in witness if not _added_witness(remotes[0], wwid)):
             _advise_witness_add("Next", witness)
         click.echo(f"{'Then' if witness else 'Next'}: {ADD_VOLUME if ssh else INVITE}")
         return
@@ -196,6 +201,17 @@ def _is_created(
         return False
     if remotes:
         over_ssh.wait_until_complete(remotes[0])
+    return True
+
+
+def _added_witness(host: over_ssh.Remote, wwid: str) -> bool:
+    """The command refuses a LUN that is not empty."""
+    try:
+        host.run(f"PATH=$PATH:/usr/local/bin hactl witness add -- {shlex.quote(wwid)}")
+    except HaError as error:
+        warn(f"the quorum witness is not initialized: {error}")
+        return False
+    click.echo(f"  initialized the quorum witness on {wwid}")
     return True
 
 

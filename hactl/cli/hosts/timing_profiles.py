@@ -30,19 +30,22 @@ def timing_section(profile: str | None) -> str:
     return values and f"\n[timing]\n# From `hactl init --timing {profile}`: docs/manual/timing.md.\n{values}"
 
 
-def virtual_machine_advice(hosts: Sequence[Remote], *, corosync: bool) -> str | None:
+def default_profile(hosts: Sequence[Remote], *, corosync: bool, at_terminal: bool) -> tuple[str, str | None]:
+    """Returns the profile and a note. Scripts keep the defaults, because they add timing values that depend on them."""
     virtual = []
     for host in hosts:
         with suppress(HaError):  # The program fails on a physical host.
             host.run("systemd-detect-virt --vm --quiet")
             virtual.append(host.target)
     if not virtual:
-        return None
+        return "physical", None
     found = f"Note: {', '.join(virtual)} {'is a virtual machine' if len(virtual) == 1 else 'are virtual machines'}."
     if corosync:
-        return f"{found} The token timeout must exceed the pauses of the hypervisor: docs/manual/timing.md"
+        return "physical", f"{found} The token timeout must exceed the pauses of the hypervisor: docs/manual/timing.md"
+    if at_terminal:
+        return "virtual", f"{found} The timing `virtual` is used, which tolerates pauses of 2 s: docs/manual/timing.md"
     values = " ".join(f"{name}={value}" for name, value in PROFILES["virtual"].items())
-    return (
+    return "physical", (
         f"{found} A pause of 0.3 s, as during a snapshot or backup, can cause a failover.\n"
         "To tolerate pauses of 2 s, at the cost of 2 s more for each failover, run this once the cluster is up:\n"
         f"  hactl config set {values}"
