@@ -231,11 +231,8 @@ def test_a_served_volume_gets_another_lease_while_its_server_fails(lab: Lab) -> 
     by = fail_in_the_middle(lab, server, "set", "v1", "--lease-s", "30", "--grace-s", "30", "--threads", "64")
     assert leases() == (30, 30)
     assert lab.hosts[server_of(by, "v1")].sh("cat /run/hactl/nfs/v1/nfsd/threads").strip() == "64"
-    refused = by.command.run(["hactl", "volume", "set", "v1", "--lease-s", "10", "--grace-s", "10"], check=False)
-    assert refused.status == 1 and b"an NFS lease of 30 s" in refused.stderr, refused
-    run(by, "hactl", "volume", "set", "v1", "--lease-s", "10")
-    assert leases() == (10, 10)
-    run(by, "hactl", "volume", "set", "v1", "--grace-s", "10", "--threads", "8")
+    run(by, "hactl", "volume", "set", "v1", "--lease-s", "10", "--grace-s", "10", "--threads", "8")
+    assert leases() == (10, 10) and status([by])["volumes"][0]["grace_s"] == 10
     assert_all_there(client, writer.end()["acknowledged"])
 
 

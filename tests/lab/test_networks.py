@@ -173,7 +173,9 @@ def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(la
     _, unit = manual("Filter a volume's traffic")
     for node in nodes:
         node.sh("echo rule add to 10.77.1.8/29 ipproto 6 sport 2049 blackhole >/etc/hactl/v1.rules")
-        node.sh(unit.replace("iptables-restore", "ip -batch") + "sync")
+        drop_in = "/etc/systemd/system/hactl-firewall@v1.service.d/lab.conf"
+        node.command.put({drop_in: b'[Service]\nEnvironment="LOAD=ip -batch"\n'})
+        node.sh(unit + "sync")
     writer, rebooted = WritingClient(lab.hosts["c1"]), server(lab)
     power_cycle(rebooted)
     settle(lab)

@@ -9,6 +9,7 @@ import sys
 import tarfile
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -39,7 +40,7 @@ COMMAND_S = 120.0
 def report(file: Path | None, since: float) -> None:
     """Collect the state and journals of all nodes in one archive.
 
-    The archive has the status, the history, the reservation keys, the findings of `hactl doctor`, and each reachable
+    The archive has the status, exports, history and reservation keys, the findings of `hactl doctor`, and each reachable
     node's hactl.toml and journals. It has host names and addresses, but neither the cluster key nor the passwords of
     fence agents. FILE is hactl-report-TIME.tar.gz by default. If hactld is not running, only this node is included.
 
@@ -49,7 +50,10 @@ def report(file: Path | None, since: float) -> None:
     if os.path.lexists(file):
         fail(f"{file} already exists; choose another name", Exit.USAGE)
     files, missing = _of_nodes(int(since / 1000))
-    for name, words in COMMANDS.items():
+    commands = dict(COMMANDS)
+    with suppress(HaError):
+        commands |= {f"{volume.name}.exports": f"export list {volume.name}" for volume in call(GetStatus()).volumes}
+    for name, words in commands.items():
         progress(f"hactl {words}")
         files[name] = _output(words)
     files["missing.txt"] = "".join(f"{line}\n" for line in missing)

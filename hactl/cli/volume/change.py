@@ -22,6 +22,7 @@ from hactl.cli.options import (
     json_option,
     load_options,
     probe_option,
+    say,
     serving_options,
     timeout_option,
     warn,
@@ -63,6 +64,7 @@ STEPS: Mapping[str, str] = {
     VolumeState.RECLAIMING: "clients are recovering on {}",
     VolumeState.SERVING: "{} serves the volume",
 }
+ENABLED_UNITS = Path("/etc/systemd/system")
 FOLLOWS = 3
 """The label's format that came with two addresses and clients' rights."""
 _timeout = timeout_option()
@@ -193,7 +195,14 @@ def volume_set(
         Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
         change_stopped(change, config)
     else:
-        _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
+        if change.grace_s is not None and change.grace_s < before.lease_s:
+            say("clients must learn the shorter NFS lease first, so a second move shortens the grace period")
+            _change_served(state, before, replace(change, grace_s=None), planning=planning, timeout_s=timeout_s)
+            wait_for_volume(name, lambda now: now.state == VolumeState.SERVING and bool(now.next), timeout_s)
+            shorter = ChangeSettings(volume=name, force=force, grace_s=change.grace_s)
+            _change_served(*look(name), shorter, planning=False, timeout_s=timeout_s)
+        else:
+            _change_served(state, before, change, planning=planning, timeout_s=timeout_s)
     click.echo(f"volume {name} is changed")
     if change.interfaces is not None and not stopped and not change.needs_move:
         click.echo(f"{before.server} keeps its present interface until the volume leaves it")
@@ -257,6 +266,8 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
             Exit.REFUSED,
         )
     require_same_services(name, new, force=force)
+    for unit in sorted({path.name for path in ENABLED_UNITS.glob(f"*/hactl-*@{name}.*")}):
+        warn(f"{unit} keeps the old name; set up {unit.replace(f'@{name}.', f'@{new}.')} instead, on every node")
     change = ChangeSettings(volume=name, force=force, name=new)
     if is_stopped(before):
         steps = ("this node writes the new name to the label of the stopped volume",)

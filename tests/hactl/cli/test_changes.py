@@ -138,6 +138,7 @@ def test_a_report_has_no_secret_and_names_the_nodes_that_it_lacks(daemon, tmp_pa
     assert run("report", str(tmp_path / "r.tgz")).exit_code == 0
     with tarfile.open(tmp_path / "r.tgz") as archive:
         assert archive.extractfile("hactl-report/n2/hactl.log").read() == b"first\nsecond [removed]\n"
+        assert archive.extractfile("hactl-report/v1.exports").read() == b"export list v1"
     daemon["trial"] = {"ok": False, "kind": "NoAnswer", "error": "no answer"}
     assert "n2 is not included" in run("report", str(tmp_path / "other.tgz")).stderr
     assert run("report", str(tmp_path / "r.tgz")).exit_code == 2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -406,3 +407,22 @@ def test_a_plan_says_in_its_json_whether_anything_would_change(daemon, words, wo
 def test_a_planned_move_without_a_backup_node_orders_nothing(daemon):
     answer(daemon, {**STATE, "volumes": [{**VOLUME, "next": None, "ready": []}]})
     assert "no other node is ready" in run("volume", "move", "v1", "--plan").stderr
+
+
+def test_the_lease_is_shortened_before_the_grace_period(daemon, monkeypatch):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "lease_s": 30, "grace_s": 30}]})
+    sent = []
+    monkeypatch.setattr("hactl.cli.volume.change._change_served", lambda *args, **_: sent.append(args[2].settings()))
+    assert run("volume", "set", "v1", "--lease-s", "10", "--grace-s", "12").exit_code == 0
+    assert sent == [{"lease_s": 10}, {"grace_s": 12}]
+
+
+def test_a_rename_lists_the_timers_that_keep_the_old_name(daemon, monkeypatch, tmp_path):
+    answer(daemon, {**STATE, "volumes": [VOLUME]})
+    (tmp_path / "timers.target.wants").mkdir()
+    for unit in ("hactl-backup@v1.timer", "hactl-backup@v10.timer"):
+        (tmp_path / "timers.target.wants" / unit).touch()
+    monkeypatch.setattr("hactl.cli.volume.change.ENABLED_UNITS", tmp_path)
+    run("init", "demo", "--node", f"{os.uname().nodename}=1,192.0.2.11", "--dir", str(tmp_path))
+    warned = run("volume", "rename", "v1", "db", "--plan", "--config", str(tmp_path / "hactl.toml")).stderr
+    assert "set up hactl-backup@db.timer instead" in warned and "v10" not in warned
