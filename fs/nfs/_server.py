@@ -220,7 +220,7 @@ class NfsServer:
             self.nfsd.end_grace()
 
     def trouble(self) -> str:
-        return self._kerberos.trouble() or self.exports.trouble() or self.names.trouble()
+        return self._kerberos.trouble() or self.exports.trouble() or self.names.trouble() or self._tls.trouble()
 
     def recall_delegations(self, within_s: float) -> str:
         """Precedes a planned move, while clients are still served. Returns a note, or "" if there were none."""

@@ -29,7 +29,7 @@ from hactl import __version__
 from hactl.config.installation import WheelInstallation
 from hactl.config.settings import Paths, read_cluster
 from hactl.doctor import packages
-from hactl.doctor.rules import MOVE_MODULES, DiskFacts, HostFacts
+from hactl.doctor.rules import MOVE_MODULES, PARSER_ID, DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
@@ -73,7 +73,21 @@ def collect() -> HostFacts:
         disks=_disks(read),
         gate_refusal=_filter.refused(),
         nsm_use_hostnames=_text(NSM_USE_HOSTNAMES) not in ("", "0"),
+        parser_account=_parser_account(),
+        watchdog_in_guest=_has_watchdog_level() and bool(_output("systemd-detect-virt", "--vm")),
     )
+
+
+def _parser_account() -> str:
+    """getent has a time limit here, whereas a lookup in this process could wait for a name service."""
+    return "".join(_output("getent", table, str(PARSER_ID)) for table in ("passwd", "group")).partition(":")[0]
+
+
+def _has_watchdog_level() -> bool:
+    try:
+        return read_cluster(Paths.config).watchdog_fences
+    except HaError:
+        return False
 
 
 def _missing_software() -> Iterator[str]:
@@ -252,9 +266,7 @@ def _foreign(device: str) -> str:
 def encode(facts: HostFacts) -> str:
     """An older `hactl doctor` rejects facts that it does not know, so a newer one is sent only if it shows a fault."""
     plain = asdict(facts)
-    if not facts.nsm_use_hostnames:
-        del plain["nsm_use_hostnames"]
-    for name in ("target_lacks", "initiator_lacks"):
+    for name in ("nsm_use_hostnames", "target_lacks", "initiator_lacks", "parser_account", "watchdog_in_guest"):
         if not plain[name]:
             del plain[name]
     return json.dumps(plain)

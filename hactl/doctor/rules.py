@@ -18,6 +18,8 @@ from hactl.volume.storage.io_timeouts import MARGIN_S
 from nodewatch.config.cluster import STORAGE_PAUSE_S
 
 STATE_MB_LOW = 64
+PARSER_ID = 65533
+"""`USER` of fs/nfs/v3/wire/_sandbox.py."""
 STALL_S_MAX = 30
 SLOW_CLOCKS = ("acpi_pm", "hpet", "jiffies", "pit", "refined-jiffies")
 MOVE_MODULES = ("sch_ingress", "cls_bpf", "tcp_diag")
@@ -91,6 +93,9 @@ class HostFacts:
     target_lacks: tuple[str, ...] = ()
     initiator_lacks: tuple[str, ...] = ()
     """What the host lacks to export a local disk, and to log in to one."""
+    parser_account: str = ""
+    """The user or group that has `PARSER_ID`."""
+    watchdog_in_guest: bool = False
     cpus: int = 0
     """Only 0.3.0 sends this."""
 
@@ -123,6 +128,8 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "older than 5.7. Safety is not affected",
         "nfs-server": "run `systemctl disable --now nfs-server`, unless you need these exports",
         "iscsi-timeouts": "shorten the timeouts of multipath LUNs and mirror legs: docs/manual/storage.md#timeouts",
+        "parser-account": "give that account another ID",
+        "guest-watchdog": "use the fencing level `power` instead: docs/manual/fencing.md",
         "cloned-client": CLONES_REMEDY,
         "nvme-policy": "choose round-robin or queue-depth: docs/manual/storage.md",
         "versions": "finish the upgrade, one node at a time",
@@ -162,6 +169,7 @@ def findings(
     found += _links(hosts)
     found += _addresses(hosts, volumes)
     found += _lock_monitoring(hosts, volumes)
+    found += _parser_accounts(hosts, volumes)
     found += _idle_clients(volumes)
     found += _cloned_clients(volumes)
     found += _short_timeouts(volumes)
@@ -193,6 +201,10 @@ def _host(name: str, host: HostFacts) -> Iterator[HostFinding]:
     if host.gate_refusal:
         says = f"its kernel refuses the BPF filter ({host.gate_refusal}), so every failover takes a second longer"
         yield warning("gate", [name], says)
+    if host.watchdog_in_guest:
+        yield warning(
+            "guest-watchdog", [name], "the fencing level `watchdog` proves nothing, because a guest can pause"
+        )
     if host.clock in SLOW_CLOCKS:
         yield warning("clock", [name], f"its clock source is {host.clock}, which is slow to read and may jump")
     if host.nfs_threads:
@@ -282,6 +294,13 @@ def _lock_monitoring(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[
     if names := [name for name, host in hosts.items() if host.nsm_use_hostnames]:
         weight = Weight.ERROR if any("3" in volume.nfs_versions for volume in volumes) else Weight.NOTE
         yield _finding(weight, "nsm-hostnames", names, "fs.nfs.nsm_use_hostnames is set, so NFSv3 locks are refused")
+
+
+def _parser_accounts(hosts: Hosts, volumes: Collection[VolumeStatus]) -> Iterator[HostFinding]:
+    for name, host in hosts.items():
+        if host.parser_account and any("3" in volume.nfs_versions for volume in volumes):
+            says = f"{host.parser_account!r} has the ID {PARSER_ID}, under which hactl parses NFSv3's packets"
+            yield _finding(Weight.WARNING, "parser-account", [name], says)
 
 
 def _idle_clients(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from fs.errors import NotPossible
 from fs.kernel import _tools
@@ -63,3 +67,16 @@ def test_the_newer_path_of_the_configuration_counts_only_without_the_older_one(c
     config.touch()
     with pytest.raises(NotPossible, match=r"tlshd\.conf has no server certificate"):
         require("v1", CLIENTS)
+
+
+@pytest.mark.parametrize(("age", "left", "named"), [(300, 15, False), (300, 13, True), (4, 2, False), (9, -1, True)])
+def test_a_certificate_is_named_before_it_expires(config, monkeypatch, age, left, named):
+    key, name, now = Ed25519PrivateKey.generate(), x509.Name([]), datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1)
+    builder = builder.not_valid_before(now - timedelta(age)).not_valid_after(now + timedelta(left))
+    config.with_name("pem").write_bytes(builder.sign(key, None).public_bytes(Encoding.PEM))
+    for function in ("load_modules", "run"):
+        monkeypatch.setattr(_tools, function, lambda *_: None)
+    tls = Tls("v1", CLIENTS)
+    tls.prepare()
+    assert ("renew it" in tls.trouble()) is named

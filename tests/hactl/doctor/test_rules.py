@@ -5,6 +5,8 @@ from typing import Any
 
 import pytest
 
+from fs.nfs.v3.wire._sandbox import USER
+from hactl.doctor import _host
 from hactl.doctor.rules import DiskFacts, HostFacts, Weight, findings
 from hactl.protocol.codec import decode
 from hactl.protocol.status import NfsStatus, VolumeStatus
@@ -47,6 +49,7 @@ def test_nothing_is_found_on_healthy_hosts() -> None:
         ("multipath-queue", Weight.ERROR, ("n1",), {"queueing": ("mpatha",)}),
         ("state-directory", Weight.ERROR, ("n1",), {"state_problem": "No space left on device"}),
         ("state-directory", Weight.WARNING, ("n1",), {"state_mb": 3}),
+        ("guest-watchdog", Weight.WARNING, ("n1",), {"watchdog_in_guest": True}),
         ("gate", Weight.WARNING, ("n1",), {"gate_refusal": "Operation not permitted"}),
         ("clock", Weight.WARNING, ("n1",), {"clock": "hpet"}),
         ("versions", Weight.WARNING, ("n1", "n2", "n3"), {"version": "0.9"}),
@@ -131,3 +134,11 @@ def test_the_names_of_cloned_hosts_and_disks_are_only_notes_without_a_san():
     found = findings({"n1": clone, "n2": clone, "n3": without_disks}, {}, [replace(VOLUME, hosts={"naa.1": "n1"})])
     assert {finding.check: finding.weight for finding in found} == {"twins": Weight.NOTE, "disk-not-seen": Weight.NOTE}
     assert [finding.weight for finding in findings({"n1": without_disks, "n2": without_disks}, {}, [])] == [Weight.NOTE]
+
+
+def test_an_account_with_the_id_of_the_nfs3_parsers_matters_only_with_nfs3(monkeypatch):
+    assert _host.PARSER_ID == USER
+    monkeypatch.setattr(_host, "PARSER_ID", 0)
+    taken = hosts(parser_account=_host._parser_account())
+    [finding] = findings(taken, {}, [replace(VOLUME, nfs_versions=("3",))])
+    assert "'root' has the ID" in finding.says and findings(taken, {}, [VOLUME]) == []
