@@ -64,7 +64,7 @@ class HostSettings:
                 except OSError as error:
                     self._failures[setting] = failure = (
                         f"{setting.name} cannot be set to {wanted} ({error.strerror}), which is needed because "
-                        f"{setting.reason}; see docs/manual/host-settings.md"
+                        f"{setting.reason}; see docs/reference/host-settings.md"
                     )
                     if setting not in before:
                         _log.error("%s", failure)

@@ -27,7 +27,9 @@ from fs.nfs.clients import Client
 
 _POLL_S = 0.05
 _CLIENTS_NAMED = 3
-_RISK = "a failover could lose locks until clients return their NFS delegations: {}; see docs/manual/host-settings.md"
+_RISK = (
+    "a failover could lose locks until clients return their NFS delegations: {}; see docs/reference/host-settings.md"
+)
 
 _log = logging.getLogger(__name__)
 

@@ -110,7 +110,7 @@ class Lazy(CommandGroup):
 @click.group(cls=Lazy, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, message="hactl %(version)s")
 def main() -> None:
-    """Highly available NFS on shared storage.
+    """Highly available NFS on local disks or shared storage.
 
     To start, create a cluster with `hactl init`, check it with `hactl doctor`, and create a volume with `hactl volume
     add`. On a running cluster, begin with `hactl status`. `hactl COMMAND --help` describes each command.

@@ -30,7 +30,7 @@ REFORM_MS = 100
 corosync.conf(5) says about 50, docs/internals/trade-offs.md what was seen."""
 
 TOKEN_MS = 400
-"""What `hactl init --engine corosync` writes: see docs/manual/timing.md."""
+"""What `hactl init --engine corosync` writes: see docs/recipes/corosync.md."""
 TOKEN_MIN_MS = 130
 """Below it corosync would retransmit the token more often than every 30 ms, and refuses to start."""
 LEASE_STEP_MS = 50

@@ -33,7 +33,7 @@ COMMANDS = (
     f"hactl volume add v1 {LUN} --address 10.77.1.50/24 --clients 10.77.1.0/24 --format",
 )
 
-PAGE = Path(__file__).parents[2] / "docs" / "manual" / "first-day.md"
+PAGE = Path(__file__).parents[2] / "docs" / "recipes" / "shared-lun.md"
 CHANGING = {
     r"hactl \d[\w.~+]+": "hactl VERSION",
     r"after [\d.]+ s": "after SECONDS s",

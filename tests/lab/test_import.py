@@ -12,9 +12,8 @@ from hwlab.machines.guests import host_dir, lun_file
 from tests.lab.labs import HERE, WritingClient, locks, served_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
-PAGE = (HERE.parents[1] / "docs/manual/disaster-recovery.md").read_text()
-BACK_UP, SHOW_LABELS, OVERLAY, MOUNT_LUN, MOUNT_LVM, MOUNT_MD, MOUNT_THIN = re.findall(
-    r"```sh\n(.*?)```", PAGE, re.DOTALL
+SHOW_LABELS, OVERLAY, MOUNT_LUN, MOUNT_LVM, MOUNT_MD, MOUNT_THIN = re.findall(
+    r"```sh\n(.*?)```", (HERE.parents[1] / "docs/recipes/read-without-hactl.md").read_text(), re.DOTALL
 )
 ADDRESSES = {"v1": "10.77.1.50", "lvm": "10.77.1.51", "local": "10.77.1.52", "md": "10.77.1.53"}
 LUNS = {"v1": ("v1",), "lvm": ("lvm1", "lvm2"), "md": ("md1", "md2")}
@@ -75,8 +74,8 @@ def lab():
         for name in ADDRESSES:
             client.sh(f"cd /mnt/{name} && {FILL} && sync", name, timeout_s=120)
         hactl(n1, "export add lvm /other '10.77.1.0/24(ro,fsid=7)'")
-        n1.sh(BACK_UP)
-        client.command.put({"/root/v1.exports": n1.sh("cat /root/hactl-backup/v1.exports").encode()})
+        n1.sh("cd /root && hactl report saved.tgz && tar -xf saved.tgz", timeout_s=300)
+        client.command.put({"/root/v1.exports": n1.sh("cat /root/hactl-report/v1.exports").encode()})
         yield made
 
 

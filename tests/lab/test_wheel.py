@@ -83,7 +83,7 @@ def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheel
         assert status(nodes)["volumes"][0]["server"] != old.name
 
         writer = WritingClient(client, "/mnt/v1/upgraded")
-        [upgrade] = [each for each in steps("../manual/upgrade.md") if "--force" in each]
+        [upgrade] = [each for each in steps("pipx.md") if "--force" in each]
         upgrade = upgrade.replace("./hactl-VERSION-", "/root/wheels/hactl-*-")
         for node in nodes:
             node.sh(f"set -e; export PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels\n{upgrade}", timeout_s=500)

@@ -104,9 +104,9 @@ def init(
     if ssh != bool(hosts) or (ssh and nodes) or (package and not ssh):
         fail("name the hosts with --ssh, or each node with --node", Exit.USAGE)
     if engine == COROSYNC and not nodes:
-        fail("--engine corosync requires --node; see docs/manual/timing.md", Exit.USAGE)
+        fail("--engine corosync requires --node; see docs/recipes/corosync.md", Exit.USAGE)
     if engine == COROSYNC and timing:
-        fail("with --engine corosync, --token chooses the timing; see docs/manual/timing.md", Exit.USAGE)
+        fail("with --engine corosync, --token chooses the timing; see docs/recipes/corosync.md", Exit.USAGE)
     witness = tuple(map(wwid_or_name, witness))
     remotes = [over_ssh.Remote(host) for host in hosts or [os.uname().nodename]]
     config, key = directory / "hactl.toml", directory / "cluster.key"
@@ -125,7 +125,7 @@ version = 1
 engine = "{COROSYNC}"
 
 [timing]
-# Longer than corosync needs to form a new membership: `hactl timing`, docs/manual/timing.md.
+# Longer than corosync needs to form a new membership: `hactl timing`, docs/recipes/corosync.md.
 lease_ms = {corosync.recommended_timing(token).lease_ms}
 """
     by_itself = not nodes

@@ -126,7 +126,7 @@ def look_at(hosts: Sequence[Remote], package: Path | None) -> list[Found]:
         found = [replace(old, version=new.version) for old, new in zip(found, installed, strict=True)]
     lacking = [each.name for each in found if not each.version]
     if lacking:
-        ways = "repeat with --package hactl_VERSION_all.deb, or install it there with pipx (docs/manual/install.md)"
+        ways = "repeat with --package hactl_VERSION_all.deb, or install it there with pipx (docs/recipes/pipx.md)"
         raise HaError(f"{', '.join(lacking)}: hactl is not installed; {ways}")
     for each in found:
         click.echo(f"  {each.name}: {each.address}, hactl {each.version.removeprefix(FROM_WHEEL)}")

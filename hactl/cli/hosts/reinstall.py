@@ -43,7 +43,7 @@ def node_reinstall(names: tuple[str, ...], package: Path | None, config: Path) -
     if not lost:
         unchanged(f"{', '.join(names)} is already running")
     if cluster.engine != BUILTIN:
-        fail("with corosync, set the host up as docs/manual/timing.md describes. Nothing was changed", Exit.REFUSED)
+        fail("with corosync, set the host up as docs/recipes/corosync.md describes. Nothing was changed", Exit.REFUSED)
     look_at([Remote(name) for name in lost], package)
     for name in lost:
         start_host(name, for_node(read_text(config), name), cluster.key_file)

@@ -40,7 +40,7 @@ COMMAND_S = 120.0
 def report(file: Path | None, since: float) -> None:
     """Collect the state and journals of all nodes in one archive.
 
-    The archive has the status, exports, history and reservation keys, the findings of `hactl doctor`, and each reachable
+    The archive has the status, exports, history and reservation keys, the findings of `doctor`, and each reachable
     node's hactl.toml and journals. It has host names and addresses, but neither the cluster key nor the passwords of
     fence agents. FILE is hactl-report-TIME.tar.gz by default. If hactld is not running, only this node is included.
 

@@ -41,7 +41,10 @@ def default_profile(hosts: Sequence[Remote], *, corosync: bool, at_terminal: boo
         return "physical", None
     found = f"Note: {', '.join(virtual)} {'is a virtual machine' if len(virtual) == 1 else 'are virtual machines'}."
     if corosync:
-        return "physical", f"{found} The token timeout must exceed the pauses of the hypervisor: docs/manual/timing.md"
+        return (
+            "physical",
+            f"{found} The token timeout must exceed the pauses of the hypervisor: docs/recipes/corosync.md",
+        )
     if at_terminal:
         return "virtual", f"{found} The timing `virtual` is used, which tolerates pauses of 2 s: docs/manual/timing.md"
     values = " ".join(f"{name}={value}" for name, value in PROFILES["virtual"].items())

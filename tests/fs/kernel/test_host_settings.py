@@ -105,7 +105,7 @@ def test_clients_are_counted_again_as_soon_as_a_setting_was_restored(host, monke
 
 
 def test_the_manual_lists_exactly_the_settings_that_are_set():
-    page = (TOP / "docs/manual/host-settings.md").read_text()
+    page = (TOP / "docs/reference/host-settings.md").read_text()
     rows = re.findall(r"^\| `(\S+)` \| ([^|]+) \| Set ", page, re.MULTILINE)
     table = [each for each in vars(host_settings).values() if isinstance(each, HostSetting)]
     assert {name: int(value) if value.isdecimal() else None for name, value in rows} == {

@@ -1,0 +1,50 @@
+"""Runs the commands of docs/manual/first-day.md on fresh Debian hosts, and compares their output with the page."""
+
+import re
+from contextlib import suppress
+
+import pytest
+
+from hwlab.cluster.faults import BOOT_S
+from hwlab.cluster.setup import wait_until
+from hwlab.errors import LabError
+from tests.lab.labs import HERE
+from tests.lab.test_bare_hosts import bare_lab
+
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
+PAGE = HERE.parents[1] / "docs/manual/first-day.md"
+STEP = re.compile(r"^## \d\. Switch (\w+) (on|off)$|^(\w+)# (.*?)\n(.*?)(?=^\w+# |^```)", re.MULTILINE | re.DOTALL)
+VARYING = re.compile(r"leader n\d|after [\d.]+ s")
+
+
+def matches(shown, output):
+    pieces = VARYING.sub("", shown).split("...\n")
+    return re.fullmatch(".*".join(map(re.escape, pieces)), VARYING.sub("", output), re.DOTALL)
+
+
+def run(host, command, shown):
+    """Only the status may be repeated, as a reader would do."""
+    results = []
+
+    def is_as_shown():
+        script = f"cd /root; exec 2>&1; {command}".replace("/dev/sdb", "/dev/ubdb")
+        results.append(host.command.run(["sh", "-c", script], timeout_s=900, check=False))
+        return results[-1].status == 0 and matches(shown, results[-1].stdout.decode())
+
+    if not is_as_shown() and command == "hactl status":
+        with suppress(LabError):
+            wait_until(is_as_shown, "the status of the page", BOOT_S, every_s=3)
+    print(f"{host.name}# {command}\n{results[-1].text[-1500:]}")
+    assert results[-1].status == 0 and matches(shown, results[-1].stdout.decode()), shown
+
+
+@pytest.mark.parametrize(("system", "base"), [("bookworm", "debian12"), ("trixie", "debian13")])
+def test_the_tutorial_works_as_it_is_written(system, base, tmp_path):
+    steps = STEP.findall(PAGE.read_text().replace("\\\n", ""))
+    assert [power for _, power, *_ in steps if power] == ["off", "on"] and ".snapshots" in steps[-1][3]
+    with bare_lab(system, base, tmp_path) as lab:
+        for switched, power, name, command, shown in steps:
+            if switched:
+                getattr(lab.hosts[switched].power, power)()
+            else:
+                run(lab.hosts[name], command, shown)
