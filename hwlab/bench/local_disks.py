@@ -22,16 +22,9 @@ FAILOVER, MOVE = "shared LUN: failover", "shared LUN: planned move"
 PRIMARY_DIES, BACKUP_DIES = "local disks: the primary is killed", "local disks: the backup node is killed"
 PRIMARY_STOPS, BACKUP_STOPS = "local disks: the primary shuts down", "local disks: the backup node shuts down"
 RETURN, LOCAL_MOVE = "local disks: the backup node boots and catches up", "local disks: planned move"
-GOALS = {
-    PRIMARY_DIES: (FAILOVER, 2.0),
-    BACKUP_DIES: (FAILOVER, 2.0),
-    PRIMARY_STOPS: (MOVE, 2.0),
-    BACKUP_STOPS: (MOVE, 2.0),
-    RETURN: (MOVE, 2.0),
-}
+BASELINES = {BACKUP_DIES: FAILOVER, PRIMARY_STOPS: MOVE, BACKUP_STOPS: MOVE, RETURN: MOVE}
 WRITES = "local disks and DRBD"
 LOADS = ("write", "append")
-THROUGHPUT_GOAL = 0.9
 HACTL_DISK, DRBD_DISK, DRBD_DEVICE = "/dev/ubdb", "/dev/ubdc", "/dev/drbd0"
 DRBD_PORT = 7788
 
@@ -124,13 +117,13 @@ def check_drbd(primary: Host) -> None:
 
 
 def table(record: BenchRecord) -> list[str]:
-    return [*cases.table(record, (FAILOVER, MOVE, LOCAL_MOVE, *GOALS), GOALS), "", *writes_table(record)]
+    return cases.table(record, (FAILOVER, MOVE, *BASELINES), BASELINES)
 
 
 def writes_table(record: BenchRecord) -> list[str]:
-    lines = ["| Load | hactl | DRBD | Ratio | Goal |", "|---|---|---|---|---|"]
+    lines = ["| Load | hactl | DRBD | Ratio |", "|---|---|---|---|"]
     for load, ours in record.values.get(f"{WRITES}: {throughput.HACTL}", {}).items():
         drbd = record.of(f"{WRITES}: {throughput.PLAIN}", load)
-        cells = (load, spread(ours), spread(drbd), throughput.paired_ratio(ours, drbd), f"{THROUGHPUT_GOAL:g}")
+        cells = (load, spread(ours), spread(drbd), throughput.paired_ratio(ours, drbd))
         lines.append(f"| {' | '.join(cells)} |")
     return lines

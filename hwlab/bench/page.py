@@ -13,6 +13,8 @@ RECORD = PROJECT_DIR / "records" / "bench.jsonl"
 PAGE = PROJECT_DIR / "docs" / "measurements.md"
 README = PROJECT_DIR / "README.md"
 """It repeats the tables for which it has markers."""
+UNLISTED = ("release", "service-faults")
+"""These parts look for regressions against earlier builds, so only the record keeps their results."""
 END = "<!-- end of what `make bench` writes -->\n"
 
 TableFunction = Callable[[BenchRecord], list[str]]
@@ -26,7 +28,8 @@ def begin(part: str) -> str:
 def publish(record: BenchRecord, table: TableFunction) -> None:
     with RECORD.open("a") as file:
         print(json.dumps({**asdict(record), "medians": medians(record.values)}), file=file)
-    PAGE.write_text(with_table(PAGE.read_text(), record, table))
+    if record.part not in UNLISTED:
+        PAGE.write_text(with_table(PAGE.read_text(), record, table))
     if begin(record.part) in (text := README.read_text()) and not record.error:
         README.write_text(with_table(text, record, table))
 

@@ -72,12 +72,12 @@ def measure_release(measurement: Measurement) -> None:
 
 
 def release_table(record: BenchRecord) -> list[str]:
-    lines = ["| Client pause, ms | This build | Last release | Ratio | Valid runs |", "|---|---|---|---|---|"]
+    lines = ["| Client pause, ms | This build | 0.1.0 | Ratio | Valid runs |", "|---|---|---|---|---|"]
     for drill in (*DRILLS, *SERVICE_DRILLS):
         rows = [f"{drill}: {build}" for build in BUILDS]
         if valid := " and ".join(record.valid_runs(row) for row in rows if row in record.attempts):
             lines.append(f"| `{drill}` | {_compared(*map(record.of, rows))} | {valid} |")
-    lines += ["", "| Idle node | This build | Last release | Ratio |", "|---|---|---|---|"]
+    lines += ["", "| Idle node | This build | 0.1.0 | Ratio |", "|---|---|---|---|"]
     for quantity, title in IDLE.items():
         lines.append(f"| {title} | {_compared(*(record.of(f'idle node: {build}', quantity) for build in BUILDS))} |")
     return lines

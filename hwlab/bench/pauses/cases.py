@@ -12,22 +12,13 @@ from hwlab.bench.pauses import events
 from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.cluster import extra_clients, setup
 from hwlab.cluster.stage import LabStage
-from hwlab.image.package import Release, ensure_commit, ensure_package
 
 PLAIN, LVM, MIRROR = "failover: plain", "failover: LVM with two snapshots", "failover: mirror"
 MANY_VOLUMES = "failover: the slowest of 16 volumes"
 MOVE, HOLDERS_MOVE = "planned move: plain", "planned move: ten idle lock holders and a dead one"
-CROWD_BUILD = "f5b16203"
-CROWD, CROWD_BEFORE = "failover: 200 clients", f"failover: 200 clients, commit {CROWD_BUILD}"
-ROWS = (PLAIN, LVM, MIRROR, MANY_VOLUMES, MOVE, HOLDERS_MOVE, CROWD_BEFORE, CROWD)
-GOALS = {
-    LVM: (PLAIN, 1.5),
-    MIRROR: (PLAIN, 1.5),
-    MANY_VOLUMES: (PLAIN, 4.0),
-    HOLDERS_MOVE: (MOVE, 1.5),
-    CROWD: (CROWD_BEFORE, 0.5),
-}
-"""The row with which each one is compared, and the highest ratio that is wanted."""
+CROWD = "failover: 200 clients"
+ROWS = (PLAIN, LVM, MIRROR, MANY_VOLUMES, MOVE, HOLDERS_MOVE, CROWD)
+BASELINES = {LVM: PLAIN, MIRROR: PLAIN, MANY_VOLUMES: PLAIN, HOLDERS_MOVE: MOVE}
 VOLUMES, HOLDERS = 16, 10
 IDLE_S = 6.0
 """A lock holder counts as idle after about four seconds."""
@@ -43,18 +34,13 @@ def measure_pauses(measurement: Measurement) -> None:
         measure_holders(cluster, measurement.runs)
 
 
-def measure_clients(measurement: Measurement) -> None:
-    for row, release in ((CROWD_BEFORE, ensure_commit(CROWD_BUILD)), (CROWD, ensure_package)):
-        measure_crowd(measurement, row, release)
-
-
-def table(record: BenchRecord, rows: Sequence[str] = ROWS, goals: Mapping[str, tuple[str, float]] = GOALS) -> list[str]:
-    lines = ["| Event | Pause, ms | Ratio | Goal | Valid runs |", "|---|---|---|---|---|"]
+def table(record: BenchRecord, rows: Sequence[str] = ROWS, baselines: Mapping[str, str] = BASELINES) -> list[str]:
+    lines = ["| Event | Pause, ms | Ratio | Valid runs |", "|---|---|---|---|"]
     for row in (row for row in rows if row in record.attempts):
-        reference, goal = goals.get(row, ("", 0))
-        compared = (ratio(record.of(row), record.of(reference)), f"{goal:g}") if goal else ("-", "-")
-        title = row[0].upper() + row[1:]
-        lines.append(f"| {' | '.join((title, spread(record.of(row)), *compared, record.valid_runs(row)))} |")
+        compared = ratio(record.of(row), record.of(baselines[row])) if row in baselines else "-"
+        lines.append(
+            f"| {row[0].upper()}{row[1:]} | {spread(record.of(row))} | {compared} | {record.valid_runs(row)} |"
+        )
     return lines
 
 
@@ -122,9 +108,9 @@ def _await_absence(cluster: BenchCluster, name: str, address: str) -> None:
     setup.wait_until(gone, f"the dead lock holder of {name} to leave the record", events.ANSWER_S, every_s=3)
 
 
-def measure_crowd(measurement: Measurement, row: str, release: Release) -> None:
+def measure_clients(measurement: Measurement) -> None:
     with measurement.new_lab("crowd") as lab:
-        cluster = BenchCluster(lab, measurement, release)
+        cluster = BenchCluster(lab, measurement)
         with closing(events.start_crowd(cluster.client, cluster.gather(["v1"]), **CROWD_SIZE)) as feed:
             for _ in range(measurement.runs):
                 before = cluster.settled()["v1"]
@@ -135,4 +121,4 @@ def measure_crowd(measurement: Measurement, row: str, release: Release) -> None:
                 rows = events.ask(feed, "check", "checked")["rows"]
                 lost = sum(each["errors"] + each["stolen"] for each in rows)
                 run = {"problems": [f"{lost} writes failed or locks were lost"] if lost else []}
-                cluster.record(row, {"pauses_ms": [max(each["stall_ms"] for each in rows)], **run}, [before])
+                cluster.record(CROWD, {"pauses_ms": [max(each["stall_ms"] for each in rows)], **run}, [before])

@@ -14,7 +14,6 @@ from hwlab.cluster import setup
 from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
 from hwlab.errors import LabError
-from hwlab.image.package import Release, ensure_package
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import Feed
@@ -26,8 +25,8 @@ FIRST_ADDRESS = 130
 class BenchCluster:
     """The topology's own volume is served at first, and is not mounted."""
 
-    def __init__(self, lab: Lab, measurement: Measurement, release: Release = ensure_package) -> None:
-        setup.serve(lab, measurement.log, release)
+    def __init__(self, lab: Lab, measurement: Measurement) -> None:
+        setup.serve(lab, measurement.log)
         assert lab.topology.volume is not None
         self.lab, self._measurement, self._first = lab, measurement, lab.topology.volume
         self.nodes, [self.client] = lab.with_role(HostRole.NODE), lab.with_role(HostRole.CLIENT)
