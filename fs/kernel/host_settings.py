@@ -1,6 +1,6 @@
 """Every setting of the host's kernel that hactl changes (pure).
 
-`_host_settings.py` sets and watches them. docs/reference/host-settings.md lists them with those that hactl only assumes.
+`_host_settings.py` sets and watches them. docs/reference/host-settings.md also lists those that hactl only assumes.
 """
 
 from __future__ import annotations

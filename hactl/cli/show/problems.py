@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import timedelta
 
-from fs.health.faults import ServiceFault
 from hactl.protocol.status import (
     NO_BACKUP,
     ON_STANDBY,
@@ -31,12 +30,13 @@ _MEMBER = re.compile(r"(\S+) of its mirror is (.*)")
 _WAIT = "wait a few seconds"
 _NETWORK = "check the interface, cable and VLAN of the client network on {server}"
 _FAULT_STEPS: Mapping[str | None, str] = {
-    ServiceFault.NETWORK: _NETWORK,
-    ServiceFault.UNREACHABLE: _NETWORK,
-    ServiceFault.SPACE: "give the storage more space",
-    ServiceFault.FROZEN: "unless a backup is running, run `fsfreeze --unfreeze /srv/{name}` on {server}",
-    ServiceFault.DISK_WAIT: "look for disk errors with `journalctl -k` on {server}",
+    "network": _NETWORK,
+    "unreachable": _NETWORK,
+    "no-space": "give the storage more space",
+    "frozen": "unless a backup is running, run `fsfreeze --unfreeze /srv/{name}` on {server}",
+    "disk-wait": "look for disk errors with `journalctl -k` on {server}",
 }
+"""The keys are values of `ServiceFault`, whose import would slow the command down."""
 
 
 def wrong(state: ClusterStatus) -> list[str]:

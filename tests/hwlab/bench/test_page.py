@@ -29,6 +29,7 @@ RECORD = BenchRecord(
 def scratch_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page, "RECORD", tmp_path / "bench.jsonl")
     monkeypatch.setattr(page, "PAGE", tmp_path / "page.md")
+    monkeypatch.setattr(page, "UNLISTED", ())
     tables = "".join(f"{page.begin(part)}old {part}\n{page.END}" for part in ("release", "witness"))
     page.PAGE.write_text(f"before\n{tables}after\n")
 
@@ -69,7 +70,7 @@ def test_an_unknown_part_is_refused(tmp_path: Path) -> None:
         parts.run(["sight"], "unit", tmp_path, print, runs=1)
 
 
-@pytest.mark.parametrize("part", parts.PARTS)
+@pytest.mark.parametrize("part", [part for part in parts.PARTS if part not in page.UNLISTED])
 def test_the_page_shows_the_newest_record_of_each_part(part: str) -> None:
     text, record = page.PAGE.read_text(), page.newest(part)
     if record is None:
