@@ -85,7 +85,7 @@ def test_every_call_to_an_nfs3_helper_gets_its_reply_and_asks_only_valid_questio
     async def call_all():
         side, caller = SimpleNamespace(ask=ask, tell=tell), rpc.RpcCaller(host, 700, host, "udp")
         mapper = portmap.PortMapper(["3"], lambda: None)
-        for program in (mapper.program, MountProtocol(side).program, NsmProtocol(side, 3).server._program):
+        for program in (mapper.program, MountProtocol(side).program, NsmProtocol(side, 3).server.program):
             for version, procedures in program.versions.items():
                 for procedure in (*procedures, 99):
                     head = rpc.numbers(77, 0, 2, program.number, version, procedure, rpc.AUTH_SYS)

@@ -156,7 +156,8 @@ class Records:
         for path in sorted(self._handles.glob(f"{only}.json")):
             with contextlib.suppress(FileNotFoundError, ValueError, KeyError, TypeError):
                 body = json.loads(path.read_text())
-                order, label = OrderNumber(**body["order"]), from_json(body["label"])
+                structure(tuple[int, ...], [body["key"], body["epoch"], body.get("wait_until_ms", 0)])
+                order, label = structure(OrderNumber, body["order"]), from_json(body["label"])
                 label = self._with_annex(path.stem, label) if label.states else label
                 withdrawn = order <= self._withdrawn(path.stem)
                 found[path.stem] = Held(**{**body, "order": order, "label": label, "withdrawn": withdrawn})

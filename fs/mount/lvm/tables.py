@@ -49,13 +49,13 @@ def _devices(name: str, group: Section, paths: Mapping[str, str]) -> list[Mapped
         raise ValueError("the volume group has other members")
     if unusual := set().union(*map(_flags, (group, *physical.values(), *logical.values()))) - _USUAL:
         raise ValueError(f"the metadata have the flags {', '.join(sorted(unusual))}")
-    starts = {key: (paths[_uuid(each)], each["pe_start"]) for key, each in physical.items()}
+    starts = {key: (paths[_uuid(each)], _count(each["pe_start"], least=0)) for key, each in physical.items()}
     snapshots = {key: each["segment1"] for key, each in logical.items() if each["segment1"]["type"] == "snapshot"}
     plain = {
         key: MappedDevice(
             name=f"{name}-{key.replace('-', '--')}",
             uuid=f"LVM-{_uuid(group)}{_uuid(volume)}",
-            targets=_targets(volume, group["extent_size"], starts),
+            targets=_targets(volume, _count(group["extent_size"]), starts),
             read_only=not _flags(volume) & _WRITABLE,
         )
         for key, volume in logical.items()
@@ -67,7 +67,7 @@ def _devices(name: str, group: Section, paths: Mapping[str, str]) -> list[Mapped
     found = [_layer(origin, "real") for origin in origins.values()]
     for snapshot in snapshots.values():
         origin, store = origins[snapshot["origin"]], plain.pop(snapshot["cow_store"])
-        table = f"snapshot {{{origin.name}-real}} {{{store.name}-cow}} P {snapshot['chunk_size']}"
+        table = f"snapshot {{{origin.name}-real}} {{{store.name}-cow}} P {_count(snapshot['chunk_size'])}"
         found += [replace(_layer(store, "cow"), read_only=False), _above(store, origin, table)]
     tops = {key: _above(each, each, f"snapshot-origin {{{each.name}-real}}") for key, each in origins.items()}
     return [*found, *(plain | tops).values()]
@@ -83,16 +83,22 @@ def _above(device: MappedDevice, origin: MappedDevice, table: str) -> MappedDevi
 
 def _targets(volume: Section, extent_sectors: int, starts: Mapping[str, tuple[str, int]]) -> tuple[Target, ...]:
     targets, extents = [], 0
-    for number in range(1, volume["segment_count"] + 1):
+    for number in range(1, _count(volume["segment_count"]) + 1):
         segment = volume[f"segment{number}"]
         if segment["type"] != "striped" or segment["start_extent"] != extents:
             raise ValueError(f"a segment has the type {segment['type']}, or is out of order")
-        stripes = zip(segment["stripes"][::2], segment["stripes"][1::2], strict=True)
+        stripes = zip(segment["stripes"][::2], (_count(at, least=0) for at in segment["stripes"][1::2]), strict=True)
         areas = [f"{starts[member][0]} {starts[member][1] + first * extent_sectors}" for member, first in stripes]
-        kind = "linear" if len(areas) == 1 else f"striped {len(areas)} {segment['stripe_size']}"
-        targets.append((segment["extent_count"] * extent_sectors, " ".join((kind, *areas))))
+        kind = "linear" if len(areas) == 1 else f"striped {len(areas)} {_count(segment['stripe_size'])}"
+        targets.append((_count(segment["extent_count"]) * extent_sectors, " ".join((kind, *areas))))
         extents += segment["extent_count"]
     return tuple(targets)
+
+
+def _count(value: object, *, least: int = 1) -> int:
+    if not isinstance(value, int) or value < least:
+        raise ValueError(f"the metadata have {value!r} in place of a size or an offset")
+    return value
 
 
 def _uuid(section: Section) -> str:

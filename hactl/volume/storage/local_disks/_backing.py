@@ -24,6 +24,7 @@ from hactl.errors import HaError, RequestRefused
 from hactl.volume.storage.erasure._overlap import overlapping, read_label
 from hactl.volume.storage.erasure.contents import read_contents
 from hactl.volume.storage.erasure.rules import NeededDisks
+from nodewatch.decode import structure
 
 WITNESS_BYTES = 8 * MIB
 STABLE_NAMES = Path("/dev/disk/by-id")
@@ -52,7 +53,7 @@ class Backing:
         found = {}
         for path in sorted(self.directory.glob("*.json")):
             with suppress(ValueError, TypeError):  # `locate` then searches for the label.
-                found[path.stem] = Note(**json.loads(path.read_text()))
+                found[path.stem] = structure(Note, json.loads(path.read_text()))
         return found
 
     def claim(self, request: DiskClaim, needed: NeededDisks) -> tuple[str, str]:
