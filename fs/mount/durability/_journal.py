@@ -165,7 +165,7 @@ class Ext4Journal(Journal):
                 statistics = statistics or self.find_statistics()
                 backlog = backlog.observe(Commits.parse(_libc.read_text(statistics)), time.monotonic())
                 _backlog_bytes[self._volume] = backlog.size_bytes
-                wait_s = journal.IDLE_POLL_S if backlog.since_s is None else journal.BUSY_POLL_S
+                wait_s = backlog.poll_s(time.monotonic())
                 if backlog.is_due(time.monotonic()):
                     backlog, failing = self._count_and_checkpoint(statistics), False
             except (OSError, ValueError) as error:

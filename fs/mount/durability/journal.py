@@ -59,6 +59,13 @@ class Backlog:
             since_s=now_s if self.since_s is None else self.since_s,
         )
 
+    def poll_s(self, now_s: float) -> float:
+        """The next look comes before a quarter of the remaining room is used at the present rate."""
+        if self.since_s is None or not self.size_bytes:
+            return IDLE_POLL_S
+        full_in_s = (now_s - self.since_s) * (BACKLOG_MAX_BYTES / self.size_bytes - 1)
+        return max(BUSY_POLL_S, min(full_in_s / 4, IDLE_POLL_S, self.since_s + AGE_MAX_S - now_s))
+
     def is_due(self, now_s: float) -> bool:
         return self.since_s is not None and (self.size_bytes >= BACKLOG_MAX_BYTES or now_s - self.since_s >= AGE_MAX_S)
 

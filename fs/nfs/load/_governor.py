@@ -26,6 +26,8 @@ _log = logging.getLogger(__name__)
 LATE_S = 0.002
 """A free thread answers sooner. If the delay had another cause, it costs one look at the threads."""
 _RETRY_S = 2.0
+_watched: set[str] = set()
+"""The volumes of this node whose pools are sampled regularly."""
 
 
 class Governor:
@@ -68,6 +70,7 @@ class Governor:
         with self._changing:
             plan, self._plan = self._plan, None
             self._woken.set()
+            _watched.discard(self._spec.name)
             if plan is not None and plan.limit is not None:
                 self._set_limit(None)
 
@@ -117,7 +120,7 @@ class Governor:
         if counters and self._ended is not None and before.can_skip(counters.requests - self._ended, time.monotonic()):
             with self._changing:
                 self._plan = replace(before, flowing_s=time.monotonic()) if self._plan is before else self._plan
-            return before.look_in_s
+            return before.rest_s(len(_watched))
         sample = self._sample(counters)
         self._ended = counters.requests - sample.busy if counters else None
         if not sample.threads:  # Another process stopped nfsd. Only a repair may start it again.
@@ -134,12 +137,13 @@ class Governor:
             if plan.limit != before.limit:
                 self._set_limit(plan.limit)
             self._plan = plan
+            (_watched.discard if plan.look_in_s is None else _watched.add)(self._spec.name)
         if plan.limit is not None and before.limit is None:
             _log.warning(
                 "volume=%s nfsd is overloaded (%d of %d threads are busy); limiting the requests of each connection",
                 *(self._spec.name, sample.busy, plan.threads),
             )
-        return plan.look_in_s
+        return plan.rest_s(len(_watched))
 
     def _sample(self, counters: NfsCounters | None) -> PoolSample:
         threads = self._server.threads()

@@ -79,8 +79,17 @@ class PoolPlan:
 
     def can_skip(self, busy_at_most: int, now_s: float) -> bool:
         """Returns whether a sample would change nothing. It would read every thread."""
-        is_plain = self.threads == self.minimum and self.limit is None and not self.stuck
-        return is_plain and self.look_in_s == self._interval_s(now_s) and 0 <= 4 * busy_at_most < 3 * self.threads
+        return self._is_plain and self.look_in_s == self._interval_s(now_s) and 0 <= 4 * busy_at_most < 3 * self.threads
+
+    @property
+    def _is_plain(self) -> bool:
+        return self.threads == self.minimum and self.limit is None and not self.stuck
+
+    def rest_s(self, watched: int) -> float | None:
+        """The node's `watched` pools share one pace while they have room. A waiting health check ends the rest."""
+        if self.look_in_s is None or not self._is_plain or 4 * self.peak >= 3 * self.threads:
+            return self.look_in_s
+        return min(_SELDOM_S, self.look_in_s * max(1, watched))
 
     def after(self, sample: PoolSample) -> PoolPlan:
         now_s, moved = sample.now_s, sample.progress != self.progress

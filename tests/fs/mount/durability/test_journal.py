@@ -127,3 +127,8 @@ def test_the_log_worker_of_xfs_has_its_shortest_interval_until_the_unmount(tmp_p
 def test_the_replay_grows_with_the_backlog_and_with_the_time_of_a_request() -> None:
     assert journal.replay_ms("ext4", 4 << 20, 1.0) == 64
     assert journal.replay_ms("xfs", 1 << 20, 2.0) == 512
+
+
+@pytest.mark.parametrize(("kib", "age_s", "poll_s"), [(40, 0, 0.1), (40, 0.1, 1), (4096, 0.2, 0.1), (40, 4.5, 0.5)])
+def test_a_journal_is_polled_often_only_if_a_checkpoint_may_soon_be_due(kib, age_s, poll_s):
+    assert Backlog(size_bytes=kib << 10, since_s=0).poll_s(age_s) == poll_s

@@ -93,3 +93,10 @@ def test_the_ceiling_follows_the_memory():
     assert pool.ceiling(4 * GIB, 2 * GIB, MIB) == 124
     assert pool.ceiling(512 * GIB, 100 * GIB, 4 * MIB) == pool.THREADS_MAX
     assert Nfsd(ceiling=pool.ceiling(4 * GIB, GIB // 4, MIB)).run(10, [64]).threads == 8
+
+
+def test_pools_with_room_share_one_pace_and_a_crowded_one_keeps_its_own():
+    plan = PoolPlan.first(8, 8, 0)
+    assert [plan.rest_s(watched) for watched in (0, 1, 5, 64)] == [0.2, 0.2, 1, 2]
+    crowded = PoolSample(now_s=1, threads=8, busy=6, blocked=6, progress=1, ceiling=8)
+    assert plan.after(crowded).rest_s(64) == 0.2
