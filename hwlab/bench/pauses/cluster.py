@@ -94,10 +94,10 @@ class BenchCluster:
         ):
             yield feed
 
-    def gather(self, names: Sequence[str]) -> Host:
-        """Moves these volumes to the node that has most of them, and returns it."""
+    def gather(self, names: Sequence[str], on: Host | None = None) -> Host:
+        """Moves these volumes to the given node or to the one that has most of them, and returns it."""
         servers = {name: volume["server"] for name, volume in self.settled().items() if name in names}
-        primary = max(servers.values(), key=list(servers.values()).count)
+        primary = on.name if on else max(servers.values(), key=list(servers.values()).count)
         for name in (name for name, server in servers.items() if server != primary):
             self.hactl("volume", "move", name, primary)
         return self.lab.hosts[primary]

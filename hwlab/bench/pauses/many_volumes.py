@@ -1,13 +1,14 @@
 """The parts `volumes`, `many-local` and `sixty-four`: what many volumes cost, compared with one."""
 
 import json
+import os
 import time
 from collections.abc import Sequence
 
 from hwlab.bench.figures import meter, ratio, spread
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases
-from hwlab.bench.pauses.cases import MANY_VOLUMES, PLAIN, VOLUMES
+from hwlab.bench.pauses.cases import MANY_VOLUMES, ONE_CORE, PLAIN, VOLUMES
 from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.bench.takeover import UNITS
 from hwlab.errors import LabError
@@ -25,9 +26,13 @@ _PARTITION = "for disk in c d; do (echo label: gpt; yes ,256M | head -n 8) | sfd
 def measure_shared(measurement: Measurement) -> None:
     with measurement.new_lab("pauses") as lab:
         cluster = BenchCluster(lab, measurement)
-        for row, count in ((PLAIN, 1), (MANY_VOLUMES, VOLUMES)):
+        first, second, _ = cluster.nodes
+        # The guests get the machine's cores in turn, so with two cores the first and the third node share one.
+        many = {MANY_VOLUMES: first} | ({ONE_CORE: second} if len(os.sched_getaffinity(0)) == 2 else {})
+        for victims, count in (({PLAIN: first}, 1), (many, VOLUMES)):
             measure_idle(measurement, cluster, names := cases.serve(cluster, count))
-            for _ in range(measurement.runs):
+            for row, victim in [*victims.items()] * measurement.runs:
+                cluster.gather(names, victim)
                 cluster.fail_over(row, names)
 
 
