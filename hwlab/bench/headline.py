@@ -8,6 +8,8 @@ from hwlab.bench.pauses import pacemaker, peer
 from hwlab.bench.pauses.cluster import BenchCluster
 
 TUNED = "Pacemaker, fastest settings"
+STARTED_S = 6.0
+"""By then, udev has handled the devices of a volume that has just started."""
 ROWS = {
     "hactl on local disks": (PRIMARY_DIES, LOCAL_MOVE),
     "hactl on a shared LUN": (FAILOVER, MOVE),
@@ -23,7 +25,7 @@ def measure(measurement: Measurement) -> None:
             for name, failover, move in ((SHARED, FAILOVER, MOVE), (LOCAL, PRIMARY_DIES, LOCAL_MOVE)):
                 cluster.serve_only([name])
                 with cluster.loaded([name]) as feed:
-                    cluster.move(move, name, feed)
+                    cluster.move(move, name, feed, settle_s=STARTED_S)
                 cluster.fail_over(failover, [name])
         cluster.settled()
         local_disks.measure_writes(measurement, cluster)

@@ -10,6 +10,7 @@ from fs._service import VolumeService
 from hactl.volume.state_machine import VolumeStep
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.idle_wait import UPKEEP_S, IdleWait
+from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.timeline import Timeline
 
 T = TypeVar("T")
@@ -28,6 +29,7 @@ class VolumeThreads(Protocol):
     """The part of `executor.Executor` that a departure uses."""
 
     timeline: Timeline
+    disk: FencedDisk
 
     @property
     def busy(self) -> bool: ...
@@ -73,8 +75,12 @@ class Departure:
     async def _flush(self) -> bool:
         """Waits while the disk makes progress, and returns whether it ended. An error recurs in the unmount."""
         executor = self._executor
-        flush = executor.timed("flush", lambda service: service.file_system.flush())
-        flushing = asyncio.gather(flush, return_exceptions=True)
+
+        def flush(service: VolumeService) -> None:
+            executor.disk.end_background_io()
+            service.file_system.flush()
+
+        flushing = asyncio.gather(executor.timed("flush", flush), return_exceptions=True)
         before = None
         while not flushing.done() and before != (before := executor.progress(VolumeStep.UNMOUNT)):
             executor.begin_busy(FLUSH_LOOK_S)

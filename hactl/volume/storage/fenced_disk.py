@@ -228,6 +228,9 @@ class FencedDisk:
     def assemble(self) -> None:
         """Before the mount, on its thread. A mirror and an adopted volume make their device here."""
 
+    def end_background_io(self) -> None:
+        """Precedes an orderly departure, each of whose writes would wait for that I/O."""
+
     def seal(self, file_system: FileSystem) -> bool:
         """Ends this node's writes in a planned move. Returns False if the next owner must wait for `forget`."""
         return not self.writes_after_unmount and file_system.seal()

@@ -254,6 +254,10 @@ class MirroredDisk(FencedDisk):
             self.device.await_first_write(FIRST_WRITE_S)
             keeper.guard()
 
+    def end_background_io(self) -> None:
+        with suppress(HandleLost, OSError):
+            self.comparisons.end()
+
     def seal(self, file_system: FileSystem) -> bool:
         """md writes its bitmap until it is stopped, and that requires an unmount."""
         file_system.deactivate(force=file_system.damaged())

@@ -84,7 +84,8 @@ class BenchCluster:
     def _is_well(self, volume: Row) -> bool:
         backups = len(volume["data_on"] if volume.get("hosts") else self.nodes) - 1
         complete = len(volume["ready"]) == backups and not degraded(volume)
-        return volume["state"] == "serving" and complete and not volume["problems"]
+        is_quiet = not (volume.get("comparison") or {}).get("equalizing")  # A new mirror reads both legs once.
+        return volume["state"] == "serving" and complete and is_quiet and not volume["problems"]
 
     @contextmanager
     def loaded(self, names: Sequence[str], holders: Sequence[str] = ()) -> Iterator[Feed]:

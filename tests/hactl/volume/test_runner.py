@@ -172,6 +172,9 @@ class Ports(FakeService):
     def stop_tracking(self) -> None:
         self._call("stop-tracking")
 
+    def end_background_io(self):
+        self.is_quiet = True
+
     def seal(self, file_system=None):
         if file_system:
             return FencedDisk.seal(self, file_system)
@@ -307,7 +310,7 @@ def test_the_unmount_is_put_off_only_if_the_next_primary_does_not_wait_for_it(se
     rig.ports.seal = lambda _: sealed
     asyncio.run(go())
     calls = [call for call in rig.ports.calls if call in {"holding", "rest", "unmount", "force-unmount"}]
-    assert calls == (["rest", "force-unmount"] if sealed else ["unmount"])
+    assert calls == (["rest", "force-unmount"] if sealed else ["unmount"]) and rig.ports.is_quiet
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ equalized once: md reads both, and writes only where they differ. Any comparison
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, replace
 
 from fencing.label import Label
@@ -59,6 +60,11 @@ class Comparisons:
         self._rest_until_s = self.keeper.handle.ports.clock() + REST_S
         if self._scheduled or self.state.equalizing:
             self._interrupt()
+
+    def end(self) -> None:
+        """The volume is about to leave this node, and the next primary follows the schedule."""
+        self._wanted, self._rest_until_s = False, math.inf
+        self._interrupt()
 
     def _interrupt(self) -> None:
         self.keeper.device.cancel_comparison()
