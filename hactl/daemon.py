@@ -171,6 +171,7 @@ class Hactld:
             link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
             is_own_disk=lambda wwid: self.node.local_disks.is_own(wwid),
+            is_arriving=lambda wwid: self.node.local_disks.is_arriving(wwid),
             uses_local_disks=lambda: self.node.local_disks.is_server(),
             writes_ended=lambda wwid: self.router.writes_ended(wwid),
             is_move_due=lambda volume_uuid, epoch: is_move_due(directives.known, volume_uuid, epoch),

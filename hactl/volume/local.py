@@ -71,6 +71,8 @@ class NodeContext:
     """Returns the number of links in the whole cluster."""
     is_own_disk: Callable[[str], bool] = lambda wwid: False
     """Returns whether this node itself exports the disk with this WWID."""
+    is_arriving: Callable[[str], bool] = lambda wwid: False
+    """Returns whether this local disk belongs to a node that has only just appeared."""
     uses_local_disks: Callable[[], bool] = lambda: True
     """Returns whether this node has a leg, and therefore logs in to local disks."""
     writes_ended: Callable[[str], Coroutine[Any, Any, bool]] | None = None
@@ -285,4 +287,11 @@ class LocalVolume:
         age_s = self.runtime.executor.timeline.clock.monotonic_s() - self.checked_s
         if age_s >= READY_S + self.runtime.machine.disk_slack_ms / 1000:
             return f"{self.awaits or 'it was not checked'} for {age_s:.0f} s"
-        return self.readiness_blocker or ""
+        return self.readiness_blocker or self._awaited_leg()
+
+    def _awaited_leg(self) -> str:
+        """Only that leg would show that the other two disks were restored from a backup."""
+        for wwid, state in zip(self.label.wwids, self.label.states, strict=False):
+            if state == MemberState.COMPLETE and wwid not in self.node.devices and self.node.is_arriving(wwid):
+                return f"it waits a moment for leg {wwid}, whose host has just started"
+        return ""

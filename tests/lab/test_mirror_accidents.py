@@ -71,6 +71,9 @@ def test_two_restored_hosts_are_recognized_and_never_overwrite_the_newer_leg(lab
     restore(lab, tmp_path, ("n2", "n3"))
     newer = hashlib.sha256(disk_file(lab, "n1").read_bytes()).digest()
     lab.up(print)
+    n2.sh("ip route add unreachable 10.77.2.11")  # The newer leg is the last disk to appear.
+    await_problem(lab, "waits a moment for leg")
+    n2.sh("ip route delete unreachable 10.77.2.11")
     await_problem(lab, "from different times")
     times = re.compile(r"leg n[12]\S* (?:has|does not answer, and had) the data of (.*?) UTC")
     wait_until(lambda: len(set(times.findall(n3.sh("hactl status")))) == 2, "the times of both legs", 60, every_s=1)

@@ -178,7 +178,7 @@ def _volume_step(line: str, volume: VolumeStatus, lost: Collection[str]) -> str:
         return "attend to the disk that is named above"
     if ONE_COPY in line and volume.copy:
         return f"keep {' and '.join(volume.data_on)} running until the copy has ended"
-    if "only just resumed" in line or "is not complete" in line:
+    if any(words in line for words in ("only just resumed", "is not complete", "waits a moment")):
         return _WAIT
     if volume.server in nodes and volume.fault in _FAULT_STEPS:
         return _FAULT_STEPS[volume.fault].format(server=volume.server, name=volume.name)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
@@ -42,6 +43,8 @@ THOROUGH_EVERY = 30
 RETRY_S = 5.0
 RESCANS_MAX = 64
 ADDRESSES_S = 10.0
+ARRIVAL_S = 30.0
+"""How long a node that has just appeared may need to export its disks, and this node to log in to them."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -72,6 +75,7 @@ class LocalDisks:
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "local-disks"))
     _due: asyncio.Event = field(default_factory=asyncio.Event)
     _alive: frozenset[str] = frozenset()
+    _appeared_s: dict[str, float] = field(default_factory=dict)
     _dead: frozenset[str] = frozenset()
     _looked_at: tuple[Mapping[str, LocalDisk], Collection[str]] | None = None
     _applied: dict[str, DiskTarget] = field(default_factory=dict)
@@ -93,6 +97,10 @@ class LocalDisks:
     def is_own(self, wwid: str) -> bool:
         """Any thread may call this."""
         return wwid in self._applied
+
+    def is_arriving(self, wwid: str) -> bool:
+        disk = self.known().get(wwid)
+        return bool(disk and disk.node in self._alive and time.monotonic() < self._appeared_s[disk.node] + ARRIVAL_S)
 
     def on_directives(self) -> None:
         """Other orders cause no look, because a planned move needs the CPU."""
@@ -128,8 +136,11 @@ class LocalDisks:
         """A node and its disks are one failure, so nothing waits for the timeouts of iSCSI."""
         alive = frozenset(name for name, node in view.nodes.items() if node.state == "alive")
         before, self._dead = self._dead, plan.dead_nodes(view, self._dead)
-        if alive - self._alive:
+        if appeared := alive - self._alive:
+            self._appeared_s |= dict.fromkeys(appeared, time.monotonic())
             self._due.set()
+            if self.known():
+                self.changed()
         self._alive = alive
         if (died := self._dead - before) and (disks := self.known().values()):
             connected = [disk for disk in disks if disk.node in died and disk.wwid in self._sessions]

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from hactl.errors import HaError
+from hactl.volume.local import LocalVolume
 from hactl.volume.storage.local_disks import _host_targets, plan, service
 from hactl.volume.storage.local_disks._initiator import IscsiSession
 
@@ -165,3 +166,19 @@ def test_settled_disks_are_examined_again_only_after_a_change(kernel, monkeypatc
     assert looks(5) == 2
     getattr(kernel, change).return_value = {}
     assert looks(1) == looks(5) == 3 and looks(service.THOROUGH_EVERY) == 4
+
+
+def test_a_complete_leg_is_awaited_only_while_its_host_is_new_and_alive(kernel, monkeypatch):
+    monkeypatch.setattr(service.LocalDisks, "known", lambda _: {disk.wwid: disk for disk in DISKS})
+    monkeypatch.setattr(plan, "dead_nodes", lambda view, before: frozenset())
+    disks = replace(node(kernel, "n2"), changed=Mock())
+
+    def waits(host="alive", leg="complete", seen=(B, W)):
+        disks.on_view(SimpleNamespace(nodes={"n1": SimpleNamespace(state=host)}))
+        label = SimpleNamespace(wwids=(A, B, W), states=(leg, "complete", "witness"))
+        context = SimpleNamespace(devices=seen, is_arriving=disks.is_arriving)
+        return bool(LocalVolume._awaited_leg(SimpleNamespace(label=label, node=context)))
+
+    assert [waits(), waits(leg="stale"), waits(seen=(A, B, W)), waits(host="overdue")] == [True, False, False, False]
+    monkeypatch.setattr(service, "ARRIVAL_S", 0)
+    assert not waits()
