@@ -55,6 +55,7 @@ def measure_local(measurement: Measurement) -> None:
         ordered = len(placed) + len(placed) - max(map(placed.count, placed))  # These are the starts and the moves.
         measure_idle(measurement, cluster, list(cluster.addresses))
         time.sleep(max(0, until_s - time.monotonic()))
+        measurement.log(cluster.hactl("history", "--json"))  # It has the cause of each failover.
         # Creating a volume takes its first epoch, and each takeover one more.
         measurement.add(
             ENDURANCE, UNORDERED, sum(volume["epoch"] - 1 for volume in cluster.settled().values()) - ordered
