@@ -120,7 +120,7 @@ class WrittenExport:
 
 def _split_options(text: str) -> list[str]:
     """Ignored options lose their values, which may contain commas. Blanks can occur between quotation marks."""
-    bare = re.sub(r"\b(squash_[ug]ids)=[-0-9]+(?:,[0-9][-0-9]*)*|\b(replicas)=[^,]*", r"\1\2", text)
+    bare = re.sub(r"(?<![^,])(?:(squash_[ug]ids)=[-0-9]+(?:,[0-9][-0-9]*)*|(replicas)=[^,]*)", r"\1\2", text)
     return list(filter(None, (option.lstrip(" \t") for option in bare.split(","))))
 
 

@@ -204,3 +204,7 @@ def test_concatenated_files_mean_the_same_as_one(encoding):
     parts = ["# first\r\n/x a(rw)\r\n", "# second\n/x a(rw) b\n", "/y c\r\n\x1a"]
     joined = syntax.decoded(b"".join(part.encode(encoding) for part in parts))
     assert import_file(joined).entries == import_file("/x a(rw) b\n/y c").entries
+
+
+def test_a_directory_that_looks_like_an_ignored_option_keeps_its_name():
+    assert table_of((), ["/x -dir=/replicas=3 a"]).at("/x").directory == "/replicas=3"
