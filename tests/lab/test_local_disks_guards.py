@@ -40,9 +40,11 @@ def test_a_start_is_withdrawn_only_if_it_does_no_work(lab, delay, withdrawn):
 
 
 def test_a_hactld_that_is_killed_between_the_seal_and_the_disassembly_cleans_up_after_its_restart(lab):
-    old, source = lab.hosts[volume(lab)["server"]], "/usr/lib/hactl/hactl/volume/steps/executor.py"
-    old.sh(f"echo SEALED_REST_S = 600 >>{source} && systemctl restart hactld && sed -i '$d' {source}", timeout_s=90)
-    wait_until(lambda: old.command.run(["hactl", "status", "--check"], check=False).status == 0, "the adoption")
+    old, source = lab.hosts[volume(lab)["next"]], "/usr/lib/hactl/hactl/volume/steps/executor.py"
+    old.sh(f"echo SEALED_REST_S = 600 >>{source} && systemctl restart hactld", timeout_s=90)
+    wait_until(lambda: old.command.run(["hactl", "status", "--check"], check=False).status == 0, "the restart")
+    old.sh(f"sed -i '$d' {source} && hactl volume move v1 {old.name}", timeout_s=90)
+    serve(lab, print)
     writer = WritingClient(lab.hosts["c1"])
     old.sh("hactl volume move v1", timeout_s=90)
     assert "hactl" in old.sh("dmsetup ls") and volume(lab)["phases"][old.name] == "leaving"
