@@ -78,10 +78,13 @@ def is_unreachable(node: MemberStatus) -> bool:
 
 
 def explained(state: ClusterStatus, devices: Mapping[str, str]) -> list[str]:
-    """Rewords `wrong` for people. `devices` has NODE:DEVICE by WWID. Every volume that has a problem keeps a line."""
+    """Rewords `wrong` for people. Every volume that has a problem keeps a line.
+
+    `devices` has NODE:DEVICE by WWID, and the host behind each of this node's devices that leads to a local disk."""
     lost = [node.name for node in state.nodes if is_unreachable(node)]
     hosts = {wwid: host for volume in state.volumes for wwid, host in volume.hosts.items()}
     on_lost = tuple(f"local disk {wwid}:" for wwid, host in hosts.items() if host in lost)
+    on_lost += tuple(f"{device}:" for device, host in devices.items() if host in lost)
     names = {**hosts, **devices}
     state = replace(
         state,

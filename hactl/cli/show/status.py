@@ -57,14 +57,15 @@ def watch(json_wanted: bool) -> None:
 
 
 def _devices(state: ClusterStatus) -> dict[str, str]:
-    """Returns NODE:DEVICE by WWID, or the host of a mirror witness. It reads no disk, because disks may hang."""
+    """Returns the names for `problems.explained`. It reads no disk, because disks may hang."""
     found: dict[str, str] = {}
     if any(map(WWID.search, render.wrong(state))):
         for path in sorted([*SYS_BLOCK.glob("*/device/wwid"), *SYS_BLOCK.glob("*/wwid")]):
             with suppress(OSError):
                 device = path.relative_to(SYS_BLOCK).parts[0]
                 found.setdefault(path.read_text(errors="replace").strip(), f"{state.me}:/dev/{device}")
-        found |= {wwid: host for volume in state.volumes for wwid, host in volume.hosts.items()}
+        hosts = {wwid: host for volume in state.volumes for wwid, host in volume.hosts.items()}
+        found |= hosts | {found[wwid].rpartition(":")[2]: host for wwid, host in hosts.items() if wwid in found}
         with suppress(HaError):
             for row in call(GetDisks(), NAMES_S):
                 found[row.wwid] = ":".join(filter(None, (row.node, row.device))) or row.wwid

@@ -116,3 +116,7 @@ def test_the_command_names_local_disks_by_their_hosts_and_luns_by_their_devices(
     daemon["disks"] = {"ok": True, "result": [row | {"network": None, "volume": "v1"}]}
     assert "v1: n2:/dev/vdb and " in run("status").output
     assert "naa.b2 and naa.ff are slow" in run("status", "--json").output
+    errors = ("/dev/sdx: read label: no such device", "/dev/sdy: read label: no such device")
+    state = replace(on_local_disks("naa.b2 is gone", members=SERVED | {"n2": gone()}), problems=errors)
+    daemon["status"] = {"ok": True, "result": encode(state)}
+    assert [error in run("status").output for error in errors] == [False, True], "n2's loss explains the first"
