@@ -58,7 +58,7 @@ LIKELY_SEED = {
     "late writes ignored": 19,
     "no deadline": 58,
     "hung I/O not aborted": 58,
-    "history ignored": 78,
+    "history ignored": 99,
     "files taken for free space": 56,
 }
 """The search begins with a seed that has caught the fault before."""
