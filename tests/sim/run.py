@@ -143,6 +143,8 @@ def _live(world: World, cluster: Cluster, schedule: list[Fault], whole: float, o
     outcome.in_transit = faults.in_transit
     cluster.checker.nothing_unhandled()
     faults.heal()
+    for lock in cluster.locks.values():
+        lock.stalls = False  # No new fault may begin while the recovery is timed.
     if not faults.has_lasting and orders.any_outstanding():
         _recover(cluster, lambda since: _unsettled_under_orders(cluster, faults, since) or orders_hold.unfulfilled())
     administrator.withdraw_all()
