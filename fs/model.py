@@ -226,7 +226,9 @@ class GraceStatus:
     cloned: tuple[str, ...] = ()
     """Names each identity that several hosts use, with their addresses."""
     unfinished: tuple[str, ...] = ()
-    """Names the clients that have returned and have yet to send RECLAIM_COMPLETE, or with NFSv4.0 still lack locks."""
+    """Names the clients that have returned and have yet to send RECLAIM_COMPLETE."""
+    sessionless: bool = False
+    """An NFSv4.0 client has returned. It has no such request, so it may always be unfinished."""
     record_unreadable: bool = False
     """During a grace period, the tracking database cannot be read, so any client may be unfinished."""
     awaited_ids: frozenset[bytes] = frozenset()

@@ -76,11 +76,6 @@ def parse_client(entry: str, info: str, states: str) -> Client:
     )
 
 
-def _may_reclaim_more(client: Client, before: Mapping[bytes, NfsClient]) -> bool:
-    """NFSv4.0 has no RECLAIM_COMPLETE, so only its number of locks shows that such a client is unfinished."""
-    return client.version != "4.0" or (client.name in before and client.locks < before[client.name].locks)
-
-
 def status(
     active: bool | None,
     recorded: Recorded | None,
@@ -91,8 +86,8 @@ def status(
     """`before`: what the previous server knew. One of the `evicted` that comes back was alive, and counts again."""
     back = {client.name for client in clients if client.confirmed}
     known = recorded.may_reclaim.keys() - (set(evicted) - back) if recorded else frozenset[bytes]()
-    reclaiming = {client.name for client in clients if client.confirmed and _may_reclaim_more(client, before)}
-    unfinished = (known & reclaiming) - recorded.done.keys() if recorded else ()
+    with_session = {client.name for client in clients if client.confirmed and client.version != "4.0"}
+    unfinished = (known & with_session) - recorded.done.keys() if recorded else ()
     return GraceStatus(
         active=active,
         known=len(known),
@@ -105,6 +100,7 @@ def status(
         awaited_ids=frozenset(known - back),
         connected_ids=frozenset(back),
         unfinished=tuple(sorted(_called(name, before) for name in unfinished)),
+        sessionless=bool((known & back) - with_session),
         record_unreadable=bool(active) and recorded is None,
         all_done=bool(evicted) and recorded is not None and known <= recorded.done.keys(),
     )

@@ -10,13 +10,14 @@ Rules:
 - That time counts from the arrival of the first client, which is awaited for `grace_s` plus `UNREACHED_S`. Until then,
   the network may be keeping all clients away, and none of them would gain from the end of the grace period.
 - It goes on while clients reclaim, until `QUIET_S` after one last reclaimed something.
-- A client that has returned and is unfinished gets `UNFINISHED_S` instead of `QUIET_S`. So do all clients while the
-  tracking database, which tells who has finished, cannot be read.
+- A client that has returned and is unfinished gets `UNFINISHED_S` instead of `QUIET_S`. So does any client of which that
+  is unknown, because it uses NFSv4.0 or because the tracking database cannot be read.
 - It ends after `longest_s` at the latest, by the kernel's own timer, even if hactld does not run.
 """
 
 from __future__ import annotations
 
+import operator
 from dataclasses import dataclass, replace
 
 from fs.model import GraceStatus
@@ -80,8 +81,9 @@ class Reclaiming:
         if after_s is None and (status.returned or status.connected or other_clients or not status.known):
             after_s = max(now_s - self.began_s, 0.0)
         seen = (status.returned, status.reclaimed, status.states)
-        progress_s = self.progress_s if seen == self.seen else now_s
-        unfinished = bool(status.unfinished) or status.record_unreadable
+        # Clients that have finished may close files, which must not prolong the wait.
+        progress_s = self.progress_s if self.seen and all(map(operator.le, seen, self.seen)) else now_s
+        unfinished = bool(status.unfinished) or status.sessionless or status.record_unreadable
         return replace(self, seen=seen, progress_s=progress_s, unfinished=unfinished, reached_after_s=after_s)
 
     def left_s(self, now_s: float, grace_s: int) -> float:

@@ -87,10 +87,13 @@ def test_the_kernel_gets_no_time_that_it_refuses() -> None:
     assert grace.longest_s(3600) == 3600
 
 
-@pytest.mark.parametrize(("locks", "unfinished"), [(1, True), (2, False)])
-def test_a_client_of_nfs40_is_unfinished_while_it_has_fewer_locks_than_before(locks, unfinished):
+@pytest.mark.parametrize("counted", [0, 1, 2])
+def test_a_client_of_nfs40_is_awaited_however_many_locks_the_old_primary_counted(counted):
     fields = {"entry": "1", "address": "192.0.2.21", "status": "confirmed", "silent_s": 0, "opens": 1}
-    client = clients.Client(name=b"c1", version="4.0", locks=locks, **fields)
+    client = clients.Client(name=b"c1", version="4.0", locks=1, **fields)
     recorded = SimpleNamespace(may_reclaim={b"c1": b""}, done={})
-    found = clients.status(True, recorded, [client], {b"c1": NfsClient("192.0.2.21", 3, 2)})
-    assert bool(found.unfinished) is unfinished
+    found = clients.status(True, recorded, [client], {b"c1": NfsClient("192.0.2.21", 1, counted)})
+    returned = Reclaiming.begin(0).look(found, 1)
+    assert returned.left_s(1, GRACE_S) == grace.UNFINISHED_S
+    closed_a_file = returned.look(replace(found, states=1), 15)
+    assert closed_a_file.left_s(1 + grace.UNFINISHED_S, GRACE_S) == 0
