@@ -37,7 +37,8 @@ from hactl.volume.storage.io_timeouts import FOREVER_S, queueing_s
 from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.local_disks import _initiator, _target
 from hactl.volume.storage.sets import adopted_luns, is_backing
-from nodewatch.config.cluster import IPVLAN
+from nodewatch import Timing
+from nodewatch.config.cluster import BUILTIN, IPVLAN, ClusterConfig
 from nodewatch.lease import _filter
 
 STATE = Path("/var/lib/hactl")
@@ -50,6 +51,7 @@ SILENCE_MS = 3000
 def collect() -> HostFacts:
     state_mb, state_problem = _state_directory()
     read = _read_disks()
+    guest = _cluster_of_guest()
     return HostFacts(
         version=__version__,
         kernel=os.uname().release,
@@ -74,7 +76,10 @@ def collect() -> HostFacts:
         gate_refusal=_filter.refused(),
         nsm_use_hostnames=_text(NSM_USE_HOSTNAMES) not in ("", "0"),
         parser_account=_parser_account(),
-        watchdog_in_guest=_has_watchdog_level() and bool(_output("systemd-detect-virt", "--vm")),
+        watchdog_in_guest=guest is not None and guest.watchdog_fences,
+        physical_timing_in_guest=guest is not None
+        and guest.engine == BUILTIN
+        and guest.timing.overdue_ms <= Timing().overdue_ms,
     )
 
 
@@ -83,11 +88,12 @@ def _parser_account() -> str:
     return "".join(_output("getent", table, str(PARSER_ID)) for table in ("passwd", "group")).partition(":")[0]
 
 
-def _has_watchdog_level() -> bool:
+def _cluster_of_guest() -> ClusterConfig | None:
+    """Returns nothing on a physical host, and before the cluster exists."""
     try:
-        return read_cluster(Paths.config).watchdog_fences
+        return read_cluster(Paths.config) if _output("systemd-detect-virt", "--vm") else None
     except HaError:
-        return False
+        return None
 
 
 def _missing_software() -> Iterator[str]:

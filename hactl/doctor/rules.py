@@ -12,6 +12,7 @@ from functools import partial
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fs.model import interfaces
 from hactl.config.local_disks import is_local
+from hactl.config.timing_profiles import GUEST_COMMAND, GUEST_RISK
 from hactl.doctor import packages
 from hactl.protocol.status import CLONES_REMEDY, VolumeStatus, clones_problem
 from hactl.volume.storage.io_timeouts import MARGIN_S
@@ -96,6 +97,7 @@ class HostFacts:
     parser_account: str = ""
     """The user or group that has `PARSER_ID`."""
     watchdog_in_guest: bool = False
+    physical_timing_in_guest: bool = False
     cpus: int = 0
     """Only 0.3.0 sends this."""
 
@@ -139,6 +141,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "hactl-volume@{what}.target UNIT`",
     },
     Weight.NOTE: {
+        "guest-timing": f"if the hypervisor ever pauses its guests, run `{GUEST_COMMAND}`",
         "local-disks": "nothing, if you have shared storage; otherwise see docs/manual/local-disks.md",
         "nsm-hostnames": f"before you enable NFSv3, {_RESET_NSM}",
         "idle-client": "install hactl-clerk on that client, or evict it if it is switched off: docs/manual/clients.md",
@@ -166,6 +169,7 @@ def findings(
     for name, host in hosts.items():
         found += _host(name, host)
     found += _versions(hosts)
+    found += _guest_timing(hosts)
     found += _links(hosts)
     found += _addresses(hosts, volumes)
     found += _lock_monitoring(hosts, volumes)
@@ -294,6 +298,11 @@ def _lock_monitoring(hosts: Hosts, volumes: Iterable[VolumeStatus]) -> Iterator[
     if names := [name for name, host in hosts.items() if host.nsm_use_hostnames]:
         weight = Weight.ERROR if any("3" in volume.nfs_versions for volume in volumes) else Weight.NOTE
         yield _finding(weight, "nsm-hostnames", names, "fs.nfs.nsm_use_hostnames is set, so NFSv3 locks are refused")
+
+
+def _guest_timing(hosts: Hosts) -> Iterator[HostFinding]:
+    if names := [name for name, host in hosts.items() if host.physical_timing_in_guest]:
+        yield _finding(Weight.NOTE, "guest-timing", names, f"the timing is that of physical hosts, so {GUEST_RISK}")
 
 
 def _parser_accounts(hosts: Hosts, volumes: Collection[VolumeStatus]) -> Iterator[HostFinding]:

@@ -89,7 +89,8 @@ class TestAlua:
     def test_doctor_accepts_a_number_of_retries(self, lab: Lab) -> None:
         serve(lab, print)
         wait_until(lambda: volume(lab)["storage_pause_s"] == 60, "the timeouts to be read")
-        assert json.loads(lab.hosts["n1"].sh("hactl doctor --json", timeout_s=180))["findings"] == []
+        findings = json.loads(lab.hosts["n1"].sh("hactl doctor --json", timeout_s=180))["findings"]
+        assert [finding["check"] for finding in findings] == ["guest-timing"]
 
     @pytest.mark.parametrize("drill", ["kill-primary", "path-loss"])
     def test_a_drill_is_valid(self, lab: Lab, drill: str) -> None:

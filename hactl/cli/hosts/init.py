@@ -7,8 +7,8 @@ import os
 import re
 import secrets
 import shlex
-import sys
 import uuid
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,13 +18,13 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts import over_ssh
-from hactl.cli.hosts.timing_profiles import PROFILES, default_profile, timing_section
 from hactl.cli.hosts.units import ensure_units
 from hactl.cli.options import config_option, milliseconds, warn
 from hactl.config.files import node_table, write_file
 from hactl.config.installation import WheelInstallation
 from hactl.config.review import mistakes
 from hactl.config.settings import Paths, read_cluster, read_text
+from hactl.config.timing_profiles import GUEST_COMMAND, GUEST_RISK, PROFILES, timing_section
 from hactl.errors import HaError
 from hactl.volume.offline.disks import wwid_or_name
 from nodewatch.config import keyring
@@ -69,8 +69,7 @@ _directory = partial(
 @click.option(
     "--timing",
     type=click.Choice(list(PROFILES)),
-    help="physical fails over soonest, virtual tolerates pauses of 2 s, and slow suits emulated CPUs. The default is "
-    "physical, or virtual if you set up virtual machines from a terminal.",
+    help="physical (the default) fails over soonest, virtual tolerates pauses of 2 s, and slow suits emulated CPUs.",
 )
 @_directory(default=Path("/etc/hactl"))
 @changing
@@ -138,9 +137,7 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         found = enumerate(over_ssh.look_at(remotes, package), start=1)
         members = [NodeConfig(name=each.name, number=number, address=each.address) for number, each in found]
     if timing is None:
-        timing, note = default_profile(remotes, corosync=engine == COROSYNC, at_terminal=sys.stdout.isatty())
-        if note:
-            click.echo(note, err=True)
+        _advise_guests(remotes, engine)
     text += timing_section(timing)
     if engine == BUILTIN and not witness:
         members[VOTERS:] = [replace(each, voter=False) for each in members[VOTERS:]]
@@ -182,6 +179,23 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     click.echo("  systemctl enable --now hactl-nodewatch hactld")
     if witness:
         _advise_witness_add("Then", witness)
+
+
+def _advise_guests(hosts: list[over_ssh.Remote], engine: str) -> None:
+    """The default cannot depend on the hosts, because scripts add timing values that rely on it."""
+    virtual = []
+    for host in hosts:
+        with suppress(HaError):  # The program fails on a physical host.
+            host.run("systemd-detect-virt --vm --quiet")
+            virtual.append(host.target)
+    if not virtual:
+        return
+    found = f"Note: {', '.join(virtual)} {'is a virtual machine' if len(virtual) == 1 else 'are virtual machines'}"
+    if engine == COROSYNC:
+        click.echo(f"{found}. The token timeout must exceed a hypervisor's pauses: docs/recipes/corosync.md", err=True)
+        return
+    advice = "To tolerate pauses of 2 s, at the cost of 2 s more for each failover, run this once the cluster is up:"
+    click.echo(f"{found}, so {GUEST_RISK}.\n{advice}\n  {GUEST_COMMAND}", err=True)
 
 
 def _is_created(

@@ -91,7 +91,7 @@ def test_init_names_the_command_that_initializes_each_witness_lun(
     assert advised == [f"hactl witness add {wwid}" for wwid in wwids]
 
 
-def test_init_initializes_the_witness_and_chooses_the_timing_of_virtual_machines_at_a_terminal(tmp_path, monkeypatch):
+def test_init_initializes_the_witness_and_leaves_the_timing_to_a_script_that_has_a_terminal(tmp_path, monkeypatch):
     monkeypatch.setattr(over_ssh, "start", lambda remotes, files: written.update(files))
     monkeypatch.setattr(over_ssh, "wait_until_complete", lambda remote: None)
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
@@ -101,7 +101,7 @@ def test_init_initializes_the_witness_and_chooses_the_timing_of_virtual_machines
     (tmp_path / "bin/systemd-detect-virt").symlink_to("/bin/true")
     init.main(["demo", "--ssh", "n1", "n2", "--dir", str(tmp_path), "--witness=naa.1"], standalone_mode=False)
     assert (tmp_path / "ran").read_text() == "n1 witness add -- naa.1\n"
-    assert "overdue_ms = 5000" in written[tmp_path / "hactl.toml"]
+    assert "[timing]" not in written[tmp_path / "hactl.toml"]
 
 
 def test_a_banner_at_login_and_logout_is_not_part_of_the_output(tmp_path):

@@ -50,6 +50,7 @@ def test_nothing_is_found_on_healthy_hosts() -> None:
         ("state-directory", Weight.ERROR, ("n1",), {"state_problem": "No space left on device"}),
         ("state-directory", Weight.WARNING, ("n1",), {"state_mb": 3}),
         ("guest-watchdog", Weight.WARNING, ("n1",), {"watchdog_in_guest": True}),
+        ("guest-timing", Weight.NOTE, ("n1",), {"physical_timing_in_guest": True}),
         ("gate", Weight.WARNING, ("n1",), {"gate_refusal": "Operation not permitted"}),
         ("clock", Weight.WARNING, ("n1",), {"clock": "hpet"}),
         ("versions", Weight.WARNING, ("n1", "n2", "n3"), {"version": "0.9"}),
