@@ -130,6 +130,8 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     by_itself = not nodes
     members = [_node(each) for each in nodes]
     if _is_created(config, cluster, members, witness, remotes if by_itself else []):
+        if by_itself and _initialize_witness(remotes[0], witness):
+            return
         unchanged(f"cluster {cluster} already exists")
     if by_itself and os.uname().nodename in [remote.target for remote in remotes]:
         ensure_units()
@@ -160,9 +162,8 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
             over_ssh.wait_until_complete(remotes[0])
         except HaError as wrong:
             fail(str(wrong), Exit.UNKNOWN)
-        if witness := tuple(wwid for wwid in witness if not _added_witness(remotes[0], wwid)):
-            _advise_witness_add("Next", witness)
-        click.echo(f"{'Then' if witness else 'Next'}: {ADD_VOLUME if ssh else INVITE}")
+        _initialize_witness(remotes[0], witness)
+        click.echo(f"Next: {ADD_VOLUME if ssh else INVITE}")
         return
     for path in (config, key):
         if path.exists():
@@ -218,19 +219,26 @@ def _is_created(
     return True
 
 
-def _added_witness(host: over_ssh.Remote, wwid: str) -> bool:
-    """The command refuses a LUN that is not empty."""
-    try:
-        host.run(f"PATH=$PATH:/usr/local/bin hactl witness add -- {shlex.quote(wwid)}")
-    except HaError as error:
-        warn(f"the quorum witness is not initialized: {error}")
-        return False
-    click.echo(f"  initialized the quorum witness on {wwid}")
-    return True
+def _initialize_witness(host: over_ssh.Remote, wwids: tuple[str, ...]) -> bool:
+    """Returns whether a LUN was formatted. The command refuses a LUN that is not empty."""
+    formatted, refused = False, []
+    for wwid in wwids:
+        try:
+            result = json.loads(host.run(f"PATH=$PATH:/usr/local/bin hactl witness add --json -- {shlex.quote(wwid)}"))
+        except HaError as error:
+            warn(f"the quorum witness is not initialized: {error}")
+            refused.append(wwid)
+            continue
+        if result["changed"]:
+            click.echo(f"  initialized the quorum witness on {wwid}")
+            formatted = True
+    if refused:
+        _advise_witness_add("Now", tuple(refused))
+    return formatted
 
 
 def _advise_witness_add(when: str, wwids: tuple[str, ...]) -> None:
-    click.echo(f"{when}: initialize the quorum witness, on one node only. It has no vote until you run:")
+    click.echo(f"{when} initialize the quorum witness, on one node only. It has no vote until you run:")
     for wwid in wwids:
         click.echo(f"  hactl witness add {wwid}")
 

@@ -96,12 +96,23 @@ def test_init_initializes_the_witness_and_leaves_the_timing_to_a_script_that_has
     monkeypatch.setattr(over_ssh, "wait_until_complete", lambda remote: None)
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     written, program = {}, tmp_path / "bin/hactl"
-    program.write_text(f'#!/bin/sh\necho $HOST "$@" >>{tmp_path}/ran\n')
+    program.write_text(f'#!/bin/sh\necho $HOST "$@" >>{tmp_path}/ran\ncat {tmp_path}/result\n')
+    (tmp_path / "result").write_text('{"changed": true}')
     program.chmod(0o755)
     (tmp_path / "bin/systemd-detect-virt").symlink_to("/bin/true")
     init.main(["demo", "--ssh", "n1", "n2", "--dir", str(tmp_path), "--witness=naa.1"], standalone_mode=False)
-    assert (tmp_path / "ran").read_text() == "n1 witness add -- naa.1\n"
+    assert (tmp_path / "ran").read_text() == "n1 witness add --json -- naa.1\n"
     assert "[timing]" not in written[tmp_path / "hactl.toml"]
+
+
+@pytest.mark.parametrize("blank", [True, False])
+def test_a_repeated_init_formats_a_witness_that_is_still_blank(blank, tmp_path, monkeypatch):
+    monkeypatch.setattr("hactl.cli.hosts.init._is_created", lambda *arguments: True)
+    monkeypatch.setattr(Remote, "run", lambda host, script: json.dumps({"changed": blank}))
+    result = CliRunner().invoke(
+        init, ["demo", "--ssh", "n1", "n2", "--dir", str(tmp_path), "--witness=naa.1", "--json"]
+    )
+    assert json.loads(result.stdout)["changed"] is blank
 
 
 def test_a_banner_at_login_and_logout_is_not_part_of_the_output(tmp_path):
