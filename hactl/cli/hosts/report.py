@@ -9,7 +9,6 @@ import sys
 import tarfile
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -50,12 +49,19 @@ def report(file: Path | None, since: float) -> None:
     if os.path.lexists(file):
         fail(f"{file} already exists; choose another name", Exit.USAGE)
     files, missing = _of_nodes(int(since / 1000))
-    commands = dict(COMMANDS)
-    with suppress(HaError):
-        commands |= {f"{volume.name}.exports": f"export list {volume.name}" for volume in call(GetStatus()).volumes}
-    for name, words in commands.items():
-        progress(f"hactl {words}")
-        files[name] = _output(words)
+    for name, words in COMMANDS.items():
+        files[name], _ = _output(words)
+    try:
+        volumes = call(GetStatus()).volumes
+    except HaError as error:
+        volumes = ()
+        missing.append(f"the exports are not included: {error}")
+    for volume in volumes:
+        text, succeeded = _output(f"export list {volume.name}")
+        if succeeded:
+            files[f"{volume.name}.exports"] = text
+        else:
+            missing.append(f"the exports of {volume.name} are not included: {text.strip()}")
     files["missing.txt"] = "".join(f"{line}\n" for line in missing)
     _write(file, files)
     for line in missing:
@@ -84,14 +90,15 @@ def _of_nodes(since_unix_s: int) -> tuple[dict[str, str], list[str]]:
     return files, missing
 
 
-def _output(words: str) -> str:
-    """Returns the error message if the command has no output."""
+def _output(words: str) -> tuple[str, bool]:
+    """Returns the output, or the error message if there is none, and whether the command succeeded."""
+    progress(f"hactl {words}")
     argv = [sys.executable, "-P", "-m", "hactl.cli.main", *words.split()]
     try:
         done = subprocess.run(argv, capture_output=True, text=True, timeout=COMMAND_S, check=False)
     except subprocess.TimeoutExpired:
-        return f"`hactl {words}` did not finish within {COMMAND_S:g} s\n"
-    return done.stdout or done.stderr
+        return f"`hactl {words}` did not finish within {COMMAND_S:g} s\n", False
+    return (done.stdout, True) if done.returncode == 0 else (done.stdout or done.stderr, False)
 
 
 def _write(file: Path, files: Mapping[str, str]) -> None:

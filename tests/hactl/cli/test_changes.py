@@ -133,7 +133,7 @@ def test_a_report_has_no_secret_and_names_the_nodes_that_it_lacks(daemon, tmp_pa
     with monkeypatch.context() as patch:
         patch.setattr(subprocess, "run", lambda *args, **more: logged)
         files = _journal.collect(0, tmp_path / "hactl.toml")
-    monkeypatch.setattr(report, "_output", str)
+    monkeypatch.setattr(report, "_output", lambda words: (words, True))
     daemon.update(status=ok(STATE), trial=ok(files))
     assert run("report", str(tmp_path / "r.tgz")).exit_code == 0
     with tarfile.open(tmp_path / "r.tgz") as archive:
@@ -142,6 +142,10 @@ def test_a_report_has_no_secret_and_names_the_nodes_that_it_lacks(daemon, tmp_pa
     daemon["trial"] = {"ok": False, "kind": "NoAnswer", "error": "no answer"}
     assert "n2 is not included" in run("report", str(tmp_path / "other.tgz")).stderr
     assert run("report", str(tmp_path / "r.tgz")).exit_code == 2
+    monkeypatch.setattr(report, "_output", lambda words: ("no label", False))
+    assert "the exports of v1 are not included: no label" in run("report", str(tmp_path / "third.tgz")).stderr
+    with tarfile.open(tmp_path / "third.tgz") as archive:
+        assert "hactl-report/v1.exports" not in archive.getnames()
 
 
 def test_the_output_of_a_tool_does_not_get_into_the_json(capfd):
