@@ -10,8 +10,8 @@ Rules:
 - That time counts from the arrival of the first client, which is awaited for `grace_s` plus `UNREACHED_S`. Until then,
   the network may be keeping all clients away, and none of them would gain from the end of the grace period.
 - It goes on while clients reclaim, until `QUIET_S` after one last reclaimed something.
-- A client that has returned and is unfinished gets `UNFINISHED_S` instead of `QUIET_S`. So does any client of which that
-  is unknown, because it uses NFSv4.0 or because the tracking database cannot be read.
+- A client that has returned and is unfinished gets `UNFINISHED_S` instead of `QUIET_S`. So does any client of which
+  that is unknown, because it uses NFSv4.0 or because the tracking database cannot be read.
 - It ends after `longest_s` at the latest, by the kernel's own timer, even if hactld does not run.
 """
 

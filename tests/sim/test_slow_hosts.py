@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from hactl.cli.hosts.timing_profiles import PROFILES
+from hactl.config.timing_profiles import PROFILES
 from hactl.volume.steps import activity
 from nodewatch.config.timing import Timing
 

@@ -41,6 +41,12 @@ _FAULT_STEPS: Mapping[str | None, str] = {
 
 def wrong(state: ClusterStatus) -> list[str]:
     """Lists each problem once. The JSON repeats a problem of a volume for every node, and among each node's reasons."""
+    names = _node_names(state)
+    of_volumes = [f"volume {row.name}: {problem}" for row in state.volumes for problem in _merged(row, names)]
+    return _of_cluster_and_nodes(state) + of_volumes
+
+
+def _of_cluster_and_nodes(state: ClusterStatus) -> list[str]:
     listed = {(row.name, problem) for row in state.volumes for problem in row.problems}
     lines = [*([maintenance(state.maintenance)] if state.maintenance else []), *state.problems]
     for node in state.nodes:
@@ -48,8 +54,7 @@ def wrong(state: ClusterStatus) -> list[str]:
             volume, _, cause = reason.partition(": ")
             if (volume, f"{node.name}: {cause}") not in listed:
                 lines.append(f"node {node.name}: {reason}")
-    names = _node_names(state)
-    return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in _merged(row, names)]
+    return lines
 
 
 def maintenance(mode: MaintenanceStatus) -> str:
@@ -121,8 +126,7 @@ def _condensed(volume: VolumeStatus) -> Iterator[str]:
 
 def _with_steps(state: ClusterStatus, lost: Collection[str]) -> Iterator[str]:
     nodes = {f"node {node.name}": node for node in state.nodes}
-    listed = {f"volume {row.name}: {line}" for row in state.volumes for line in _merged(row, _node_names(state))}
-    for line in (line for line in wrong(state) if line not in listed):
+    for line in _of_cluster_and_nodes(state):
         subject, _, reason = line.partition(": ")
         if subject in nodes:
             yield f"{subject}: {_node_problem(nodes[subject], reason)}"
@@ -153,6 +157,8 @@ def _cluster_step(state: ClusterStatus, lost: Collection[str]) -> str | None:
 
 
 def _node_problem(node: MemberStatus, reason: str) -> str:
+    if reason == UNREACHABLE and node.excluded:
+        return _ended(reason, "find out why it was fenced, before you switch it on")
     if reason == UNREACHABLE:
         return _ended(reason, "switch it on, or check its network and `systemctl status hactl-nodewatch` there")
     if reason == ON_STANDBY and node.drained:
@@ -170,8 +176,17 @@ def _volume_problems(volume: VolumeStatus, state: ClusterStatus, lost: Collectio
     if NO_BACKUP in lines and any(line.startswith(ONE_COPY) for line in lines):
         lines = [f"{NO_BACKUP}, and {line}" if line.startswith(ONE_COPY) else line for line in lines]
         lines.remove(NO_BACKUP)
-    ended = [_ended(line, remedy or _cluster_step(state, lost) or _volume_step(line, volume, lost)) for line in lines]
+    ended = [
+        _ended(
+            line, remedy if _solves(remedy, line) else _cluster_step(state, lost) or _volume_step(line, volume, lost)
+        )
+        for line in lines
+    ]
     return ended if not remedy or any(remedy in line for line in ended) else [*ended, remedy]
+
+
+def _solves(remedy: str, line: str) -> bool:
+    return ONE_COPY in line or NO_BACKUP in line if remedy.startswith("to mirror it") else bool(remedy)
 
 
 def _volume_step(line: str, volume: VolumeStatus, lost: Collection[str]) -> str:

@@ -37,7 +37,8 @@ def status(json_wanted: bool, checking: bool, verbose: bool) -> None:
         if error.code == Exit.UNREACHABLE and (remedy := _lost_addresses()):
             fail(remedy, Exit.UNREACHABLE)
         raise
-    render.show(state, "" if json_wanted else render.status(state, _devices(state), verbose=verbose), json_wanted)
+    text = "" if json_wanted else render.status(state, {} if verbose else _devices(state), verbose=verbose)
+    render.show(state, text, json_wanted)
     if checking and render.wrong(state):
         raise SystemExit(int(Exit.DEGRADED))
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from hactl.cli.hosts.timing_profiles import PROFILES
+from hactl.config.timing_profiles import PROFILES
 from nodewatch.config.parser import parse_config
 from nodewatch.config.timing import LIVE_SETTINGS, Timing
 from nodewatch.engines.corosync import recommended, violations

@@ -120,3 +120,16 @@ def test_the_command_names_local_disks_by_their_hosts_and_luns_by_their_devices(
     state = replace(on_local_disks("naa.b2 is gone", members=SERVED | {"n2": gone()}), problems=errors)
     daemon["status"] = {"ok": True, "result": encode(state)}
     assert [error in run("status").output for error in errors] == [False, True], "n2's loss explains the first"
+
+
+def test_the_advice_to_mirror_a_volume_does_not_end_an_unrelated_problem():
+    remedy = "to mirror it, run `hactl volume add-leg v1 NODE:DEVICE --witness NODE`"
+    state = on_local_disks("n1: its file system is frozen", f"{problems.ONE_COPY} n1", remedy, fault="frozen")
+    one_copy, frozen = problems.explained(state, {})
+    assert one_copy.endswith(remedy) and "fsfreeze --unfreeze" in frozen
+
+
+def test_a_node_that_was_fenced_is_not_simply_to_be_switched_on():
+    state = typed_status(**SERVED | {"n3": gone()})
+    state = replace(state, nodes=tuple(replace(row, excluded=row.name == "n3") for row in state.nodes))
+    assert "why it was fenced" in problems.explained(state, {})[0]
