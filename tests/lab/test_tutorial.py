@@ -18,7 +18,7 @@ VARYING = re.compile(r"leader n\d|after [\d.]+ s")
 
 
 def matches(shown, output):
-    pieces = VARYING.sub("", shown).split("...\n")
+    pieces = VARYING.sub("", shown).replace("/dev/sdb", "/dev/ubdb").split("...\n")
     return re.fullmatch(".*".join(map(re.escape, pieces)), VARYING.sub("", output), re.DOTALL)
 
 

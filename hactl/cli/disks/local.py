@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
+import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -26,6 +27,8 @@ from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding, Volume
 
 CLAIM_S = 70.0
 APPEAR_S = 60.0
+USUAL_LOGIN_S = 15.0
+"""The first logins normally fail, because the hosts do not admit each other at the same moment."""
 BY_ID = Path("/dev/disk/by-id")
 
 
@@ -173,9 +176,11 @@ def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
             wwids.append(claimed.wwid)
             share = ShareDisk(wwid=claimed.wwid, on=True, node=disk.node, address=claimed.address)
             call(replace(share, network=claim.network, leg=bool(disk.device)))
+        usual_until_s = time.monotonic() + USUAL_LOGIN_S
 
         def waiting(devices: dict[str, str]) -> str:
-            problems = (problem for row in call(GetDisks()) if row.wwid in wwids for problem in row.problems)
+            rows = call(GetDisks()) if time.monotonic() >= usual_until_s else ()
+            problems = (problem for row in rows if row.wwid in wwids for problem in row.problems)
             missing = [str(disk) for disk, wwid in zip(disks, wwids, strict=True) if wwid not in devices]
             return "; ".join([f"logging in to {', '.join(missing)}", *problems])
 
@@ -196,6 +201,12 @@ def shared(disks: Sequence[NodeDisk], claim: ClaimDisk) -> Iterator[list[str]]:
                 with suppress(HaError):  # The leader refuses it for a disk that a volume uses.
                     call(ShareDisk(wwid=wwid, on=False))
         raise
+
+
+def with_given_names(text: str, devices: Sequence[str], names: Sequence[str]) -> str:
+    """An iSCSI disk of hactl may be called /dev/sda, which a reader would take for the system disk."""
+    given = dict(zip(devices, names, strict=True))
+    return re.sub(r"(?<!\S)/dev/\w+", lambda found: given.get(found[0], found[0]), text)
 
 
 def _require_paths(disks: Sequence[NodeDisk], claim: ClaimDisk) -> None:

@@ -196,7 +196,7 @@ def volume_add(
             witness=devices[-1] if witness else "",
             snapshot_percent=snapshot_percent or 0,
             overwrite=force,
-            say=say,
+            say=lambda text: say(local.with_given_names(text, devices, names)),
         )
     call(RescanDisks(volume=name, after="volume add"))
     click.echo(f"volume {name} is ready on {', '.join(names)}, epoch {label.epoch}; it will be served in a moment")

@@ -97,3 +97,20 @@ def test_a_name_of_udev_with_a_colon_is_not_a_local_disk(tmp_path, monkeypatch):
     monkeypatch.setattr(local, "BY_ID", tmp_path)
     monkeypatch.setattr(disks, "device_named", lambda name: "/dev/sdb")
     assert [local.ANY_DISK.convert(text, None, None) for text in (name, "n2:sdb")] == ["/dev/sdb", DISKS[1]]
+
+
+def test_messages_name_the_disks_as_the_administrator_did():
+    text = local.with_given_names("on /dev/sda, /dev/sdb", ["/dev/sda", "/dev/sdb"], ["n1:/dev/sdb", "n2:/dev/sdb"])
+    assert text == "on n1:/dev/sdb, n2:/dev/sdb"
+
+
+@pytest.mark.parametrize(("usual_s", "shown"), [(3600, False), (0, True)])
+def test_a_failed_login_is_shown_only_if_it_lasts(monkeypatch, usual_s, shown):
+    nodes, failing = SharingNodes(monkeypatch), [DiskRow(**ROW | {"wwid": "n1"}, volume=None, problems=("no login",))]
+    monkeypatch.setattr(local, "call", lambda sent, timeout_s=0: failing if sent == GetDisks() else nodes.call(sent))
+    monkeypatch.setattr(disks, "visible_disks", list)
+    monkeypatch.setattr(local, "APPEAR_S", 0)
+    monkeypatch.setattr(local, "USUAL_LOGIN_S", usual_s)
+    with pytest.raises(CommandFailed) as raised, local.shared(DISKS, CLAIM):
+        pass
+    assert ("no login" in str(raised.value)) is shown
