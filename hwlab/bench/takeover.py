@@ -48,8 +48,9 @@ def witness_table(record: BenchRecord) -> list[str]:
 def measure_service_faults(measurement: Measurement) -> None:
     for build, release in ((POLLING_BUILD, ensure_commit(POLLING_BUILD)), (THIS_BUILD, ensure_package)):
         with measurement.new_lab("clientnet") as lab:
-            for drill in FAULT_DRILLS:
-                play(measurement, f"{drill}: {build}", drill, LabStage(lab, release), runs=measurement.runs)
+            # The drills take turns, because a fourth stop of one node's nfsd within a minute moves the volume.
+            for drill in FAULT_DRILLS * measurement.runs:
+                play(measurement, f"{drill}: {build}", drill, LabStage(lab, release), runs=1)
 
 
 def service_faults_table(record: BenchRecord) -> list[str]:
