@@ -111,6 +111,6 @@ def test_a_failed_login_is_shown_only_if_it_lasts(monkeypatch, usual_s, shown):
     monkeypatch.setattr(disks, "visible_disks", list)
     monkeypatch.setattr(local, "APPEAR_S", 0)
     monkeypatch.setattr(local, "USUAL_LOGIN_S", usual_s)
-    with pytest.raises(CommandFailed) as raised, local.shared(DISKS, CLAIM):
+    with click.Context(click.Command("add")), pytest.raises(CommandFailed) as raised, local.shared(DISKS, CLAIM):
         pass
     assert ("no login" in str(raised.value)) is shown
