@@ -102,5 +102,5 @@ except errors.LabelError as error:
 
 @pytest.mark.parametrize("commit", ["f94137ab", "fca23508"])
 def test_an_older_release_refuses_a_volume_with_the_snapshot_layer(tmp_path, commit):
-    sample = Path(__file__).parent / "stored/0.3.1/label-f11.bin"
+    sample = Path(__file__).parent / "stored/0.4.0/label-f11.bin"
     assert previous_release.run(previous_release.unpack(tmp_path, commit), READ_LABEL, sample) == "NEWER_FORMAT"

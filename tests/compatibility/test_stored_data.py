@@ -55,11 +55,11 @@ def test_every_label_format_has_a_sample():
 
 
 def test_the_catalog_of_a_snapshot_layer_is_found_and_its_order_is_understood():
-    head = gzip.decompress((STORED / "0.3.1/snapshot-layer.gz").read_bytes())
+    head = gzip.decompress((STORED / "0.4.0/snapshot-layer.gz").read_bytes())
     catalog = Catalog.find(lambda offset, count: head[offset : offset + count])
     assert (catalog.layout.metadata, catalog.layout.data) == (((2, 163), (16384, 164)), ((165, 16219), (16548, 16220)))
     assert (catalog.live, catalog.devices, catalog.unlisted) == (4, {"20270101T000000Z": 5}, (6,))
-    read = label.decode((STORED / "0.3.1/label-f11.bin").read_bytes())
+    read = label.decode((STORED / "0.4.0/label-f11.bin").read_bytes())
     assert catalog.pending(read.snapshot_orders) == [(3, "restore", "20270101T000000Z")]
     assert table_of(read.clients, read.exports).quotas == {"/home": 500 << 30}
 
