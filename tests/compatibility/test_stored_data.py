@@ -4,7 +4,7 @@ import asyncio
 import gzip
 import json
 import shutil
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -21,14 +21,17 @@ from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
+from hactl.config import storage_orders
 from hactl.config.directives import MAINTENANCE, Directives, drain_of
 from hactl.config.local_disks import local_disks
+from hactl.config.reboot_order import REBOOT, RebootOrder
 from hactl.protocol.codec import encode
 from hactl.storage_checks.exercise import ExerciseRecord
 from hactl.storage_checks.results import PreflightResults
 from hactl.volume.record import Records
 from hactl.volume.storage.local_disks import plan
 from hactl.volume.storage.local_disks._backing import Backing
+from nodewatch.config._identity import this_node
 from nodewatch.config.parser import parse_config
 from nodewatch.consensus import stable
 from nodewatch.consensus.membership import change_from
@@ -101,6 +104,25 @@ def test_drains_and_maintenance_mode_stay_in_force():
     end_ms = 1798500000000
     assert [directives[drain_of(number)].in_force(end_ms) for number in (1, 2)] == [False, True]
     assert [directives[MAINTENANCE].in_force(now_ms) for now_ms in (end_ms - 1, end_ms)] == [True, False]
+
+
+def test_orders_that_hactld_finishes_by_itself_continue():
+    directives = Directives(STORED / "0.4.0/var-lib-hactl/directives.json", PromptFiles())
+    change = storage_orders.pending_orders(directives.known)["vu"]
+    assert (change.edit.joins, change.edit.leaves, change.before) == (("naa.4",), "naa.2", ("naa.1", "naa.2", "naa.3"))
+    assert (change.begin_by_unix_ms, change.local, change.maintenance) == (1798900000000, ("naa.4",), (1, 2))
+    assert storage_orders.ordered_moves(directives.known)["vu"].epoch == 7
+    assert storage_orders.removed_volumes(directives.known) == {"gone": "v2"}
+    reboot = RebootOrder.pending(directives[REBOOT], 0)
+    assert (reboot.is_due("n2", "b2", 0), reboot.is_due("n1", "b1", 0)) == (True, False)
+
+
+def test_changes_of_addresses_and_settings_and_the_counters_that_reveal_a_restore_are_kept():
+    state = STORED / "0.4.0/var-lib-hactl"
+    addresses, settings = map(change_from, json.loads((state / "changes.json").read_text()))
+    assert addresses.addresses == {"n1": ("192.0.2.11", "198.51.100.11")}
+    assert settings.settings == {"metrics.listen": '":9747"'}
+    assert stable.from_text((state / "nodewatch.json").read_text()).peer_writes == ((1, 1798891158), (2, 1798891155))
 
 
 def test_local_disks_keep_their_hosts_and_devices():
@@ -179,3 +201,9 @@ def test_the_configuration_of_the_first_release_loads():
     assert (config.timing.lease_ms, config.watchdog, config.fencing.distrust) == (1700, "/dev/watchdog0", ("v2",))
     named_by_address = parse_config(text.replace('"n2"', '"192.0.2.12"'))
     assert [node.name for node in named_by_address.nodes] == ["n1", "192.0.2.12"]
+
+
+def test_a_renamed_host_remains_the_node_that_it_recorded():
+    config = replace(parse_config((FIRST / "hactl.toml").read_text()), uuid="212d45e5-84e8-4b87-908c-9520e234c02b")
+    config = replace(config, this="", nodes=(replace(config.nodes[0], name="renamed", number=3),))
+    assert this_node(config, STORED / "0.4.0/var-lib-hactl").name == "renamed"
