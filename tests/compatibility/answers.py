@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 from click.testing import CliRunner
 
+from deploy.reference.metrics import _of_nodes
 from hactl.api import exporter
 from hactl.api.metrics import families
 from hactl.cli.main import main
@@ -107,6 +108,9 @@ def metric_facts(answer):
         family = re.sub("_(bucket|sum|count)$", "", name)
         yield from (f"metric {name}", f"metric {family}", f"metric {name} {{{','.join(sorted(labels))}}}")
         yield from (f"metric {name} {key}={labels[key]}" for key in ("cause", "result", "state", "le") if key in labels)
+    # The reference fills every field, so it also has the metrics that only a real kernel supplies.
+    for sample in (sample for metric in _of_nodes() for sample in metric.samples):
+        yield from (f"metric {sample.name}", f"metric {sample.name} {{{','.join(sorted(sample.labels))}}}")
 
 
 def samples(answer):
