@@ -37,8 +37,8 @@ from hactl.volume.storage.io_timeouts import FOREVER_S, queueing_s
 from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.local_disks import _initiator, _target
 from hactl.volume.storage.sets import adopted_luns, is_backing
-from nodewatch import Timing
 from nodewatch.config.cluster import BUILTIN, IPVLAN, ClusterConfig
+from nodewatch.config.timing import Timing
 from nodewatch.lease import _filter
 
 STATE = Path("/var/lib/hactl")
