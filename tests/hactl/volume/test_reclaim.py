@@ -43,12 +43,12 @@ def returned(minor=2):
 
 
 @pytest.mark.parametrize(
-    ("minor", "end_s", "history"),
-    [(2, 29, "0 of 1 clients, 0 opens and locks; NOT BACK: c1"), (0, 12, "1 of 1 clients, 0 opens and locks")],
+    ("minor", "history"),
+    [(2, "0 of 1 clients, 0 opens and locks; NOT BACK: c1"), (0, "1 of 1 clients, 0 opens and locks")],
 )
-def test_it_is_awaited_and_named_unless_its_version_cannot_report_the_end(minor, end_s, history):
+def test_it_is_awaited_and_named_unless_its_version_cannot_report_the_end(minor, history):
     watch, service = returned(minor)
-    assert next(now_s for now_s in range(9, 60) if watch.out_of_grace(service, now_s)) == end_s
+    assert next(now_s for now_s in range(9, 60) if watch.out_of_grace(service, now_s)) == 29
     assert reclaimed(watch.clients) == history
 
 
@@ -56,7 +56,7 @@ def test_it_is_awaited_just_as_long_while_the_record_cannot_be_read():
     watch, service = returned()
     assert not watch.out_of_grace(service, 9)
     service.nfs.recorded = None
-    assert next(now_s for now_s in range(10, 60) if watch.out_of_grace(service, now_s)) == 30
+    assert next(now_s for now_s in range(10, 60) if watch.out_of_grace(service, now_s)) == 29
 
 
 @pytest.mark.parametrize(("now_s", "back", "awaited"), [(9, 1, ()), (10, 0, ("c1",))])

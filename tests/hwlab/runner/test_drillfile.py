@@ -77,6 +77,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "local-return-primary-witness",
         "local-return-witness-backup",
         "local-return-witness-primary",
+        "local-rolling-upgrade",
         "local-shut-down-all",
         "local-slow-disk",
         "local-spoil-disk",
