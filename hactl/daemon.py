@@ -92,6 +92,9 @@ CHECK_AGENTS_S = 600.0
 EXCHANGE_S = 2.0
 STORE_EVERY_S = 0.2
 COUNT_PATHS_S = 10.0
+SWITCH_INTERVAL_S = 0.1
+"""Each thread that waits for the interpreter lock wakes up this often. With Python's 5 ms, the threads of many volumes
+use a slow CPU up once they all wait, and then keep each other waiting. Every system call passes the lock on sooner."""
 NOT_NEEDED = 69
 """Exit status on a node that only votes: hactld.service takes it for success, and does not restart hactld."""
 
@@ -464,6 +467,7 @@ def main() -> None:
     start_logging("hactld", "hactl")
     logging.getLogger("hactl").addHandler(recent_log := RecentLog())
     extend_priority_to_session()
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     undo_interrupted_aborts()
     RawDisk.around_io = own_io
     gc.collect()
