@@ -142,6 +142,29 @@ daemon.main()
     assert (error["PRIORITY"], error["VOLUME"]) == ("3", "v2") and "ZeroDivisionError" in error["MESSAGE"]
 
 
+def test_threads_that_wait_for_the_interpreter_lock_rarely_wake_up():
+    program = """
+import ctypes, resource, threading, time
+from types import SimpleNamespace
+from hactl import daemon
+
+async def run(self):
+    go = threading.Event()
+    for _ in range(50):
+        threading.Thread(target=go.wait).start()
+    began_s, before = time.monotonic(), resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
+    go.set()
+    ctypes.PyDLL(None).sleep(1)  # It keeps the lock, as a thread does that has lost its CPU.
+    print((resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw - before) / 50 / (time.monotonic() - began_s))
+
+daemon.load = lambda path, stable: SimpleNamespace(me="n1", votes_only=())
+daemon.Hactld.__init__, daemon.Hactld.run = lambda *args, **more: None, run
+daemon.main()
+"""
+    wake_ups_per_s = float(subprocess.check_output([sys.executable, "-c", program], timeout=120))
+    assert wake_ups_per_s < 40  # Python's default gives 200.
+
+
 def test_a_daemon_that_has_loaded_shortens_the_watchdog_that_covered_its_start(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(path := str(tmp_path / "notify"))
