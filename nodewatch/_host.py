@@ -10,6 +10,7 @@ import socket
 import struct
 import sys
 import time
+from contextlib import suppress
 
 _log = logging.getLogger(__name__)
 
@@ -90,7 +91,10 @@ class JournalHandler(logging.Handler):
 def enable_realtime() -> None:
     """Before other processes, and never waiting for a page of ours. Neither is needed for safety."""
     try:
-        os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(_PRIORITY))
+        # The policy belongs to each thread. One without it could be starved while it has the interpreter lock.
+        for thread in os.listdir("/proc/self/task"):
+            with suppress(ProcessLookupError):
+                os.sched_setscheduler(int(thread), os.SCHED_RR, os.sched_param(_PRIORITY))
     except OSError as error:
         _log.info("cannot enable real-time scheduling: %s", error.strerror)
     # ONFAULT: keep what was touched, do not load whole libraries for it.
