@@ -81,8 +81,10 @@ class Reclaiming:
         if after_s is None and (status.returned or status.connected or other_clients or not status.known):
             after_s = max(now_s - self.began_s, 0.0)
         seen = (status.returned, status.reclaimed, status.states)
-        # Clients that have finished may close files, which must not prolong the wait.
-        progress_s = self.progress_s if self.seen and all(map(operator.le, seen, self.seen)) else now_s
+        # Closed files can hide reclaims, so any change counts. The wait for NFSv4.0 would then rarely end, however.
+        only_nfs40 = status.sessionless and not status.unfinished
+        only_closed = only_nfs40 and self.seen and all(map(operator.le, seen, self.seen))
+        progress_s = self.progress_s if seen == self.seen or only_closed else now_s
         unfinished = bool(status.unfinished) or status.sessionless or status.record_unreadable
         return replace(self, seen=seen, progress_s=progress_s, unfinished=unfinished, reached_after_s=after_s)
 

@@ -56,7 +56,7 @@ def test_it_is_awaited_just_as_long_while_the_record_cannot_be_read():
     watch, service = returned()
     assert not watch.out_of_grace(service, 9)
     service.nfs.recorded = None
-    assert next(now_s for now_s in range(10, 60) if watch.out_of_grace(service, now_s)) == 29
+    assert next(now_s for now_s in range(10, 60) if watch.out_of_grace(service, now_s)) == 30
 
 
 @pytest.mark.parametrize(("now_s", "back", "awaited"), [(9, 1, ()), (10, 0, ("c1",))])
