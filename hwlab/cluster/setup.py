@@ -150,13 +150,15 @@ def wait_for_disks(lab: Lab, nodes: Sequence[Host]) -> None:
     tests = " && ".join([f"[ -b {shlex.quote(device)} ]" for device in devices] + paths_up(lab.topology)) or "true"
     # Events that pile up for many disks would keep a guest busy for minutes.
     trigger = "udevadm trigger --subsystem-match=block"
-    script = f"until {tests}; do udevadm settle --timeout=10; {tests} || {{ {trigger}; sleep 0.5; }}; done"
+    limit_s = max(LUN_TIMEOUT_S, 4.0 * len(devices))
+    settle = f"udevadm settle --timeout={max(10, 2 * len(devices))}"
+    script = f"until {tests}; do {settle}; {tests} || {{ {trigger}; sleep 0.5; }}; done"
 
     def on(host: Host) -> None:
-        argv = ["timeout", f"{LUN_TIMEOUT_S:g}", "sh", "-c", script]
-        if host.command.run(argv, timeout_s=LUN_TIMEOUT_S + 10, check=False).status != 0:
+        argv = ["timeout", f"{limit_s:g}", "sh", "-c", script]
+        if host.command.run(argv, timeout_s=limit_s + 10, check=False).status != 0:
             raise LabError(
-                f"{host.name} does not see {', '.join(devices)} after {LUN_TIMEOUT_S:g} s: "
+                f"{host.name} does not see {', '.join(devices)} after {limit_s:g} s: "
                 f"look at `journalctl -u iscsid -u hwlab-nvme` there and at hwlab-target.service on the target"
             )
 
