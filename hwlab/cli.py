@@ -217,6 +217,7 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
     setup.serve(lab, say)
     possible = {"several_paths": paths, "client_network": apart, "live_timing": has_live_timing(lab.topology)}
     possible["snapshots"] = bool(lab.topology.volume and lab.topology.volume.snapshots)
+    possible["stock_hosts"] = any(host.system for host in lab.topology.hosts.values())
     legs = lab.topology.volume.local_disks if lab.topology.volume else ()
     ended = soaking.soak(stage, seed, hours, out / context.lab, say, first=first, local_disks=legs, **possible)
     context.show(dataclasses.asdict(ended), soaking.as_text(ended))

@@ -158,6 +158,10 @@ class LoadSettings:
         return replace(self, **pauses)
 
 
+LIGHT = LoadSettings(record_pause_ms=80, names_pause_ms=400, mixed_pause_ms=400, warm_up_records=20)
+"""The load for stock hosts, which need the CPU to boot. The lock is contended at the full rate."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drill:
     name: str

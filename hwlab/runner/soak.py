@@ -24,7 +24,7 @@ from hwlab.report import page, timeline
 from hwlab.report.data import DrillSeries
 from hwlab.report.ledger import commit
 from hwlab.runner import orders
-from hwlab.runner.drillfile import Drill, parse
+from hwlab.runner.drillfile import LIGHT, Drill, parse
 from hwlab.runner.evidence import collect
 from hwlab.runner.orders import Step
 from hwlab.runner.series import DrillExit, play_once
@@ -130,6 +130,7 @@ def draw(
     live_timing: bool = True,
     local_disks: Sequence[str] = (),
     snapshots: bool = False,
+    stock_hosts: bool = False,
 ) -> Drill:
     """Round `number` of a seed."""
     rng = random.Random(f"{seed}/{number}")
@@ -171,7 +172,7 @@ def draw(
         "title": " and ".join([*titles, *(f"{kind} {role}" for kind, role in chosen)]),
         "about": f"Round {number} of seed {seed}: {steps}",
         "prepare": [{"fault": "foreign-lun", "on": on} for on in (TARGET, "nodes")] if foreign else [],
-        "load": {"mixed": True},
+        "load": (asdict(LIGHT) if stock_hosts else {}) | {"mixed": True},
         "step": steps,
         "end": end,
     }
@@ -233,6 +234,7 @@ def soak(
     live_timing: bool = True,
     local_disks: Sequence[str] = (),
     snapshots: bool = False,
+    stock_hosts: bool = False,
 ) -> SoakResult:
     """Play rounds on a healthy lab until the time is over or one is invalid. After that the lab is left as it is."""
     result = SoakResult(soak=seed, commit=commit())
@@ -240,7 +242,7 @@ def soak(
     unknown = 0
     possible = {"several_paths": several_paths, "client_network": client_network, "live_timing": live_timing}
     for number in itertools.count(first):
-        drill = draw(seed, number, local_disks=local_disks, snapshots=snapshots, **possible)
+        drill = draw(seed, number, local_disks=local_disks, snapshots=snapshots, stock_hosts=stock_hosts, **possible)
         log(f"round {number} of seed {seed}: {drill.title}")
         # Without any help before it: a cluster that is not healthy now did not heal after the last round.
         played = play_once(drill, number, stage, log, heal=False)

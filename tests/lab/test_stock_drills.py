@@ -8,7 +8,7 @@ import pytest
 from hwlab.cluster.faults import BOOT_S
 from hwlab.cluster.setup import serve
 from hwlab.machines.topology import QEMU, HostRole
-from hwlab.runner.drillfile import LoadSettings
+from hwlab.runner.drillfile import LIGHT, LoadSettings
 from tests.lab.kernel_log import assert_kernels_stay_quiet
 from tests.lab.labs import assert_valid, served_lab
 from tests.lab.stock_hosts import assert_clean_status, unlisted_differences
@@ -21,8 +21,6 @@ BOOTS = (
 )
 ALL = (*BOOTS, "local-apt-upgrade", "local-key-rotation")
 DRILLS = {"debian12": ALL, "debian13": ALL, "vm": BOOTS}
-LIGHT = LoadSettings(record_pause_ms=80, names_pause_ms=400, warm_up_records=20)
-"""A stock host needs the CPU to boot. The lock is contended at the full rate."""
 EMULATED = LoadSettings(record_pause_ms=60, stamp_pause_ms=80, names_pause_ms=400, warm_up_records=10)
 """The runner slows this down further. Ten commits a second would take half a core in each emulated server."""
 
