@@ -81,7 +81,8 @@ class Reclaiming:
         if after_s is None and (status.returned or status.connected or other_clients or not status.known):
             after_s = max(now_s - self.began_s, 0.0)
         seen = (status.returned, status.reclaimed, status.states)
-        # Closed files can hide reclaims, so any change counts. The wait for NFSv4.0 would then rarely end, however.
+        # While one client reclaims a file, another can close two, so even a lower count can mean progress. NFSv4.0 is
+        # the exception: it never reports that it is done, so each closed file would restart the whole wait.
         only_nfs40 = status.sessionless and not status.unfinished
         only_closed = only_nfs40 and self.seen and all(map(operator.le, seen, self.seen))
         progress_s = self.progress_s if seen == self.seen or only_closed else now_s

@@ -141,7 +141,8 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "hactl-volume@{what}.target UNIT`",
     },
     Weight.NOTE: {
-        "guest-timing": f"if the hypervisor ever pauses its guests, run `{GUEST_COMMAND}`",
+        "guest-timing": f"if the hypervisor ever pauses its guests, run `{GUEST_COMMAND}`; "
+        "if that is refused, see docs/manual/timing.md#change-a-timing-value",
         "local-disks": "nothing, if you have shared storage; otherwise see docs/manual/local-disks.md",
         "nsm-hostnames": f"before you enable NFSv3, {_RESET_NSM}",
         "idle-client": "install hactl-clerk on that client, or evict it if it is switched off: docs/manual/clients.md",

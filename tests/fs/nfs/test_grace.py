@@ -97,3 +97,12 @@ def test_a_client_of_nfs40_is_awaited_however_many_locks_the_old_primary_counted
     assert returned.left_s(1, GRACE_S) == grace.UNFINISHED_S
     closed_a_file = returned.look(replace(found, states=1), 15)
     assert closed_a_file.left_s(1 + grace.UNFINISHED_S, GRACE_S) == 0
+
+
+def test_a_lower_count_is_progress_if_a_newer_client_is_unfinished_beside_one_of_nfs40():
+    fields = {"status": "confirmed", "silent_s": 0, "opens": 2, "locks": 0}
+    old = clients.Client(name=b"c1", entry="1", address="192.0.2.21", version="4.0", **fields)
+    new = clients.Client(name=b"c2", entry="2", address="192.0.2.22", version="4.2", **fields)
+    found = clients.status(True, SimpleNamespace(may_reclaim={b"c1": b"", b"c2": b""}, done={}), [old, new], {})
+    later = Reclaiming.begin(0).look(found, 1).look(replace(found, states=found.states - 1), 15)
+    assert later.left_s(15, GRACE_S) == grace.UNFINISHED_S
