@@ -17,6 +17,7 @@ from contextlib import suppress
 from fs.kernel._device import retry_busy
 from fs.kernel._record import Record
 from fs.kernel.record import Room
+from fs.mount.mirror._pending import keep_writable
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking._kernel import KernelNfsd
 from fs.nfs.tracking.keeper import Keeper, RecordUnwritable
@@ -41,6 +42,8 @@ def main() -> None:
     with open("/proc/self/comm", "w") as name:
         name.write(NAME)
     retry_busy(record.hold, _BUSY_S, _POLL_S)  # Whoever looks whether this node uses the disk has it open for a moment.
+    for partition in partitions:
+        keep_writable(partition)
     run = os.path.dirname(pipefs)
     nfsd = KernelNfsd(run, export)
     keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)

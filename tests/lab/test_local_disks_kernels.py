@@ -80,3 +80,17 @@ def test_hactld_cancels_the_check_of_another_program(lab):
     wait_until(lambda: "cancelled a check" in primary.sh("journalctl -u hactld"), "the check to be cancelled")
     primary.sh("hactl volume set-mirror v1 --copy-mb-s 100", timeout_s=60)
     assert "are identical" in primary.sh("hactl volume compare v1 2>&1", timeout_s=120)
+
+
+def test_the_end_of_a_copy_holds_no_write_while_hactld_is_away(lab):
+    """md ends a check in the same way as a copy."""
+    primary = server(lab)
+    primary.sh("hactl maintenance on --for 20m && systemctl stop hactld", timeout_s=60)
+    try:
+        primary.sh("echo check | tee /sys/block/md_*/md/sync_action")
+        wait_until(lambda: primary.sh("cat /sys/block/md_*/md/sync_action") == "idle", "the end of the check", 120)
+        primary.sh(f"{OVERWRITE} count=1", timeout_s=30)
+    finally:
+        primary.sh("systemctl start hactld")
+    wait_until(lambda: volume(lab)["state"] == "serving", "the volume to be served", 120)
+    primary.sh("hactl maintenance off", timeout_s=60)

@@ -1,0 +1,51 @@
+"""Keeps a healthy mirror writable while hactld is away.
+
+After each copy or comparison, md holds all writes until user space confirms its metadata. A request that is held when
+the node loses its lease gets no reply, and runs twice. The recorder outlives hactld, so it gives this confirmation too.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import select
+import signal
+from contextlib import suppress
+from io import FileIO
+
+_BYTES = 256
+
+
+def confirm_metadata(md: str) -> None:
+    """Does nothing while md waits because of a failed leg, since only hactld can record that in the label."""
+    if _read(f"{md}/array_state") != b"write-pending":
+        return
+    if not any(b"blocked" in _read(f"{md}/{name}/state") for name in os.listdir(md) if name.startswith("dev-")):
+        with FileIO(f"{md}/array_state", "w") as state:
+            state.write(b"active")
+
+
+def keep_writable(device: str) -> None:
+    """Starts a thread if this device is on one of hactl's mirrors. The caller keeps the device open."""
+    lower = f"/sys/class/block/{os.path.basename(os.path.realpath(device))}/slaves"
+    for name in os.listdir(lower) if os.path.isdir(lower) else ():
+        if name.startswith("md_hactl_"):
+            # The thread inherits this mask, so that it takes no signal which the caller postpones.
+            mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+            _thread.start_new_thread(_watch, (f"{lower}/{name}/md",))
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _watch(md: str) -> None:
+    with select.epoll() as changes, FileIO(f"{md}/array_state") as state, FileIO(f"{md}/sync_action") as action:
+        for file in (state, action):
+            changes.register(file, select.EPOLLPRI | select.EPOLLET)
+        while True:
+            with suppress(OSError):  # hactld is removing a leg, and confirms that itself.
+                confirm_metadata(md)
+            changes.poll()
+
+
+def _read(path: str) -> bytes:
+    with FileIO(path) as file:
+        return file.read(_BYTES).strip()
