@@ -130,6 +130,8 @@ def _doubts(
         yield f"its state is unknown, because {view.me} has no current view of the cluster"
     if volume.wanted == Wanted.STOPPED and not (informed and view.quorum and view.leader):
         yield f"it may have been started, because {view.me} lacks current reports of other nodes"
+    if volume.state == VolumeState.DOWN and view_is_current and not informed:
+        yield f"it may be served, because {view.me} lacks current reports of other nodes"
 
 
 def _missing(volume: str, *, informed: bool) -> str:

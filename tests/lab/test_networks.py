@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -38,7 +39,10 @@ def kind(node: Host) -> str | None:
 
 
 def settle(lab: Lab) -> None:
-    wait_until_serving(lab.topology.volume, lab.with_role(HostRole.NODE))
+    """A restarted hactld can be ready for the others before it has their reports, so each node is asked."""
+    since_s = time.monotonic()
+    for node in lab.with_role(HostRole.NODE):
+        wait_until_serving(lab.topology.volume, [node], since_s)
 
 
 def move(lab: Lab, name: str) -> Host:

@@ -184,6 +184,14 @@ def test_a_stop_is_doubted_until_the_other_nodes_have_reported_their_orders():
     assert "it may have been started" in state.volumes[0].problems[0]
 
 
+def test_an_outage_is_doubted_until_the_other_nodes_have_reported():
+    def problems(n2):
+        return " ".join(typed_status(n1=node(), n2=n2, n3=node()).volumes[0].problems)
+
+    assert "it may be served" in problems(replace(node(), report=None))
+    assert "it may be served" not in problems(node()) + problems(gone())
+
+
 def test_a_node_that_an_administrator_fenced_is_named_whether_it_is_on_or_off() -> None:
     fenced = "an administrator fenced it, so it serves nothing until `hactl unfence n3`"
     for member, reasons in ((node(revoked=True), (fenced,)), (gone(), ("unreachable", fenced))):
