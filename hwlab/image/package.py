@@ -18,7 +18,8 @@ MODULES_DIR = "/usr/lib/hactl"
 SOURCES = ("deploy", "docs", "fencing", "fs", "hactl", "nodewatch")
 MODULES = ("fencing", "fs", "hactl", "hwlab", "nodewatch")
 KEPT = 30
-INSTALL_S = 180.0
+INSTALL_S = 450.0
+"""On a stock host that shares its core, an installation takes about three minutes."""
 """On a machine that has little time for the lab. It restarts the daemons."""
 PREVIOUS = "488bbcf149961d47985eb0fdb20f0e1e8f2384de"
 """The previous release, 0.3.0. The drill rolling-upgrade starts from it."""
