@@ -84,6 +84,12 @@ def test_a_fault_of_the_service_hits_the_primary_first_and_a_thaw_comes_last() -
             assert step.fault != "thaw-fs" or step is faults[-1]
 
 
+def test_stock_hosts_get_a_lighter_load_but_the_same_faults_and_deadlines():
+    usual, stock = soak.draw(1, 1), soak.draw(1, 1, stock_hosts=True)
+    assert stock.load.mixed and stock.load.record_pause_ms > usual.load.record_pause_ms
+    assert replace(stock, load=usual.load) == usual
+
+
 def test_every_order_is_given_within_fifteen_rounds():
     for seed in range(20):
         assert {soak.draw(seed, number).title.split(" ")[0] for number in range(1, 16)} >= set(orders.ORDERS)
