@@ -17,9 +17,9 @@ from contextlib import suppress
 from fs.kernel._device import retry_busy
 from fs.kernel._record import Record
 from fs.kernel.record import Room
-from fs.mount.mirror._pending import keep_writable
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking._kernel import KernelNfsd
+from fs.nfs.tracking._md import keep_writable
 from fs.nfs.tracking.keeper import Keeper, RecordUnwritable
 from fs.nfs.tracking.registry import Registry
 

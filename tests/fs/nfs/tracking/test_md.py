@@ -2,7 +2,7 @@
 
 import pytest
 
-from fs.mount.mirror._pending import confirm_metadata
+from fs.nfs.tracking._md import confirm_metadata
 
 
 @pytest.mark.parametrize(
