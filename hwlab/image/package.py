@@ -19,8 +19,7 @@ SOURCES = ("deploy", "docs", "fencing", "fs", "hactl", "nodewatch")
 MODULES = ("fencing", "fs", "hactl", "hwlab", "nodewatch")
 KEPT = 30
 INSTALL_S = 450.0
-"""On a stock host that shares its core, an installation takes about three minutes."""
-"""On a machine that has little time for the lab. It restarts the daemons."""
+"""An installation restarts the daemons, and takes about three minutes on a stock host that shares its core."""
 PREVIOUS = "488bbcf149961d47985eb0fdb20f0e1e8f2384de"
 """The previous release, 0.3.0. The drill rolling-upgrade starts from it."""
 OLDEST = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"

@@ -6,33 +6,34 @@ the node loses its lease gets no reply, and runs twice. The recorder outlives ha
 
 from __future__ import annotations
 
-import _thread
 import os
 import select
 import signal
+import threading
 from contextlib import suppress
 from io import FileIO
 
-_BYTES = 256
+from fs.kernel._device import kernel_name
+from fs.kernel._libc import read_text
 
 
 def confirm_metadata(md: str) -> None:
     """Does nothing while md waits because of a failed leg, since only hactld can record that in the label."""
-    if _read(f"{md}/array_state") != b"write-pending":
+    if read_text(f"{md}/array_state").strip() != "write-pending":
         return
-    if not any(b"blocked" in _read(f"{md}/{name}/state") for name in os.listdir(md) if name.startswith("dev-")):
+    if not any("blocked" in read_text(f"{md}/{name}/state") for name in os.listdir(md) if name.startswith("dev-")):
         with FileIO(f"{md}/array_state", "w") as state:
             state.write(b"active")
 
 
 def keep_writable(device: str) -> None:
     """Starts a thread if this device is on one of hactl's mirrors. The caller keeps the device open."""
-    lower = f"/sys/class/block/{os.path.basename(os.path.realpath(device))}/slaves"
+    lower = f"/sys/class/block/{kernel_name(device)}/slaves"
     for name in os.listdir(lower) if os.path.isdir(lower) else ():
         if name.startswith("md_hactl_"):
             # The thread inherits this mask, so that it takes no signal which the caller postpones.
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-            _thread.start_new_thread(_watch, (f"{lower}/{name}/md",))
+            threading.Thread(target=_watch, args=[f"{lower}/{name}/md"], daemon=True).start()
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
@@ -44,8 +45,3 @@ def _watch(md: str) -> None:
             with suppress(OSError):  # hactld is removing a leg, and confirms that itself.
                 confirm_metadata(md)
             changes.poll()
-
-
-def _read(path: str) -> bytes:
-    with FileIO(path) as file:
-        return file.read(_BYTES).strip()
