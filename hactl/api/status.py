@@ -24,6 +24,7 @@ from hactl.protocol.codec import convert
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import (
     CLONES_REMEDY,
+    MAY_BE_SERVED,
     NO_BACKUP,
     ONE_COPY,
     UNREACHABLE,
@@ -131,7 +132,7 @@ def _doubts(
     if volume.wanted == Wanted.STOPPED and not (informed and view.quorum and view.leader):
         yield f"it may have been started, because {view.me} lacks current reports of other nodes"
     if volume.state == VolumeState.DOWN and view_is_current and not informed:
-        yield f"it may be served, because {view.me} lacks current reports of other nodes"
+        yield f"{MAY_BE_SERVED}, because {view.me} lacks current reports of other nodes"
 
 
 def _missing(volume: str, *, informed: bool) -> str:

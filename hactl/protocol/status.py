@@ -12,6 +12,7 @@ from hactl.protocol.codec import DaemonRequest, Payload
 ON_STANDBY = "on standby"
 """The reason that is shown for a node on standby. Decisions use `MemberStatus.standby`."""
 UNREACHABLE = "unreachable"
+MAY_BE_SERVED = "it may be served"
 NO_BACKUP, ONE_COPY = "no other node could take it now", "its data is only on"
 CLONES_REMEDY = "give each of them its own host name or nfs4_unique_id: docs/manual/clients.md#cloned-clients"
 
@@ -201,6 +202,11 @@ class VolumeStatus(Payload):
     @property
     def is_served(self) -> bool:
         return self.state in (VolumeState.SERVING, VolumeState.RECLAIMING)
+
+    @property
+    def awaits_reports(self) -> bool:
+        """The volume seems down, but a node whose report is missing may serve it."""
+        return any(problem.startswith(MAY_BE_SERVED) for problem in self.problems)
 
     def is_meant_for(self, node: str) -> bool:
         """A node that has only the mirror witness of local disks does not see the volume, and never serves it."""

@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from hactl.protocol.status import (
+    MAY_BE_SERVED,
     NO_BACKUP,
     ON_STANDBY,
     ONE_COPY,
@@ -170,6 +171,9 @@ def _node_problem(node: MemberStatus, reason: str) -> str:
 
 def _volume_problems(volume: VolumeStatus, state: ClusterStatus, lost: Collection[str]) -> list[str]:
     """The JSON lists a remedy as a problem of its own. Here it ends the lines that have no other step."""
+    if volume.awaits_reports:  # Its other problems and their remedies may follow from the missing reports.
+        step = _cluster_step(state, lost) or _WAIT
+        return [_ended(text, step) for text in volume.problems if text.startswith(MAY_BE_SERVED)]
     remedy = "; ".join(filter(_REMEDY.match, volume.problems))
     problems = [text.replace(f": {volume.name}: ", ": ", 1) for text in volume.problems if not _REMEDY.match(text)]
     lines = _merged(replace(volume, problems=tuple(problems)), _node_names(state))

@@ -12,7 +12,7 @@ from fencing.label import MIRROR
 from fencing.mirror import members
 from fs.mount.superblock import CheckOutcome
 from hactl.cli.changes import changing, in_history, unchanged
-from hactl.cli.client import Exit, fail
+from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.disks.local import disk_of
 from hactl.cli.disks.orders import await_the_rest, order_the_rest
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, yes_option
@@ -23,15 +23,16 @@ from hactl.cli.volume.stopped import find_stopped
 from hactl.config.settings import load
 from hactl.protocol.client import call
 from hactl.protocol.placement import StartVolume, StopVolume
-from hactl.protocol.status import VolumeStatus, Wanted
+from hactl.protocol.status import ClusterStatus, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.volume.offline import leg_choice
 from hactl.volume.offline.disks import label_on, named_wwid, seen_luns, wwid_or_name
 from hactl.volume.offline.recovery import Cancellation, ForcedLeg, LostLunReplacement, MirrorRemains
-from hactl.volume.offline.rules import refuse_servable, refuse_startable, remedy_for_lost_luns
+from hactl.volume.offline.rules import MISSING_REPORT_HINT, refuse_servable, refuse_startable, remedy_for_lost_luns
 
 STEP_S = 120.0
+REPORTS_S = 30.0
 
 
 @click.command("recover")
@@ -49,9 +50,7 @@ def volume_recover(name: str, leg: str | None, yes: bool, planning: bool, config
 
     Example: hactl volume recover v1 --plan
     """
-    state, volume = look(name)
-    if volume.is_served:
-        unchanged(f"volume {name} is served by {volume.server}")
+    state, volume = _unserved(name)
     if state.me not in volume.devices and volume.devices:
         fail(f"this node does not use the disks of volume {name}; run this on {min(volume.devices)}", Exit.REFUSED)
     luns = seen_luns(name, load(config))[0]
@@ -65,11 +64,27 @@ def volume_recover(name: str, leg: str | None, yes: bool, planning: bool, config
     else:
         say("its disks are in order, so this node stops the volume, checks its file system, and starts it")
         _agree("Continue?", yes=yes, planning=planning)
+        _unserved(name)  # The question may have waited for long.
         _stop(name)
         _check(name, config, yes=yes)
     call(StartVolume(volume=name))
     served = wait_for_volume(name, lambda now: now.is_served, STEP_S)
     click.echo(f"volume {name} is served by {served.server}; `hactl status` shows what remains to be done")
+
+
+def _unserved(name: str) -> tuple[ClusterStatus, VolumeStatus]:
+    """Ends the command if the volume is served. A hactld that has just started does not know that yet."""
+    state, volume = wait_until(
+        lambda seen: not seen[1].awaits_reports,
+        read=lambda: look(name),
+        show=lambda seen: "waiting for the reports of the other nodes",
+        what=f"volume {name}",
+        timeout_s=REPORTS_S,
+        hint=lambda seen: f"{MISSING_REPORT_HINT}. Nothing was changed",
+    )
+    if volume.is_served:
+        unchanged(f"volume {name} is served by {volume.server}")
+    return state, volume
 
 
 def _recover_mirror(

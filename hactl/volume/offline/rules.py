@@ -13,6 +13,7 @@ from hactl.protocol.volumes import StopState
 from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.sets import LunSet
 
+MISSING_REPORT_HINT = "Try again in a few seconds. If this lasts, restart hactld on the node that `hactl status` names"
 _LOSS: dict[str, str] = {
     members.COMPLETE: "if the volume was served without this leg after it failed, ALL WRITES SINCE THEN ARE LOST",
     members.STALE: "the volume was served without this leg: ALL WRITES SINCE IT FAILED ARE LOST",
@@ -51,6 +52,8 @@ def refuse_servable(volume: VolumeStatus) -> None:
     alone after the rest of the mirror is fenced."""
     if may_be_served(volume):
         why = "a node could serve it, so none of its disks is lost: try again when it is served"
+        if volume.awaits_reports:
+            why = f"a node could serve it that has not reported yet. {MISSING_REPORT_HINT}"
         raise RequestRefused(f"volume {volume.name}: {why}. Nothing was changed")
 
 
@@ -61,7 +64,7 @@ def refuse_startable(volume: VolumeStatus) -> None:
 
 
 def may_be_served(volume: VolumeStatus) -> bool:
-    return bool(volume.ready) or volume.state == VolumeState.STARTING or volume.is_served
+    return bool(volume.ready) or volume.state == VolumeState.STARTING or volume.is_served or volume.awaits_reports
 
 
 def cancellable(luns: LunSet) -> tuple[str, ...]:

@@ -104,6 +104,13 @@ def test_a_remedy_ends_its_problem_and_a_command_keeps_its_wwid():
     assert problems.explained(state, {}) == [f"volume v1: no node serves it; n2: leg n2 is old; next: {remedy}"]
 
 
+def test_no_recovery_is_advised_while_a_report_is_missing():
+    state = typed_status(n1=node(UNREADY), n2=replace(node(), report=None), n3=node(UNREADY))
+    of_node, of_volume = problems.explained(state, {})
+    assert of_node.startswith("node n2: ")
+    assert of_volume.startswith("volume v1: it may be served") and of_volume.endswith("next: wait a few seconds")
+
+
 def test_the_command_names_local_disks_by_their_hosts_and_luns_by_their_devices(daemon, tmp_path, monkeypatch):
     for device, wwid in (("sdx", "naa.b2"), ("sdy", "naa.ff")):
         (tmp_path / device / "device").mkdir(parents=True)

@@ -220,7 +220,36 @@ def test_nodes_that_cannot_read_the_new_label_are_no_backups(
     assert refused.exit_code == 1 and "n2, n3 would keep the old name" in refused.output
 
 
-@pytest.mark.parametrize("found", [{"state": "starting", "ready": []}, {"state": "down", "ready": ["n2"]}], ids=str)
+DOWN = {"state": "down", "server": None, "ready": [], "problems": []}
+UNREPORTED = {**DOWN, "problems": ["it may be served, because n1 lacks current reports of other nodes"]}
+
+
+@pytest.mark.parametrize(("first", "reads_disks"), [(UNREPORTED, False), (DOWN, True)])
+def test_recover_does_not_stop_a_volume_that_turns_out_to_be_served(daemon, monkeypatch, first, reads_disks):
+    def look_and_serve(name):
+        seen = change_commands.look(name)
+        answer(daemon)
+        return seen
+
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, **first, "devices": {}}]})
+    monkeypatch.setattr(recover, "look", look_and_serve)
+    monkeypatch.setattr(recover, "load", lambda path: config())
+    monkeypatch.setattr(recover, "seen_luns", lambda *_: [SimpleNamespace(label=SimpleNamespace(stack=""), gone="")])
+    done = run("volume", "recover", "v1", "--yes")
+    assert done.exit_code == 0 and "is served by n1" in done.output, done.output
+    assert ("its disks are in order" in done.output) == reads_disks
+
+
+def test_recover_gives_up_if_a_report_stays_missing(daemon, monkeypatch):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, **UNREPORTED}]})
+    monkeypatch.setattr(recover, "REPORTS_S", 0)
+    done = run("volume", "recover", "v1", "--yes")
+    assert done.exit_code == 3 and "restart hactld" in done.output, done.output
+
+
+@pytest.mark.parametrize(
+    "found", [{"state": "starting", "ready": []}, {"state": "down", "ready": ["n2"]}, UNREPORTED], ids=str
+)
 def test_a_disk_that_a_node_can_still_use_is_not_lost(
     daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch, found: dict[str, Any]
 ) -> None:
