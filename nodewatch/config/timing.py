@@ -65,7 +65,7 @@ class Timing:
 
     @property
     def finish_ms(self) -> int:
-        """How long running requests may take once hactld is lost. A host that may pause for longer also answers more
+        """How long running requests may take before a gate closes. A host that may pause for longer also answers more
         slowly. The limit is below `REGRACE_MS`, so that a hactld which recovers meanwhile can keep its nfsd."""
         return min(max(ANSWER_MS, self.overdue_ms // 8), 1000)
 

@@ -76,9 +76,17 @@ def late_ms(state: State) -> int:
 
 
 def answer_ms(state: State) -> int:
-    """So long before its lease ends a node takes no more requests. A quick one has less to spare."""
-    lease = state.serving.lease
-    return ANSWER_MS // 2 if lease.end_ms - lease.proven_ms < state.timing.lease_ms else ANSWER_MS
+    """Returns how long before its gates close a node stops taking requests, so that the running ones can finish.
+
+    Relaxed timing gives them up to a third of the time that remains after one lost heartbeat. With corosync or a quorum
+    witness, a healthy primary needs that time to outlast the failure of another node."""
+    lease, timing, config = state.serving.lease, state.timing, state.membership.config
+    length_ms = lease.end_ms - lease.proven_ms
+    is_short = length_ms < timing.lease_ms
+    least_ms, beat = (ANSWER_MS // 2, timing.quick_heartbeat_ms) if is_short else (ANSWER_MS, timing.heartbeat_ms)
+    if config.witness or config.engine != BUILTIN:
+        return least_ms
+    return max(least_ms, min(timing.finish_ms, (min(length_ms, state.shut_ms) - 3 * beat) // 3))
 
 
 def look(state: State, stall_ms: int) -> None:

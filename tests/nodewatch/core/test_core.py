@@ -7,8 +7,10 @@ from dataclasses import replace
 
 import pytest
 
+from hactl.config.timing_profiles import PROFILES
 from nodewatch import events as ev
 from nodewatch.config.timing import ANSWER_MS, Timing
+from nodewatch.core import pace
 from nodewatch.core.revocation import UNHEARD_PATIENCE_MS
 from nodewatch.core.state import UNDELIVERED
 from nodewatch.decode import structure
@@ -148,6 +150,41 @@ def test_running_requests_get_longer_on_hosts_that_may_pause():
     sim.run_until(15_000)
     wanted = ev.YieldWanted(now_ms=sim.nodes[1].clock(), yielded=True)
     assert effects_of(sim, wanted) == [(ev.RefuseRequests, 0), (ev.CloseGates, 300)]
+
+
+@pytest.mark.parametrize(
+    ("values", "exact", "expected_ms"),
+    [
+        (PROFILES["physical"], 1.0, 50),
+        (PROFILES["physical"], 0.0, 100),
+        (PROFILES["virtual"], 1.0, 625),
+        (PROFILES["virtual"], 0.0, 625),
+        (PROFILES["slow"], 1.0, 333),
+    ],
+)
+def test_running_requests_get_what_the_lease_can_spare_when_quorum_is_lost(values, exact, expected_ms):
+    sim = Simulation(3, exact_kernels=exact, timing=Timing(**values))
+    sim.run_until(60_000)
+    watch, first = sim.nodes[1].watch, {}
+    while ev.CloseGates not in first:
+        now = watch.deadline_ms()
+        assert now < sim.nodes[1].clock() + 10_000
+        for effect in watch.step(ev.Tick(now_ms=now)):
+            first.setdefault(type(effect), now)
+            if isinstance(effect, ev.RenewGates):
+                assert ev.RefuseRequests not in first
+                watch.step(ev.GatesRenewed(now_ms=now, results=dict.fromkeys(effect.volumes, True)))
+    assert first[ev.CloseGates] - first[ev.RefuseRequests] == expected_ms
+
+
+@pytest.mark.parametrize("setting", [{"engine": "corosync"}, {"witness": ("naa.1",)}])
+def test_a_primary_that_must_outlast_a_silence_takes_requests_until_the_end(setting):
+    sim = Simulation(3, exact_kernels=0.0, timing=Timing(**PROFILES["virtual"]))
+    sim.run_until(20_000)
+    state = sim.nodes[1].watch.state
+    assert pace.answer_ms(state) > ANSWER_MS
+    state.membership.config = replace(state.membership.config, **setting)
+    assert pace.answer_ms(state) == ANSWER_MS
 
 
 def test_a_gate_that_has_begun_to_close_is_closed_though_hactld_is_back() -> None:
