@@ -27,6 +27,8 @@ _SILENCING = (
     *("stop-node", "reboot", "reboot-and-wait", "shut-down"),
 )
 """Faults after which a node no longer renews the lease of another."""
+_INSTALLING = ("this-release", "previous-release", "oldest-release")
+"""An installation restarts node watch, so it silences a node only while it runs."""
 _OF_DISK = ("fail-disk", "hang-disk", "spoil-disk", "unplug-disk")
 """Faults that take a local disk away. A slow disk still works."""
 REGRACE_MS = 1500
@@ -151,8 +153,10 @@ def _loss_of_quorum(history: RunHistory, server: str, since_ms: float, until_ms:
     others, away = set(history.nodes.values()) - {server}, set[str]()
     for mark in sorted(history.marks, key=lambda mark: mark.at_ms) if len(others) > 1 else ():
         if mark.node in others and mark.kind == "fault" and mark.at_ms <= until_ms:
-            away = away | {mark.node} if mark.what.partition(" ")[0] in _SILENCING else away - {mark.node}
-            if away == others and mark.at_ms > since_ms:
+            fault = mark.what.partition(" ")[0]
+            away = away | {mark.node} if fault in _SILENCING else away - {mark.node}
+            restarting = {mark.node} if fault in _INSTALLING else set()
+            if away | restarting == others and mark.at_ms > since_ms:
                 return mark
     return None
 

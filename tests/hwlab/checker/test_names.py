@@ -157,6 +157,7 @@ def test_a_server_that_was_cut_off_and_begins_anew_has_forgotten_its_answers(his
     ("faults", "wrong"),
     [
         *[(("cut n2", "kill n3"), 0), (("cut n2",), 1), (("cut n2", "heal n2", "kill n3"), 1)],
+        *[(("kill n2", "this-release n3"), 0), (("this-release n3", "kill n2"), 1), (("this-release n3",), 1)],
         *[(("hang-disk n1", "unplug-disk n2"), 0), (("hang-disk n1",), 1), (("slow-disk n1", "unplug-disk n2"), 1)],
     ],
 )
