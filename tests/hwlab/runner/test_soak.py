@@ -151,3 +151,8 @@ def test_a_soak_ends_with_its_first_invalid_round_and_keeps_all_that_was_seen(
     assert "journalctl" in (folder / "n2-journal.txt").read_text()
     assert "/pr" in (folder / "san1-reservations.txt").read_text()
     assert (folder / "report.json").is_file()
+
+
+def test_the_summary_does_not_count_an_unknown_round_as_healed():
+    assert "every round healed" in soak.as_text(soak.SoakResult(soak=1, rounds=3))
+    assert soak.as_text(soak.SoakResult(soak=1, rounds=3, unknown=1)).endswith("1 unknown: no round was invalid")
