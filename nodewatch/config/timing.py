@@ -15,8 +15,8 @@ POWER_RUNS = 3
 """Runs of a fence agent until a node's power is known to be off: status, off, status."""
 ANSWER_MS = 100
 """A node that is about to lose its lease takes no more requests for so long before it closes its gates, and answers
-those that run. `core/pace.py` adapts this time to the lease. No value of `Timing` can be wrong for it: nothing is
-renewed then (R4), and R9 may end it sooner."""
+those that run. No value of `Timing` can be wrong for it: nothing is renewed then (R4), and R9 may end it sooner.
+`core/pace.py` halves it for a quick lease, and extends it if the lease can spare more."""
 REGRACE_MS = 1500
 """Clients that were cut off from nfsd for this long need a new grace period. An idle Linux client is silent for up to
 8.3 s of the shortest NFS lease, which is 10 s (`fs/nfs/grace.py`)."""
