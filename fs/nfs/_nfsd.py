@@ -181,7 +181,12 @@ class Nfsd:
             self._write("unlock_ip", address)
 
     def end_grace(self) -> None:
-        self._write("v4_end_grace", "Y")
+        """Newer kernels answer EBUSY if the grace period has ended by itself, which can happen at any moment."""
+        try:
+            self._write("v4_end_grace", "Y")
+        except OSError as error:
+            if error.errno != errno.EBUSY or self.in_grace() is not False:
+                raise
 
     def _write(self, name: str, text: str) -> None:
         """In one write(2), since these files accept one per open: a buffered file would try again on close and hide the

@@ -13,13 +13,15 @@ pytestmark = pytest.mark.lab
 
 SERVICES = "rpcbind nfs-server nfs-mountd nfs-idmapd multipathd systemd-networkd systemd-sysctl"
 EXPORT = "install -d -m 1777 /srv/host && echo '/srv/host *(rw,sync,no_subtree_check)' >>/etc/exports"
+END_GRACE = "cd /proc/fs/nfsd && { echo Y >v4_end_grace || grep -q Y v4_end_grace; }"
+"""The kernel refuses the write if the grace period has already ended."""
 LOCAL_DISKS = 'base = "debian13"\nvolume = { clients = ["10.77.1.0/24,manage_gids"], user = "anna" }\n'
 
 
 @pytest.fixture
 def lab():
     with served_lab("stock", "stock") as made:
-        script = f"{EXPORT} && systemctl restart nfs-server && echo Y >/proc/fs/nfsd/v4_end_grace"
+        script = f"{EXPORT} && systemctl restart nfs-server && {END_GRACE}"
         in_parallel(lambda node: node.sh(script, timeout_s=90), made.with_role(HostRole.NODE))
         yield made
 

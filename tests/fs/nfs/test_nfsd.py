@@ -1,3 +1,4 @@
+import errno
 import os
 import socket
 from dataclasses import replace
@@ -83,3 +84,19 @@ def test_nlm_locks_are_released_only_by_an_address_that_the_kernel_accepts(
     for address in ("192.0.2.50", "2001:db8::50"):
         server.release_nlm_locks(address)
     assert (server.control / "unlock_ip").read_text() == "192.0.2.50\n"
+
+
+def test_a_refusal_to_end_the_grace_period_is_an_error_unless_it_has_ended(spec, tmp_path, monkeypatch):
+    def refuse(self, name, text):
+        raise OSError(errno.EBUSY, "busy")
+
+    monkeypatch.setattr(_nfsd, "RUN", tmp_path)
+    monkeypatch.setattr(_nfsd.Nfsd, "_write", refuse)
+    server = _nfsd.Nfsd(spec)
+    server.control.mkdir(parents=True)
+    (server.control / "threads").write_text("8\n")
+    (server.control / "v4_end_grace").write_text("Y\n")
+    server.end_grace()
+    (server.control / "v4_end_grace").write_text("N\n")
+    with pytest.raises(OSError, match="busy"):
+        server.end_grace()
