@@ -6,6 +6,7 @@ import json
 import math
 import os
 import re
+import select
 import shutil
 import subprocess
 import time
@@ -281,7 +282,10 @@ class WritingClient:
         argv = ["setpriv", f"--reuid={user}", "--clear-groups", "python3", "/run/writing_client.py", path]
         argv += ["--direct"] if direct else []
         self._process = client.command.start(argv, stdin=subprocess.PIPE)
-        assert self._process.stdout is not None and self._process.stdout.readline() == b"locked\n"
+        if not select.select([self._process.stdout], [], [], 300)[0]:
+            self._process.kill()
+            pytest.fail(f"no lock on {path}; the writer of an earlier test may still hold it")
+        assert self._process.stdout.readline() == b"locked\n"
 
     def end(self) -> dict[str, Any]:
         """`acknowledged`: number of records. `stalls`: the longest, in ms. `errors`: none, or the test fails."""
