@@ -12,6 +12,13 @@ from tests.lab.labs import WritingClient, assert_all_there, served_lab
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 ADD = "hactl volume add {} --address 10.77.1.{}/24 --clients 10.77.1.0/24,no_root_squash --format 2>&1; echo exit=$?"
 OWN_TARGET = "iqn.2026-01.org.example:own"
+LIO = "/sys/kernel/config/target"
+DELETIONS = {
+    "target": "next(root.targets).delete()",
+    "backstore": "next(root.storage_objects).delete()",
+    "acl": "next(acl for acl in root.node_acls if acl.node_wwn in sys.argv[1]).delete()",
+    "all": "root.clear_existing(confirm=True)",
+}
 
 
 @pytest.fixture(scope="module")
@@ -67,18 +74,46 @@ def test_only_the_servers_can_log_in_and_no_report_has_a_secret(lab):
     assert not n1.sh("find /etc/iscsi/nodes/ -type f -perm /077")
 
 
-def test_targets_outlast_hactld_and_return_after_they_were_deleted(lab):
+def test_targets_outlast_hactld(lab):
     n2, client, epoch = lab.hosts["n2"], lab.hosts["c1"], volumes(lab)["v1"]["epoch"]
     writer = WritingClient(client)
     for node in lab.with_role(HostRole.NODE):
         node.sh("systemctl restart hactld")
         serve(lab, print)
     assert "is stale" not in lab.hosts[volumes(lab)["v1"]["server"]].sh("journalctl -u hactld")
-    lab.hosts["n3"].sh("targetctl clear")
-    serve(lab, print)
     assert volumes(lab)["v1"]["epoch"] == epoch
     assert_all_there(client, writer.end()["acknowledged"])
     assert n2.sh("ls /sys/class/iscsi_session").count("session") == 3
+
+
+@pytest.mark.parametrize("part", DELETIONS)
+def test_a_target_returns_with_its_reservation_after_another_tool_deleted_a_part(lab, part):
+    """Without a backstore, an empty LUN answers on the old session. A primary that sees it gives up the volume."""
+    client, epoch, may_move = lab.hosts["c1"], volumes(lab)["v1"]["epoch"], part == "backstore"
+    writer = WritingClient(client)
+    for leg in (False, True):
+        before, after = holders_around(DELETIONS[part], lab.hosts[volumes(lab)["v1"]["next"] if leg else "n3"])
+        assert "iqn" in after and (after == before or may_move)
+        serve(lab, print)
+    assert_all_there(client, writer.end()["acknowledged"])
+    assert volumes(lab)["v1"]["epoch"] == epoch or may_move
+    assert lab.hosts["n2"].sh("ls /sys/class/iscsi_session").count("session") == 3
+
+
+def holders_around(deletion, host):
+    """Returns the holder of the reservation before the deletion, and as soon as the target is back."""
+
+    def mappings():
+        listing = f"grep -q 1 {LIO}/iscsi/*/tpgt_1/enable && stat -c %i {LIO}/iscsi/*/tpgt_1/acls/*/lun_0"
+        return set(host.sh(listing, check=False).split())
+
+    holder = f"cat {LIO}/core/*/hactl-*/pr/res_holder"
+    old, reserved = mappings(), host.sh(holder)
+    # The tool fails if hactld rebuilds the target under it. The new mappings prove that it has deleted something.
+    script = f"import sys, rtslib_fb; root = rtslib_fb.RTSRoot(); {deletion}"
+    print(host.sh('python3 -c "$1" "$2" 2>&1', script, reserved, check=False))
+    wait_until(lambda: len(mappings() - old) == len(old) == 2, "the new target", 120)
+    return reserved, host.sh(holder)
 
 
 def test_a_second_volume_comes_and_goes_beside_the_hosts_own_target(lab):

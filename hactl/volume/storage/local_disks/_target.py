@@ -50,6 +50,12 @@ def exported() -> dict[str, int]:
     return found
 
 
+def mapped() -> set[tuple[str, str]]:
+    """Returns a WWID and an initiator for each disk that is mapped to that initiator."""
+    mappings = TARGETS.glob(f"{TARGET_PREFIX}*/tpgt_1/acls/*/lun_0")
+    return {(wwid_of(mapping.parents[3].name), mapping.parent.name) for mapping in mappings}
+
+
 @contextmanager
 def _lio() -> Iterator[Any]:
     """Yields rtslib, which only hosts with local disks need."""
@@ -105,6 +111,13 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
             group.enable = True
 
 
+def remove_remains(wwid: str) -> None:
+    """Removes an incomplete target and its backstore. LIO drops a reservation with the ACL or LUN of its holder, and
+    only a new backstore loads the saved one. A target that was merely completed would accept a fenced node's writes."""
+    with _lio() as rtslib:
+        _delete(rtslib, wwid)
+
+
 def remove_impostor(wwid: str, locate: Callable[[], str]) -> None:
     """Removes the target unless it is known to export the right device. A configuration that targetcli saved opens
     whichever device has the old name. The reservations stay."""
@@ -135,9 +148,20 @@ def _reservations_directory(rtslib: Any) -> Path:
     return directory
 
 
+def _reservations_file(rtslib: Any, wwid: str) -> Path:
+    return _reservations_directory(rtslib) / f"aptpl_{serial_of(wwid)}"
+
+
+def saved_registrants(wwid: str) -> set[str]:
+    """Returns the initiators whose registrations a new backstore would load."""
+    with _lio() as rtslib:
+        saved = _reservations_file(rtslib, wwid)
+        return set(re.findall(r"initiator_node=(\S+)", saved.read_text())) if saved.exists() else set()
+
+
 def _make_store(rtslib: Any, wwid: str, path: str) -> Any:
     """LIO never flushes the file in which it saves reservations, so that file is made synchronous."""
-    saved = _reservations_directory(rtslib) / f"aptpl_{serial_of(wwid)}"
+    saved = _reservations_file(rtslib, wwid)
     if not saved.exists() or not saved.read_text().strip():
         saved.write_text(_NO_RESERVATIONS)
     run_tool(["chattr", "+S", str(saved)])
@@ -162,7 +186,7 @@ def remove(wwid: str) -> None:
     """Also forgets its reservations."""
     with _lio() as rtslib:
         _delete(rtslib, wwid)
-        (_reservations_directory(rtslib) / f"aptpl_{serial_of(wwid)}").unlink(missing_ok=True)
+        _reservations_file(rtslib, wwid).unlink(missing_ok=True)
 
 
 def device_of(wwid: str) -> str | None:

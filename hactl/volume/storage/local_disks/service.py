@@ -234,7 +234,8 @@ class LocalDisks:
         """Returns a value that changes whenever `_reconcile` may have new work."""
         held = [label.wwids for label in self.held()]
         cluster = self.config(), self.key(), self._alive, self._primaries, self._kept_by_others, self._addresses, held
-        return cluster, device_generation(), _target.exported(), _initiator.connections(self._sessions.values())
+        targets = _target.exported(), _target.mapped()
+        return cluster, device_generation(), targets, _initiator.connections(self._sessions.values())
 
     def _is_settled(self, disk: LocalDisk) -> bool:
         if (session := self._sessions.get(disk.wwid)) is None or disk.node not in self._alive:
@@ -299,9 +300,13 @@ class LocalDisks:
             # The target stays until the disk is back, because initiators give up a session whose target is missing.
             backing.distrust_name(wwid)
             _log.log(NOTICE, "local disk %s has returned as %s", wwid, locate())
-        if not number or number != self._verified.get(wwid) or opened == "":
+        mapped = {initiator for disk, initiator in _target.mapped() if disk == wwid}
+        missing = {each.initiator for each in wanted.admitted} - mapped
+        if not number or (missing and (not mapped or missing & _target.saved_registrants(wwid))):
+            _target.remove_remains(wwid)
+        elif number != self._verified.get(wwid) or opened == "":
             _target.remove_impostor(wwid, locate)
-        elif wanted == self._applied.get(wwid):
+        elif wanted == self._applied.get(wwid) and not missing:
             return
         _target.export(wanted, locate)
         self._applied[wwid], self._verified[wwid] = wanted, _target.exported().get(wwid, 0)

@@ -24,6 +24,7 @@ def kernel(monkeypatch):
     kernel = Mock()
     kernel.device_of.return_value = None
     kernel.exported.return_value, kernel.recorded.return_value, kernel.notes.return_value = {A: 1, W: 1}, set(), {}
+    kernel.mapped.return_value = {(wwid, plan.initiator_of(on("n1"), name)) for wwid in (A, W) for name in ("n1", "n2")}
     kernel.sessions.return_value = {
         wwid: Mock(
             IscsiSession,
@@ -84,6 +85,25 @@ def test_a_target_that_was_recreated_between_two_looks_is_verified_again(kernel)
         kernel.exported.return_value = {W: number}
         look(third)
         assert kernel.remove_impostor.call_count == kernel.export.call_count == checks
+
+
+@pytest.mark.parametrize(("listing", "left"), [("exported", {}), ("exported", {W: 0}), ("mapped", set())])
+def test_a_partly_deleted_target_gets_a_new_backstore_which_restores_the_reservation(kernel, listing, left):
+    look(third := node(kernel, "n3"))
+    getattr(kernel, listing).return_value = left
+    look(third)
+    changes = [name for name, *_ in kernel.method_calls if name in ("export", "remove_remains")]
+    assert changes == ["export", "remove_remains", "export"]
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+@pytest.mark.parametrize(("holder", "rebuilt"), [("n1", True), ("n2", False)])
+def test_a_missing_acl_interrupts_the_others_only_if_it_had_a_registration(kernel, holder, rebuilt, restarted):
+    look(third := node(kernel, "n3"))
+    kernel.mapped().remove((W, plan.initiator_of(on("n1"), "n1")))
+    kernel.saved_registrants.return_value = {plan.initiator_of(on("n1"), holder)}
+    look(node(kernel, "n3") if restarted else third)
+    assert kernel.export.call_count == 2 and kernel.remove_remains.called == rebuilt
 
 
 def test_only_the_hosts_own_targets_are_restored_from_a_saved_configuration():
@@ -151,7 +171,7 @@ def test_a_disk_follows_the_address_of_its_host_but_stays_in_its_network(network
     assert plan.present_address(disk, "heartbeats", [ip_interface(f"{own}/24")]) == expected
 
 
-@pytest.mark.parametrize("change", ["connections", "exported", "generation", "key"])
+@pytest.mark.parametrize("change", ["connections", "exported", "mapped", "generation", "key"])
 def test_settled_disks_are_examined_again_only_after_a_change(kernel, monkeypatch, change):
     monkeypatch.setattr(service, "device_generation", kernel.generation)
     monkeypatch.setattr(service.LocalDisks, "_reconcile", reconcile := Mock(return_value={}))
