@@ -181,7 +181,7 @@ class Nfsd:
             self._write("unlock_ip", address)
 
     def end_grace(self) -> None:
-        """Newer kernels answer EBUSY if the grace period has ended by itself, which can happen at any moment."""
+        """Newer kernels answer EBUSY if the grace period has already ended, which can happen at any moment."""
         try:
             self._write("v4_end_grace", "Y")
         except OSError as error:
