@@ -117,7 +117,7 @@ exportfs -o rw,sync,fsid=0,no_subtree_check,no_root_squash "$3:/mnt/plain/export
 systemd-run --quiet --unit=plain-nfsdcld --property=Type=forking nfsdcld
 systemd-run --quiet --unit=plain-mountd --property=Type=forking rpc.mountd --no-nfs-version 2 --no-nfs-version 3
 rpc.nfsd --no-nfs-version 3 8
-grep -q Y /proc/fs/nfsd/v4_end_grace || echo Y > /proc/fs/nfsd/v4_end_grace
+echo Y > /proc/fs/nfsd/v4_end_grace || grep -q Y /proc/fs/nfsd/v4_end_grace
 """
 
 
