@@ -286,7 +286,7 @@ def soak(
 def as_text(result: SoakResult) -> str:
     """The last lines: what was done, and where to look if it failed."""
     faults = ", ".join(f"{kind} {number}" for kind, number in sorted(result.faults.items()))
-    passed = "no round was invalid" if result.unknown else "nothing lost, every round healed by itself"
+    passed = "no round was invalid" if result.unknown else "nothing lost, every round healed automatically"
     end = f"FAILED, see {result.evidence}" if result.failed else passed
     rounds = f"{result.rounds} rounds in {result.hours:.2f} h, {result.unknown} unknown"
     return f"{faults}\nseed {result.soak}: {rounds}: {end}"
