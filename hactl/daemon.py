@@ -69,9 +69,9 @@ from hactl.volume.record import Records
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.io_timeouts import disk_slack_ms
-from hactl.volume.storage.legs._abort import undo_interrupted_aborts
 from hactl.volume.storage.local_disks._backing import Backing
 from hactl.volume.storage.local_disks.service import ADDRESSES_S, LocalDisks
+from hactl.volume.storage.mirror._abort import undo_interrupted_aborts
 from hactl.volume.timeline import HostClock
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, Clients, agents
 from hactl.volume.upkeep.nvme_notices import NvmeNotices

@@ -29,9 +29,9 @@ PURE_HACTL = (
     "storage_checks/preflight", "volume/steps/full_pool",
     "volume/health/reach", "volume/storage/sets",
     "storage_checks/keys", "volume/offline/rules", "volume/offline/import_rules", "volume/settings",
-    "storage_checks/local_disks/paths", "volume/storage/legs/deadline", "volume/storage/legs/retries",
+    "storage_checks/local_disks/paths", "volume/storage/mirror/deadline", "volume/storage/mirror/retries",
     "volume/state_machine", "volume/storage/erasure/rules", "api/storage_status", "volume/changes/next_step",
-    "config/storage_orders", "volume/offline/leg_choice", "config/editable", "cluster/config_changes/progress",
+    "config/storage_orders", "volume/storage/mirror/leg_choice", "config/editable", "cluster/config_changes/progress",
 )  # fmt: skip
 
 

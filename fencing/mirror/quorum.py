@@ -11,7 +11,7 @@ Rules:
   Q3. A write is acknowledged only when it is on every leg that is complete in the last committed label, or in any
       proposed after that. The kernel holds back a write that fails on one leg (`fs/mount/mirror/_device.py`). It is
       released, and the I/O of a late leg is aborted, only when a label without that leg is committed
-      (`hactl/volume/storage/keeper.py`).
+      (`hactl/volume/storage/mirror/keeper.py`).
   Q4. A leg is proposed as complete only while it gets every write, and has all earlier ones on its medium.
   Q5. One vote is added or removed at a time, and only after the label before it is committed. A replacement shares
       the vote of the member that it replaces, so that the loss of one host or array never costs half of the votes.

@@ -23,13 +23,13 @@ from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.codec import convert
 from hactl.protocol.volumes import SnapshotRow
-from hactl.volume.changes import mirror_rules
 from hactl.volume.changes.interface import OLDER_RELEASE
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import changed_label, with_settings
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
+from hactl.volume.storage.mirror import change_rules
 from hactl.volume.upkeep import chores
 
 _log = logging.getLogger(__name__)
@@ -167,9 +167,9 @@ async def _refuse_growth_with_errors(volume: LocalVolume) -> None:
 
 async def _tune_mirror(volume: LocalVolume, request: changes.TuneMirror) -> None:
     label = volume.storage.disk.label or volume.label
-    if (needed := mirror_rules.tuned(request, label).format) > label.format and not volume.node.all_read_labels(needed):
+    if (needed := change_rules.tuned(request, label).format) > label.format and not volume.node.all_read_labels(needed):
         raise RequestRefused(OLDER_RELEASE)
-    await volume.changes.update_label(partial(mirror_rules.tuned, request))
+    await volume.changes.update_label(partial(change_rules.tuned, request))
 
 
 async def _change_luns(volume: LocalVolume, request: changes.LunRequest) -> None:

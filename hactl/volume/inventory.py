@@ -25,7 +25,7 @@ from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import HOLDING, GateExpired, VolumePhase
 from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.disks import Disks
-from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.upkeep.lookout import Lookout
 from hactl.volume.upkeep.mirror import KeeperLoops

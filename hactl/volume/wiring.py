@@ -29,7 +29,7 @@ from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.io_timeouts import disk_slack_ms
 from hactl.volume.storage.local_disks._write_cache import always_flush
-from hactl.volume.storage.mirrored import MirroredDisk, MirrorStorage, device_of
+from hactl.volume.storage.mirror.disk import MirroredDisk, MirrorStorage, device_of
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import Timeline
 

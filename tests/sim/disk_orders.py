@@ -21,8 +21,8 @@ from hactl.config.storage_orders import pending_orders, storage_of
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import LunEdit, LunLayout
 from hactl.protocol.luns import ChangeStorage
-from hactl.volume.changes import mirror_rules
 from hactl.volume.changes.next_step import BeginChange, CloseOrder, EndOrder, MoveForChange, next_step
+from hactl.volume.storage.mirror import change_rules
 from tests.hactl.cluster import examples
 
 from . import local_disks
@@ -159,7 +159,7 @@ class World(local_disks.World):
         edit, label = LunEdit(joins=tuple(new)[:1], witness="".join([*new][1:]), leaves=leaves), self.primary()[1]
         if label is None:
             raise RequestRefused("it is not served")
-        mirror_rules.require_possible(label, edit.new, leaves)
+        change_rules.require_possible(label, edit.new, leaves)
         request = ChangeStorage(volume="v1", joins=edit.joins, witness=edit.witness, leaves=leaves, before=label.wwids)
         addresses = dict.fromkeys(new, "192.0.2.9")
         self.issue(storage_directives(replace(request, hosts=new, addresses=addresses), self.facts()))
@@ -171,7 +171,7 @@ class World(local_disks.World):
 
     def cancel(self):
         def cancelled(label):
-            after = mirror_rules.cancelled(label) if len(label.wwids) > 1 else label
+            after = change_rules.cancelled(label) if len(label.wwids) > 1 else label
             return set_change.announced(after, set(label.wwids) - set(after.wwids))
 
         self.order_the_rest()
@@ -213,7 +213,7 @@ class World(local_disks.World):
 
     def _begin(self, edit, serial):
         def plan(label):
-            mirror_rules.require_possible(label, edit.new, edit.leaves)
+            change_rules.require_possible(label, edit.new, edit.leaves)
             witnesses = members.having(label, WITNESS)
             kinds = {wwid: WITNESS if wwid == edit.witness or edit.leaves in witnesses else BLANK for wwid in edit.new}
             leaving = {edit.leaves, *(() if edit.new else witnesses)} - {""}

@@ -29,8 +29,8 @@ from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts
 from fencing.model import Identity
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from fencing.testing.faulty import Fault, faulty_lun
-from hactl.volume.offline import leg_choice
-from hactl.volume.storage.keeper import MirrorKeeper
+from hactl.volume.storage.mirror import leg_choice
+from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from tests.fencing.conftest import CLUSTER, label_for
 
 from .mirror_kernel import CHUNKS, FREE, Array, Kernel, Lock, pause

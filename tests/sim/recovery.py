@@ -19,8 +19,8 @@ from fencing.testing.fake import fake_lun
 from fs.mount.mirror.model import CLEAR_S
 from hactl.cli.disks.local import disk_of
 from hactl.errors import HaError
-from hactl.volume.offline import leg_choice
 from hactl.volume.offline.rules import refuse_servable
+from hactl.volume.storage.mirror import leg_choice
 from tests.hactl.cluster.test_copies import status
 
 from . import disk_orders

@@ -8,7 +8,7 @@ from fencing.errors import NotDelivered
 from fencing.mirror import members
 from fencing.mirror.quorum import MirrorHandle
 from fencing.port import Lun
-from hactl.volume.storage.keeper import FAILED, MirrorKeeper
+from hactl.volume.storage.mirror.keeper import FAILED, MirrorKeeper
 
 from .mirror import STEP_S, World, run_seed
 from .mirror_kernel import BadBlocks, Kernel

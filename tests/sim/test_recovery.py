@@ -8,7 +8,7 @@ from fencing.mirror import members
 from fs.mount.mirror.model import CLEAR_S
 from hactl.api.storage_status import disks
 from hactl.config.storage_orders import pending_orders
-from hactl.volume.storage.keeper import PULSE_S
+from hactl.volume.storage.mirror.keeper import PULSE_S
 
 from . import recovery
 from .recovery import World, run_seed

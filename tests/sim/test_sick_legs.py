@@ -8,7 +8,7 @@ import pytest
 
 from fencing.mirror import members
 from fencing.mirror.quorum import Restored, read_majority
-from hactl.volume.storage.legs import retries
+from hactl.volume.storage.mirror import retries
 
 from .mirror import World
 from .mirror_kernel import FREE

@@ -26,10 +26,10 @@ from hactl.protocol.placement import StartVolume, StopVolume
 from hactl.protocol.status import ClusterStatus, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks
 from hactl.storage_checks.fitness import refuse_new_risks
-from hactl.volume.offline import leg_choice
 from hactl.volume.offline.disks import label_on, named_wwid, seen_luns, wwid_or_name
 from hactl.volume.offline.recovery import Cancellation, ForcedLeg, LostLunReplacement, MirrorRemains
 from hactl.volume.offline.rules import MISSING_REPORT_HINT, refuse_servable, refuse_startable, remedy_for_lost_luns
+from hactl.volume.storage.mirror import leg_choice
 
 STEP_S = 120.0
 REPORTS_S = 30.0

@@ -18,7 +18,7 @@ from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import LunEdit
 from hactl.protocol.luns import CheckedLuns
 from hactl.volume.changes.interface import LunChanges
-from hactl.volume.changes.mirror_rules import withdrawn_voters
+from hactl.volume.storage.mirror.change_rules import withdrawn_voters
 
 
 async def check_luns(changes: LunChanges, edit: LunEdit) -> CheckedLuns:

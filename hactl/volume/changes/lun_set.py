@@ -22,8 +22,8 @@ from hactl.errors import RequestRefused
 from hactl.protocol.changes import AddLeg, LunEdit, LunRequest, RemoveLeg
 from hactl.volume.changes.interface import OLDER_RELEASE, size_if_empty
 from hactl.volume.changes.mirror import LegChanges
-from hactl.volume.changes.mirror_rules import under_way
 from hactl.volume.storage.fenced_disk import HandleLost
+from hactl.volume.storage.mirror.change_rules import under_way
 
 LUN_BYTES_MIN = 20 * MIB
 

@@ -17,19 +17,19 @@ from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import AddLeg, ChangeLuns, Compared, LegRepair, LunEdit, LunRequest, ZeroBlocks
 from hactl.protocol.codec import convert
-from hactl.volume.changes import mirror_rules
 from hactl.volume.changes.interface import LunChanges, size_if_empty
-from hactl.volume.storage.mirrored import MirrorStorage
+from hactl.volume.storage.mirror import change_rules
+from hactl.volume.storage.mirror.disk import MirrorStorage
 
 
 class LegChanges(LunChanges):
     """The steps that the owner of a mirror shares with the owner of a single LUN that becomes a mirror."""
 
     def require_possible(self, label: Label, edit: LunEdit) -> None:
-        mirror_rules.require_possible(label, edit.new, edit.leaves)
+        change_rules.require_possible(label, edit.new, edit.leaves)
 
     def growth_blocker(self, label: Label) -> str | None:
-        return None if self.storage.fits(label) else mirror_rules.under_way(label.volume)
+        return None if self.storage.fits(label) else change_rules.under_way(label.volume)
 
     async def _change_legs(self, new_legs: Sequence[str], *, witness: str = "", old: str = "") -> Label:
         """Names the LUNs that join or leave a mirror, or make the volume one."""
@@ -39,7 +39,7 @@ class LegChanges(LunChanges):
                 return label  # The change was begun before, or is done.
             if self.needs_move():
                 raise RequestRefused(f"an earlier change is waiting for a move: run `hactl volume move {label.volume}`")
-            mirror_rules.require_possible(label, joins, old)
+            change_rules.require_possible(label, joins, old)
             source = min(members.having(label, COMPLETE))
             self._require_seen((source, *joins))
             first, witnesses, new = self.listed()[source], members.having(label, WITNESS), {}
@@ -62,8 +62,8 @@ class LegChanges(LunChanges):
 
         def cancelled(label: Label) -> Label:
             """It gets the keeper's newest label, because a copy may have ended just now."""
-            new.extend(mirror_rules.withdrawn(label))
-            after = mirror_rules.cancelled(label)
+            new.extend(change_rules.withdrawn(label))
+            after = change_rules.cancelled(label)
             return set_change.announced(after, set(label.wwids) - set(after.wwids) if reserved else set())
 
         await self.update_label(cancelled)
@@ -91,14 +91,14 @@ class MirrorChanges(LegChanges):
         """The label gets the new size first. The keeper then extends the mirror to that size."""
         async with self._one_at_a_time:
             disk, label = self.storage.disk, label_of(self._handle())
-            mirror_rules.require_complete(label)
+            change_rules.require_complete(label)
             self._require_seen(legs := sorted(members.legs(label)))
             sizes = {wwid: await asyncio.to_thread(_measure, self.listed()[wwid]) for wwid in legs}
-            if mirror_rules.grown(sizes, label).data_bytes > label.data_bytes:
+            if change_rules.grown(sizes, label).data_bytes > label.data_bytes:
                 await self.executor.on_service(lambda _: disk.comparisons.make_way())
                 if not disk.device.idle():
-                    raise RequestRefused(mirror_rules.busy(label.volume))
-                await self.update_label(partial(mirror_rules.grown, sizes))
+                    raise RequestRefused(change_rules.busy(label.volume))
+                await self.update_label(partial(change_rules.grown, sizes))
             label = label_of(self._handle())
             await self._extend_legs(label, set(legs))
             await self.executor.on_service(lambda _: disk.keeper.tend())
@@ -111,9 +111,9 @@ class MirrorChanges(LegChanges):
 
         def start() -> None:
             if not disk.device.comparison().running:
-                mirror_rules.require_complete(label_of(self._handle()))
+                change_rules.require_complete(label_of(self._handle()))
                 if not disk.device.idle():
-                    raise RequestRefused(mirror_rules.busy(disk.volume))
+                    raise RequestRefused(change_rules.busy(disk.volume))
             disk.comparisons.request()
 
         if action == "start":  # This thread also runs the keeper's changes of the array.
@@ -157,6 +157,6 @@ class MirrorChanges(LegChanges):
                 self._extended = wanted if current == legs else None
 
 
-def _measure(device: str) -> mirror_rules.LegSize:
+def _measure(device: str) -> change_rules.LegSize:
     ask_for_size(device)
-    return mirror_rules.LegSize(disk_bytes=size_bytes(device), data_bytes=room_bytes(device) & -MIB)
+    return change_rules.LegSize(disk_bytes=size_bytes(device), data_bytes=room_bytes(device) & -MIB)

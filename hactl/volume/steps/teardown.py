@@ -23,7 +23,7 @@ from fs.mount.mirror.model import LegCondition
 from hactl.config.installation import host_shuts_down
 from hactl.config.settings import Paths
 from hactl.volume.record import Records
-from hactl.volume.storage.mirrored import device_of
+from hactl.volume.storage.mirror.disk import device_of
 
 ORDERLY_S = 10.0
 FORCED_S = 15.0

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 from fs.mount._file_system import DeviceWatch
-from hactl.volume.storage.legs.deadline import IDLE_SAMPLE_S
+from hactl.volume.storage.mirror.deadline import IDLE_SAMPLE_S
 
 
 class Lookout:

@@ -12,8 +12,8 @@ from fencing.errors import LostRace
 from fencing.mirror import members
 from hactl.volume.local import NodeContext
 from hactl.volume.steps.executor import Executor
-from hactl.volume.storage.keeper import MirrorKeeper
-from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.storage.mirror.disk import MirroredDisk
+from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from hactl.volume.upkeep.lookout import Lookout
 
 T = TypeVar("T")

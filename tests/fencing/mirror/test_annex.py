@@ -12,8 +12,8 @@ from fencing.mirror.annex import Annex, Branch, LegFault
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.cluster.messages import ORDER_NONE
 from hactl.errors import RequestRefused
-from hactl.volume.changes import mirror_rules
 from hactl.volume.record import Held, Records
+from hactl.volume.storage.mirror import change_rules
 
 from .test_members import mirror
 
@@ -57,11 +57,11 @@ def test_the_majorities_of_successive_labels_meet_whatever_is_replaced_or_cancel
         before, old, kind = label, random.choice(label.wwids), random.random()
         try:
             if kind < 0.2 and len(label.wwids) < 6:
-                mirror_rules.require_possible(label, [f"n{number}"], old)
+                change_rules.require_possible(label, [f"n{number}"], old)
                 new = MirrorMember(9, BLANK if old in members.legs(label) else WITNESS)
                 label = members.planned(label, {f"n{number}": new}, [old])
             elif kind < 0.3:
-                label = mirror_rules.cancelled(label)
+                label = change_rules.cancelled(label)
             elif kind < 0.4:
                 label = members.changed(label, members.legs(label) - {*label.joining, *label.leaving}, state=COMPLETE)
             else:

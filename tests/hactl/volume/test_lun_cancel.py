@@ -20,7 +20,8 @@ from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Crash
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import Cancelled
-from hactl.volume.changes import lun_set, mirror_rules
+from hactl.volume.changes import lun_set
+from hactl.volume.storage.mirror import change_rules
 from tests.fencing.conftest import label_for
 from tests.hactl.volume.test_lun_change import (
     NEW,
@@ -192,9 +193,9 @@ WHOLE = {"a": "complete", "b": "complete", "w": "witness"}
     ],
 )
 def test_a_mirror_keeps_the_luns_that_it_had(label: Label, wwids: str, leaving: str) -> None:
-    after = mirror_rules.cancelled(label)
+    after = change_rules.cancelled(label)
     assert (after.wwids, after.joining, after.leaving) == (tuple(wwids), (), tuple(leaving))
-    assert mirror_rules.cancelled(after) == after and bool(after.stack) is (len(wwids) > 1)
+    assert change_rules.cancelled(after) == after and bool(after.stack) is (len(wwids) > 1)
 
 
 @pytest.mark.parametrize(
@@ -207,4 +208,4 @@ def test_a_mirror_keeps_the_luns_that_it_had(label: Label, wwids: str, leaving: 
 )
 def test_what_a_mirror_cannot_take_back_is_refused(label: Label, why: str) -> None:
     with pytest.raises(RequestRefused, match=why):
-        mirror_rules.cancelled(label)
+        change_rules.cancelled(label)

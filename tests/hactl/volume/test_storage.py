@@ -21,8 +21,9 @@ from hactl.cluster.messages import ORDER_NONE
 from hactl.errors import RequestRefused
 from hactl.protocol import changes
 from hactl.volume import admin
-from hactl.volume.changes import interface, mirror, mirror_rules
+from hactl.volume.changes import interface, mirror
 from hactl.volume.local import LocalVolume
+from hactl.volume.storage.mirror import change_rules
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.wiring import make_volume
 from nodewatch.config.timing import Timing
@@ -145,7 +146,7 @@ def test_a_new_leg_with_a_vote_is_named_before_a_cancellation_removes_it():
     begun = members.planned(MIRROR, {"c": MirrorMember(SIZE, BLANK)}, {"b"})
     lvm = replace(label_for("a", "b"), stack="lvm", leaving=("b",))
     labels = begun, replace(begun, joining=()), lvm
-    assert [mirror_rules.withdrawn_voters(label) for label in labels] == [(), ("c",), ()]
+    assert [change_rules.withdrawn_voters(label) for label in labels] == [(), ("c",), ()]
 
 
 def test_only_a_mirror_can_be_tuned() -> None:
@@ -170,16 +171,16 @@ def test_a_comparison_needs_a_mirror_and_a_known_action(label: Label, action: st
         owned(label, changes.CompareLegs(volume="v1", compare=action))
 
 
-def leg_sizes(**sizes: int) -> dict[str, mirror_rules.LegSize]:
-    return {wwid: mirror_rules.LegSize(disk_bytes=size, data_bytes=size - SIZE + 9) for wwid, size in sizes.items()}
+def leg_sizes(**sizes: int) -> dict[str, change_rules.LegSize]:
+    return {wwid: change_rules.LegSize(disk_bytes=size, data_bytes=size - SIZE + 9) for wwid, size in sizes.items()}
 
 
 def test_a_mirror_grows_to_its_smaller_leg_once() -> None:
     sizes = leg_sizes(a=3 * SIZE, b=2 * SIZE)
-    label = mirror_rules.grown(sizes, MIRROR)
+    label = change_rules.grown(sizes, MIRROR)
     assert (label.data_bytes, label.sizes) == (SIZE + 9, (3 * SIZE, 2 * SIZE, SIZE))
-    assert mirror_rules.grown(sizes, label) is label
-    assert mirror_rules.grown(leg_sizes(a=SIZE, b=SIZE), MIRROR) is MIRROR
+    assert change_rules.grown(sizes, label) is label
+    assert change_rules.grown(leg_sizes(a=SIZE, b=SIZE), MIRROR) is MIRROR
 
 
 @pytest.mark.parametrize(
@@ -193,7 +194,7 @@ def test_a_mirror_grows_to_its_smaller_leg_once() -> None:
 )
 def test_a_mirror_that_cannot_grow_says_why(label: Label, size_of_b: int, reason: str) -> None:
     with pytest.raises(RequestRefused, match=reason):
-        mirror_rules.grown(leg_sizes(a=501 << 40, b=size_of_b), label)
+        change_rules.grown(leg_sizes(a=501 << 40, b=size_of_b), label)
 
 
 def test_a_mirror_is_mounted_through_its_own_device() -> None:

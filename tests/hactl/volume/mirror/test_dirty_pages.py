@@ -3,7 +3,7 @@
 from functools import partial
 from unittest.mock import Mock
 
-from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.storage.mirror.disk import MirroredDisk
 
 
 def test_dirty_pages_are_limited_once_for_each_assembly():

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from hactl.volume.storage.fenced_disk import HandleLost
-from hactl.volume.storage.mirrored import MirroredDisk
+from hactl.volume.storage.mirror.disk import MirroredDisk
 
 
 class Node:

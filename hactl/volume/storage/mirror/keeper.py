@@ -20,9 +20,9 @@ from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror.model import CopyProgress, LegCondition
 from hactl.cluster.messages import LegTrouble
 from hactl.protocol.status import LegAction
-from hactl.volume.storage.legs import retries
-from hactl.volume.storage.legs.deadline import LegDeadlines
-from hactl.volume.storage.legs.rescue import Rescue
+from hactl.volume.storage.mirror import retries
+from hactl.volume.storage.mirror.deadline import LegDeadlines
+from hactl.volume.storage.mirror.rescue import Rescue
 
 WORKING, SYNCED, FAILED, CUT = LegCondition
 PULSE_S = 5.0

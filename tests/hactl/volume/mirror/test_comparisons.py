@@ -7,7 +7,7 @@ import pytest
 
 from fencing.mirror import members
 from fs.mount.mirror.model import Comparison
-from hactl.volume.storage.legs.comparisons import DAY_S, Comparisons
+from hactl.volume.storage.mirror.comparisons import DAY_S, Comparisons
 from tests.fencing.mirror.test_members import mirror
 
 

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 import pytest
 
 from fs.mount.mirror.model import Searched
-from hactl.volume.storage.legs.rescue import Rescue
+from hactl.volume.storage.mirror.rescue import Rescue
 
 
 def test_the_limit_of_a_copy_is_lifted_although_md_refuses_that_once():

@@ -7,7 +7,7 @@ import pytest
 from fencing.mirror import members
 from fencing.mirror.annex import Annex, Branch
 from fencing.mirror.members import BLANK, COMPLETE, COPYING, STALE, WITNESS
-from hactl.volume.offline import leg_choice
+from hactl.volume.storage.mirror import leg_choice
 from tests.hactl.volume.test_offline import mirror
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from fs.mount.mirror.model import LegIo
-from hactl.volume.storage.legs.deadline import LegDeadlines
+from hactl.volume.storage.mirror.deadline import LegDeadlines
 
 
 def disk(depth, latency_s, size=4096):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from fencing.label import Label
 from fencing.mirror import members
 from fs.mount.mirror.model import Comparison
-from hactl.volume.storage.keeper import MirrorKeeper
+from hactl.volume.storage.mirror.keeper import MirrorKeeper
 
 DAY_S = 86400
 REST_S = 3.0

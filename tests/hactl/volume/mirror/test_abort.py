@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from hactl.volume.storage.legs import _abort
 from hactl.volume.storage.local_disks import _initiator
+from hactl.volume.storage.mirror import _abort
 
 
 @pytest.fixture

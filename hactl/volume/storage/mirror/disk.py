@@ -34,12 +34,12 @@ from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
-from hactl.volume.storage.keeper import MirrorKeeper
 from hactl.volume.storage.kinds import MIRRORED
-from hactl.volume.storage.legs._abort import abort_io
-from hactl.volume.storage.legs.comparisons import Comparisons
 from hactl.volume.storage.local_disks._target import await_closed_sessions
 from hactl.volume.storage.local_disks._write_cache import always_flush, drops_flushes
+from hactl.volume.storage.mirror._abort import abort_io
+from hactl.volume.storage.mirror.comparisons import Comparisons
+from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from hactl.volume.storage.sets import LunSet
 from nodewatch._host import NOTICE
 
