@@ -20,6 +20,8 @@ Rules:
   Q8. A copy to a leg begins only when its storage has ended all writes that an owner has given up (`writes_ended`).
   Q9. Each label names the history that led to it, and the last known commit. A new owner and a dropped leg begin a new
       branch. A leg with a commit that the owner's history lacks is neither fenced nor written without an order.
+  Q10. A label that drops a complete leg goes to a leg that stays complete BEFORE any other member gets it. Otherwise
+      a leg that was only disconnected and the witness could leave a dead disk as the only complete one.
 
 Proof. Any two majorities share a member, also across one change of votes (Q5). So once a taker has fenced a majority,
 the old owner can commit nothing more, and the taker reads its last committed label or a later proposal (Q1, Q6). By Q3
@@ -50,7 +52,8 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Protocol, TypeVar
+from functools import partial
+from typing import NamedTuple, Protocol, TypeVar
 
 from fencing.acquisition import handle as handles
 from fencing.acquisition.acquire import Contest, Intent, Settle, survey_state
@@ -172,16 +175,29 @@ class MirrorPorts:
     """Waits for the commands of closed sessions, which a PREEMPT AND ABORT on LIO does not end."""
 
 
+class Taken(NamedTuple):
+    """A label that was read back from a member, and the time at which its write began."""
+
+    label: Label
+    began_s: float
+
+
 @dataclass(slots=True, kw_only=True, eq=False)
 class MirrorHandle(Handle):
-    """`label` is the last committed one. One thread may `verify` while another one commits."""
+    """`label` is the last committed one. One thread may `verify` while another one commits.
+
+    A slow member finishes its write after the commit has returned, so each write records its own result."""
 
     luns: tuple[Lun, ...] = ()
     label: Label | None = None
     ports: MirrorPorts
     proposed: Label
-    current: frozenset[str] = frozenset()
-    """Who has the last proposal."""
+    taken: dict[str, Taken] = field(default_factory=dict)
+    """The last label that each member has taken from this handle."""
+    proven_s: Mapping[str, float] = field(default_factory=dict)
+    """The committed label exposes a member that is restored to a moment before this time."""
+    refusing: frozenset[str] = frozenset()
+    """Who answered the last commit with an error."""
     answering: frozenset[str] = frozenset()
     failing: frozenset[str] = frozenset()
     """Who answered the last `verify`: well, or with an error."""
@@ -193,7 +209,18 @@ class MirrorHandle(Handle):
     _branched: bool = False
     _fenced: dict[str, float] = field(default_factory=dict)
     """From when on no write of an earlier owner can land there."""
-    _restored: frozenset[str] = frozenset()
+    _results: dict[str, Label] = field(default_factory=dict)
+    """The writes that have succeeded since the last proposal."""
+    _writing: set[str] = field(default_factory=set)
+    _restored: set[str] = field(default_factory=set)
+    _trusted: frozenset[str] = frozenset()
+    """The legs that Q10 applies to. The survivors of a takeover have only just answered, so it has none."""
+
+    @property
+    def current(self) -> frozenset[str]:
+        """The members that have taken the last proposal, or have since taken one that differs only by its pulse."""
+        label, results = self.proposed, self._results.copy()
+        return frozenset(wwid for wwid, own in results.items() if own is label or members.is_pulse(own, label))
 
     @classmethod
     def acquire(cls, known: Label, ports: MirrorPorts, *, floor: int, intent: Intent, settle: Settle) -> MirrorHandle:
@@ -228,6 +255,7 @@ class MirrorHandle(Handle):
 
         ask_majority(self.ports.ask, self.proposed, self.proposed.wwids, find)
         self.verify()
+        self._trusted = frozenset(members.legs(self.proposed))
         self.commit(self.proposed)
 
     def verify(self) -> None:
@@ -243,31 +271,46 @@ class MirrorHandle(Handle):
     def commit(self, label: Label) -> Label:
         """`label` is made from `proposed`. NoMajority: it stays proposed, and the next owner may find it."""
         self._end_if_lost({})
-        label = members.changed(label, self.current, seen=self.proposed.seq)
-        label = replace(members.forgetting(label, self._restored), seq=self.proposed.seq + 1)
+        taken, restored = self.taken.copy(), self._restored.copy()
+        for seq in {own.label.seq for own in taken.values()}:
+            label = members.changed(label, [wwid for wwid, own in taken.items() if own.label.seq == seq], seen=seq)
+        label = replace(members.forgetting(label, restored), seq=self.proposed.seq + 1)
         label = self._continuing_history(label)
         self.ports.record(label)
         self._branched = True
+        self._restored -= restored
         for wwid in set(self.proposed.wwids) - set(label.wwids):
             self._fenced.pop(wwid, None)
             self.diverged.pop(wwid, None)
-        self.proposed, self.current = label, frozenset()
-
-        def have(answers: Mapping[str, bool]) -> frozenset[str]:
-            return frozenset(wwid for wwid, written in answers.items() if written)
-
-        answers, errors = self.ports.ask(
-            Lane.LABELS,
-            self._usable(),
-            lambda lun: self._write(lun, label),
-            lambda some: members.is_majority(label, have(some)),
-        )
-        self.current, self._restored = have(answers), frozenset(answers) - have(answers)
-        self._end_if_lost(errors)
-        if not members.is_majority(label, self.current):
-            _require(label, self.current, errors)
-        self.label = label
+            self.taken.pop(wwid, None)
+        self.proposed = label
+        self._results.clear()
+        self._distribute(label)
+        self.label, self._trusted = label, frozenset(members.having(label, COMPLETE))
+        self.proven_s = {wwid: own.began_s for wwid, own in taken.items()}
         return label
+
+    def _distribute(self, label: Label) -> None:
+        """Q10 and Q2."""
+        written, errors = set[str](), dict[str, Exception]()
+
+        def write(wwids: set[str], is_enough: Callable[[set[str]], bool]) -> bool:
+            def have(answers: Mapping[str, bool]) -> set[str]:
+                return written | {wwid for wwid, has_it in answers.items() if has_it}
+
+            task = partial(self._write, label)
+            answers, failed = self.ports.ask(Lane.LABELS, wwids, task, lambda so_far: is_enough(have(so_far)))
+            written.update(have(answers))
+            errors.update(failed)
+            self.refusing = frozenset(errors)
+            self._end_if_lost(errors)
+            return is_enough(written)
+
+        complete = members.having(label, COMPLETE)
+        if self.drops_a_leg(label) and not write(self._usable() & complete, bool):
+            raise NoMajority(f"its last complete leg {min(complete)} takes no label", device=label.volume)
+        if not write(self._usable() - written, partial(members.is_majority, label)):
+            _require(label, written, errors)
 
     def _continuing_history(self, label: Label) -> Label:
         """Q9."""
@@ -296,6 +339,14 @@ class MirrorHandle(Handle):
     def behind(self) -> set[str]:
         """Returns the members that could be given the label, and do not have it."""
         return self._usable() & self.answering - self.current
+
+    def is_writing(self, wwid: str) -> bool:
+        return wwid in self._writing
+
+    def drops_a_leg(self, label: Label) -> bool:
+        """Returns whether Q10 applies to this label."""
+        complete = members.having(label, COMPLETE)
+        return bool(complete and self._trusted - complete)
 
     def _usable(self) -> set[str]:
         now_s = self.ports.clock()
@@ -354,15 +405,23 @@ class MirrorHandle(Handle):
         if verdict.strangers:
             handles.expel(one)
 
-    def _write(self, lun: Lun, label: Label) -> bool:
+    def _write(self, label: Label, lun: Lun) -> bool:
         """False: the member went back. Its label shows that until a committed one does."""
-        own = read_label(lun, label)
-        if own and own.epoch > self.epoch:
-            raise LostRace(f"its label has epoch {own.epoch}", device=lun.wwid)
-        if own and self._is_protected(lun.wwid, own):
-            raise LostRace("its label has commits that this node does not know", device=lun.wwid)
-        if own and any(members.went_back(each, lun.wwid, own) for each in (label, self.label or label)):
-            return False
-        for slot in range(COPIES):
-            handles.write_copy(lun, label, slot)
-        return True
+        wwid, began_s = lun.wwid, self.ports.clock()
+        self._writing.add(wwid)
+        try:
+            own = read_label(lun, label)
+            if own and own.epoch > self.epoch:
+                raise LostRace(f"its label has epoch {own.epoch}", device=wwid)
+            if own and self._is_protected(wwid, own):
+                raise LostRace("its label has commits that this node does not know", device=wwid)
+            if own and any(members.went_back(each, wwid, own) for each in (label, self.label or label)):
+                self.taken.pop(wwid, None)
+                self._restored.add(wwid)
+                return False
+            for slot in range(COPIES):
+                handles.write_copy(lun, label, slot)
+            self.taken[wwid], self._results[wwid] = Taken(label, began_s), label
+            return True
+        finally:
+            self._writing.discard(wwid)
