@@ -162,7 +162,7 @@ def format_volume(
                 states = {legs[0]: members.COMPLETE, legs[1]: second, witness: members.WITNESS}
                 all_of = {lun.wwid: MirrorMember(lun.size_bytes(), states[device]) for device, lun in disks}
                 label = members.with_members(label, all_of, data_bytes=room)
-                label = members.noted(label, unequal_from=int(both_legs is not None))
+                label = members.noted(label, unequal_from=int(both_legs is not None), compare_from=0)
             elif new.fstype != WITNESS_FS:
                 _make_file_system([device for device, _ in disks], label, join, mkfs, say)
             # nobody takes a volume that is stopped, while only some of the labels are written

@@ -71,7 +71,7 @@ from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.io_timeouts import disk_slack_ms
 from hactl.volume.storage.local_disks._backing import Backing
 from hactl.volume.storage.local_disks.service import ADDRESSES_S, LocalDisks
-from hactl.volume.storage.mirror._abort import undo_interrupted_aborts
+from hactl.volume.storage.mirror._timeouts import restore_timeouts
 from hactl.volume.timeline import HostClock
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, Clients, agents
 from hactl.volume.upkeep.nvme_notices import NvmeNotices
@@ -468,7 +468,7 @@ def main() -> None:
     logging.getLogger("hactl").addHandler(recent_log := RecentLog())
     extend_priority_to_session()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    undo_interrupted_aborts()
+    restore_timeouts()
     RawDisk.around_io = own_io
     gc.collect()
     gc.freeze()  # else a full collection walks all modules, for tens of milliseconds, also in a takeover

@@ -50,6 +50,17 @@ class Annex:
     scheduled_from_unix_s: int = 0
     compared_unix_s: int = 0
     differing_bytes: int = 0
+    differing_at: tuple[int, ...] = ()
+    """Some of the blocks that differ, in bytes."""
+    suspect: tuple[str, ...] = ()
+    """While the legs differ: the leg that is not read, and the reason."""
+    compare_from: int = 1
+    """A comparison is due from this byte on. 0 means that none is. Releases up to 0.4.0 did not verify their copies
+    and drop this field, so its default makes the next owner compare everything."""
+    returned_unix_s: Mapping[str, int] = field(default_factory=dict)
+    """When each leg came back without proof of its continuity, since the legs were last known to be equal."""
+    unverified: tuple[tuple[int, int], ...] = ()
+    """The ranges of bytes that md may have counted as copied, although hactld has not verified them."""
 
     def token_at(self, seq: int) -> str | None:
         """Returns None if the history does not reach back that far."""
@@ -75,6 +86,7 @@ class Annex:
 
 EMPTY = Annex()
 _NUMBERS = [each.name for each in fields(Annex) if each.type == "int"]
+_SINCE_0_4_1 = {"differing_at": (), "suspect": (), "compare_from": 1, "returned_unix_s": {}, "unverified": ()}
 
 
 def to_json(annex: Annex) -> str:
@@ -84,7 +96,7 @@ def to_json(annex: Annex) -> str:
 def from_json(text: str | bytes) -> Annex:
     """Unknown fields are ignored, and an invalid annex is empty."""
     try:
-        found = json.loads(text)
+        found = _SINCE_0_4_1 | json.loads(text)
         return Annex(
             history=tuple(Branch(int(seq), str(token)) for seq, token in found["history"]),
             data_unix_s={wwid: int(unix_s) for wwid, unix_s in found["data_unix_s"].items()},
@@ -93,6 +105,10 @@ def from_json(text: str | bytes) -> Annex:
                 wwid: LegFault(int(failures), str(reason), int(unix_s), bool(out))
                 for wwid, (failures, reason, unix_s, out) in found["faults"].items()
             },
+            differing_at=tuple(map(int, found["differing_at"])),
+            suspect=tuple(map(str, found["suspect"])),
+            returned_unix_s={wwid: int(unix_s) for wwid, unix_s in found["returned_unix_s"].items()},
+            unverified=tuple((int(start), int(end)) for start, end in found["unverified"]),
             **{name: int(found[name]) for name in _NUMBERS},
         )
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):

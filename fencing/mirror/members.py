@@ -54,10 +54,20 @@ def noted(label: Label, **values: Any) -> Label:
     return replace(label, annex=replace(label.annex, **values))
 
 
+def known_equal(label: Label) -> Label:
+    """The legs were found equal, or one of them is about to get a full copy of the other."""
+    return noted(label, differing_bytes=0, differing_at=(), suspect=(), compare_from=0, returned_unix_s={})
+
+
 def having(label: Label, *states: MemberState) -> set[str]:
     if label.stack != MIRROR:
         return set(label.wwids if COMPLETE in states else ())
     return {wwid for wwid, state in zip(label.wwids, label.states, strict=True) if state in states}
+
+
+def staying(label: Label, *states: MemberState) -> set[str]:
+    """Returns the members in these states that neither join nor leave."""
+    return having(label, *states) - {*label.joining, *label.leaving}
 
 
 def legs(label: Label) -> set[str]:
@@ -200,7 +210,7 @@ def restarted_from(leg: str, found: Mapping[str, Label], token: str) -> Label:
         return plain(label, leg)
     label = changed(forgetting(label, set(own.wwids) - {leg}), [leg], state=COMPLETE)
     history = own.annex.branched(annex.Branch(own.seq + 1, token), 0).history
-    return noted(label, history=history, faults={}, unequal_from=0, differing_bytes=0)
+    return known_equal(noted(label, history=history, faults={}, unequal_from=0))
 
 
 def plain(label: Label, leg: str) -> Label:

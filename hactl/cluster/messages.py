@@ -18,6 +18,7 @@ from hactl.config.directives import Directive
 from hactl.protocol.changes import LunEdit, LunLayout
 from hactl.protocol.changes import VolumeChange as VolumeChange
 from hactl.protocol.phases import VolumePhase
+from hactl.protocol.status import LEGS_DIFFER
 from hactl.protocol.volumes import SnapshotRow
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
@@ -104,6 +105,9 @@ class ComparisonReport(FromAnyRelease):
     equalizing: bool = False
     ended_unix_s: int | None = None
     differing_bytes: int | None = None
+    suspect: str | None = None
+    reason: str | None = None
+    affected: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +124,7 @@ class MirrorReport(FromAnyRelease):
     @property
     def difference(self) -> str:
         differing = self.comparison.differing_bytes
-        return f"the legs of its mirror differ in up to {differing >> 10} KiB" if differing else ""
+        return f"{LEGS_DIFFER} in up to {differing >> 10} KiB" if differing else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,7 @@ ON_STANDBY = "on standby"
 UNREACHABLE = "unreachable"
 MAY_BE_SERVED = "it may be served"
 NO_BACKUP, ONE_COPY = "no other node could take it now", "its data is only on"
+LEGS_DIFFER = "the legs of its mirror differ"
 CLONES_REMEDY = "give each of them its own host name or nfs4_unique_id: docs/manual/clients.md#cloned-clients"
 
 
@@ -136,6 +137,9 @@ class ComparisonStatus(Payload):
     equalizing: bool
     ended_unix_s: int | None
     differing_bytes: int | None
+    suspect: str | None = None
+    reason: str | None = None
+    affected: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

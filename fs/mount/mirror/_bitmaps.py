@@ -9,10 +9,11 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 
 from fs.kernel._libc import Descriptor
-from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap
+from fs.mount.mirror.model import BITMAP_BYTES, BLOCK_BYTES, MOVED, Bitmap
 
 BITMAP_AT = 4096
 """On a leg device, in bytes. md accepts no bitmap at 0."""
@@ -31,7 +32,17 @@ class BitmapArea:
         return BITMAP_AT + (BITMAP_BYTES if room == BITMAP_BYTES else self.records_at - _LARGE_BITMAP_AT)
 
     def read(self, leg: str, bitmap: Bitmap) -> int:
-        """Returns the chunks of `bitmap` that the leg has marked, in either kind of bitmap."""
+        """Returns the chunks of `bitmap` that the leg has marked. A bitmap on a bad sector counts as completely set.
+        A leg that has failed as a whole raises OSError instead, because a lost connection must not cost a full copy."""
+        try:
+            return self._read(leg, bitmap)
+        except OSError:
+            read_direct(leg, 0, BLOCK_BYTES)
+        with suppress(OSError):
+            return self._read(leg, bitmap)
+        return bitmap.everything
+
+    def _read(self, leg: str, bitmap: Bitmap) -> int:
         small = Bitmap(bitmap.size)
         block = read_direct(leg, self.data_offset(bitmap.room) - BITMAP_BYTES, small.stored_bytes)
         if bitmap != small and block.startswith(MOVED):
@@ -50,6 +61,11 @@ def read_direct(device: str, at: int, length: int) -> bytes:
         if os.preadv(descriptor, [buffer], at) != length:
             raise OSError(errno.EIO, "only a part was read", device)
         return buffer[:]
+
+
+def flush(device: str) -> None:
+    with open(device, "rb", buffering=0) as opened:
+        os.fsync(opened)
 
 
 def write_direct(device: str, at: int, blocks: bytes) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
@@ -16,14 +16,19 @@ BLOCK_BYTES = 4096
 CLEAR_S = 12
 """md keeps a chunk's bit for at least this long after its last write, and for at most three times as long. The labels
 of two snapshots show no restore if they are less than two pulses apart, so the bitmap must cover that time."""
+NEVER_S = 2_000_000
+"""With this interval, md clears no bit."""
 MOVED = b"hactl: the bitmap of this leg is in front of its label\n".ljust(BLOCK_BYTES, b"\0")
 """Replaces the header of the small bitmap on a leg that has a large one. An older release finds no valid bitmap there,
 so it copies everything. It also overwrites this block, which invalidates the large bitmap."""
 _HEADER_BYTES = 256
 # magic, version, UUID, two counts of events, sectors, state, bytes for each bit, seconds between two clearings
 _HEADER = struct.Struct("<4sI16sQQQIII")
-_MAGIC, _VERSION, _NEVER_S = b"bitm", 4, 2_000_000
+_MAGIC, _VERSION = b"bitm", 4
 _CHUNK_BYTES_MIN = 4 << 20
+
+Extent = tuple[int, int]
+"""The first byte of a range, and the byte behind its end."""
 
 
 class LegCondition(Enum):
@@ -49,10 +54,18 @@ class LegIo(NamedTuple):
         return any(self.in_flight)
 
 
-class Searched(NamedTuple):
-    unreadable: frozenset[int]
-    next: int | None
-    """Where the search continues, or None at the end of the mirror."""
+class SourceRead(NamedTuple):
+    digests: dict[Extent, bytes]
+    unreadable: set[int]
+
+
+class Finding(Enum):
+    """What two legs have in one block while no write is in flight."""
+
+    EQUAL = "equal"
+    DIFFERENT = "different"
+    LOST = "lost"
+    """No complete leg can read it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,39 +80,17 @@ class CopyProgress:
         return f"{self.percent} % copied, {self.bytes_per_s / 1e6:.1f} MB/s{left}"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Comparison:
-    """md's last comparison of the legs. One that is neither running nor finished was interrupted, or never began."""
-
-    running: bool = False
-    percent: int = 0
-    differing_bytes: int | None = None
-    """It is None until the comparison has finished. md counts in units of up to 64 KiB."""
-    equalizing: bool = False
-    """md overwrites the blocks that differ."""
-    position: int = field(default=0, compare=False)
-    ended_unix_s: int = field(default=0, compare=False)
-
-
-def comparison(read: Callable[[str], str], action: str = "check") -> Comparison:
-    """`read` returns an attribute of the array. A comparison starts with a `sync_min` above 0, and md resets that only
-    when it reaches the end. With a leg missing, md reaches the end without reading anything."""
-    if read("sync_action") == action:
-        done, _, total = read("sync_completed").partition(" / ")
-        sector = int(done) if total else 0
-        return Comparison(running=True, percent=100 * sector // int(total or 1), position=sector << 9 & -BLOCK_BYTES)
-    sectors = read("mismatch_cnt")  # The next copy resets it, and changes `last_sync_action` before that.
-    if sectors and (read("last_sync_action"), read("sync_min"), read("degraded")) == (action, "0", "0"):
-        return Comparison(percent=100, differing_bytes=int(sectors) << 9)
-    return Comparison()
-
-
 def may_start_copy(in_sync: Mapping[int, bool], *, resyncing: bool) -> bool:
     """`in_sync` has the occupied slots. Returns whether chunks may be marked, and a leg put into the first free slot.
 
     Linux 6.12 and 7.x read a region that awaits resynchronization from the first leg, even if that leg is still being
     copied (`choose_first_rdev` in raid1.c). Such a leg must then be behind all others. Marking a chunk creates such a
-    region, at least for a moment."""
+    region, at least for a moment.
+
+    A copy also consumes the marks of a resynchronization, but writes only to its target. Two complete legs would then
+    keep their differences."""
+    if resyncing and sum(in_sync.values()) > 1:
+        return False
     last = max((slot for slot, complete in in_sync.items() if complete), default=0)
     return all(in_sync.get(slot, not resyncing) for slot in range(last))
 
@@ -144,22 +135,16 @@ class Bitmap:
         """Returns the chunks that lie at least in part beyond the first `size` bytes."""
         return self.everything >> size // self.chunk_bytes << size // self.chunk_bytes
 
-    def extents(self, chunks: int, start: int, length: int) -> tuple[list[tuple[int, int]], int | None]:
-        """Returns the first `length` bytes of these chunks from `start` on, and where to continue, or None."""
-        found, size = list[tuple[int, int]](), self.chunk_bytes
-        while start < self.size and (later := chunks >> start // size):
-            if length <= 0:
-                return found, start
-            chunk = start // size + (later & -later).bit_length() - 1
-            first = max(start, chunk * size)
-            start = min((chunk + 1) * size, first + length, self.size)
-            found.append((first, start))
-            length -= start - first
-        return found, None
+    def covering(self, extents: Iterable[Extent]) -> int:
+        """Returns the chunks that lie at least in part in these extents."""
+        chunks = 0
+        for start, end in extents:
+            chunks |= self.beyond(start) & ~self.beyond(-(-end // self.chunk_bytes) * self.chunk_bytes)
+        return chunks
 
     def encode(self, chunks: int) -> bytes:
         """md clears no bit of it until it is given another `time_base`."""
-        header = _HEADER.pack(_MAGIC, _VERSION, b"", 0, 0, self.size >> 9, 0, self.chunk_bytes, _NEVER_S)
+        header = _HEADER.pack(_MAGIC, _VERSION, b"", 0, 0, self.size >> 9, 0, self.chunk_bytes, NEVER_S)
         return header.ljust(_HEADER_BYTES, b"\0") + chunks.to_bytes(self.stored_bytes - _HEADER_BYTES, "little")
 
     def decode(self, block: bytes) -> int:
@@ -173,6 +158,39 @@ class Bitmap:
         """Converts the chunks of a bitmap of the same array whose chunks are at least as large."""
         factor = coarse.chunk_bytes // self.chunk_bytes
         return int(f"{chunks:b}".replace("0", "0" * factor).replace("1", "1" * factor), 2) & self.everything
+
+
+class Marks(NamedTuple):
+    """Some chunks of a mirror."""
+
+    bitmap: Bitmap
+    chunks: int
+
+    def extents(self, start: int, end: int) -> Iterator[Extent]:
+        """Yields the marked ranges between these offsets. Adjacent chunks form one range."""
+        size, end = self.bitmap.chunk_bytes, min(end, self.bitmap.size)
+        while start < end and (later := self.chunks >> start // size):
+            skipped = (later & -later).bit_length() - 1
+            run = later >> skipped
+            first = start // size + skipped
+            if first * size >= end:
+                return
+            last = min((first + (~run & run + 1).bit_length() - 1) * size, end)
+            yield max(start, first * size), last
+            start = last
+
+    def end_of(self, start: int, length: int, extents_max: int) -> int:
+        """Returns the offset that has so many marked bytes or ranges before it, counted from `start`."""
+        for number, (first, last) in enumerate(self.extents(start, self.bitmap.size), 1):
+            if last - first >= length or number == extents_max:
+                return min(first + length, last)
+            length -= last - first
+        return self.bitmap.size
+
+    def bytes_beyond(self, offset: int) -> int:
+        size = self.bitmap.chunk_bytes
+        later = self.chunks >> offset // size
+        return later.bit_count() * size - (later & 1) * (offset % size)
 
 
 def ranges(chunks: int) -> Iterator[str]:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from hactl.protocol.status import (
+    LEGS_DIFFER,
     MAY_BE_SERVED,
     NO_BACKUP,
     ON_STANDBY,
@@ -108,15 +109,19 @@ def _named(texts: Iterable[str], names: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _condensed(volume: VolumeStatus) -> Iterator[str]:
-    """The JSON describes one incomplete leg as a single copy, as a sick leg, and by its state."""
+    """The JSON describes one incomplete leg as a single copy, as a sick leg, and by its state. It also has
+    a difference between the legs with and without the suspect."""
     has_one_copy = any(problem.startswith(ONE_COPY) for problem in volume.problems)
     sick = {leg.wwid for leg in volume.sick_legs}
+    has_suspect = volume.comparison and volume.comparison.suspect
     for problem in volume.problems:
         node, _, cause = problem.partition(": ")
-        if node != volume.server or not _MEMBER.search(cause):
+        if node != volume.server or not (_MEMBER.search(cause) or LEGS_DIFFER in cause):
             yield problem
             continue
         for part in cause.split("; "):
+            if has_suspect and part.startswith(LEGS_DIFFER):
+                continue
             if (found := _MEMBER.fullmatch(part)) is None:
                 yield f"{node}: {part}"
             elif found[2].startswith("witness"):
@@ -198,6 +203,8 @@ def _volume_step(line: str, volume: VolumeStatus, lost: Collection[str]) -> str:
     nodes = [node for node in line.partition(": ")[0].split(", ") if node in volume.phases]
     if ONE_COPY in line and (volume.sick_legs or volume.unreadable):
         return "attend to the disk that is named above"
+    if LEGS_DIFFER in line:
+        return f"run `hactl volume compare {volume.name}`, which names the suspect leg and the files"
     if ONE_COPY in line and volume.copy:
         return f"keep {' and '.join(volume.data_on)} running until the copy has ended"
     if any(words in line for words in ("only just resumed", "is not complete", "waits a moment")):

@@ -155,5 +155,5 @@ def volume_compare(name: str, cancel: bool) -> None:
         fail(f"the comparison of volume {name} was interrupted; see `hactl status`, and repeat it", Exit.REFUSED)
     if last.differing_bytes:
         amount = f"up to {last.differing_bytes >> 10} KiB"
-        fail(f"the legs of volume {name} differ in {amount}; see docs/manual/mirrors.md", Exit.DEGRADED)
+        fail(f"the legs of volume {name} differ in {amount}; `hactl status` names the suspect leg", Exit.DEGRADED)
     click.echo(f"the legs of volume {name} are identical")

@@ -28,7 +28,7 @@ def _served_mirror(name: str) -> tuple[str, VolumeStatus]:
 @click.command("retry-leg")
 @click.argument("name", type=VOLUME)
 @click.argument("leg")
-@click.option("--overwrite", is_flag=True, help="Erase the writes that only this leg has, after a restore.")
+@click.option("--overwrite", is_flag=True, help="Replace the leg's data after a restore, or if the legs differ.")
 @yes_option
 @plan_option
 @timeout_option(what="for the copy to begin")
@@ -37,6 +37,7 @@ def volume_retry_leg(name: str, leg: str, overwrite: bool, yes: bool, planning: 
     """Use a leg again that hactl keeps out of its mirror.
 
     LEG is a WWID, a device, or the node of a local disk. hactl forgets its failures, and copies what it has missed.
+    If a comparison has found differences, --overwrite gives LEG a full copy of the other leg.
 
     Example: hactl volume retry-leg v1 n2
     """
@@ -48,21 +49,37 @@ def volume_retry_leg(name: str, leg: str, overwrite: bool, yes: bool, planning: 
     if protected and not overwrite:
         fail(f"leg {leg}: {protected.reason}. --overwrite erases them. Nothing was changed", Exit.REFUSED)
     step = f"{server} forgets the failures of leg {leg}, and copies what it has missed"
+    differs = overwrite and not protected and _differs(volume)
     if protected:
         step = f"{server} OVERWRITES leg {leg}; {protected.reason}"
+    elif differs:
+        if [state for other, state in volume.mirror.items() if other != wwid].count("complete") == 0:
+            fail(f"no other leg of volume {name} is complete. Nothing was changed", Exit.REFUSED)
+        step = f"{server} OVERWRITES leg {leg} with the other leg, which is the only copy until that has ended"
     Plan(volume=volume, steps=(step,), stall=NO_STALL, backups=volume.ready).agree(planning=planning)
-    if protected:
+    if protected or differs:
         click.echo(step)
-        confirm("These writes will be lost. Continue?", yes=yes)
-    set_volume(server, RetryLeg(volume=name, retry=wwid, force=protected is not None))
+        confirm("The data that only this leg has will be lost. Continue?", yes=yes)
+    set_volume(server, RetryLeg(volume=name, retry=wwid, force=bool(protected or differs)))
+
+    def has_begun(now: VolumeStatus) -> bool:
+        state = now.mirror.get(wwid)
+        is_untouched = _protected(now, wwid) or (differs and state == "complete" and _differs(now))
+        return state in ("copying", "complete") and not is_untouched
+
     wait_until(
-        lambda now: now.mirror.get(wwid) in ("copying", "complete") and not _protected(now, wwid),
+        has_begun,
         read=lambda: look(name)[1],
         show=lambda now: f"leg {leg} is {now.mirror.get(wwid, 'not reported')}",
         what=f"volume {name}",
         timeout_s=timeout_s,
     )
     click.echo(f"volume {name} uses leg {leg}; `hactl status` shows the copy until the leg is complete")
+
+
+def _differs(volume: VolumeStatus) -> bool:
+    """A primary that names no suspect may run an older release, which would ignore the order to overwrite."""
+    return bool(volume.comparison and volume.comparison.suspect)
 
 
 def _protected(volume: VolumeStatus, wwid: str) -> SickLeg | None:

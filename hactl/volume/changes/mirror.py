@@ -16,7 +16,6 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import AddLeg, ChangeLuns, Compared, LegRepair, LunEdit, LunRequest, ZeroBlocks
-from hactl.protocol.codec import convert
 from hactl.volume.changes.interface import LunChanges, size_if_empty
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.storage.mirror.disk import MirrorStorage
@@ -110,10 +109,7 @@ class MirrorChanges(LegChanges):
         disk = self.storage.disk
 
         def start() -> None:
-            if not disk.device.comparison().running:
-                change_rules.require_complete(label_of(self._handle()))
-                if not disk.device.idle():
-                    raise RequestRefused(change_rules.busy(disk.volume))
+            change_rules.require_complete(label_of(self._handle()))
             disk.comparisons.request()
 
         if action == "start":  # This thread also runs the keeper's changes of the array.
@@ -122,7 +118,7 @@ class MirrorChanges(LegChanges):
             await self.executor.on_service(lambda _: disk.comparisons.cancel())
         elif action != "show":
             raise RequestRefused(f"there is no comparison action {action!r}")
-        return convert(Compared, await asyncio.to_thread(disk.comparisons.followed))
+        return disk.comparisons.followed()
 
     async def repair(self, request: LegRepair) -> None:
         keeper = self.storage.disk.keeper

@@ -17,7 +17,7 @@ from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from hactl.volume.upkeep.lookout import Lookout
 
 T = TypeVar("T")
-GUARDS_PER_REPAIR = 5
+GUARDS_PER_REPAIR, GUARDS_PER_WINDOW = 5, 2
 
 
 def guard_interval_s(heartbeat_ms: int) -> float:
@@ -43,9 +43,13 @@ class KeeperLoops:
                 await self._executor.on_disk(self._disk.verify)
         with self._watch:
             await asyncio.gather(
-                self._repeat("guarding", self._guard, self._guard_due, 1),
-                self._repeat("repairing", self._resync, self._repair_due, GUARDS_PER_REPAIR),
+                self._repeat("guarding", self._guard, self._guard_due, lambda: 1),
+                self._repeat("repairing", self._resync, self._repair_due, self._guards_per_repair),
             )
+
+    def _guards_per_repair(self) -> int:
+        """A copy waits for this loop after each window."""
+        return GUARDS_PER_WINDOW if self._disk.copy else GUARDS_PER_REPAIR
 
     def _stir(self) -> None:
         self._guard_due.set()
@@ -81,7 +85,11 @@ class KeeperLoops:
         self._disk.copy = await self._executor.on_service(lambda _: self._disk.resync_legs(keeper))
 
     async def _repeat(
-        self, what: str, work: Callable[[MirrorKeeper], Awaitable[None]], due: asyncio.Event, intervals: int
+        self,
+        what: str,
+        work: Callable[[MirrorKeeper], Awaitable[None]],
+        due: asyncio.Event,
+        intervals: Callable[[], int],
     ) -> None:
         disk, node = self._disk, self._node
         while True:
@@ -93,7 +101,7 @@ class KeeperLoops:
                     disk.acquired.clear()
                     self._unwatch()
             await disk.acquired.wait()
-            interval_s = intervals * guard_interval_s(node.config.cluster.timing.heartbeat_ms)
+            interval_s = intervals() * guard_interval_s(node.config.cluster.timing.heartbeat_ms)
             await asyncio.sleep(interval_s)
             if keeper and self._watched and disk.is_calm:
                 # The guard's pulse ends the rest of the other loop, whose own timer is therefore later.

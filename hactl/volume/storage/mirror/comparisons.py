@@ -1,119 +1,203 @@
-"""Starts the comparisons of a mirror's legs, and records their results in the label's annex.
+"""Compares the two complete legs of a mirror, and records the result in the label's annex.
 
-The legs of a new mirror are complete from the start, but may differ in blocks that were never written. They are
-equalized once: md reads both, and writes only where they differ. Any comparison waits for that.
+The annex says from where a comparison is due, so it continues after a restart of hactld and on the next primary.
 """
 
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from concurrent.futures import Future
+from dataclasses import dataclass, field
 
 from fencing.label import Label
 from fencing.mirror import members
-from fs.mount.mirror.model import Comparison
+from fs.mount.mirror.model import BLOCK_BYTES, Finding, LegIo
+from hactl.protocol.changes import Compared
+from hactl.volume.storage.mirror import differences
+from hactl.volume.storage.mirror.copies import window_bytes
+from hactl.volume.storage.mirror.equalization import NOTE_PROGRESS_BYTES, Equalization
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
+from hactl.volume.storage.mirror.rescue import LOST_MAX
 
 DAY_S = 86400
 REST_S = 3.0
 """Nothing is scheduled for this long after the volume has started here, or has made way for other work."""
-_NOTE_PROGRESS_BYTES = 1 << 30
-_IN_FLIGHT_BYTES = 64 << 20
+NAMED_MAX = 16
+"""The annex keeps the first block of so many differing ranges."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
+class Scan:
+    """One pass over the legs. Offsets are bytes of the mirrored area."""
+
+    branch: object
+    """The label begins a new branch whenever a leg is dropped, which makes the pass worthless."""
+    position: int
+    end: int = 0
+    """The end of the window that is being read or rechecked."""
+    reading: Future[list[int]] | None = None
+    began_s: float = 0.0
+    client_io: Mapping[str, LegIo] | None = None
+    next_s: float = 0.0
+    doubtful: list[int] = field(default_factory=list)
+    differing_bytes: int = 0
+    differing_at: list[int] = field(default_factory=list)
+
+    def add(self, offsets: list[int]) -> None:
+        self.differing_bytes += len(offsets) * BLOCK_BYTES
+        firsts = sorted(set(offsets) - {offset + BLOCK_BYTES for offset in offsets})
+        self.differing_at = [*self.differing_at, *firsts][:NAMED_MAX]
+
+
 class Comparisons:
-    """All methods but `followed` run on the thread that tends the mirror."""
+    """All methods but `followed` and the properties run on the thread that tends the mirror."""
 
-    keeper: MirrorKeeper
-    state: Comparison = Comparison()  # noqa: RUF009 (It is frozen.)
-    _wanted: bool = False
-    _scheduled: bool = False
-    """Nobody has asked for the running comparison."""
-    _recorded: bool = False
-    _rest_until_s: float | None = None
+    def __init__(self, keeper: MirrorKeeper) -> None:
+        self.keeper, self._equalization = keeper, Equalization(keeper)
+        self.owners: Mapping[int, str] = {}
+        """What the differing blocks of the annex belong to."""
+        self._naming: Future[dict[int, str]] | None = None
+        self._scan: Scan | None = None
+        self._is_requested = False
+        self._result: int | None = None
+        self._rest_until_s: float | None = None
 
-    def followed(self) -> Comparison:
-        """Returns what `hactl volume compare` sees. A comparison that is waiting for its turn counts as running."""
-        wanted, found = self._wanted, self.keeper.device.comparison()
-        return Comparison(running=wanted) if wanted or found.equalizing else found
+    @property
+    def percent(self) -> int | None:
+        position = scan.position if (scan := self._scan) else self._equalization.position
+        return None if position is None else min(100 * position // max(self.keeper.handle.proposed.data_bytes, 1), 99)
 
     @property
     def is_idle(self) -> bool:
         label = self.keeper.handle.proposed
-        return not (self._wanted or self.state.running or (label.annex.unequal_from and members.is_whole(label)))
+        is_due = (label.annex.compare_from or label.annex.unequal_from) and members.is_whole(label)
+        return not is_due and self.owners.keys() == set(label.annex.differing_at)
+
+    def followed(self) -> Compared:
+        """Returns what `hactl volume compare` sees. A comparison that is waiting for its turn counts as running."""
+        scan, label = self._scan, self.keeper.handle.proposed
+        if (label.annex.compare_from and members.is_whole(label)) or scan:
+            return Compared(running=not self.keeper.rescue.lost, percent=(scan and self.percent) or 0)
+        return Compared(running=False, differing_bytes=self._result)
 
     def request(self) -> None:
-        self._scheduled = False
-        self._wanted = not self.followed().running or self._wanted
-        self.tend()
+        """A comparison that nobody has asked for starts again, because the result must cover the present."""
+        if not (self._is_requested and self.followed().running):
+            self._scan, self._result, self._is_requested = None, None, True
+            self._note(compare_from=1)
 
     def cancel(self) -> None:
         """The schedule then counts from now, or it would start the next comparison at once."""
-        self._wanted = False
-        if self.followed().running:
-            self._interrupt()
-            self._note(scheduled_from_unix_s=int(self.keeper.handle.ports.unix_s()))
+        self._scan, self._result, self._is_requested = None, None, False
+        self._note(compare_from=0, scheduled_from_unix_s=int(self.keeper.handle.ports.unix_s()))
 
     def make_way(self) -> None:
-        """Interrupts what nobody has asked for."""
+        """Leaves md idle for a while."""
         self._rest_until_s = self.keeper.handle.ports.clock() + REST_S
-        if self._scheduled or self.state.equalizing:
-            self._interrupt()
+        self._equalization.interrupt()
 
     def end(self) -> None:
-        """The volume is about to leave this node, and the next primary follows the schedule."""
-        self._wanted, self._rest_until_s = False, math.inf
-        self._interrupt()
-
-    def _interrupt(self) -> None:
-        self.keeper.device.cancel_comparison()
-        self.state = replace(self.state, running=False)
+        """The volume is about to leave this node."""
+        if self._scan:
+            self.keeper.device.reader.stop()
+        self._scan, self._is_requested, self._rest_until_s = None, False, math.inf
+        self._equalization.interrupt()
 
     def tend(self) -> None:
-        keeper, label = self.keeper, self.keeper.handle.label
-        if keeper.handle.lost or label is None or not keeper.device.assembled():
+        handle, device = self.keeper.handle, self.keeper.device
+        if handle.lost or (label := handle.label) is None or not device.assembled():
             return
-        before, self.state = self.state, keeper.device.comparison()
-        if self.state.running:
-            if self.state.equalizing and self.state.position - label.annex.unequal_from >= _NOTE_PROGRESS_BYTES:
-                self._note(unequal_from=self.state.position - _IN_FLIGHT_BYTES)
-        elif self.state.differing_bytes is not None and not self._recorded:
-            self._record(self.state.differing_bytes)
-        elif not members.is_whole(label) or keeper.rescue.lost:
-            self._wanted = False
-        elif before.running:  # md aborts at a block that neither leg can read.
-            keeper.rescue.search_from(max(before.position - _IN_FLIGHT_BYTES, 0))
-        elif not keeper.rescue.busy:
-            self._start_if_due(label)
-
-    def _record(self, differing_bytes: int) -> None:
-        if self.state.equalizing:
-            self._note(unequal_from=0)
-        elif differing_bytes and self._scheduled:
-            # md counts a block that it has repaired as a difference, so only a second result is reported.
-            self._wanted = True
-        else:
-            unix_s = self.state.ended_unix_s
-            self._note(scheduled_from_unix_s=unix_s, compared_unix_s=unix_s, differing_bytes=differing_bytes)
-        self._recorded = True
-
-    def _start_if_due(self, label: Label) -> None:
-        ports, device, annex = self.keeper.handle.ports, self.keeper.device, label.annex
+        now_s = handle.ports.clock()
         if self._rest_until_s is None:
-            self._rest_until_s = ports.clock() + REST_S
-        if not self._wanted and ports.clock() < self._rest_until_s:
+            self._rest_until_s = now_s + REST_S
+        self._equalization.follow(label)
+        self._name_differences(label)
+        if self._scan and self._scan.branch != label.annex.history[-1:]:
+            self._scan = None
+        is_resting = now_s < self._rest_until_s and bool(label.annex.unequal_from or not self._is_requested)
+        if not members.is_whole(label):
+            self._scan, self._is_requested = None, False
+        elif is_resting or not device.idle() or device.data_bytes() < label.data_bytes:
             return
-        passed_s = ports.unix_s() - annex.scheduled_from_unix_s
-        if not annex.scheduled_from_unix_s or passed_s < -DAY_S:
-            self._note(scheduled_from_unix_s=int(ports.unix_s()))
-            passed_s = 0
-        due = self._wanted or annex.unequal_from or 0 < label.compare_days * DAY_S <= passed_s
-        if due and device.idle() and device.data_bytes() >= label.data_bytes:
-            device.start_comparison(equalize_from=annex.unequal_from)
-            self.state, self._recorded = Comparison(running=True, equalizing=bool(annex.unequal_from)), False
-            if not annex.unequal_from:
-                self._scheduled, self._wanted = not self._wanted, False
+        elif handle.proposed.annex.unequal_from:
+            self._equalization.advance(label)
+        elif label.annex.compare_from:
+            self._advance(label, now_s)
+        else:
+            self._schedule(label)
+
+    def _schedule(self, label: Label) -> None:
+        unix_s = self.keeper.handle.ports.unix_s()
+        passed_s = unix_s - label.annex.scheduled_from_unix_s
+        if not label.annex.scheduled_from_unix_s or passed_s < -DAY_S:
+            self._note(scheduled_from_unix_s=int(unix_s))
+        elif 0 < label.compare_days * DAY_S <= passed_s:
+            self._note(compare_from=1)
+
+    def _advance(self, label: Label, now_s: float) -> None:
+        """Work that has failed raises OSError here, and is started again."""
+        keeper, (first, size), legs = self.keeper, self.keeper.device.data_extent(), differences.best_first(label)
+        if (scan := self._scan) is None:
+            start = max(first, label.annex.compare_from & -BLOCK_BYTES)
+            scan = self._scan = Scan(branch=label.annex.history[-1:], position=start)
+            self._result = None
+        if (reading := scan.reading) and reading.done():
+            scan.reading = None
+            scan.doubtful, scan.position = reading.result(), scan.end
+            if not self._is_requested and keeper.device.io(legs) != scan.client_io:  # Clients get half of the time.
+                scan.next_s = max(scan.next_s, 2 * now_s - scan.began_s)
+        if scan.reading or len(keeper.rescue.found) >= LOST_MAX:
+            return
+        if scan.doubtful:
+            self._recheck(scan, legs)
+        elif scan.position >= size:
+            if not keeper.rescue.found:
+                self._finish(scan)
+        elif now_s >= scan.next_s:
+            is_clean = not (scan.differing_bytes or keeper.rescue.found)
+            if is_clean and scan.position - label.annex.compare_from >= NOTE_PROGRESS_BYTES:
+                self._note(compare_from=scan.position)
+            scan.end = min(scan.position + window_bytes(label.copy_mb_s), size)
+            scan.began_s, scan.client_io = now_s, keeper.device.io(legs)
+            scan.next_s = now_s + (scan.end - scan.position) / (label.copy_mb_s * 1e6)
+            source, other = map(keeper.disk, legs)
+            scan.reading = keeper.device.reader.compare([source], other, [(scan.position, scan.end)], {})
+
+    def _recheck(self, scan: Scan, legs: list[str]) -> None:
+        """Clients wait for each recheck. Once a difference is certain, the rest of the window counts without one."""
+        keeper, is_first = self.keeper, not scan.differing_bytes
+        findings = keeper.device.reader.recheck(legs[:1], legs[1], scan.doubtful, repair_source=True)
+        keeper.rescue.add([offset for offset, finding in findings.items() if finding is Finding.LOST])
+        scan.doubtful = scan.doubtful[len(findings) :]
+        if different := [offset for offset, finding in findings.items() if finding is Finding.DIFFERENT]:
+            scan.add([*different, *scan.doubtful])
+            scan.doubtful = []
+            if is_first:  # Clients must stop reading the suspect leg now, and not hours later.
+                keeper.update(lambda label: self._with_result(label, scan))
+
+    def _with_result(self, label: Label, scan: Scan) -> Label:
+        if not scan.differing_bytes:
+            return members.known_equal(label)
+        return differences.noted(label, scan.differing_bytes, scan.differing_at, self.keeper.near(label))
+
+    def _finish(self, scan: Scan) -> None:
+        unix_s = int(self.keeper.handle.ports.unix_s())
+        ended = {"compare_from": 0, "scheduled_from_unix_s": unix_s, "compared_unix_s": unix_s}
+        try:
+            self.keeper.update(lambda label: members.noted(self._with_result(label, scan), **ended))
+        finally:  # Without a majority, the keeper commits the same proposal later.
+            self._result, self._is_requested, self._scan = scan.differing_bytes, False, None
+
+    def _name_differences(self, label: Label) -> None:
+        offsets, blocks = set(label.annex.differing_at), self.keeper.device.bad_blocks
+        if naming := self._naming:
+            if naming.done():
+                self._naming = None
+                self.owners = {**naming.result(), **self.owners}
+        elif self.owners.keys() != offsets and (unused := blocks.unused(offsets) if offsets else set()) is not None:
+            self.owners = dict.fromkeys(unused, "free space")
+            self._naming = blocks.describe(offsets - unused) if offsets - unused else None
 
     def _note(self, **values: int) -> None:
         self.keeper.update(lambda label: members.noted(label, **values))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import math
 import os
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -34,10 +35,12 @@ from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
+from hactl.volume.storage.io_timeouts import USEFUL_S
 from hactl.volume.storage.kinds import MIRRORED
 from hactl.volume.storage.local_disks._target import await_closed_sessions
 from hactl.volume.storage.local_disks._write_cache import always_flush, drops_flushes
-from hactl.volume.storage.mirror._abort import abort_io
+from hactl.volume.storage.mirror import differences
+from hactl.volume.storage.mirror._timeouts import ReadHold, abort_io
 from hactl.volume.storage.mirror.comparisons import Comparisons
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from hactl.volume.storage.sets import LunSet
@@ -65,6 +68,8 @@ class MirroredDisk(FencedDisk):
     is_own: Callable[[str], bool] = lambda wwid: False
     ask_host: Callable[[str], Coroutine[Any, Any, bool]] | None = None
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
+    slack_ms: int = 0
+    """How much longer than usual this node keeps the floating IP open while the disks do not answer."""
     acquired: asyncio.Event = field(default_factory=asyncio.Event)
     """It is set whenever this node becomes the owner."""
     stir: Callable[[], None] = lambda: None
@@ -81,6 +86,7 @@ class MirroredDisk(FencedDisk):
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._lanes = Lanes(self._lun, lambda: keeper.dropping if (keeper := self._keeper) else ())
+        self._read_hold = ReadHold(self.volume, USEFUL_S + math.ceil(self.slack_ms / 1000))
         self._ports = MirrorPorts(
             identity=self.identity,
             ask=self._ask,
@@ -151,6 +157,7 @@ class MirroredDisk(FencedDisk):
             site=self.site,
             is_own=self.is_own,
             abort=self._abort,
+            hold_reads=lambda wwids: self._read_hold.set(filter(None, map(self.listed().get, wwids))),
             writes_ended=self._writes_ended,
         )
         self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
@@ -311,13 +318,16 @@ class MirroredDisk(FencedDisk):
         keeper, comparisons = self._keeper, self._comparisons
         if keeper is None or comparisons is None:
             return None
-        label, running = keeper.handle.proposed, comparisons.state
+        label, suspect = keeper.handle.proposed, differences.suspect_of(keeper.handle.proposed)
         comparison = ComparisonReport(
             every_days=label.compare_days,
-            percent=running.percent if running.running else None,
+            percent=comparisons.percent,
             equalizing=bool(label.annex.unequal_from),
             ended_unix_s=label.annex.compared_unix_s or None,
-            differing_bytes=label.annex.differing_bytes if label.annex.compared_unix_s else None,
+            differing_bytes=label.annex.differing_bytes or (0 if label.annex.compared_unix_s else None),
+            suspect=suspect,
+            reason=label.annex.suspect[-1] if suspect else None,
+            affected=tuple(printable(owner) for _, owner in sorted(comparisons.owners.items())),
         )
         return MirrorReport(
             troubles=keeper.troubles(),
@@ -342,15 +352,12 @@ class MirroredDisk(FencedDisk):
         keeper, comparisons = self._keeper, self._comparisons
         if keeper is None or comparisons is None or self._tended is not keeper.handle.proposed:
             return False
-        return keeper.is_calm and comparisons.is_idle and not keeper.rescue.busy
+        return keeper.is_calm and comparisons.is_idle and not keeper.rescue.found
 
     def resync_legs(self, keeper: MirrorKeeper) -> CopyProgress | None:
         """Brings legs back and compares them. It may wait for a write that the guard holds."""
         label, self._tended = keeper.handle.label, None
         self._log_troubles()
-        if action := self.device.cancel_foreign_action():
-            line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
-            _log.log(NOTICE, line, self.volume, action)
         copy = keeper.tend()
         self._limit_dirty_pages(keeper)
         if (comparisons := self._comparisons) and comparisons.keeper is keeper:

@@ -1,4 +1,4 @@
-"""Keeps a mirror's label and its legs in the kernel in step: Q3 to Q5 and Q8 of `fencing/mirror/quorum.py`.
+"""Keeps a mirror's label and its legs in the kernel in step: Q3 to Q5 of `fencing/mirror/quorum.py`.
 
 Two threads call it again and again. `guard` decides which legs are complete, and never waits for a write that is held
 back; `tend` brings legs back, and may. Both go by what they observe, so a restarted hactld simply goes on.
@@ -12,17 +12,18 @@ from dataclasses import dataclass, field
 
 from fencing.acquisition.ownership import Lost
 from fencing.errors import LostRace
-from fencing.label import Label, MemberState
+from fencing.label import Label
 from fencing.mirror import members
-from fencing.mirror.members import BLANK, COMPLETE, COPYING, STALE
+from fencing.mirror.members import COMPLETE, COPYING, STALE
 from fencing.mirror.quorum import MirrorHandle, NoMajority
 from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror.model import CopyProgress, LegCondition
 from hactl.cluster.messages import LegTrouble
 from hactl.protocol.status import LegAction
-from hactl.volume.storage.mirror import retries
+from hactl.volume.storage.mirror import differences, retries
 from hactl.volume.storage.mirror.deadline import LegDeadlines
 from hactl.volume.storage.mirror.rescue import Rescue
+from hactl.volume.storage.mirror.returns import LegReturns
 
 WORKING, SYNCED, FAILED, CUT = LegCondition
 PULSE_S = 5.0
@@ -47,6 +48,8 @@ class MirrorKeeper:
     """Whether a WWID is a local disk of this node."""
     abort: Callable[[str, float], None]
     """Has the I/O of a leg aborted unless the leg is released within so many seconds. It returns at once."""
+    hold_reads: Callable[[Collection[str]], None]
+    """Makes the I/O of exactly these legs wait for a lost connection, instead of failing at once."""
     writes_ended: Callable[[str], bool]
     """Q8. Returns whether no write can still land on this leg that has already been reported as failed."""
     rescue: Rescue = field(init=False)
@@ -58,9 +61,7 @@ class MirrorKeeper:
     """The legs that are being dropped because of their deadline."""
     _labelled_s: dict[str, float] = field(default_factory=dict)
     """Since when a member has answered reservation commands, but has taken no label."""
-    _unended_s: dict[str, float] = field(default_factory=dict)
-    """Since when Q8 has kept a leg from being copied."""
-    _source_unreadable: bool = False
+    _returns: LegReturns = field(init=False)
     _guarded: Label | None = None
     """The label of the last `guard`, if that found exactly its complete legs working and idle."""
     _closed: bool = False
@@ -69,6 +70,16 @@ class MirrorKeeper:
 
     def __post_init__(self) -> None:
         self.rescue = Rescue(self.device.bad_blocks)
+        self._returns = LegReturns(
+            handle=self.handle,
+            device=self.device,
+            disk=self.disk,
+            update=self.update,
+            near=self.near,
+            writes_ended=self.writes_ended,
+            rescue=self.rescue,
+            delays=self._retries,
+        )
 
     def update(self, change: Callable[[Label], Label]) -> Label:
         with self.proposing:
@@ -96,17 +107,21 @@ class MirrorKeeper:
                 broken |= handle.failing.intersection(legs)
             wanted = self._note_late(label, legs.keys() - broken, now_s, at_once=has_rested)
             dropped = self.dropping = broken | self._late
+            self._hold_last_leg(complete - dropped)
             synced = {wwid for wwid in members.having(label, COPYING) if legs.get(wwid) is SYNCED} - dropped
             wanted = members.changed(wanted, complete & dropped, state=STALE)
             wanted = members.changed(wanted, synced - set(label.leaving), state=COMPLETE)
+            if wanted.annex.unverified and members.is_whole(wanted):
+                wanted = members.noted(wanted, unverified=())
             wanted = retries.reviewed(wanted, handle.ports.unix_s())
             settled = wanted is label and label is handle.label
             if settled:
                 wanted = members.next_change(label, handle.current, legs) if self.device.assembled() else label
-            due = now_s - self._committed_s >= (RETRY_S if handle.behind() else PULSE_S)
+            is_behind = not all(map(handle.is_writing, handle.behind()))
+            due = now_s - self._committed_s >= (RETRY_S if is_behind else PULSE_S)
             if due or not settled or wanted is not label:
-                self._commit(wanted, holding=bool(broken))
-            used = members.having(handle.proposed, COMPLETE) | _to_copy(handle.proposed, COPYING)
+                self._commit(wanted, holding=bool(broken) or handle.drops_a_leg(wanted))
+            used = members.having(handle.proposed, COMPLETE) | members.staying(handle.proposed, COPYING)
             if not members.having(handle.proposed, COMPLETE):
                 raise self._lose("no complete leg of its mirror is left")
             self._drop(legs, dropped | (legs.keys() - used), broken)
@@ -126,6 +141,11 @@ class MirrorKeeper:
     @property
     def pulse_due_s(self) -> float:
         return self._committed_s + PULSE_S
+
+    def _hold_last_leg(self, working: set[str]) -> None:
+        """Reads bypass the guard, so a client would get an error at once if the last good leg lost its connection."""
+        good = working - self.handle.refusing or working
+        self.hold_reads(good if len(good) == 1 else ())
 
     def _note_late(self, label: Label, working: Collection[str], now_s: float, *, at_once: bool) -> Label:
         """A late leg is better than none, so it stays unless the other members can commit its loss."""
@@ -163,6 +183,7 @@ class MirrorKeeper:
         with self.proposing:
             if overwrite:
                 self.handle.discard(wwid)
+                self.handle.commit(differences.overwriting(self.handle.proposed, wwid))
             self.handle.commit(retries.pardoned(self.handle.proposed, wwid))
             self._retries.pardon(wwid)
 
@@ -181,7 +202,7 @@ class MirrorKeeper:
             return late.reason, LegAction.KEPT
         if wwid in members.having(label, COMPLETE):
             return ("unreadable blocks", LegAction.KEPT) if self.rescue.lost else None
-        if self._committed_s - self._unended_s.get(wwid, self._committed_s) > SILENT_S:
+        if self._committed_s - self._returns.unended_s.get(wwid, self._committed_s) > SILENT_S:
             return "hactld on its host does not confirm that earlier writes have ended", LegAction.RETRYING
         if self._committed_s - self._labelled_s.get(wwid, self._committed_s) > SILENT_S:
             return "it is connected, but does not complete writes", LegAction.RETRYING
@@ -194,7 +215,7 @@ class MirrorKeeper:
         try:
             self.handle.commit(label)
         except NoMajority as error:
-            if self._held_since_s is not None and now_s - self._held_since_s >= HOLD_S:
+            if self._held_since_s is not None and self.handle.ports.clock() - self._held_since_s >= HOLD_S:
                 raise self._lose(error.what) from error
             raise
         # The pause counts from the end, because a leg can return only between two commits.
@@ -212,6 +233,9 @@ class MirrorKeeper:
         with self.proposing:
             if not self._closed:
                 legs = self.device.legs(members.legs(self.handle.proposed))
+                self.hold_reads(())
+                for wwid in sorted(wwid for wwid in legs if legs[wwid] is not CUT):
+                    self.abort(wwid, self.handle.proposed.leg_deadline_s)
                 self._release(legs, set(legs))
 
     def close(self) -> None:
@@ -219,6 +243,7 @@ class MirrorKeeper:
         with self.proposing:
             self._lose("this node released it")
             self._closed = True
+            self.hold_reads(())
 
     def _release(self, legs: dict[str, LegCondition], wwids: set[str]) -> None:
         self.device.cut([wwid for wwid in sorted(wwids) if legs[wwid] is not CUT])
@@ -227,59 +252,10 @@ class MirrorKeeper:
         self.device.resume()
 
     def tend(self) -> CopyProgress | None:
-        handle, device, label = self.handle, self.device, self.handle.label
-        if handle.lost or label is None or not device.assembled():
-            return None
-        legs = device.legs(members.legs(label))
-        for wwid, condition in sorted(legs.items()):
-            if condition is CUT:
-                device.detach(wwid)
-            elif condition is WORKING and wwid in members.having(label, COPYING) and device.copy_aborted(wwid):
-                self._source_unreadable = True
-                device.cut([wwid])
-                return None
-            elif condition is WORKING:
-                device.confirm(wwid)
-        if {FAILED, CUT}.intersection(legs.values()):
-            return None
-        disks = {wwid: self.disk(wwid) for wwid in sorted(legs)}
-        for wwid, disk in disks.items():
-            device.pass_flushes(wwid, disk)
-        device.resize(len(members.legs(label)))
-        near = {wwid for wwid, each in members.of(label).items() if self.site and each.site == self.site}
-        near = set(filter(self.is_own, legs)) or near
-        device.tune(label.copy_mb_s, {wwid: bool(near.intersection(legs)) and wwid not in near for wwid in legs})
-        copying, now_s = members.having(label, COPYING).intersection(legs), handle.ports.clock()
-        sources = {wwid: disks[wwid] for wwid in sorted(members.having(label, COMPLETE).intersection(legs))}
-        self.rescue.step(sources, copying=bool(copying), batch_bytes=label.copy_mb_s << 20, now_s=now_s)
-        if device.data_bytes() >= label.data_bytes:
-            back = _to_copy(label, STALE, COPYING, BLANK) & handle.current - handle.failing - legs.keys()
-            for wwid in self._retries.due(label, back, now_s):
-                self._unended_s.setdefault(wwid, now_s)
-                if not self.writes_ended(wwid):
-                    continue
-                del self._unended_s[wwid]
-                if device.may_start_copy():
-                    self._bring_back(wwid, members.of(label)[wwid].state)
-        elif device.idle() and device.may_start_copy():
-            device.grow(disks, label.data_bytes)
-        return device.copied(min(members.having(label, COMPLETE))) if copying else None
+        label = self.handle.label
+        return None if self.handle.lost or label is None or not self.device.assembled() else self._returns.step(label)
 
-    def _bring_back(self, wwid: str, state: str) -> None:
-        def copying(label: Label) -> Label:
-            same = wwid in label.wwids and members.of(label)[wwid].state == state
-            is_due = same and self._retries.due(label, [wwid], self.handle.ports.clock())
-            return members.changed(label, [wwid], state=COPYING) if is_due else label
-
-        if state == BLANK:
-            self.device.dirty_all()
-        label, now_s = self.update(copying), self.handle.ports.clock()
-        if wwid in _to_copy(label, COPYING) & self.handle.current and self._retries.due(label, [wwid], now_s):
-            self._retries.attached(wwid, now_s)
-            self.rescue.restart()
-            limited = self._source_unreadable or self.device.needs_limited_copies()
-            self.device.attach(wwid, self.disk(wwid), limited=limited)
-
-
-def _to_copy(label: Label, *states: MemberState) -> set[str]:
-    return members.having(label, *states) - {*label.joining, *label.leaving}
+    def near(self, label: Label) -> set[str]:
+        """Returns the legs that this node prefers to read."""
+        at_site = {wwid for wwid, member in members.of(label).items() if self.site and member.site == self.site}
+        return set(filter(self.is_own, members.legs(label))) or at_site

@@ -1,0 +1,204 @@
+"""Reads and compares the disks below a mirror, without md. Offsets are bytes of the mirrored area.
+
+Long reads go straight to the disks, on threads of their own, so that neither md nor a planned move waits for them.
+`sources` lists disks with the same data, and each block comes from the first one that can read it.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import mmap
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import TypeVar
+
+from fs.kernel._libc import Descriptor
+from fs.mount.mirror._array import MdArray
+from fs.mount.mirror._bitmaps import write_direct
+from fs.mount.mirror.model import BLOCK_BYTES, Extent, Finding, SourceRead
+
+T = TypeVar("T")
+_SIZES = (1 << 20, 64 << 10, BLOCK_BYTES)
+"""A range that cannot be read is tried again in the next smaller pieces."""
+_READINGS = 3
+"""A block that differs in so many readings is hardly explained by a write in flight."""
+_PAUSE_S = 0.2
+"""No further block is rechecked after clients have waited for this long."""
+
+
+def in_background(work: Callable[[], T]) -> Future[T]:
+    """Each job has its own thread, so a disk that hangs delays no later job."""
+    future = Future[T]()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="mirror-reader", daemon=True).start()
+    return future
+
+
+class Scanner:
+    """Reads from one thread, with one buffer. The mirrored area begins at `start` on each device.
+
+    Its methods raise OSError if a whole disk has failed, which says nothing about a block."""
+
+    def __init__(self, start: int, is_stopped: Callable[[], bool] = bool) -> None:
+        self._start, self._is_stopped, self._buffer = start, is_stopped, memoryview(mmap.mmap(-1, _SIZES[0]))
+
+    def parts(self, sources: Sequence[str], start: int, end: int, level: int = 0) -> Iterator[tuple[int, bytes | None]]:
+        """Yields the data with its offsets, and None for each block that no source can read."""
+        for offset, last in _pieces([(start, end)], _SIZES[level]):
+            if (data := self._read_any(sources, offset, last)) is not None:
+                yield offset, data
+            elif _SIZES[level] == BLOCK_BYTES:
+                yield offset, self.block(sources, offset)
+            else:
+                self._require_working(sources)
+                yield from self.parts(sources, offset, last, level + 1)
+
+    def block(self, sources: Sequence[str], offset: int) -> bytes | None:
+        if (data := self._read_any(sources, offset, offset + BLOCK_BYTES)) is not None:
+            return data
+        self._require_working(sources)
+        return self._read_any(sources, offset, offset + BLOCK_BYTES)
+
+    def differences(self, sources: Sequence[str], disk: str, piece: Extent, digest: bytes | None) -> set[int]:
+        """Returns the blocks that differ, or that one side cannot read. `digest` is that of an earlier source read."""
+        doubtful = set(range(*piece, BLOCK_BYTES))
+        for _ in range(_READINGS):
+            own = dict(self.parts([disk], *piece))
+            if digest is not None and _digest(own.get(piece[0]) or b"") == digest:
+                return set()
+            other = dict(self.parts(sources, *piece))
+            if own == other and None not in own.values():
+                return set()
+            own_blocks, other_blocks = _blocks(own), _blocks(other)
+            unreadable = {at for at in doubtful if own_blocks[at] is None or other_blocks[at] is None}
+            doubtful = unreadable | {at for at in doubtful if own_blocks[at] != other_blocks[at]}
+            if doubtful == unreadable:
+                break
+        return doubtful
+
+    def _require_working(self, disks: Iterable[str]) -> None:
+        """Any single sector may be bad, so it tries two."""
+        for disk in disks:
+            try:
+                self._read(disk, 0, BLOCK_BYTES)
+            except OSError:
+                self._read(disk, self._start, BLOCK_BYTES)
+
+    def _read_any(self, sources: Sequence[str], start: int, end: int) -> bytes | None:
+        if self._is_stopped():
+            raise OSError(errno.ECANCELED, "the mirror has been stopped")
+        for disk in sources:
+            with suppress(OSError):
+                return self._read(disk, self._start + start, end - start)
+        return None
+
+    def _read(self, disk: str, at: int, length: int) -> bytes:
+        with Descriptor(os.open(disk, os.O_RDONLY | os.O_DIRECT)) as descriptor:
+            if os.preadv(descriptor, [self._buffer[:length]], at) != length:
+                raise OSError(errno.EIO, "only a part was read", disk)
+        return bytes(self._buffer[:length])
+
+
+class LegReader:
+    """The legs may differ in the range `scratch`, because storage checks write to it on single disks."""
+
+    def __init__(self, array: MdArray, scratch: range) -> None:
+        self._array, self._scratch, self._stopped = array, scratch, threading.Event()
+
+    def stop(self) -> None:
+        """Ends all running jobs after their present request."""
+        stopped, self._stopped = self._stopped, threading.Event()
+        stopped.set()
+
+    def read(self, sources: Sequence[str], extents: Sequence[Extent], unreadable_max: int) -> Future[SourceRead]:
+        """It ends early if it finds so many unreadable blocks."""
+        scanner = self._scanner()
+
+        def run() -> SourceRead:
+            found = SourceRead(digests={}, unreadable=set())
+            for piece in _pieces(extents, _SIZES[0]):
+                for offset, data in scanner.parts(sources, *piece):
+                    if data is None:
+                        found.unreadable.add(offset)
+                    elif (offset, offset + len(data)) == piece:
+                        found.digests[piece] = _digest(data)
+                    if len(found.unreadable) == unreadable_max:
+                        return found
+            return found
+
+        return in_background(run)
+
+    def compare(
+        self, sources: Sequence[str], disk: str, extents: Sequence[Extent], digests: Mapping[Extent, bytes]
+    ) -> Future[list[int]]:
+        """Returns the blocks that need a `recheck`. A piece that still has its digest needs no second source read."""
+        scanner = self._scanner()
+
+        def run() -> list[int]:
+            found = (scanner.differences(sources, disk, at, digests.get(at)) for at in _pieces(extents, _SIZES[0]))
+            return sorted(offset for offsets in found for offset in offsets if offset not in self._scratch)
+
+        return in_background(run)
+
+    def recheck(
+        self, sources: Sequence[str], wwid: str, offsets: Sequence[int], *, repair_source: bool
+    ) -> dict[int, Finding]:
+        """Judges the first few blocks while no write is in flight. The legs are named by their WWIDs.
+
+        A block that only one side can read is written to the other. All of this goes through the leg devices, so that
+        the guards and the deadlines apply while clients wait."""
+        array, findings = self._array, dict[int, Finding]()
+        scanner = Scanner(array.data_offset)
+        legs, leg = [array.layers.leg(source) for source in sources], array.layers.leg(wwid)
+
+        def rewritten(device: str, offset: int, data: bytes) -> bytes | None:
+            write_direct(device, array.data_offset + offset, data)
+            return scanner.block([device], offset)
+
+        with array.suspended():
+            until_s = time.monotonic() + _PAUSE_S
+            for offset in offsets:
+                source, own = scanner.block(legs, offset), scanner.block([leg], offset)
+                if source is None and (own is None or not repair_source):
+                    findings[offset] = Finding.LOST
+                else:
+                    if source is None and own is not None:
+                        source = rewritten(legs[0], offset, own)
+                    elif own is None and source is not None:
+                        own = rewritten(leg, offset, source)
+                    findings[offset] = Finding.EQUAL if own == source else Finding.DIFFERENT
+                if time.monotonic() >= until_s:
+                    break
+        return findings
+
+    def _scanner(self) -> Scanner:
+        return Scanner(self._array.area.records_at, self._stopped.is_set)
+
+
+def _pieces(extents: Iterable[Extent], size: int) -> Iterator[Extent]:
+    for start, end in extents:
+        yield from ((max(at, start), min(at + size, end)) for at in range(start - start % size, end, size))
+
+
+def _blocks(parts: Mapping[int, bytes | None]) -> dict[int, bytes | None]:
+    return {
+        offset + at: data and data[at : at + BLOCK_BYTES]
+        for offset, data in parts.items()
+        for at in range(0, len(data) if data else BLOCK_BYTES, BLOCK_BYTES)
+    }
+
+
+def _digest(data: bytes) -> bytes:
+    """A CRC would not do, because all blocks that end with their own CRC have the same one."""
+    return hashlib.sha1(data, usedforsecurity=False).digest()

@@ -1,0 +1,167 @@
+"""The one way to copy a leg: read the source, let md copy, compare the disks, and advance.
+
+md skips a range that it cannot read, and may then report the copy as finished. So it gets one window at a time, and
+the leg counts only when hactld has found each window on it. The target gets every write meanwhile, so a block is good
+if it had the same contents on both disks at any two moments of the copy.
+
+Reading ahead keeps md away from bad sectors, at which Linux 7 fails all later writes (commit fd4d44c14ff6).
+
+md clears the bitmap behind itself, whether or not a window has been verified. The label therefore names a window
+BEFORE md gets it, and the next copy repeats what the label names.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from fs.mount._file_system import MirrorDevice
+from fs.mount.mirror.model import BLOCK_BYTES, CopyProgress, Extent, Finding, Marks, SourceRead, progress
+from hactl.volume.storage.mirror.rescue import LOST_MAX, Rescue
+
+_WINDOWS_MAX = 3
+_ANNOUNCED_WINDOWS, _EXTENTS_MAX = 10, 32
+"""One label names so many windows ahead, but at most so many separate ranges."""
+
+
+def window_bytes(copy_mb_s: int) -> int:
+    """Returns what may be copied or compared in about a second."""
+    return min(copy_mb_s, 1024) << 20
+
+
+class CopyFailed(Exception):
+    """The copy must start again. `target` is the leg that differs from a readable source, if there is one."""
+
+    def __init__(self, reason: str, target: str | None = None) -> None:
+        super().__init__(reason)
+        self.target = target
+
+
+@dataclass(slots=True)
+class Window:
+    """A range that md may copy, and that is not verified yet."""
+
+    start: int
+    end: int
+    digests: Mapping[Extent, bytes]
+    targets: list[str]
+    """The legs that have yet to be compared. The other fields concern the first one."""
+    comparing: Future[list[int]] | None = None
+    doubtful: list[int] = field(default_factory=list)
+
+
+class Reading(NamedTuple):
+    start: int
+    end: int
+    result: Future[SourceRead]
+
+
+@dataclass(slots=True, kw_only=True)
+class Copy:
+    """Offsets are bytes of the mirrored area. `targets` has the disks by WWID. `announce` commits a label."""
+
+    device: MirrorDevice
+    rescue: Rescue
+    marks: Marks
+    targets: Mapping[str, str]
+    announce: Callable[[tuple[Extent, ...]], object]
+    began_s: float
+    _allowed: int = 0
+    _announced: int = 0
+    _searched: int = 0
+    _windows: deque[Window] = field(default_factory=deque)
+    _reading: Reading | None = None
+
+    @property
+    def is_verified(self) -> bool:
+        return self._allowed == self.marks.bitmap.size and not self._windows
+
+    def progress(self, now_s: float) -> CopyProgress:
+        verified = self._windows[0].start if self._windows else self._allowed
+        return progress(self.marks.bytes_beyond(0), self.marks.bytes_beyond(verified), now_s - self.began_s)
+
+    def step(self, sources: Mapping[str, str], window: int) -> None:
+        """`sources` has the disks of the complete legs, and md reads from the first. Work that has failed raises
+        OSError here, and is started again."""
+        copier, size = self.device.copier, self.marks.bitmap.size
+        is_idle, in_sync = self.device.idle(), all(map(copier.is_in_sync, self.targets))
+        if is_idle and not in_sync:
+            raise CopyFailed("md has stopped")
+        copied = size if in_sync else min(copier.position(), size - BLOCK_BYTES)
+        self._verify(sources, copied)
+        self._collect_reading()
+        if not self._windows and copied >= self._allowed and self.rescue.copy_as_zeros(sources, self._allowed):
+            self._allowed += BLOCK_BYTES
+        copier.allow(None if self._allowed == size else self._allowed)
+        is_ahead = len(self._windows) == _WINDOWS_MAX or sum(each.end > copied for each in self._windows) > 1
+        if self._reading is None and not is_ahead:
+            self._read([*sources.values()], window)
+
+    def _verify(self, sources: Mapping[str, str], copied: int) -> None:
+        while self._windows and (window := self._windows[0]).end <= copied:
+            wwid = window.targets[0]
+            if window.doubtful:
+                self._recheck(sources, wwid, window)
+            elif window.comparing is None:
+                extents = [*self.marks.extents(window.start, window.end)]
+                disks = [*sources.values()]
+                window.comparing = self.device.reader.compare(disks, self.targets[wwid], extents, window.digests)
+                return
+            elif window.comparing.done():
+                comparing, window.comparing = window.comparing, None
+                window.doubtful = comparing.result()
+            else:
+                return
+            if window.doubtful:
+                return
+            window.targets.pop(0)
+            if not window.targets:
+                self._windows.popleft()
+
+    def _recheck(self, sources: Mapping[str, str], wwid: str, window: Window) -> None:
+        """Clients wait for this, so it happens at most once in each step."""
+        findings = self.device.reader.recheck([*sources], wwid, window.doubtful, repair_source=False)
+        for offset, finding in findings.items():
+            if finding is Finding.LOST:
+                raise CopyFailed(f"the source cannot be read at byte {offset}")
+            if finding is Finding.DIFFERENT:
+                raise CopyFailed(f"it differs from the source at byte {offset}", wwid)
+        window.doubtful = window.doubtful[len(findings) :]
+
+    def _collect_reading(self) -> None:
+        if (reading := self._reading) is None or not reading.result.done():
+            return
+        self._reading = None
+        digests, unreadable = reading.result.result()
+        self.rescue.add(unreadable)
+        self._searched = max(unreadable) + BLOCK_BYTES if len(unreadable) == LOST_MAX else reading.end
+        end = min(reading.end, *self.rescue.found) if self.rescue.found else reading.end
+        if reading.start == self._allowed < end <= self._announced:
+            self._windows.append(Window(reading.start, end, digests, sorted(self.targets)))
+            self._allowed = end
+
+    def _read(self, disks: Sequence[str], window: int) -> None:
+        """md keeps the last block until all else is verified, because it would read from a leg that it has finished."""
+        size, found = self.marks.bitmap.size, self.rescue.found
+        is_last = self._allowed == size - BLOCK_BYTES and not self._windows
+        start, end = self._allowed, min([size if is_last else size - BLOCK_BYTES, *found])
+        if start < end:
+            if start >= self._announced:
+                self._announce(start, window)
+            end = min(end, self._announced)
+        elif 0 < len(found) < LOST_MAX:  # The copy waits, so the search continues and lists further blocks.
+            start, end = max(self._searched, max(found) + BLOCK_BYTES), size
+        if start < end:
+            # Newer kernels also copy the chunks that clients have written since the leg was attached.
+            needed = self.marks._replace(chunks=self.marks.chunks | self.device.copier.marks().chunks)
+            end = min(end, needed.end_of(start, window, _EXTENTS_MAX))
+            result = self.device.reader.read(disks, [*needed.extents(start, end)], LOST_MAX)
+            self._reading = Reading(start, end, result)
+
+    def _announce(self, start: int, window: int) -> None:
+        end = self.marks.end_of(start, _ANNOUNCED_WINDOWS * window, _EXTENTS_MAX)
+        self.announce(tuple(self.marks.extents(self._windows[0].start if self._windows else start, end)))
+        self._announced = end
