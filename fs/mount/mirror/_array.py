@@ -82,7 +82,7 @@ class MdArray:
         return f"dev-{os.path.basename(self.layers.leg(wwid))}"
 
     def idle(self) -> bool:
-        """Returns whether md is neither copying nor about to."""
+        """Linux 6.1 also reports this for a moment before md begins a copy or a resynchronization."""
         return self.get("sync_action") == "idle"
 
     def resyncing(self) -> bool:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 
 from fs.mount.mirror._array import MdArray
@@ -31,11 +32,12 @@ class Copier:
     """`tune` starts a resynchronization that the assembly has held back from this time on."""
 
     def detach(self, wwid: str) -> None:
-        """Removes a leg that is cut."""
+        """Removes a leg that is cut. md refuses that during a copy, and does not end one that waits at its limit."""
         array = self._array
         with array.changing:
             if array.get(state := f"{array.member(wwid)}/state"):
-                array.put(state, "remove")
+                with nullcontext() if array.get("sync_max") == "max" else array.frozen():
+                    array.put(state, "remove")
             self.synced.discard(wwid)
             array.layers.remove(wwid)
 

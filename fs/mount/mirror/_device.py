@@ -256,7 +256,8 @@ class MirrorDevice:
         return self._records_bytes, self._records_bytes + self.data_bytes()
 
     def idle(self) -> bool:
-        return self._array.idle()
+        """Returns whether md is not copying, and the legs that are in sync need no resynchronization."""
+        return self._array.idle() and not self._array.resyncing()
 
     def grow(self, disks: Mapping[str, str], data_bytes: int) -> None:
         """Extends an idle mirror on all its attached legs, while I/O waits. md then copies the new part. A label with

@@ -23,6 +23,8 @@ from fs.mount.mirror.model import BLOCK_BYTES, CopyProgress, Extent, Finding, Ma
 from hactl.volume.storage.mirror.rescue import LOST_MAX, Rescue
 
 _WINDOWS_MAX = 3
+_STOPPED_S = 2.0
+"""md also looks idle for a moment before it begins. If it is slower than this, the copy only starts again."""
 _ANNOUNCED_WINDOWS, _EXTENTS_MAX = 10, 32
 """One label names so many windows ahead, but at most so many separate ranges."""
 
@@ -69,6 +71,7 @@ class Copy:
     targets: Mapping[str, str]
     announce: Callable[[tuple[Extent, ...]], object]
     began_s: float
+    _running_s: float = 0.0
     _allowed: int = 0
     _announced: int = 0
     _searched: int = 0
@@ -83,12 +86,14 @@ class Copy:
         verified = self._windows[0].start if self._windows else self._allowed
         return progress(self.marks.bytes_beyond(0), self.marks.bytes_beyond(verified), now_s - self.began_s)
 
-    def step(self, sources: Mapping[str, str], window: int) -> None:
+    def step(self, sources: Mapping[str, str], window: int, now_s: float) -> None:
         """`sources` has the disks of the complete legs, and md reads from the first. Work that has failed raises
         OSError here, and is started again."""
         copier, size = self.device.copier, self.marks.bitmap.size
         is_idle, in_sync = self.device.idle(), all(map(copier.is_in_sync, self.targets))
-        if is_idle and not in_sync:
+        if in_sync or not is_idle:
+            self._running_s = now_s
+        elif now_s - max(self._running_s, self.began_s) >= _STOPPED_S:
             raise CopyFailed("md has stopped")
         copied = size if in_sync else min(copier.position(), size - BLOCK_BYTES)
         self._verify(sources, copied)

@@ -88,7 +88,7 @@ class LegReturns:
 
     def _advance(self, copy: Copy, sources: Mapping[str, str], label: Label) -> None:
         try:
-            copy.step(sources, window_bytes(label.copy_mb_s))
+            copy.step(sources, window_bytes(label.copy_mb_s), self.handle.ports.clock())
         except CopyFailed as failure:
             self._copy, names = None, " and ".join(copy.targets)
             _log.log(NOTICE, "volume=%s mirror: the copy to %s starts again, because %s", label.volume, names, failure)
