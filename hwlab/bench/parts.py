@@ -10,7 +10,7 @@ from pathlib import Path
 
 from hwlab.bench import headline, local_disks, page, snapshots, takeover, throughput
 from hwlab.bench.measurement import BenchRecord, Measurement
-from hwlab.bench.pauses import cases, many_volumes, peer
+from hwlab.bench.pauses import cases, copies, many_volumes, peer
 from hwlab.bench.site import cycles, results
 from hwlab.errors import LabError
 from hwlab.paths import LogFunction
@@ -34,6 +34,7 @@ PARTS = {
     "peer": BenchPart(measure=peer.measure, table=peer.table),
     "throughput": BenchPart(measure=throughput.measure, table=throughput.table),
     "local": BenchPart(measure=local_disks.measure, table=local_disks.table),
+    "copy": BenchPart(measure=copies.measure, table=copies.table),
     "snapshots": BenchPart(measure=snapshots.measure, table=snapshots.table),
     "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
     "service-faults": BenchPart(measure=takeover.measure_service_faults, table=takeover.service_faults_table),

@@ -21,7 +21,9 @@ sys.path.insert(0, "/usr/lib/hactl")
 
 from fs.mount import _dm
 from fs.mount.mirror._device import MirrorDevice
-from fs.mount.mirror.model import CLEAR_S, Bitmap, LegCondition
+from fs.mount.mirror.model import CLEAR_S, Bitmap, Finding, LegCondition
+from hactl.volume.storage.mirror.copies import Copy, CopyFailed
+from hactl.volume.storage.mirror.rescue import Rescue
 
 MIB, BLOCK = 1 << 20, 4096
 RECORDS_AT, DATA_AT, SMALL_BITMAP_AT = MIB + (128 << 10), 4 * MIB, MIB + (96 << 10)
@@ -34,12 +36,13 @@ def output(*command: str) -> str:
 class Rig:
     """The legs `a` and `b` begin as those of a clean mirror with a small bitmap."""
 
-    def __init__(self, folder: Path, data_bytes: int, disk_bytes: int) -> None:
+    def __init__(self, folder: Path, data_bytes: int, disk_bytes: int, legs="ab") -> None:
+        self.unverified, self.fallible = (), {}
         self.uuid, self.data_bytes = str(uuid.uuid4()), data_bytes
         self.small = Bitmap(DATA_AT - RECORDS_AT + data_bytes)
         self.disks: dict[str, str] = {}
         output("modprobe", "loop")
-        for leg in "ab":
+        for leg in legs:
             with open(folder / leg, "wb") as file:
                 file.truncate(DATA_AT + disk_bytes)
             self.disks[leg] = output("losetup", "--find", "--show", str(folder / leg))
@@ -69,28 +72,59 @@ class Rig:
             time.sleep(0.05)
 
     def release_copy(self, mb_s):
-        self.wait(lambda: self.device.tune(mb_s, {}) or self.device._get("sync_action") != "frozen")
+        self.wait(lambda: self.device.copier.tune(mb_s, {}) or self.action() != "frozen")
+
+    def action(self):
+        return self.device._array.get("sync_action")
 
     def clean(self) -> bool:
         """Returns whether md has cleared all bits on both legs."""
-        return self.device.idle() and not any(self.device.copied(leg).left_bytes for leg in self.disks)
+        return self.device.idle() and not self.device.copier.marks().chunks
 
     def lose(self, leg: str) -> None:
         self.device.cut([leg])
         self.device.unblock(leg)
-        self.device.detach(leg)
+        self.device.copier.detach(leg)
+
+    def attach(self, leg):
+        marks = self.device.copier.attach(leg, self.disks[leg], self.unverified)
+        return Copy(
+            device=self.device,
+            rescue=Rescue(self.device.bad_blocks),
+            marks=marks,
+            targets={leg: self.disks[leg]},
+            announce=lambda extents: setattr(self, "unverified", extents),
+            began_s=time.monotonic(),
+        )
+
+    def step(self, copy, source="a", window=64 * MIB):
+        copy.step({source: self.disks[source]}, window, time.monotonic())
+
+    def finish(self, copy, source):
+        """As the keeper does it."""
+        [leg] = copy.targets
+        self.wait(lambda: self.step(copy, source, 16 * MIB) or (copy.is_verified and self.device.idle()))
+        self.device.copier.confirm(leg)
+        self.unverified = ()
+        assert self.device.legs(leg) == {leg: LegCondition.SYNCED}
 
     def return_b(self) -> int:
-        """Returns how many MiB were written to it."""
-        before = self.written_sectors("b")
-        self.device.attach("b", self.disks["b"])
+        """Returns how many MiB were written to it, apart from the last chunk, which every copy has."""
+        before, bitmap = self.written_sectors("b"), self.device._array.bitmap
+        self.finish(self.attach("b"), "a")
+        return (self.written_sectors("b") - before - (((bitmap.size - 1) % bitmap.chunk_bytes + 1) >> 9)) >> 11
 
-        def synced() -> bool:
-            self.device.confirm("b")
-            return self.device.legs("b") == {"b": LegCondition.SYNCED}
-
-        self.wait(synced)
-        return (self.written_sectors("b") - before) >> 11
+    def spoil(self, leg, at=None, *, heals=False):
+        """The disk gets one bad block, or none. The first call must precede the assembly."""
+        loop, name = self.fallible.setdefault(leg, self.disks[leg]), f"fallible-{leg}"
+        sectors = int(Path("/sys/block", Path(loop).name, "size").read_text())
+        if at is None or heals:
+            self.disks[leg] = _dm.create(name, (sectors, f"dust {loop} 0 512"))
+            for text in () if at is None else (f"addbadblock {at >> 9}", "enable"):
+                _dm.message(name, text)
+        else:
+            end = (at + BLOCK) >> 9
+            _dm.load(name, (at >> 9, f"linear {loop} 0"), (8, "error"), (sectors - end, f"linear {loop} {end}"))
 
     def sysfs(self, leg: str) -> Path:
         return Path("/sys/block", Path(self.disks[leg]).name)
@@ -113,7 +147,9 @@ class Rig:
 
     def close(self) -> None:
         self.device.disassemble()
-        output("losetup", "--detach", *self.disks.values())
+        for leg in self.fallible:
+            _dm.remove(f"fallible-{leg}", deferred=True)
+        output("losetup", "--detach", *(self.disks | self.fallible).values())
 
 
 def block_for(at: int) -> bytes:
@@ -191,7 +227,7 @@ def killed(folder: Path) -> dict[str, object]:
             kills += 1
             rig.restart()
             rig.device.continue_io()
-            rig.device.tune(100, {})
+            rig.device.copier.tune(100, {})
             write(rig.device.data, kills * BLOCK, block_for(kills * BLOCK))
             rig.wait(rig.device.idle)
             if rig.device.data_bytes() < rig.data_bytes:
@@ -211,7 +247,7 @@ def grow_until(rig: Rig, step: int) -> bool:
     steps, code = iter(range(1000)), 1
 
     def count(frame, event, _):
-        changes = event == "call" and frame.f_code.co_name in ("_set", "write_direct", "load", "suspend")
+        changes = event == "call" and frame.f_code.co_name in ("put", "write_direct", "load", "suspend")
         if changes and next(steps) == step:
             os.kill(os.getpid(), signal.SIGKILL)
 
@@ -233,14 +269,15 @@ def stale_first_leg(folder: Path) -> dict[str, object]:
             rig.scatter(20, seed=1000)
             rig.lose("a")
             offsets = rig.scatter(20, seed=100 * seed, first=64 * MIB)
-            rig.device.tune(1, {})
+            rig.device.copier.tune(1, {})
             if case == "new":
-                rig.device.dirty_all()
-            rig.device.attach("a", rig.disks["a"])
+                rig.device.copier.mark_all()
+            copy = rig.attach("a")
             stale = sum(read(rig.device.data, at) != block_for(at) for at in offsets)
             copying = not rig.device.idle()
-            rig.device.tune(1000, {})
-            rig.wait(rig.device.idle)
+            rig.device.copier.tune(1000, {})
+            rig.finish(copy, "b")
+            rig.device.copier.tune(1000, {"a": False})
             seen[case] = {"stale_reads": stale, "during_copy": copying, "missing": rig.missing(offsets)}
         return seen
     finally:
@@ -256,14 +293,14 @@ def torn_write(folder: Path) -> dict[str, object]:
         rig.assemble()
         values = {read(rig.device.data, at)}
         rig.assemble()  # A stop must keep the marks of a copy that is still held.
-        assert rig.device._get("sync_action") == "frozen"
+        assert rig.action() == "frozen"
         rig.release_copy(1)
-        rig.device.tune(1, far)
+        rig.device.copier.tune(1, far)
         values.add(read(rig.device.data, at))
         copying = not rig.device.idle()
-        rig.device.tune(1000, far)
+        rig.device.copier.tune(1000, far)
         rig.wait(rig.device.idle)
-        rig.device.tune(1000, far)
+        rig.device.copier.tune(1000, far)
         values.add(read(rig.device.data, at))
         assert not rig.missing([at])
         return {"values": len(values), "during_copy": copying, "avoided": Path("/proc/mdstat").read_text().count("(W)")}
@@ -291,29 +328,154 @@ def gained_cache(folder: Path) -> dict[str, object]:
         rig.close()
 
 
-def foreign_check(folder: Path) -> dict[str, object]:
-    """Another program starts md's actions as checkarray does, on legs that differ in one block."""
-    rig = Rig(folder, 64 * MIB, 64 * MIB)
+def skipped_range(folder):
+    """A sector goes bad between hactld's read and md's.
+
+    The copy must fail. The next owner must repeat the range, although md has cleared its marks."""
+    rig, at, seen = Rig(folder, 64 * MIB, 64 * MIB), 30 * MIB, {}
     try:
-        write(rig.disks["a"], DATA_AT + 60 * MIB, block_for(0))
+        rig.spoil("a")
+        rig.assemble("a")
+        for offset in range(at, at + MIB, 16 * BLOCK):
+            write(rig.device.data, offset, block_for(offset))
+        rig.wait(rig.device.copier.may_start)
+        copy, allow = rig.attach("b"), rig.device.copier.allow
+        rig.step(copy)
+        rig.wait(lambda: copy._collect_reading() or copy._windows)
+        rig.spoil("a", DATA_AT + at)
+        allow(copy._allowed)
+        try:
+            rig.finish(copy, "a")
+        except CopyFailed as failure:
+            seen["failure"] = str(failure)
+        rig.device.disassemble()
+        rig.spoil("a")
+        for disk in rig.disks.values():
+            write(disk, SMALL_BITMAP_AT, rig.small.encode(0))
+        rig.assemble("a")
+        rig.wait(rig.device.copier.may_start)
+        rig.finish(rig.attach("b"), "a")
+        return seen | {"missing": rig.missing(list(range(at, at + MIB, 16 * BLOCK)))}
+    finally:
+        rig.close()
+
+
+def wrong_copy(folder):
+    """The target loses one block after md has written it. Writers race with the verification of other blocks."""
+    rig, at, seen = Rig(folder, 32 * MIB, 32 * MIB), 20 * MIB, {}
+    hot = "while :; do dd if=/dev/urandom of=$0 bs=4k count=64 oflag=direct status=none; done"
+    try:
+        rig.assemble("a")
+        with subprocess.Popen(["sh", "-c", hot, rig.device.data], start_new_session=True) as writer:
+            try:
+                for case in ("damaged", "sound"):
+                    write(rig.device.data, at, block_for(at))
+                    rig.wait(rig.device.copier.may_start)
+                    copy = rig.attach("b")
+                    rig.step(copy)
+                    rig.wait(lambda copy=copy: copy._collect_reading() or copy._windows)
+                    rig.device.copier.allow(copy._allowed)
+                    rig.wait(lambda copy=copy: rig.device.copier.position() >= copy._allowed)
+                    if case == "damaged":
+                        write(rig.disks["b"], DATA_AT + at, bytes(BLOCK))
+                    try:
+                        seen[case] = rig.finish(copy, "a") or rig.missing([at])
+                    except CopyFailed as failure:
+                        seen[case] = failure.target
+                        seen["finished_by_md"] = rig.device.copier.is_in_sync("b")
+                        rig.lose("b")
+            finally:
+                os.killpg(writer.pid, signal.SIGKILL)
+        return seen
+    finally:
+        rig.close()
+
+
+def bad_bitmap(folder):
+    """The bitmap cannot be read at an assembly, and then on a returning leg."""
+    rig, seen = Rig(folder, 32 * MIB, 32 * MIB), {}
+    try:
+        write(rig.disks["a"], DATA_AT + 20 * MIB, block_for(20 * MIB))
+        rig.spoil("a", SMALL_BITMAP_AT, heals=True)
+        rig.spoil("b")
         rig.assemble()
-        [action] = Path("/sys/block").glob(f"md_hactl_{rig.uuid[:8]}*/md/sync_action")
-        results, cancelled = [], []
-        for case in ("unnoticed", "own", "check", "repair"):
-            rig.wait(rig.device.idle)
-            rig.device.tune(1, {})
-            if case == "own":
-                rig.device.start_comparison()
-            else:
-                action.write_text("repair" if case == "repair" else "check")
-            rig.wait(lambda: "/" in action.with_name("sync_completed").read_text())
-            rig.restart()
-            if case != "unnoticed":
-                cancelled.append(rig.device.cancel_foreign_action())
-            rig.device.tune(1000, {})
-            rig.wait(rig.device.idle)
-            results.append(rig.device.comparison().differing_bytes)
-        return {"results": results, "cancelled": cancelled, "repaired": any(read(rig.disks["b"], DATA_AT + 60 * MIB))}
+        rig.release_copy(200)
+        rig.wait(rig.device.idle)
+        seen["assembly"] = rig.missing([20 * MIB])
+        rig.assemble()
+        rig.lose("b")
+        write(rig.disks["a"], DATA_AT + 10 * MIB, block_for(10 * MIB))
+        rig.spoil("b", SMALL_BITMAP_AT, heals=True)
+        rig.wait(lambda: rig.release_copy(200) or rig.device.copier.may_start())
+        rig.finish(rig.attach("b"), "a")
+        return seen | {"return": rig.missing([10 * MIB])}
+    finally:
+        rig.close()
+
+
+def third_leg(folder):
+    """A crash has left a write on only one of two complete legs, and a third leg waits for its copy."""
+    rig, at = Rig(folder, 32 * MIB, 32 * MIB, "abc"), 20 * MIB
+    try:
+        write(rig.disks["a"], SMALL_BITMAP_AT, rig.small.encode(rig.small.everything))
+        write(rig.disks["a"], DATA_AT + at, block_for(at))
+        rig.device.assemble({leg: rig.disks[leg] for leg in "ab"}, 3, rig.data_bytes)
+        rig.wait(lambda: rig.device.copier.may_start() or rig.device.copier.tune(200, {}))
+        rig.finish(rig.attach("c"), "a")
+        return {"missing": rig.missing([at])}
+    finally:
+        rig.close()
+
+
+def half_attached(folder):
+    """md calls a leg `in_sync` before it has a slot."""
+    rig = Rig(folder, 8 * MIB, 8 * MIB)
+    try:
+        rig.assemble("a")
+        array = rig.device._array
+        array.put = lambda name, *rest, put=array.put: put(name, *rest) if "slot" not in name else 1 / 0
+        with suppress(ZeroDivisionError):
+            rig.attach("b")
+        with suppress(OSError):
+            rig.device.copier.confirm("b")
+        return {"state": array.get(f"{array.member('b')}/state"), "leg": rig.device.legs("b")["b"].value}
+    finally:
+        rig.close()
+
+
+def kept_marks(folder):
+    """A leg misses no write, but returns from a snapshot that is a few seconds old, after a planned move."""
+    rig = Rig(folder, 32 * MIB, 32 * MIB)
+    try:
+        rig.assemble()
+        write(rig.device.data, 10 * MIB, block_for(10 * MIB))
+        rig.device.copier.keep_marks(True)
+        time.sleep(3 * CLEAR_S)  # md would have cleared the bit by now.
+        rig.lose("b")
+        rig.device.copier.pin_marks()
+        rig.assemble("a")
+        write(rig.disks["b"], DATA_AT + 10 * MIB, bytes(BLOCK))
+        write(rig.disks["b"], SMALL_BITMAP_AT, rig.small.encode(0))
+        rig.wait(rig.device.copier.may_start)
+        return {"copied_mib": rig.return_b(), "missing": rig.missing([10 * MIB])}
+    finally:
+        rig.close()
+
+
+def compared(folder):
+    """The legs differ in one block, and each has a bad sector that a write heals."""
+    rig, start = Rig(folder, 16 * MIB, 16 * MIB), DATA_AT - RECORDS_AT
+    try:
+        write(rig.disks["a"], DATA_AT + 9 * MIB, block_for(0))
+        rig.spoil("a", DATA_AT + MIB, heals=True)
+        rig.spoil("b", DATA_AT + 2 * MIB, heals=True)
+        rig.assemble()
+        reader, seen = rig.device.reader, []
+        for _ in range(2):
+            offsets = reader.compare([rig.disks["a"]], rig.disks["b"], [rig.device.data_extent()], {}).result()
+            found = [reader.recheck("a", "b", [at], repair_source=True)[at] is Finding.DIFFERENT for at in offsets]
+            seen.append({(at - start) // MIB: differs for at, differs in zip(offsets, found, strict=True)})
+        return seen
     finally:
         rig.close()
 
@@ -321,11 +483,10 @@ def foreign_check(folder: Path) -> dict[str, object]:
 def announced(folder):
     """Each of these events must end the rest of a keeper."""
     rig, seen = Rig(folder, 16 * MIB, 16 * MIB), {}
-    loop, sectors = rig.disks["b"], (DATA_AT + 16 * MIB) >> 9
-    rig.disks["b"] = _dm.create("fallible", (sectors, f"linear {loop} 0"))
+    rig.spoil("b")
     rig.assemble()
     write(rig.device.data, 0, block_for(0))
-    rig.device.tune(100, dict.fromkeys(rig.disks, False))  # Linux 6.1 creates the legs with `iostats` off.
+    rig.device.copier.tune(100, dict.fromkeys(rig.disks, False))  # Linux 6.1 creates the legs with `iostats` off.
     watch = rig.device.watch(rig.disks)
 
     def is_quiet():
@@ -337,10 +498,10 @@ def announced(folder):
         return bool(select.select([watch], [], [], 10)[0])
 
     rig.wait(is_quiet)
-    seen["check"] = announces(lambda: rig.device._set("sync_action", "check"))
+    seen["check"] = announces(lambda: rig.device._array.put("sync_action", "check"))
     rig.wait(rig.clean)  # md's own write to the bitmap would fail first.
     rig.wait(is_quiet)
-    _dm.load("fallible", (sectors, "error"))
+    _dm.load("fallible-b", ((DATA_AT + 16 * MIB) >> 9, "error"))
     watch.acknowledge()
     writer = threading.Thread(target=write, args=(rig.device.data, 0, block_for(1)))
     seen["failed write"] = announces(writer.start)
@@ -348,13 +509,14 @@ def announced(folder):
     rig.device.cut(["b"])
     rig.device.unblock("b")
     writer.join()
-    rig.disks["b"] = loop
     rig.close()
-    _dm.remove("fallible", deferred=True)
     return seen
 
 
-SCENARIOS = (announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, foreign_check)
+SCENARIOS = (
+    announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, skipped_range, wrong_copy,
+    bad_bitmap, third_leg, half_attached, kept_marks, compared,
+)  # fmt: skip
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(dir="/var/tmp") as made:

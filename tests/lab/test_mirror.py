@@ -243,7 +243,7 @@ def test_a_comparison_ignores_writes_in_flight_and_reports_a_damaged_leg(lab: La
     node.sh("! systemctl start hactl-compare@v1", timeout_s=120)
     assert node.sh("systemctl show --value -p ExecMainStatus hactl-compare@v1").strip() == "5"
     node.sh("systemctl reset-failed hactl-compare@v1 && systemctl restart hactld")
-    wait_until(lambda: "differ in up to 64 KiB" in str(status([node])), "the status to report it")
+    wait_until(lambda: "differ in up to 4 KiB" in str(status([node])), "the status to report it")
     node.sh(f"dd of={block} seek=60000 oflag=direct if=/run/block")
     wait_until(lambda: volume(lab)["state"] == "serving", "the volume to be served")
     node.sh("hactl volume compare v1", timeout_s=120)
@@ -257,7 +257,7 @@ def test_an_interrupted_comparison_has_no_result(lab: Lab, command: str) -> None
     wait_until(lambda: "resync" not in node.sh("cat /proc/mdstat"), "md to be idle")
     node.sh("hactl volume set-mirror v1 --copy-mb-s 1")
     comparing = node.command.start(["sh", "-c", "hactl volume compare v1 2>&1"])
-    wait_until(lambda: "check" in node.sh("cat /proc/mdstat"), "the comparison")
+    wait_until(lambda: volume(lab)["comparison"]["percent"] is not None, "the comparison")
     node.sh(f"hactl volume {command}", timeout_s=60)
     print(printed := comparing.communicate(timeout=60)[0].decode())
     node.sh("hactl volume set-mirror v1 --copy-mb-s 100")

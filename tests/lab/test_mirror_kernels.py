@@ -46,9 +46,34 @@ def test_a_disk_that_gains_a_write_cache_gets_every_flush(drive):
     assert min(drive("gained_cache").values()) >= 100
 
 
-def test_the_check_of_another_program_is_cancelled_and_has_no_result(drive):
-    seen = drive("foreign_check")
-    assert seen == {"results": [None, *[64 << 10] * 3], "cancelled": [None, "check", "repair"], "repaired": False}
+def test_a_range_that_md_skips_fails_the_copy_and_is_repeated_by_the_next_owner(drive):
+    print(seen := drive("skipped_range"))
+    assert seen["failure"] and seen["missing"] == 0
+
+
+def test_a_copy_counts_only_if_the_target_has_the_data_and_writes_in_flight_are_no_difference(drive):
+    assert drive("wrong_copy") == {"damaged": "b", "finished_by_md": False, "sound": 0}
+
+
+def test_an_unreadable_bitmap_counts_as_completely_set(drive):
+    assert drive("bad_bitmap") == {"assembly": 0, "return": 0}
+
+
+def test_a_third_leg_waits_for_the_resynchronization_after_a_crash(drive):
+    assert drive("third_leg") == {"missing": 0}
+
+
+def test_a_leg_without_a_slot_is_not_confirmed(drive):
+    seen = drive("half_attached")
+    assert "in_sync" in seen["state"] and seen["leg"] == "working"
+
+
+def test_the_marks_of_recent_writes_outlast_the_absence_of_a_leg(drive):
+    assert drive("kept_marks") == {"copied_mib": 4, "missing": 0}
+
+
+def test_a_comparison_repairs_bad_sectors_without_counting_them(drive):
+    assert drive("compared") == [{"1": False, "2": False, "9": True}, {"9": True}]
 
 
 def test_the_kernel_announces_what_a_resting_keeper_must_know(drive):

@@ -1,10 +1,12 @@
 """Local disks that hang, crawl, fail in one spot, or leave their bus."""
 
 import json
+import re
 import time
 
 import pytest
 
+from fs.mount.mirror.model import CLEAR_S
 from hwlab.cluster import local_disks
 from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import serve, wait_until
@@ -152,17 +154,50 @@ def test_a_degraded_mirror_is_not_interrupted_while_the_third_host_restarts_hact
     serve(lab, print)
 
 
-def test_a_comparison_repairs_a_sector_from_the_other_leg_and_its_result_outlasts_a_move(lab):
+def test_a_comparison_repairs_a_sector_from_the_other_leg(lab):
     primary, backup = servers(lab)
     spoil(backup, sector := write_marked_file(primary), heals=True)
-    assert primary.command.run(["hactl", "volume", "compare", "v1"], timeout_s=120, check=False).status == 5
-    read = f"dd if={local_disks.FALLIBLE} bs=4k skip={sector // 8} count=1 iflag=direct"
-    assert backup.sh(read) == "x" * 4096
+    assert "are identical" in primary.sh("hactl volume compare v1", timeout_s=120)
+    assert backup.sh(f"dd if={local_disks.FALLIBLE} bs=4k skip={sector // 8} count=1 iflag=direct") == "x" * 4096
+
+
+def test_a_leg_that_was_changed_while_it_was_away_is_named_avoided_and_overwritten(lab):
+    (primary, backup), third = servers(lab), lab.hosts["n3"]
+    sector = write_marked_file(primary)
+    primary.sh("hactl volume compare v1", timeout_s=120)
+    time.sleep(3 * CLEAR_S)  # md clears the marks of that file.
+    inject("hang-disk", backup)
+    wait_until(lambda: state_of(lab, backup).startswith("stale"), "the leg to be dropped", every_s=1)
+    backup.sh(f"dd if=/dev/zero of=/dev/ubdb bs=4k seek={sector // 8} count=1 oflag=direct")
+    inject("mend-disk", backup)
+    wait_until(lambda: "/export/marked" in str(volume(lab)["problems"]), "the status to name the file", 180, every_s=1)
+    print(shown := third.sh("hactl status"))
+    assert f"leg {backup.name}:{local_disks.PLUGGABLE} is suspect, because it was away" in shown
+    assert "hactl doctor" not in shown
     primary.sh("hactl volume move v1", timeout_s=90)
-    wait_until(lambda: f"{backup.name}: the legs of its mirror differ" in str(volume(lab)["problems"]), "the result")
-    serve(lab, print)
-    backup.sh("hactl volume compare v1", timeout_s=120)
-    wait_until(lambda: not volume(lab)["problems"], "the report to end")
+    wait_until(lambda: "/export/marked" in str(volume(lab)["problems"]), "the next primary to name it", every_s=1)
+    assert backup.sh(f"dd if={MARKED} bs=4k iflag=direct | tr -d x") == ""
+    [command] = re.findall(r"`(hactl volume retry-leg .*?)`", shown)
+    third.sh(f"{command} --yes", timeout_s=90)
+    assert_legs_equal(lab)
+    assert not volume(lab)["problems"]
+    assert backup.sh(f"dd if=/dev/ubdb bs=4k skip={sector // 8} count=1 iflag=direct") == "x" * 4096
+
+
+def test_a_client_reads_on_while_the_link_to_the_only_complete_leg_is_cut(lab):
+    (primary, _), client = servers(lab), lab.hosts["c1"]
+    write_marked_file(primary)
+    inject("fail-disk", primary)
+    primary.sh(f"touch {MARKED} && sync {MARKED}", timeout_s=60)
+    wait_until(lambda: state_of(lab, primary).startswith("stale"), "the leg to be dropped", every_s=1)
+    primary.sh("sync; echo 3 >/proc/sys/vm/drop_caches")
+    primary.links["san"].cut()
+    reader = client.command.start(["sh", "-c", "dd if=/mnt/v1/marked bs=64k iflag=direct | wc -c"])
+    wait_until(lambda: "FAILED" in primary.sh("cat /sys/class/iscsi_session/*/state"), "the connection to end")
+    primary.links["san"].heal()
+    assert int(reader.communicate(timeout=120)[0]) == 1 << 20
+    assert_legs_equal(lab)
+    assert sorted(primary.sh("cat /sys/class/iscsi_session/*/recovery_tmo").split()) == ["0", "0", "10"]
 
 
 def test_the_lun_of_an_array_is_dropped_when_it_hangs_in_a_session_with_other_luns(tmp_path):

@@ -1,0 +1,62 @@
+"""The part `copy`: a verified full copy to a new local disk, beside the unverified copy of 0.4.0 on the same hosts."""
+
+import re
+from functools import partial
+
+from hwlab.bench.figures import ratio, spread
+from hwlab.bench.measurement import BenchRecord, Measurement
+from hwlab.bench.pauses import events
+from hwlab.bench.pauses.cluster import BenchCluster
+from hwlab.cluster import setup
+from hwlab.errors import LabError
+from hwlab.image.package import ensure_commit, ensure_package
+
+BUILDS = {"0.4.0": ensure_commit("0003a1ad"), "This build": ensure_package}
+KERNELS = {"n1": "6.1", "n2": "7.2"}
+"""The primary's kernel matters, because 0.4.0 reads the source twice only on Linux 7."""
+SPEED = "MB/s"
+VOLUME, DISKS, DISK_BYTES = "v1", ("/dev/ubdb", "/dev/ubdc"), 1 << 30
+_UNLIMITED_MB_S = "1000"
+_LEG_CHANGE = re.compile(r"^\[ *([\d.]+)\].* is (copying|complete)$", re.MULTILINE)
+
+
+def measure(measurement: Measurement) -> None:
+    """The builds take turns, so that a change in the machine's speed affects both."""
+    with measurement.new_lab("copybench") as lab:
+        cluster, used = BenchCluster(lab, measurement), dict.fromkeys(KERNELS, 0)
+        cluster.hactl("volume", "set-mirror", VOLUME, "--copy-mb-s", _UNLIMITED_MB_S)
+        for _ in range(measurement.runs):
+            for build, release in BUILDS.items():
+                setup.install(cluster.nodes, measurement.log, release)
+                for primary, backup in zip(KERNELS, reversed(KERNELS), strict=True):
+                    used[backup] = 1 - used[backup]
+                    _copy(measurement, cluster, _row(build, primary), primary, f"{backup}:{DISKS[used[backup]]}")
+
+
+def _copy(measurement: Measurement, cluster: BenchCluster, row: str, server: str, disk: str) -> None:
+    """The time runs from the label that calls the new leg `copying` to the one that calls it `complete`."""
+    primary = cluster.gather([VOLUME], cluster.lab.hosts[server])
+    cluster.settled()
+    cluster.hactl("volume", "compare", VOLUME, "--cancel")
+    replace = partial(cluster.hactl, "volume", "replace-lun", VOLUME, disk.partition(":")[0], disk, "--force")
+    with cluster.loaded([VOLUME]) as feed:
+        run = events.observe(feed, partial(replace, on=cluster.nodes[-1]))
+    changes = _LEG_CHANGE.findall(primary.sh("journalctl -t hactld -o short-monotonic -n 200 --no-pager"))[-2:]
+    if [state for _, state in changes] != ["copying", "complete"]:
+        raise LabError(f"the journal of {server} shows no finished copy")
+    events.record(measurement, row, run)
+    measurement.add(row, SPEED, DISK_BYTES / 1e6 / (float(changes[1][0]) - float(changes[0][0])))
+
+
+def _row(build: str, primary: str) -> str:
+    return f"{build} on Linux {KERNELS[primary]}"
+
+
+def table(record: BenchRecord) -> list[str]:
+    lines = ["| Full copy | Speed, MB/s | Ratio | Longest client pause, ms | Valid runs |", "|---|---|---|---|---|"]
+    for primary in KERNELS:
+        for row in (rows := [_row(build, primary) for build in BUILDS]):
+            speeds, before = record.of(row, SPEED), record.of(rows[0], SPEED)
+            cells = (row, spread(speeds), ratio(speeds, before))
+            lines.append(f"| {' | '.join(cells)} | {spread(record.of(row))} | {record.valid_runs(row)} |")
+    return lines
