@@ -43,7 +43,7 @@ def main() -> None:
         name.write(NAME)
     retry_busy(record.hold, _BUSY_S, _POLL_S)  # Whoever looks whether this node uses the disk has it open for a moment.
     for partition in partitions:
-        keep_writable(partition)
+        keep_writable(partition, _warn)
     run = os.path.dirname(pipefs)
     nfsd = KernelNfsd(run, export)
     keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)

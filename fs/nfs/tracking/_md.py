@@ -10,11 +10,15 @@ import os
 import select
 import signal
 import threading
+import time
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from io import FileIO
 
 from fs.kernel._device import kernel_name
 from fs.kernel._libc import read_text
+
+_RETRY_S = 0.05
 
 
 def confirm_metadata(md: str) -> None:
@@ -26,22 +30,38 @@ def confirm_metadata(md: str) -> None:
             state.write(b"active")
 
 
-def keep_writable(device: str) -> None:
+def keep_writable(device: str, warn: Callable[[str], None]) -> None:
     """Starts a thread if this device is on one of hactl's mirrors. The caller keeps the device open."""
     lower = f"/sys/class/block/{kernel_name(device)}/slaves"
     for name in os.listdir(lower) if os.path.isdir(lower) else ():
         if name.startswith("md_hactl_"):
             # The thread inherits this mask, so that it takes no signal which the caller postpones.
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-            threading.Thread(target=_watch, args=[f"{lower}/{name}/md"], daemon=True).start()
+            threading.Thread(target=_watch, args=[f"{lower}/{name}/md", warn], daemon=True).start()
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
-def _watch(md: str) -> None:
+def _watch(md: str, warn: Callable[[str], None]) -> None:
+    """No error ends this thread. It retries on a timer, because md sends no further event while it waits."""
+    reported = None
+    while True:
+        try:
+            for _ in _changes(md):
+                confirm_metadata(md)
+                reported = None
+        except Exception as error:
+            if repr(error) != reported:
+                with suppress(OSError):  # A broken log must not end the thread either.
+                    warn(f"cannot confirm the metadata of {md}, and will retry: {error!r}")
+            reported = repr(error)
+        time.sleep(_RETRY_S)
+
+
+def _changes(md: str) -> Iterator[None]:
+    """Yields at once, and then after each event of the array."""
     with select.epoll() as changes, FileIO(f"{md}/array_state") as state, FileIO(f"{md}/sync_action") as action:
         for file in (state, action):
             changes.register(file, select.EPOLLPRI | select.EPOLLET)
         while True:
-            with suppress(OSError):  # hactld is removing a leg, and confirms that itself.
-                confirm_metadata(md)
+            yield
             changes.poll()
