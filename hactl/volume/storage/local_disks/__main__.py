@@ -20,8 +20,8 @@ def main() -> int:
         except OSError as error:
             print(f"{wwid}: {error}", file=sys.stderr)
             status = 1
-    for wwid, enabled in _target.exported().items():
-        if enabled and wwid not in used:
+    for wwid, state in _target.exported().items():
+        if state.number and wwid not in used:
             _target.disable(wwid)
     return status
 

@@ -16,10 +16,10 @@ from fencing.devices._partitions import run_tool
 from hactl.config.local_disks import PORT, serial_of
 from hactl.errors import HaError
 from hactl.volume.storage.local_disks.plan import (
-    LOOPBACK,
     TARGET_PREFIX,
     DiskTarget,
-    bracketed,
+    TargetState,
+    portals_of,
     store_of,
     target_of,
     wwid_of,
@@ -39,21 +39,33 @@ _DATA_OUT_S = 60
 a busy disk can exceed the default of 3 s."""
 
 
-def exported() -> dict[str, int]:
-    """Returns a number for each target by WWID. It is 0 if the target is disabled, and changes if it is recreated."""
-    found = {}
-    for target in TARGETS.glob(f"{TARGET_PREFIX}*"):
-        found[wwid_of(target.name)] = 0
-        with suppress(FileNotFoundError):  # It is being created or removed.
-            if (target / "tpgt_1/enable").read_text().strip() == "1":
-                found[wwid_of(target.name)] = target.stat().st_ino
-    return found
+def exported() -> dict[str, TargetState]:
+    """Returns the state of each target by WWID."""
+    return {wwid_of(target.name): _state(target) for target in TARGETS.glob(f"{TARGET_PREFIX}*")}
 
 
-def mapped() -> set[tuple[str, str]]:
-    """Returns a WWID and an initiator for each disk that is mapped to that initiator."""
-    mappings = TARGETS.glob(f"{TARGET_PREFIX}*/tpgt_1/acls/*/lun_0")
-    return {(wwid_of(mapping.parents[3].name), mapping.parent.name) for mapping in mappings}
+def _state(target: Path) -> TargetState:
+    group = target / "tpgt_1"
+    with suppress(FileNotFoundError):  # It is being created or removed.
+        if (group / "enable").read_text().strip() == "1":
+            return TargetState(
+                number=target.stat().st_ino,
+                mappings={mapping.parent.name: _link_number(mapping) for mapping in group.glob("acls/*/lun_0")},
+                portals=frozenset(portal.rpartition(":")[0] for portal in os.listdir(group / "np")),
+            )
+    return TargetState()
+
+
+def _link_number(mapping: Path) -> int:
+    """A mapped LUN links to the LUN, which links to the backstore. Either link can be deleted alone."""
+    links = _links(mapping)
+    usable = links and _links(links[0]) and (mapping / "write_protect").read_text().strip() == "0"
+    return links[0].lstat().st_ino if usable else 0
+
+
+def _links(directory: Path) -> list[Path]:
+    with os.scandir(directory) as entries:
+        return [Path(entry) for entry in entries if entry.is_symlink()]
 
 
 @contextmanager
@@ -99,7 +111,7 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
             acl.set_attribute("dataout_timeout", str(_DATA_OUT_S))
             if not list(acl.mapped_luns):
                 rtslib.MappedLUN(acl, 0, lun)
-        addresses = {LOOPBACK, bracketed(wanted.address)}
+        addresses = portals_of(wanted)
         for portal in list(group.network_portals):
             if portal.ip_address not in addresses:
                 portal.delete()
@@ -112,24 +124,24 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
 
 
 def remove_remains(wwid: str) -> None:
-    """Removes an incomplete target and its backstore. LIO drops a reservation with the ACL or LUN of its holder, and
-    only a new backstore loads the saved one. A target that was merely completed would accept a fenced node's writes."""
+    """Removes an incomplete target and its backstore. The saved reservations stay."""
     with _lio() as rtslib:
         _delete(rtslib, wwid)
 
 
-def remove_impostor(wwid: str, locate: Callable[[], str]) -> None:
-    """Removes the target unless it is known to export the right device. A configuration that targetcli saved opens
-    whichever device has the old name. The reservations stay."""
+def remove_impostor(wwid: str, locate: Callable[[], str]) -> bool:
+    """Removes the target unless it is known to export the right device, and returns whether it did. A configuration
+    that targetcli saved opens whichever device has the old name. The reservations stay."""
     with _lio() as rtslib:
         if (store := _store(rtslib, wwid)) is None:
-            return
+            return False
         try:
             genuine = _has_opened(store, locate())
         except HaError:  # `export` reports why the device is not found.
             genuine = False
         if not genuine:
             _delete(rtslib, wwid)
+        return not genuine
 
 
 def _has_opened(store: Any, path: str) -> bool:
@@ -176,7 +188,7 @@ def _make_store(rtslib: Any, wwid: str, path: str) -> Any:
 
 
 def _delete(rtslib: Any, wwid: str) -> None:
-    if wwid in exported():
+    if (TARGETS / target_of(wwid)).exists():
         rtslib.Target(rtslib.FabricModule("iscsi"), target_of(wwid)).delete()
     if (store := _store(rtslib, wwid)) is not None:
         store.delete()

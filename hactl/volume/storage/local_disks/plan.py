@@ -62,6 +62,17 @@ class DiskTarget:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class TargetState:
+    """What the kernel has of a target. Each number changes if its part is recreated."""
+
+    number: int = 0
+    """It is 0 if the target is missing or disabled."""
+    mappings: Mapping[str, int] = field(default_factory=dict)
+    """A number for each initiator with a mapped LUN. It is 0 if that does not lead to the disk, or is read-only."""
+    portals: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Login:
     wwid: str
     node: str
@@ -111,6 +122,35 @@ def exports(
         for disk in disks
         if disk.node == config.me
     }
+
+
+def portals_of(target: DiskTarget) -> frozenset[str]:
+    return frozenset({LOOPBACK, bracketed(target.address)})
+
+
+def unmapped(wanted: DiskTarget, found: TargetState) -> set[str]:
+    return {admitted.initiator for admitted in wanted.admitted} - found.mappings.keys()
+
+
+def defects(wanted: DiskTarget, found: TargetState) -> list[str]:
+    """Returns a clause for each part that the target lacks."""
+    if not found.number:
+        return ["the target was missing or disabled"]
+    unusable = (initiator for initiator, number in found.mappings.items() if not number)
+    return [
+        *(f"the ACL or mapped LUN of {initiator} was missing" for initiator in sorted(unmapped(wanted, found))),
+        *(f"the mapped LUN of {initiator} was unlinked or read-only" for initiator in sorted(unusable)),
+        *(f"the portal on {address} was missing" for address in sorted(portals_of(wanted) - found.portals)),
+    ]
+
+
+def needs_new_backstore(wanted: DiskTarget, found: TargetState, registrants: Callable[[], Collection[str]]) -> bool:
+    """LIO drops a reservation with the mapped LUN of its holder, and only a new backstore loads the saved one. A target
+    that was merely completed would accept a fenced node's writes. `registrants` reads the saved registrations."""
+    if not found.number or not all(found.mappings.values()):
+        return True
+    missing = unmapped(wanted, found)
+    return bool(missing) and (not found.mappings or not missing.isdisjoint(registrants()))
 
 
 def used_disks(disks: Collection[LocalDisk], me: str, own: Callable[[], Iterable[Interface]]) -> list[LocalDisk]:

@@ -29,7 +29,7 @@ from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.local_disks import _initiator, _target, plan
 from hactl.volume.storage.local_disks._backing import Backing, DiskNotFound, geometry, label_wwid
 from hactl.volume.storage.local_disks._initiator import IscsiSession
-from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, KeptSecrets, Login
+from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, KeptSecrets, Login, TargetState
 from nodewatch._host import NOTICE
 from nodewatch.ipc.view import View
 
@@ -79,8 +79,8 @@ class LocalDisks:
     _dead: frozenset[str] = frozenset()
     _looked_at: tuple[Mapping[str, LocalDisk], Collection[str]] | None = None
     _applied: dict[str, DiskTarget] = field(default_factory=dict)
-    _verified: dict[str, int] = field(default_factory=dict)
-    """The targets that are known to export the right device, as `_target.exported` numbers them."""
+    _verified: dict[str, TargetState] = field(default_factory=dict)
+    """The state of each target after its last export, when it was known to export the right device."""
     _kept_by_others: Mapping[str, KeptSecrets] = field(default_factory=dict)
     _outdated: Collection[str] = ()
     """The unused sessions that had an old secret at the last look."""
@@ -234,8 +234,7 @@ class LocalDisks:
         """Returns a value that changes whenever `_reconcile` may have new work."""
         held = [label.wwids for label in self.held()]
         cluster = self.config(), self.key(), self._alive, self._primaries, self._kept_by_others, self._addresses, held
-        targets = _target.exported(), _target.mapped()
-        return cluster, device_generation(), targets, _initiator.connections(self._sessions.values())
+        return cluster, device_generation(), _target.exported(), _initiator.connections(self._sessions.values())
 
     def _is_settled(self, disk: LocalDisk) -> bool:
         if (session := self._sessions.get(disk.wwid)) is None or disk.node not in self._alive:
@@ -268,7 +267,7 @@ class LocalDisks:
         for wwid, export in exports.items():
             with attempt(wwid, "it cannot be exported"):
                 wanted = plan.with_kept_secrets(export, config, kept)
-                self._export(wanted, exported.get(wwid, 0), backing, leg=disks[wwid].leg)
+                self._export(wanted, exported.get(wwid, TargetState()), backing, leg=disks[wwid].leg)
         self.lost = tuple(lost)
         for wwid, login in sorted(logins.items(), key=lambda item: not item[1].own):
             if login.node in alive and wwid not in troubles:
@@ -290,7 +289,7 @@ class LocalDisks:
                 _log.log(NOTICE, "local disk %s is no longer shared", wwid)
         return troubles
 
-    def _export(self, wanted: DiskTarget, number: int, backing: Backing, *, leg: bool) -> None:
+    def _export(self, wanted: DiskTarget, found: TargetState, backing: Backing, *, leg: bool) -> None:
         wwid, opened = wanted.wwid, _target.device_of(wanted.wwid)
         device = os.path.realpath(opened) if opened else ""
         locate = partial(backing.locate, wwid, device) if leg else partial(backing.witness_file, wwid)
@@ -300,16 +299,19 @@ class LocalDisks:
             # The target stays until the disk is back, because initiators give up a session whose target is missing.
             backing.distrust_name(wwid)
             _log.log(NOTICE, "local disk %s has returned as %s", wwid, locate())
-        mapped = {initiator for disk, initiator in _target.mapped() if disk == wwid}
-        missing = {each.initiator for each in wanted.admitted} - mapped
-        if not number or (missing and (not mapped or missing & _target.saved_registrants(wwid))):
+        defects, verified = plan.defects(wanted, found), self._verified.get(wwid, TargetState())
+        if rebuilt := plan.needs_new_backstore(wanted, found, partial(_target.saved_registrants, wwid)):
             _target.remove_remains(wwid)
-        elif number != self._verified.get(wwid) or opened == "":
-            _target.remove_impostor(wwid, locate)
-        elif wanted == self._applied.get(wwid) and not missing:
+        elif found.number != verified.number or opened == "":
+            if rebuilt := _target.remove_impostor(wwid, locate):
+                defects.append("the backstore did not have the disk's device open")
+        elif (wanted, found) == (self._applied.get(wwid), verified) and not defects:
             return
         _target.export(wanted, locate)
-        self._applied[wwid], self._verified[wwid] = wanted, _target.exported().get(wwid, 0)
+        self._applied[wwid], self._verified[wwid] = wanted, _target.exported().get(wwid, TargetState())
+        if defects:
+            action = "created the target with a new backstore" if rebuilt else "added the missing parts of the target"
+            _log.log(NOTICE, "local disk %s: %s, because %s", wwid, action, ", and ".join(defects))
 
     def _review_secrets(self, logins: Mapping[str, Login], sessions: Mapping[str, IscsiSession]) -> set[str]:
         """Updates `kept_secrets` after a change of the cluster key, and returns the sessions to replace.

@@ -16,6 +16,12 @@ from hactl.volume.storage.local_disks._initiator import IscsiSession
 from .test_plan import DISKS, KEY, A, B, W, on
 
 NEW_KEY = bytes(range(32))
+N1, N2 = (plan.initiator_of(on("n1"), name) for name in ("n1", "n2"))
+
+
+def intact(address="192.0.2.3", **changes):
+    state = plan.TargetState(number=1, mappings={N1: 1, N2: 2}, portals=frozenset({plan.LOOPBACK, address}))
+    return replace(state, **changes)
 
 
 @pytest.fixture
@@ -23,8 +29,8 @@ def kernel(monkeypatch):
     """Node n1 has sessions of the old key to all disks. Nothing has their devices open, as with a mirror witness."""
     kernel = Mock()
     kernel.device_of.return_value = None
-    kernel.exported.return_value, kernel.recorded.return_value, kernel.notes.return_value = {A: 1, W: 1}, set(), {}
-    kernel.mapped.return_value = {(wwid, plan.initiator_of(on("n1"), name)) for wwid in (A, W) for name in ("n1", "n2")}
+    kernel.exported.return_value = {A: intact("192.0.2.1"), W: intact("192.0.2.3")}
+    kernel.recorded.return_value, kernel.notes.return_value, kernel.remove_impostor.return_value = set(), {}, False
     kernel.sessions.return_value = {
         wwid: Mock(
             IscsiSession,
@@ -82,25 +88,55 @@ def test_a_target_admits_an_old_secret_only_while_its_node_reports_it(kernel):
 def test_a_target_that_was_recreated_between_two_looks_is_verified_again(kernel):
     third = node(kernel, "n3")
     for number, checks in ((1, 1), (1, 1), (2, 2)):
-        kernel.exported.return_value = {W: number}
+        kernel.exported.return_value = {W: intact(number=number)}
         look(third)
         assert kernel.remove_impostor.call_count == kernel.export.call_count == checks
 
 
-@pytest.mark.parametrize(("listing", "left"), [("exported", {}), ("exported", {W: 0}), ("mapped", set())])
-def test_a_partly_deleted_target_gets_a_new_backstore_which_restores_the_reservation(kernel, listing, left):
+@pytest.mark.parametrize(
+    ("left", "rebuilt", "defect"),
+    [
+        ({}, True, "the target was missing"),
+        ({W: plan.TargetState()}, True, "or disabled"),
+        ({W: intact(mappings={})}, True, f"mapped LUN of {N2} was missing"),
+        ({W: intact(mappings={N1: 3, N2: 0})}, True, f"{N2} was unlinked or read-only"),
+        ({W: intact(mappings={N1: 1})}, False, f"mapped LUN of {N2} was missing"),
+        ({W: intact(portals={plan.LOOPBACK})}, False, "the portal on 192.0.2.3 was missing"),
+    ],
+)
+def test_a_partly_deleted_target_is_repaired_and_the_log_says_how(kernel, caplog, left, rebuilt, defect):
+    caplog.set_level("INFO")
+    kernel.exported.return_value = {W: intact()}
     look(third := node(kernel, "n3"))
-    getattr(kernel, listing).return_value = left
+    assert not caplog.messages
+    kernel.exported.return_value, kernel.saved_registrants.return_value = left, {N1}
     look(third)
     changes = [name for name, *_ in kernel.method_calls if name in ("export", "remove_remains")]
-    assert changes == ["export", "remove_remains", "export"]
+    assert changes == ["export", *["remove_remains"] * rebuilt, "export"]
+    [message] = caplog.messages
+    assert W in message and defect in message and ("new backstore" if rebuilt else "added the missing") in message
+
+
+def test_the_removal_of_a_target_with_the_wrong_device_is_logged(kernel, caplog):
+    caplog.set_level("INFO")
+    kernel.remove_impostor.return_value = True
+    look(node(kernel, "n3"))
+    assert "new backstore, because the backstore did not have the disk's device open" in caplog.text
+
+
+def test_an_acl_that_another_tool_recreated_gets_its_secrets_again(kernel):
+    look(third := node(kernel, "n3"))
+    kernel.exported()[W] = intact(mappings={N1: 1, N2: 3})
+    look(third)
+    look(third)
+    assert kernel.export.call_count == 2
 
 
 @pytest.mark.parametrize("restarted", [False, True])
 @pytest.mark.parametrize(("holder", "rebuilt"), [("n1", True), ("n2", False)])
 def test_a_missing_acl_interrupts_the_others_only_if_it_had_a_registration(kernel, holder, rebuilt, restarted):
     look(third := node(kernel, "n3"))
-    kernel.mapped().remove((W, plan.initiator_of(on("n1"), "n1")))
+    kernel.exported()[W] = intact(mappings={N2: 2})
     kernel.saved_registrants.return_value = {plan.initiator_of(on("n1"), holder)}
     look(node(kernel, "n3") if restarted else third)
     assert kernel.export.call_count == 2 and kernel.remove_remains.called == rebuilt
@@ -171,7 +207,7 @@ def test_a_disk_follows_the_address_of_its_host_but_stays_in_its_network(network
     assert plan.present_address(disk, "heartbeats", [ip_interface(f"{own}/24")]) == expected
 
 
-@pytest.mark.parametrize("change", ["connections", "exported", "mapped", "generation", "key"])
+@pytest.mark.parametrize("change", ["connections", "exported", "generation", "key"])
 def test_settled_disks_are_examined_again_only_after_a_change(kernel, monkeypatch, change):
     monkeypatch.setattr(service, "device_generation", kernel.generation)
     monkeypatch.setattr(service.LocalDisks, "_reconcile", reconcile := Mock(return_value={}))
