@@ -116,6 +116,18 @@ def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
     return fd
 
 
+def inotify_init() -> int:
+    fd = int(_libc.inotify_init1(os.O_CLOEXEC))
+    _check(min(fd, 0))
+    return fd
+
+
+def inotify_add_watch(fd: int, path: str, mask: int) -> int:
+    watch = int(_libc.inotify_add_watch(fd, os.fsencode(path), ctypes.c_uint32(mask)))
+    _check(min(watch, 0), path)
+    return watch
+
+
 def pidfd_getfd(pidfd: int, fd: int) -> int:
     """Returns a duplicate of another process's descriptor."""
     copy: int = _libc.syscall(_PIDFD_GETFD, pidfd, fd, 0)

@@ -17,8 +17,18 @@ DELETIONS = {
     "target": "next(root.targets).delete()",
     "backstore": "next(root.storage_objects).delete()",
     "acl": "next(acl for acl in root.node_acls if acl.node_wwn in sys.argv[1]).delete()",
+    "link": "[os.unlink(link) for link in glob.glob(f'{next(root.luns).path}/*') if os.path.islink(link)]",
     "all": "root.clear_existing(confirm=True)",
 }
+UNLINK_AND_TIME = """
+import glob, os, sys, time
+[link] = filter(os.path.islink, glob.glob(f"{sys.argv[1]}/lun_0/*"))
+start = time.monotonic()
+os.unlink(link)
+while open(f"{sys.argv[2]}/lun_0/write_protect").read().strip() != "1" and time.monotonic() < start + 20:
+    os.sched_yield()
+print(f"The disk was unprotected for {time.monotonic() - start:.4f} s.")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -89,7 +99,7 @@ def test_targets_outlast_hactld(lab):
 @pytest.mark.parametrize("part", DELETIONS)
 def test_a_target_returns_with_its_reservation_after_another_tool_deleted_a_part(lab, part):
     """Without a backstore, an empty LUN answers on the old session. A primary that sees it gives up the volume."""
-    client, epoch, may_move = lab.hosts["c1"], volumes(lab)["v1"]["epoch"], part == "backstore"
+    client, epoch, may_move = lab.hosts["c1"], volumes(lab)["v1"]["epoch"], part in ("backstore", "link")
     writer = WritingClient(client)
     for leg in (False, True):
         before, after = holders_around(DELETIONS[part], lab.hosts[volumes(lab)["v1"]["next"] if leg else "n3"])
@@ -110,10 +120,46 @@ def holders_around(deletion, host):
     holder = f"cat {LIO}/core/*/hactl-*/pr/res_holder"
     old, reserved = mappings(), host.sh(holder)
     # The tool fails if hactld rebuilds the target under it. The new mappings prove that it has deleted something.
-    script = f"import sys, rtslib_fb; root = rtslib_fb.RTSRoot(); {deletion}"
+    script = f"import glob, os, sys, rtslib_fb; root = rtslib_fb.RTSRoot(); {deletion}"
     print(host.sh('python3 -c "$1" "$2" 2>&1', script, reserved, check=False))
     wait_until(lambda: len(mappings() - old) == len(old) == 2, "the new target", 120)
     return reserved, host.sh(holder)
+
+
+def test_a_disk_refuses_the_other_server_after_the_mapping_of_its_holder_was_deleted(lab):
+    """hactld runs modprobe before it changes a target, so a failing modprobe postpones the rebuild."""
+    n3, other = lab.hosts["n3"], lab.hosts[volumes(lab)["v1"]["next"]]
+    holder, saved = f"cat {LIO}/core/*/hactl-*/pr/res_holder", "cat /etc/rtslib-fb-target/pr/aptpl_*"
+    reserved, file, acls = n3.sh(holder), n3.sh(saved), n3.sh(f"ls -d {LIO}/iscsi/*/tpgt_1/acls/*").split()
+    first, second = sorted(acls, key=lambda acl: acl.rpartition("/")[2] not in reserved)
+    serial = n3.sh(f"ls {LIO}/iscsi | grep iqn").rpartition("-")[2]
+    disk = "/dev/" + other.sh(f"grep -l {serial} /sys/block/sd*/device/wwid").split("/")[3]
+    last = int(other.sh(f"blockdev --getsize64 {disk}")) // 4096 - 1
+    rewrite = f"dd if={disk} of={disk} bs=4096 count=1 skip={last} seek={last} iflag=direct oflag=direct 2>&1"
+    writer = WritingClient(lab.hosts["c1"])
+    n3.sh("mount --bind /bin/false $(command -v modprobe)")
+    try:
+        print(n3.sh('python3 -c "$1" "$2" "$3"', UNLINK_AND_TIME, first, second, timeout_s=60))
+        assert "No SPC-3 Reservation" in n3.sh(holder)
+        assert "0+0 records out" in other.sh(rewrite, check=False)
+        assert "WRITE_PROTECTED" in n3.sh("dmesg") and n3.sh(saved) == file
+    finally:
+        n3.sh("umount --lazy $(realpath $(command -v modprobe))")
+    wait_until(lambda: "new backstore, because the mapped LUN" in n3.sh("journalctl -u hactld"), "the rebuild", 120)
+    assert "iqn" in n3.sh(holder) and "made it read-only" in n3.sh("journalctl -u hactld")
+    serve(lab, print)
+    assert other.sh(f"blockdev --getro {disk}") == "0"
+    assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
+
+
+def test_deleted_portals_return_without_a_new_backstore(lab):
+    n3, epoch = lab.hosts["n3"], volumes(lab)["v1"]["epoch"]
+    listening, store = "ss -Hltn sport = :9749 | tr -s ' ' | cut -d' ' -f4 | sort", f"stat -c %i {LIO}/core/*/hactl-*"
+    before = n3.sh(listening), n3.sh(store)
+    n3.sh(f"rmdir {LIO}/iscsi/*/tpgt_1/np/*")
+    wait_until(lambda: "the portal on 127.0.0.1 was missing" in n3.sh("journalctl -u hactld"), "the repair", 60)
+    wait_until(lambda: (n3.sh(listening), n3.sh(store)) == before, "both portals", 60)
+    assert volumes(lab)["v1"]["epoch"] == epoch
 
 
 def test_a_second_volume_comes_and_goes_beside_the_hosts_own_target(lab):

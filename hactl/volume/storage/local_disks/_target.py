@@ -15,6 +15,7 @@ from typing import Any
 from fencing.devices._partitions import run_tool
 from hactl.config.local_disks import PORT, serial_of
 from hactl.errors import HaError
+from hactl.volume.storage.local_disks._mapping_watch import MappingWatch
 from hactl.volume.storage.local_disks.plan import (
     TARGET_PREFIX,
     DiskTarget,
@@ -90,7 +91,7 @@ def require_prerequisites() -> None:
         _reservations_directory(rtslib)
 
 
-def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
+def export(wanted: DiskTarget, locate: Callable[[], str], watch: MappingWatch) -> None:
     """Creates what is missing. Logins are enabled last, because LIO enforces a restored reservation only once the ACL
     of its holder exists."""
     with _lio() as rtslib:
@@ -103,6 +104,7 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
             group.set_parameter(name, value)
         for acl in list(group.node_acls):
             if acl.node_wwn not in [each.initiator for each in wanted.admitted]:
+                watch.forget(Path(acl.path))
                 acl.delete()
         for admitted in wanted.admitted:
             acl = rtslib.NodeACL(group, admitted.initiator)
@@ -111,6 +113,7 @@ def export(wanted: DiskTarget, locate: Callable[[], str]) -> None:
             acl.set_attribute("dataout_timeout", str(_DATA_OUT_S))
             if not list(acl.mapped_luns):
                 rtslib.MappedLUN(acl, 0, lun)
+            watch.add(Path(acl.path, "lun_0"))
         addresses = portals_of(wanted)
         for portal in list(group.network_portals):
             if portal.ip_address not in addresses:

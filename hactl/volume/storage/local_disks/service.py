@@ -29,6 +29,7 @@ from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.local_disks import _initiator, _target, plan
 from hactl.volume.storage.local_disks._backing import Backing, DiskNotFound, geometry, label_wwid
 from hactl.volume.storage.local_disks._initiator import IscsiSession
+from hactl.volume.storage.local_disks._mapping_watch import MappingWatch
 from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, KeptSecrets, Login, TargetState
 from nodewatch._host import NOTICE
 from nodewatch.ipc.view import View
@@ -81,6 +82,7 @@ class LocalDisks:
     _applied: dict[str, DiskTarget] = field(default_factory=dict)
     _verified: dict[str, TargetState] = field(default_factory=dict)
     """The state of each target after its last export, when it was known to export the right device."""
+    _watch: MappingWatch = field(default_factory=MappingWatch)
     _kept_by_others: Mapping[str, KeptSecrets] = field(default_factory=dict)
     _outdated: Collection[str] = ()
     """The unused sessions that had an old secret at the last look."""
@@ -307,7 +309,7 @@ class LocalDisks:
                 defects.append("the backstore did not have the disk's device open")
         elif (wanted, found) == (self._applied.get(wwid), verified) and not defects:
             return
-        _target.export(wanted, locate)
+        _target.export(wanted, locate, self._watch)
         self._applied[wwid], self._verified[wwid] = wanted, _target.exported().get(wwid, TargetState())
         if defects:
             action = "created the target with a new backstore" if rebuilt else "added the missing parts of the target"
