@@ -48,8 +48,14 @@ LABELS = sorted(STORED.glob("*/label-*.bin"))
 def test_a_label_has_every_field_that_was_written(path):
     written = json.loads((path.parent / "labels.json").read_text())[path.stem.removeprefix("label-")]
     read = label.decode(path.read_bytes())
-    assert written.items() <= json.loads(json.dumps(asdict(read))).items()
+    found = json.loads(json.dumps(asdict(read)))
+    assert written.pop("annex", {}).items() <= found["annex"].items() and written.items() <= found.items()
     assert label.decode(label.encode(read)) == read
+
+
+@pytest.mark.parametrize("path", LABELS, ids=lambda path: path.stem)
+def test_a_mirror_of_a_release_that_did_not_verify_its_copies_is_due_for_a_comparison(path):
+    assert label.decode(path.read_bytes()).annex.compare_from == 1
 
 
 def test_every_label_format_has_a_sample():

@@ -21,8 +21,8 @@ sys.path.insert(0, "/usr/lib/hactl")
 
 from fs.mount import _dm
 from fs.mount.mirror._device import MirrorDevice
-from fs.mount.mirror.model import CLEAR_S, Bitmap, Finding, LegCondition
-from hactl.volume.storage.mirror.copies import Copy, CopyFailed
+from fs.mount.mirror.model import CLEAR_S, Bitmap, BlockState, LegCondition
+from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy
 from hactl.volume.storage.mirror.rescue import Rescue
 
 MIB, BLOCK = 1 << 20, 4096
@@ -88,7 +88,7 @@ class Rig:
 
     def attach(self, leg):
         marks = self.device.copier.attach(leg, self.disks[leg], self.unverified)
-        return Copy(
+        return VerifiedCopy(
             device=self.device,
             rescue=Rescue(self.device.bad_blocks),
             marks=marks,
@@ -473,7 +473,7 @@ def compared(folder):
         reader, seen = rig.device.reader, []
         for _ in range(2):
             offsets = reader.compare([rig.disks["a"]], rig.disks["b"], [rig.device.data_extent()], {}).result()
-            found = [reader.recheck("a", "b", [at], repair_source=True)[at] is Finding.DIFFERENT for at in offsets]
+            found = [reader.recheck("a", "b", [at], repair_source=True)[at] is BlockState.DIFFERENT for at in offsets]
             seen.append({(at - start) // MIB: differs for at, differs in zip(offsets, found, strict=True)})
         return seen
     finally:

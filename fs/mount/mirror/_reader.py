@@ -20,7 +20,7 @@ from typing import TypeVar
 from fs.kernel._libc import Descriptor
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import write_direct
-from fs.mount.mirror.model import BLOCK_BYTES, Extent, Finding, SourceRead
+from fs.mount.mirror.model import BLOCK_BYTES, BlockState, Extent, SourceRead
 
 T = TypeVar("T")
 _SIZES = (1 << 20, 64 << 10, BLOCK_BYTES)
@@ -153,12 +153,12 @@ class LegReader:
 
     def recheck(
         self, sources: Sequence[str], wwid: str, offsets: Sequence[int], *, repair_source: bool
-    ) -> dict[int, Finding]:
+    ) -> dict[int, BlockState]:
         """Judges the first few blocks while no write is in flight. The legs are named by their WWIDs.
 
         A block that only one side can read is written to the other. All of this goes through the leg devices, so that
         the guards and the deadlines apply while clients wait."""
-        array, findings = self._array, dict[int, Finding]()
+        array, findings = self._array, dict[int, BlockState]()
         scanner = Scanner(array.data_offset)
         legs, leg = [array.layers.leg(source) for source in sources], array.layers.leg(wwid)
 
@@ -171,13 +171,13 @@ class LegReader:
             for offset in offsets:
                 source, own = scanner.block(legs, offset), scanner.block([leg], offset)
                 if source is None and (own is None or not repair_source):
-                    findings[offset] = Finding.LOST
+                    findings[offset] = BlockState.LOST
                 else:
                     if source is None and own is not None:
                         source = rewritten(legs[0], offset, own)
                     elif own is None and source is not None:
                         own = rewritten(leg, offset, source)
-                    findings[offset] = Finding.EQUAL if own == source else Finding.DIFFERENT
+                    findings[offset] = BlockState.EQUAL if own == source else BlockState.DIFFERENT
                 if time.monotonic() >= until_s:
                     break
         return findings

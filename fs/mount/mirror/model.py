@@ -59,7 +59,7 @@ class SourceRead(NamedTuple):
     unreadable: set[int]
 
 
-class Finding(Enum):
+class BlockState(Enum):
     """What two legs have in one block while no write is in flight."""
 
     EQUAL = "equal"

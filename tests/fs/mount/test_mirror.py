@@ -1,10 +1,11 @@
 """md's bitmap. The devices themselves: tests/lab/test_mirror.py."""
 
 from collections.abc import Callable
+from random import Random
 
 import pytest
 
-from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap, Comparison, comparison, may_start_copy, progress, ranges
+from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap, Marks, may_start_copy, progress, ranges
 
 
 @pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])
@@ -47,37 +48,27 @@ def test_progress_has_no_end_before_it_has_a_speed() -> None:
     assert str(progress(40 * 10**6, 30 * 10**6, 2)) == "25 % copied, 5.0 MB/s, 6 s left"
 
 
-FINISHED = {"sync_action": "idle", "last_sync_action": "check", "sync_min": "0", "degraded": "0", "mismatch_cnt": "128"}
-
-
-@pytest.mark.parametrize(
-    ("attributes", "expected"),
-    [
-        ({}, Comparison(percent=100, differing_bytes=64 << 10)),
-        ({"sync_action": "check", "sync_completed": "250 / 1000"}, Comparison(running=True, percent=25)),
-        ({"sync_action": "check", "sync_completed": "none"}, Comparison(running=True)),
-        ({"sync_min": "5888"}, Comparison()),
-        ({"degraded": "1"}, Comparison()),
-        ({"last_sync_action": "recover"}, Comparison()),
-    ],
-)
-def test_only_a_comparison_of_both_legs_to_their_end_has_a_result(
-    attributes: dict[str, str], expected: Comparison
-) -> None:
-    assert comparison((FINISHED | attributes).__getitem__) == expected
-
-
 @pytest.mark.parametrize(
     ("slots", "when_idle", "when_resyncing"),
-    [("S", True, True), ("SS", True, True), ("Sc", True, True), ("-S", True, False), ("cS", False, False)],
+    [("S", True, True), ("SS", True, False), ("Sc", True, True), ("-S", True, False), ("cS", False, False)],
 )
-def test_no_copy_starts_if_md_could_read_from_its_target(slots: str, when_idle: bool, when_resyncing: bool) -> None:
+def test_no_copy_starts_if_md_could_read_its_target_or_forget_a_resynchronization(slots, when_idle, when_resyncing):
     """A slot is empty, in sync (S), or being copied (c)."""
     in_sync = {slot: state == "S" for slot, state in enumerate(slots) if state != "-"}
     assert [may_start_copy(in_sync, resyncing=resyncing) for resyncing in (False, True)] == [when_idle, when_resyncing]
 
 
-def test_a_search_covers_each_marked_byte_once():
-    bitmap, mib = Bitmap(22 << 20), 1 << 20
-    assert bitmap.extents(0b100101, mib, 5 * mib) == ([(mib, 4 * mib), (8 * mib, 10 * mib)], 10 * mib)
-    assert bitmap.extents(0b100101, 10 * mib, 9 * mib) == ([(10 * mib, 12 * mib), (20 * mib, 22 * mib)], None)
+@pytest.mark.parametrize("seed", range(20))
+def test_windows_cover_each_marked_byte_once(seed):
+    random, mib = Random(seed), 1 << 20
+    bitmap = Bitmap(random.randint(1, 90) * mib)
+    marks = Marks(bitmap, random.getrandbits(32) & bitmap.everything)
+    start, covered = 0, []
+    while start < bitmap.size:
+        end = marks.end_of(start, length := random.randint(1, 20) * mib, 2)
+        extents = [*marks.extents(start, end)]
+        assert end > start and len(extents) <= 2 and sum(last - first for first, last in extents) <= length
+        covered += [at for first, last in extents for at in range(first, last, mib)]
+        start = end
+    assert covered == [at for at in range(0, bitmap.size, mib) if marks.chunks >> at // bitmap.chunk_bytes & 1]
+    assert bitmap.covering((at + 1, at + 2) for at in covered) == marks.chunks

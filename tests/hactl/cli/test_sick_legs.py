@@ -65,3 +65,20 @@ def test_blocks_that_vanish_from_the_status_in_a_failover_do_not_count_as_replac
     mirror(afterwards={"epoch": 99}, unreadable=UNREADABLE)
     result = run("volume", "zero-unreadable", "v1", "--yes")
     assert result.exit_code == 1 and "some blocks may remain" in result.output
+
+
+DIFFERING = {**COMPARISON, "differing_bytes": 4096, "suspect": "naa.b", "reason": "it was away"}
+
+
+@pytest.mark.parametrize("options", ["--overwrite", "--overwrite --yes --plan", "--overwrite --yes", "--yes"])
+def test_one_of_two_different_legs_is_overwritten_only_after_a_confirmation(mirror, options):
+    orders = mirror(comparison=DIFFERING)
+    result = run("volume", "retry-leg", "v1", "n2", *options.split())
+    assert any(order.force for order in orders) == (options == "--overwrite --yes")
+    assert ("OVERWRITES leg n2" in result.output) == ("--overwrite" in options)
+
+
+def test_the_only_complete_leg_is_not_overwritten_although_it_is_suspect(mirror):
+    orders = mirror(comparison=DIFFERING, mirror={**WHOLE["mirror"], "naa.a": "stale"})
+    result = run("volume", "retry-leg", "v1", "n2", "--overwrite", "--yes")
+    assert result.exit_code == 1 and "no other leg" in result.output and not orders

@@ -9,7 +9,7 @@ from hactl.api.status import _volume
 from hactl.api.storage_status.disks import disk_rows
 from hactl.cluster import placement
 from hactl.cluster.members import MemberFacts
-from hactl.cluster.messages import LegTrouble, MirrorReport, Report
+from hactl.cluster.messages import ComparisonReport, LegTrouble, MirrorReport, Report
 from hactl.cluster.placement.commands import standing_order
 from hactl.cluster.placement.copies import copies_of, removal_blocker
 from hactl.config.directives import DISK_SUBJECT, Directive
@@ -63,6 +63,15 @@ def test_the_status_names_a_sick_disk_by_its_host_and_device_with_the_next_step(
     first, second, *_ = status(cluster(n1=node(volume("serving", members=members, legs=legs)), n2=n2)).problems
     assert first.startswith("leg n2:/dev/sdb: 20 times slower than leg n1; ") and "replace-lun v1 n2 NEW" in first
     assert second.startswith("no leg can read /export/x (block 2); ") and "zero-unreadable v1" in second
+
+
+@pytest.mark.parametrize(("other", "step"), [("complete", "retry-leg v1 n2 --overwrite`"), ("stale", "bring the")])
+def test_the_status_names_the_suspect_leg_and_the_files_with_the_next_step(other, step):
+    found = ComparisonReport(differing_bytes=8192, suspect=B, reason="it was away", affected=("/export/x (block 2)",))
+    members, legs = {A: other, B: "complete", W: "witness"}, MirrorReport(comparison=found)
+    problem = status(cluster(n1=node(volume("serving", members=members, mirror=members, legs=legs)))).problems[0]
+    assert "8 KiB, including /export/x (block 2); leg n2 is suspect, because it was away; " in problem
+    assert step in problem
 
 
 def test_a_host_is_not_needed_because_its_disk_is_being_replaced():

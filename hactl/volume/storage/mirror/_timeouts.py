@@ -20,13 +20,14 @@ from pathlib import Path
 
 from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
 from fs.kernel._atomic_file import write_atomic
+from fs.kernel._libc import try_read_text
 from hactl.volume.storage.local_disks import _initiator
 
 _log = logging.getLogger(__name__)
 
 _ATTEMPTS, _ATTEMPT_S = 3, 1.5
 _POLL_S = 0.05
-_REPEAT_EVERY_S = 1.0
+_REPEAT_EVERY_S, _ADOPTION_S = 1.0, 30.0
 NOTES = Path("/run/hactl/aborts")
 """The usual replacement timeout of each session that has another one at present."""
 _usual: dict[str, str] = {}
@@ -79,11 +80,15 @@ class ReadHold:
 
 
 def restore_timeouts() -> None:
-    """Restores the timeouts that an earlier hactld of this boot has changed."""
+    """Restores the timeouts that an earlier hactld of this boot has changed. A raised one stays until the keepers
+    have had time to ask for it again."""
     for note in NOTES.glob("session*"):
         try:
-            _usual[note.name] = str(int(note.read_text()))
-            _set_timeout(note.name, None)
+            _usual[note.name], _wanted[note.name] = str(int(note.read_text())), None
+            if try_read_text(f"{_initiator.SESSIONS / note.name}/recovery_tmo").strip() in ("", "0"):
+                _apply(note.name)
+            else:
+                _apply_later(note.name, _ADOPTION_S)
         except (OSError, ValueError) as error:
             _log.warning("the replacement timeout of iSCSI %s cannot be restored: %s", note.name, error)
 
@@ -114,13 +119,17 @@ def _apply(session: str) -> None:
             timeout.write_text(_usual[session] if seconds is None else str(seconds))
         except OSError as error:
             if error.errno != errno.ENOENT:  # The session still exists.
-                again = threading.Timer(_REPEAT_EVERY_S, _apply, (session,))
-                again.daemon = True
-                again.start()
+                _apply_later(session, _REPEAT_EVERY_S)
                 return
         if seconds is None:
             del _usual[session], _wanted[session]
             (NOTES / session).unlink(missing_ok=True)
+
+
+def _apply_later(session: str, seconds: float) -> None:
+    timer = threading.Timer(seconds, _apply, (session,))
+    timer.daemon = True
+    timer.start()
 
 
 def _has_one_lun(session: Path) -> bool:

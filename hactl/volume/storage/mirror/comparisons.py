@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from fencing.label import Label
 from fencing.mirror import members
-from fs.mount.mirror.model import BLOCK_BYTES, Finding, LegIo
+from fs.mount.mirror.model import BLOCK_BYTES, BlockState, LegIo
 from hactl.protocol.changes import Compared
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.copies import window_bytes
@@ -168,9 +168,9 @@ class Comparisons:
         """Clients wait for each recheck. Once a difference is certain, the rest of the window counts without one."""
         keeper, is_first = self.keeper, not scan.differing_bytes
         findings = keeper.device.reader.recheck(legs[:1], legs[1], scan.doubtful, repair_source=True)
-        keeper.rescue.add([offset for offset, finding in findings.items() if finding is Finding.LOST])
+        keeper.rescue.add([offset for offset, finding in findings.items() if finding is BlockState.LOST])
         scan.doubtful = scan.doubtful[len(findings) :]
-        if different := [offset for offset, finding in findings.items() if finding is Finding.DIFFERENT]:
+        if different := [offset for offset, finding in findings.items() if finding is BlockState.DIFFERENT]:
             scan.add([*different, *scan.doubtful])
             scan.doubtful = []
             if is_first:  # Clients must stop reading the suspect leg now, and not hours later.

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from fs.mount._file_system import MirrorDevice
-from fs.mount.mirror.model import BLOCK_BYTES, CopyProgress, Extent, Finding, Marks, SourceRead, progress
+from fs.mount.mirror.model import BLOCK_BYTES, BlockState, CopyProgress, Extent, Marks, SourceRead, progress
 from hactl.volume.storage.mirror.rescue import LOST_MAX, Rescue
 
 _WINDOWS_MAX = 3
@@ -43,7 +43,7 @@ class CopyFailed(Exception):
 
 
 @dataclass(slots=True)
-class Window:
+class CopyWindow:
     """A range that md may copy, and that is not verified yet."""
 
     start: int
@@ -62,7 +62,7 @@ class Reading(NamedTuple):
 
 
 @dataclass(slots=True, kw_only=True)
-class Copy:
+class VerifiedCopy:
     """Offsets are bytes of the mirrored area. `targets` has the disks by WWID. `announce` commits a label."""
 
     device: MirrorDevice
@@ -75,7 +75,7 @@ class Copy:
     _allowed: int = 0
     _announced: int = 0
     _searched: int = 0
-    _windows: deque[Window] = field(default_factory=deque)
+    _windows: deque[CopyWindow] = field(default_factory=deque)
     _reading: Reading | None = None
 
     @property
@@ -126,13 +126,13 @@ class Copy:
             if not window.targets:
                 self._windows.popleft()
 
-    def _recheck(self, sources: Mapping[str, str], wwid: str, window: Window) -> None:
+    def _recheck(self, sources: Mapping[str, str], wwid: str, window: CopyWindow) -> None:
         """Clients wait for this, so it happens at most once in each step."""
         findings = self.device.reader.recheck([*sources], wwid, window.doubtful, repair_source=False)
         for offset, finding in findings.items():
-            if finding is Finding.LOST:
+            if finding is BlockState.LOST:
                 raise CopyFailed(f"the source cannot be read at byte {offset}")
-            if finding is Finding.DIFFERENT:
+            if finding is BlockState.DIFFERENT:
                 raise CopyFailed(f"it differs from the source at byte {offset}", wwid)
         window.doubtful = window.doubtful[len(findings) :]
 
@@ -145,7 +145,7 @@ class Copy:
         self._searched = max(unreadable) + BLOCK_BYTES if len(unreadable) == LOST_MAX else reading.end
         end = min(reading.end, *self.rescue.found) if self.rescue.found else reading.end
         if reading.start == self._allowed < end <= self._announced:
-            self._windows.append(Window(reading.start, end, digests, sorted(self.targets)))
+            self._windows.append(CopyWindow(reading.start, end, digests, sorted(self.targets)))
             self._allowed = end
 
     def _read(self, disks: Sequence[str], window: int) -> None:

@@ -13,7 +13,7 @@ from fencing.mirror.quorum import MirrorHandle
 from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror.model import CLEAR_S, CopyProgress, LegCondition
 from hactl.volume.storage.mirror import differences, retries
-from hactl.volume.storage.mirror.copies import Copy, CopyFailed, window_bytes
+from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy, window_bytes
 from hactl.volume.storage.mirror.rescue import Rescue
 from nodewatch._host import NOTICE
 
@@ -40,7 +40,7 @@ class LegReturns:
     delays: retries.LegRetries
     unended_s: dict[str, float] = field(default_factory=dict)
     """Since when Q8 has kept a leg from being copied."""
-    _copy: Copy | None = None
+    _copy: VerifiedCopy | None = None
     _awaited_seq: dict[str, int] = field(default_factory=dict)
     """A leg is attached once it has taken this label, which also shows that it was not restored."""
     _miscopied: set[str] = field(default_factory=set)
@@ -86,7 +86,7 @@ class LegReturns:
         if members.staying(label, STALE).intersection(cut) and not copying and copier.may_start():
             copier.pin_marks()  # The leg may return from a snapshot that is too young for its label to show that.
 
-    def _advance(self, copy: Copy, sources: Mapping[str, str], label: Label) -> None:
+    def _advance(self, copy: VerifiedCopy, sources: Mapping[str, str], label: Label) -> None:
         try:
             copy.step(sources, window_bytes(label.copy_mb_s), self.handle.ports.clock())
         except CopyFailed as failure:
@@ -140,7 +140,7 @@ class LegReturns:
         others, self._copy = self._copy.targets if self._copy else {}, None
         del self._awaited_seq[wwid]
         self.delays.attached(wwid, now_s)
-        self._copy = Copy(
+        self._copy = VerifiedCopy(
             device=self.device,
             rescue=self.rescue,
             marks=self.device.copier.attach(wwid, disk, self.handle.proposed.annex.unverified),

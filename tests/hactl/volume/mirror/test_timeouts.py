@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from hactl.volume.storage.local_disks import _initiator
-from hactl.volume.storage.mirror import _abort
+from hactl.volume.storage.mirror import _timeouts
 
 
 @pytest.fixture
@@ -18,9 +18,11 @@ def session(tmp_path, monkeypatch):
     (session / "recovery_tmo").write_text("120\n")
     (tmp_path / "block/disk").mkdir(parents=True)
     (tmp_path / "block/disk/device").symlink_to(device)
-    monkeypatch.setattr(_abort, "SYS_BLOCK", tmp_path / "block")
-    monkeypatch.setattr(_abort, "NOTES", tmp_path / "notes")
+    monkeypatch.setattr(_timeouts, "SYS_BLOCK", tmp_path / "block")
+    monkeypatch.setattr(_timeouts, "NOTES", tmp_path / "notes")
     monkeypatch.setattr(_initiator, "SESSIONS", session.parent)
+    for state in ("_usual", "_wanted"):
+        monkeypatch.setattr(_timeouts, state, {})
     return session
 
 
@@ -31,7 +33,7 @@ def settings(session):
 def abort(monkeypatch, at_reset):
     seen = []
     monkeypatch.setattr(_initiator, "reset_sessions", lambda _: seen.append(at_reset()))
-    _abort.abort_io("v1", "disk", lambda: bool(seen), 0)
+    _timeouts.abort_io("v1", "disk", lambda: bool(seen), 0)
     return seen
 
 
@@ -40,29 +42,52 @@ def test_only_the_dropped_disk_fails_at_once_and_only_during_the_reset(session, 
     if shared:
         (session / "device/target1/1:0:0:1/scsi_device").mkdir(parents=True)
     assert abort(monkeypatch, lambda: settings(session)) == [during]
-    assert settings(session) == ["120", "running"] and not list(_abort.NOTES.glob("*"))
+    assert settings(session) == ["120", "running"] and not list(_timeouts.NOTES.glob("*"))
 
 
 def test_the_timeout_is_restored_after_the_next_login(session, monkeypatch):
-    monkeypatch.setattr(_abort.threading, "Timer", timer := Mock())
+    monkeypatch.setattr(_timeouts.threading, "Timer", timer := Mock())
     with monkeypatch.context() as failed:
         abort(monkeypatch, lambda: failed.setattr(Path, "write_text", Mock(side_effect=OSError(errno.EBUSY, "busy"))))
     assert settings(session) == ["0", "running"] and timer.return_value.start.called
     _, restore, arguments = timer.call_args.args
     restore(*arguments)
-    assert settings(session) == ["120", "running"] and not list(_abort.NOTES.glob("*"))
+    assert settings(session) == ["120", "running"] and not list(_timeouts.NOTES.glob("*"))
 
 
 def test_the_next_hactld_restores_the_timeout_after_a_kill(session, monkeypatch, tmp_path):
-    [left] = abort(monkeypatch, lambda: shutil.copytree(_abort.NOTES, tmp_path / "left"))
+    [left] = abort(monkeypatch, lambda: shutil.copytree(_timeouts.NOTES, tmp_path / "left"))
     (session / "recovery_tmo").write_text("0")
-    monkeypatch.setattr(_abort, "NOTES", left)
-    _abort.undo_interrupted_aborts()
+    monkeypatch.setattr(_timeouts, "NOTES", left)
+    _timeouts.restore_timeouts()
     assert settings(session) == ["120", "running"]
 
 
 def test_an_unreadable_note_does_not_stop_hactld(session, caplog):
-    _abort.NOTES.mkdir(exist_ok=True)
-    (_abort.NOTES / session.name).write_bytes(b"\xff")
-    _abort.undo_interrupted_aborts()
+    _timeouts.NOTES.mkdir(exist_ok=True)
+    (_timeouts.NOTES / session.name).write_bytes(b"\xff")
+    _timeouts.restore_timeouts()
     assert settings(session) == ["120", "running"] and "cannot be restored" in caplog.text
+
+
+@pytest.mark.parametrize(("usual", "held"), [("0", "10"), ("120", "120"), ("-1", "-1")])
+def test_the_last_leg_waits_at_least_as_long_as_the_floating_ip_stays_open(session, usual, held):
+    (session / "recovery_tmo").write_text(usual)
+    (hold := _timeouts.ReadHold("v1", 10)).set(["disk"])
+    assert settings(session)[0] == held
+    hold.set([])
+    assert settings(session)[0] == usual and not list(_timeouts.NOTES.glob("*"))
+
+
+@pytest.mark.parametrize(("needed", "afterwards"), [(["disk"], "10"), ([], "0")])
+def test_a_hold_outlasts_a_restart_of_hactld_for_as_long_as_it_is_needed(session, monkeypatch, needed, afterwards):
+    monkeypatch.setattr(_timeouts.threading, "Timer", timer := Mock())
+    (session / "recovery_tmo").write_text("0")
+    _timeouts.ReadHold("v1", 10).set(["disk"])
+    _timeouts._usual.clear()
+    _timeouts.restore_timeouts()
+    assert settings(session)[0] == "10"
+    _timeouts.ReadHold("v1", 10).set(needed)
+    _, apply, arguments = timer.call_args.args
+    apply(*arguments)
+    assert settings(session)[0] == afterwards
