@@ -20,8 +20,8 @@ MODULES = ("fencing", "fs", "hactl", "hwlab", "nodewatch")
 KEPT = 30
 INSTALL_S = 450.0
 """An installation restarts the daemons, and takes about three minutes on a stock host that shares its core."""
-PREVIOUS = "488bbcf149961d47985eb0fdb20f0e1e8f2384de"
-"""The previous release, 0.3.0. The drill rolling-upgrade starts from it."""
+PREVIOUS = "0003a1ad2c806a63e8da7d798fa32535e252746c"
+"""The previous release, 0.4.0. The drill rolling-upgrade starts from it."""
 OLDEST = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
 """The oldest release that can share a cluster with this one, as the drill rolling-upgrade-oldest proves."""
 _DOWNGRADE = """[ ! -e /etc/hactl/hactl.toml ] || sed -i '/^floating_ip_link/d' /etc/hactl/hactl.toml
