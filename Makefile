@@ -11,12 +11,14 @@ RUNS ?= 1
 SEED ?= $(shell date +%s)
 LAB ?= lab
 TOPOLOGY ?=
+MINUTES ?= 60
+RELEASE ?= this
 # Labs at a time in lab-tests. Two take two cores whole: hosts that wait for a turn are taken for dead, and drills fail.
 LABS ?= 1
 LAB_TESTS ?= lab and not long
 LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 
-.PHONY: help drill test test-more more-sim more-lab-tests test-all check reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak bench bench-fence setup setup-dev image down clean
+.PHONY: help drill test test-more more-sim more-lab-tests test-all check reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak judge bench bench-fence setup setup-dev image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
@@ -32,6 +34,7 @@ help:
 	@echo "make sim [SEEDS=N]     simulate random faults with N seeds (default 1000)"
 	@echo "make soak [HOURS=N]    simulate with new seeds for N hours (default 1)"
 	@echo "make lab-soak [HOURS=N] [SEED=S] [TOPOLOGY=NAME]   inject random faults on real kernels for N hours (default 1), or until a check fails"
+	@echo "make judge [MINUTES=N] [SEED=S] [TOPOLOGY=NAME] [RELEASE=previous]   inject faults into a mirror's copies for N minutes (default 60), and check its disks"
 	@echo "make bench    run all parts of the benchmark; updates docs/measurements.md"
 	@echo "make bench-fence   measure how long fencing 1, 8 and 100 LUNs takes"
 	@echo "make down     remove the lab with its processes, networks and disks"
@@ -90,6 +93,9 @@ lab-tests-resume: setup
 
 lab-soak: setup
 	@$(PY) -m hwlab --lab $(LAB) soak --hours $(HOURS) --seed $(SEED) $(if $(TOPOLOGY),--topology $(TOPOLOGY))
+
+judge: setup
+	@$(PY) -m hwlab --lab $(LAB) judge --minutes $(MINUTES) --seed $(SEED) --release $(RELEASE) $(if $(TOPOLOGY),--topology $(TOPOLOGY))
 
 test: setup
 	@echo "make test, part 1 of 3: lint, types, layers, unit tests; the lab's disk image, if there is none."

@@ -225,6 +225,36 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
 
 
 @cli.command()
+@click.option("--minutes", default=60.0, show_default=True, help="Start rounds for this long; 0 plays one round.")
+@click.option("--seed", type=int, required=True, help="Random seed. The same seed gives the same rounds.")
+@click.option("--first", default=1, show_default=True, type=click.IntRange(min=1), help="Number of the first round.")
+@click.option("--topology", "name", default="judge", show_default=True, help="judge, judgesnap or judgearrays.")
+@click.option(
+    "--release", default="this", show_default=True, type=click.Choice(["this", "previous"]), help="Release under test."
+)
+@click.option("--keep", is_flag=True, help="Do not remove the lab at the end.")
+@_out_option("build/judge")
+@click.pass_obj
+def judge(
+    context: Context, minutes: float, seed: int, first: int, name: str, release: str, keep: bool, out: Path
+) -> None:
+    """Inject faults into the copies of a mirror in a new lab, and check its disks. Exit codes are as for `drill`."""
+    from hwlab.judge import run
+    from hwlab.runner.series import say
+
+    lab = open_lab(context.lab, name)
+    if lab.exists():
+        raise PreconditionError(f"the judge needs a new lab: run `hwlab --lab {lab.name} down`, or use another --lab")
+    try:
+        result = run.judge(lab, seed=seed, minutes=minutes, first=first, release=release, out=out, say=say)
+    finally:
+        if not keep:
+            lab.down(context.log)
+    context.show(result.as_dict(), result.as_text())
+    sys.exit(result.exit)
+
+
+@cli.command()
 @click.option("--only", multiple=True, metavar="PART", help="Run only this part; repeatable.")
 @click.option("--runs", default=9, show_default=True, type=click.IntRange(min=1), help="Number of runs of each drill.")
 @_out_option("build/bench")

@@ -48,6 +48,12 @@ def arguments(name: str) -> list[list[str]]:
     return [item.removeprefix(prefix).split(",") for item in items if item.startswith(prefix)]
 
 
+def mapped(name: str) -> "str | None":
+    """Returns the dm device with this name, if there is one. Its link in /dev/mapper comes and goes with udev."""
+    found = [dm.parent.parent for dm in Path("/sys/block").glob("dm-*/dm/name") if dm.read_text().strip() == name]
+    return f"/dev/{found[0].name}" if found else None
+
+
 def slowed(name: str, device: str, delay_ms: int) -> str:
     """The device, with every write to its fourth MiB delayed: it waits in the target as it would in a busy array."""
     if not delay_ms:
@@ -61,9 +67,7 @@ def slowed(name: str, device: str, delay_ms: int) -> str:
     )
     subprocess.run(["modprobe", "-a", "dm-mod", "dm-delay"], check=True)
     subprocess.run(["dmsetup", "create", name, "--noudevrules", "--noudevsync"], input=table, text=True, check=True)
-    # By the kernel's own name: the link in /dev/mapper comes and goes with udev, which has hardly begun here.
-    [made] = [dm.parent.parent for dm in Path("/sys/block").glob("dm-*/dm/name") if dm.read_text().strip() == name]
-    return f"/dev/{made.name}"
+    return mapped(name) or device
 
 
 def make_group(rtslib_fb: Any, target: Any, tag: int, portal: str, stores: list[Any]) -> Any:
@@ -91,7 +95,8 @@ def make_group(rtslib_fb: Any, target: Any, tag: int, portal: str, stores: list[
 def main() -> int:
     [(name, *portals)] = arguments("hwlab.target")
     [[slow]] = arguments("hwlab.slow") or [["0"]]
-    luns = [(lun, ident, slowed(lun, device, int(slow))) for lun, ident, device in arguments("hwlab.lun")]
+    # `hwlab judge` puts a dm device with the name of the LUN on each disk.
+    luns = [(lun, ident, mapped(lun) or slowed(lun, disk, int(slow))) for lun, ident, disk in arguments("hwlab.lun")]
     if arguments("hwlab.transport") == [["nvme"]]:
         import nvmet  # type: ignore[import-not-found]  # in a guest it lies beside this file
 
