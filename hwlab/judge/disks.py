@@ -7,6 +7,7 @@ from pathlib import Path
 
 from hwlab.errors import CommandFailed, LabError
 from hwlab.judge import labels, tables
+from hwlab.judge.blocks import BLOCK_BYTES
 from hwlab.judge.plan import HEALTHY_DELAY_MS
 from hwlab.judge.tables import BOOT_DIR, DiskState
 from hwlab.machines.guests import Guest
@@ -33,6 +34,13 @@ ExecStart=udevadm settle
 
 [Install]
 WantedBy=multi-user.target hwlab-target.service
+"""
+_WRITE_BLOCKS = f"""
+import os, sys
+disk = os.open(sys.argv[1], os.O_WRONLY)
+while record := sys.stdin.buffer.read(8 + {BLOCK_BYTES}):
+    os.pwrite(disk, record[8:], int.from_bytes(record[:8]))
+os.fsync(disk)
 """
 
 
@@ -109,14 +117,20 @@ class Disk:
         return contents
 
     def overwrite(self, contents: bytes, offset: int = 0) -> None:
-        """Writes below the dm device. On a running host, the write must pass the disk's cache."""
+        """Writes below the dm device. On a running host, the blocks that differ must pass the disk's cache."""
         if self.host.power.state() is PowerState.OFF:
             with self.image.open("r+b") as file:
                 file.seek(offset)
                 file.write(contents)
         else:
-            flags = "iflag=fullblock oflag=direct,seek_bytes conv=fsync"
-            run_script(self.host, f"dd of={self.device} bs=1M seek={offset} {flags}", data=contents)
+            run_script(self.host, f"sync {self.device}")
+            present = self.read(offset, len(contents))
+            records = b"".join(
+                (offset + start).to_bytes(8) + block
+                for start in range(0, len(contents), BLOCK_BYTES)
+                if not present.startswith(block := contents[start : start + BLOCK_BYTES], start)
+            )
+            run_script(self.host, 'python3 -ISc "$1" "$2"', _WRITE_BLOCKS, self.device, data=records)
 
     def erase(self) -> None:
         flags = "oflag=direct conv=fsync"

@@ -16,7 +16,7 @@ from hwlab.judge.scene import Scene
 from hwlab.judge.tables import SECTOR_BYTES
 from hwlab.machines.ssh import Completed
 
-FAST_MB_S = 50
+FAST_MB_S = 20
 GROWTH_MB = 8
 BEGIN_S = 60.0
 """How long the faults wait for the activity to begin."""
