@@ -335,6 +335,8 @@ class MirrorHandle(Handle):
     def answers(self, wwid: str) -> bool:
         """Returns whether the member answers reservation commands just now, so that its connection works."""
         good, errors = self.ports.ask(Lane.KEYS, [wwid], self._look, lambda _: True)
+        if not (good or errors) and wwid in self.current:  # That label may be older than the failure.
+            self.commit(self.proposed)
         return wwid in good or (wwid not in errors and wwid in self.current)
 
     def behind(self) -> set[str]:

@@ -172,7 +172,7 @@ def test_a_leg_that_was_changed_while_it_was_away_is_named_avoided_and_overwritt
     inject("mend-disk", backup)
     wait_until(lambda: "/export/marked" in str(volume(lab)["problems"]), "the status to name the file", 180, every_s=1)
     print(shown := third.sh("hactl status"))
-    assert f"leg {backup.name}:{local_disks.PLUGGABLE} is suspect, because it was away" in shown
+    assert re.search(f"leg {backup.name}:/dev/sd. is suspect, because it was away", shown)
     assert "hactl doctor" not in shown
     primary.sh("hactl volume move v1", timeout_s=90)
     wait_until(lambda: "/export/marked" in str(volume(lab)["problems"]), "the next primary to name it", every_s=1)

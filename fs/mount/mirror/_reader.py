@@ -162,9 +162,12 @@ class LegReader:
         scanner = Scanner(array.data_offset)
         legs, leg = [array.layers.leg(source) for source in sources], array.layers.leg(wwid)
 
-        def rewritten(device: str, offset: int, data: bytes) -> bytes | None:
+        def rewritten(device: str, offset: int, data: bytes) -> bytes:
             write_direct(device, array.data_offset + offset, data)
-            return scanner.block([device], offset)
+            if (found := scanner.block([device], offset)) is None:
+                array.put(f"dev-{os.path.basename(device)}/state", "faulty")  # md does the same after a client's read.
+                raise OSError(errno.EIO, "a block stays unreadable after it was rewritten", device)
+            return found
 
         with array.suspended():
             until_s = time.monotonic() + _PAUSE_S

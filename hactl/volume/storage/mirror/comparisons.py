@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from fencing.label import Label
 from fencing.mirror import members
-from fs.mount.mirror.model import BLOCK_BYTES, BlockState, LegIo
+from fs.mount.mirror.model import BLOCK_BYTES, BlockState
 from hactl.protocol.changes import Compared
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.copies import window_bytes
@@ -25,6 +25,8 @@ REST_S = 3.0
 """Nothing is scheduled for this long after the volume has started here, or has made way for other work."""
 NAMED_MAX = 16
 """The annex keeps the first block of so many differing ranges."""
+_FIRST_WINDOW_BYTES, _WINDOW_S = 16 << 20, 2.0
+"""Windows grow and shrink so that one takes about this long, because a comparison rests only between them."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -34,11 +36,11 @@ class Scan:
     branch: object
     """The label begins a new branch whenever a leg is dropped, which makes the pass worthless."""
     position: int
+    length: int = _FIRST_WINDOW_BYTES
     end: int = 0
     """The end of the window that is being read or rechecked."""
     reading: Future[list[int]] | None = None
     began_s: float = 0.0
-    client_io: Mapping[str, LegIo] | None = None
     next_s: float = 0.0
     doubtful: list[int] = field(default_factory=list)
     differing_bytes: int = 0
@@ -145,8 +147,10 @@ class Comparisons:
         if (reading := scan.reading) and reading.done():
             scan.reading = None
             scan.doubtful, scan.position = reading.result(), scan.end
-            if not self._is_requested and keeper.device.io(legs) != scan.client_io:  # Clients get half of the time.
-                scan.next_s = max(scan.next_s, 2 * now_s - scan.began_s)
+            took_s = now_s - scan.began_s
+            scan.length = max(scan.length // 2, 1 << 20) if took_s > _WINDOW_S else scan.length * 2
+            if not self._is_requested:  # Other work gets the disks for half of the time.
+                scan.next_s = max(scan.next_s, now_s + took_s)
         if scan.reading or len(keeper.rescue.found) >= LOST_MAX:
             return
         if scan.doubtful:
@@ -158,8 +162,8 @@ class Comparisons:
             is_clean = not (scan.differing_bytes or keeper.rescue.found)
             if is_clean and scan.position - label.annex.compare_from >= NOTE_PROGRESS_BYTES:
                 self._note(compare_from=scan.position)
-            scan.end = min(scan.position + window_bytes(label.copy_mb_s), size)
-            scan.began_s, scan.client_io = now_s, keeper.device.io(legs)
+            scan.length = min(scan.length, window_bytes(label.copy_mb_s))
+            scan.end, scan.began_s = min(scan.position + scan.length, size), now_s
             scan.next_s = now_s + (scan.end - scan.position) / (label.copy_mb_s * 1e6)
             source, other = map(keeper.disk, legs)
             scan.reading = keeper.device.reader.compare([source], other, [(scan.position, scan.end)], {})

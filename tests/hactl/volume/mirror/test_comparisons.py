@@ -38,7 +38,7 @@ class Owner:
         self.clock = self.unix_s = lambda: self.now_s
         self.assembled = self.data_bytes = lambda: SIZE
         self.data_extent, self.idle, self.disk = lambda: (FIRST, FIRST + SIZE), lambda: not self.md, str
-        self.near, self.io, self.unused = lambda _: {"b"}, lambda _: {}, lambda _: set()
+        self.near, self.unused = lambda _: {"b"}, lambda _: set()
         self.describe = lambda offsets: finished({offset: f"/file{offset}" for offset in offsets})
         self.read = Mock(return_value=finished(SourceRead({}, {8 << 20})))
         self.wait(0)
@@ -58,11 +58,11 @@ class Owner:
     def recheck(self, sources, wwid, offsets, repair_source):
         return {offsets[0]: self.blocks[offsets[0]]}
 
-    def wait(self, days=0, steps=20):
+    def wait(self, days=0, steps=60):
         """Returns whether a comparison has begun meanwhile."""
         self.now_s, self.starts = self.now_s + days * DAY_S, []
         for _ in range(steps):
-            self.now_s += 5
+            self.now_s += 1
             self.schedule.tend()
         return bool(self.starts)
 
@@ -105,7 +105,7 @@ def test_clients_avoid_the_suspect_from_the_first_difference_on(owner):
 def test_the_next_primary_continues_a_comparison_without_passing_a_difference(owner, blocks, resumed):
     owner.blocks = blocks
     owner.schedule.request()
-    owner.wait(steps=4)
+    owner.wait(steps=13)
     owner.move()
     assert owner.wait() and (owner.starts[0] > FIRST) == resumed
     assert owner.label.annex.differing_bytes == 4096 * len(blocks)
@@ -119,7 +119,7 @@ def test_a_comparison_starts_again_after_a_leg_was_out(owner):
 
 
 def test_a_cancelled_comparison_has_no_result_and_the_schedule_can_be_ended(owner):
-    assert owner.wait(30, steps=3)
+    assert owner.wait(30, steps=4)
     owner.schedule.cancel()
     assert not owner.wait(29) and owner.schedule.followed().differing_bytes is None
     owner.label = replace(owner.label, compare_days=0)
