@@ -13,6 +13,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -105,6 +106,7 @@ class Rig:
         [leg] = copy.targets
         self.wait(lambda: self.step(copy, source, 16 * MIB) or (copy.is_verified and self.device.idle()))
         self.device.copier.confirm(leg)
+        self.device.copier.rest()
         self.unverified = ()
         assert self.device.legs(leg) == {leg: LegCondition.SYNCED}
 
@@ -348,6 +350,7 @@ def skipped_range(folder):
             rig.finish(copy, "a")
         except CopyFailed as failure:
             seen["failure"] = str(failure)
+        seen["write"] = write_or_wait(rig)
         rig.device.disassemble()
         rig.spoil("a")
         for disk in rig.disks.values():
@@ -358,6 +361,17 @@ def skipped_range(folder):
         return seen | {"missing": rig.missing(list(range(at, at + MIB, 16 * BLOCK)))}
     finally:
         rig.close()
+
+
+def write_or_wait(rig):
+    """Returns what a client would see of its write. A held write must end when the shield is cut."""
+    with ThreadPoolExecutor(1) as thread:
+        written = thread.submit(write, rig.device.data, 0, block_for(0))
+        rig.wait(lambda: written.done() or rig.device.shield.has_failed())
+        if written.done():
+            return "failed" if written.exception() else "done"
+        rig.device.shield.cut()
+        return "held" if written.exception(30) else "acknowledged without a disk"
 
 
 def wrong_copy(folder):

@@ -48,7 +48,7 @@ def test_a_disk_that_gains_a_write_cache_gets_every_flush(drive):
 
 def test_a_range_that_md_skips_fails_the_copy_and_is_repeated_by_the_next_owner(drive):
     print(seen := drive("skipped_range"))
-    assert seen["failure"] and seen["missing"] == 0
+    assert seen["failure"] and seen["missing"] == 0 and seen["write"] in ("done", "held")
 
 
 def test_a_copy_counts_only_if_the_target_has_the_data_and_writes_in_flight_are_no_difference(drive):

@@ -130,6 +130,16 @@ class MdArray:
             self.put("bitmap_set_bits", text)
 
     @contextlib.contextmanager
+    def unless_changing(self) -> Iterator[bool]:
+        """Never waits. Yields whether the devices stay as they are meanwhile."""
+        is_still = self.changing.acquire(blocking=False)
+        try:
+            yield is_still
+        finally:
+            if is_still:
+                self.changing.release()
+
+    @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
         """After a failure it stays so: md would use a leg that is half attached."""
         self.put("sync_action", "frozen")

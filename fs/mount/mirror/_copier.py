@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import flush
+from fs.mount.mirror._shield import Shield
 from fs.mount.mirror.model import CLEAR_S, NEVER_S, Extent, Marks, may_start_copy
 
 
@@ -26,6 +27,7 @@ class Copier:
     """Every method may wait for a write that a guard holds. Offsets are bytes of the mirrored area."""
 
     _array: MdArray
+    _shield: Shield
     synced: set[str] = field(default_factory=set)
     """The legs whose copy this process has confirmed."""
     held_until_s: float = 0.0
@@ -79,6 +81,7 @@ class Copier:
     def attach(self, wwid: str, disk: str, unverified: Iterable[Extent]) -> Marks:
         """The leg gets every write from now on. Returns what must be copied to it. The limit of the copy is 0."""
         array = self._array
+        self._shield.insert()
         with array.changing, array.frozen():
             array.put("sync_min", 0)
             array.put("sync_max", 0)
@@ -96,6 +99,11 @@ class Copier:
         sectors = self._array.get("sync_max")
         if sectors.isdecimal() and (offset is None or offset >> 9 > int(sectors)):
             self._array.put("sync_max", "max" if offset is None else offset >> 9)
+
+    def rest(self) -> None:
+        """Removes what a copy has needed. No leg is being copied."""
+        self.allow(None)
+        self._shield.withdraw()
 
     def position(self) -> int:
         return self._array.position()

@@ -1,6 +1,7 @@
 """A mirror in the kernel that acknowledges no write which one leg lacks, until it is told to.
 
     records, data       linear: what clients' records and the file system are on
+    shield              during a copy: it holds every write from the first that md refuses
     md raid1            no superblock: the volume's label alone says which legs have the data
     leg                 delay 0: reads go to the disk, writes and flushes to its guard
     guard               dm mirror of the disk and a void: it holds every write from the first that fails
@@ -40,6 +41,7 @@ from fs.mount.mirror._copier import Copier
 from fs.mount.mirror._equalizer import Equalizer
 from fs.mount.mirror._layers import remove_mapped
 from fs.mount.mirror._reader import LegReader
+from fs.mount.mirror._shield import Shield
 from fs.mount.mirror._watch import DeviceWatch
 from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo
 from fs.mount.thin._owners import LayeredOwners
@@ -68,7 +70,8 @@ class MirrorDevice:
         self._array = array = MdArray(self._name, records_at)
         self._layers, self._records_bytes = array.layers, data_at - records_at
         self.records, self.data = (f"/dev/hactl/{uuid}-{part}" for part in ("records", "data"))
-        self.copier, self.equalizer = Copier(array), Equalizer(array)
+        self.shield = Shield(array)
+        self.copier, self.equalizer = Copier(array, self.shield), Equalizer(array)
         self.reader = LegReader(array, scratch=range(self._records_bytes - _SCRATCH_BYTES, self._records_bytes))
         self.bad_blocks = BadBlocks(array=array, owners=LayeredOwners(self.data), records_bytes=self._records_bytes)
 
@@ -137,6 +140,7 @@ class MirrorDevice:
             self.bad_blocks.owners.stop()
             with ThreadPoolExecutor(len(TOP)) as threads:  # Each removal waits for the kernel's RCU.
                 list(threads.map(remove_mapped, self._array.top_devices()))
+            self.shield.remove()
             if self._array.get("array_state") not in ("", "clear"):
                 self._array.put("array_state", "clear")
 
@@ -151,10 +155,8 @@ class MirrorDevice:
 
     def legs(self, wwids: Collection[str]) -> dict[str, LegCondition]:
         """Of those that are attached."""
-        with contextlib.ExitStack() as held:
-            if still := self._array.changing.acquire(blocking=False):
-                held.callback(self._array.changing.release)
-            settled = still and self.assembled()
+        with self._array.unless_changing() as is_still:
+            settled = is_still and self.assembled()
             found = {wwid: self._condition(wwid, settled) for wwid in wwids}
         return {wwid: condition for wwid, condition in found.items() if condition}
 

@@ -108,10 +108,12 @@ class LegLayers:
         for part in ("leg", "guard", "void", "zero", "error"):
             remove_mapped(f"{self._name}-{part}")
 
+    def guard_table(self, device: str, start: int, sectors: int) -> str:
+        return f"mirror core 2 {region_sectors(sectors)} nosync 2 {device} {start} {self._void()[0]} 0 1 handle_errors"
+
     def _make_guard(self, wwid: str, disk: str, load: _LoadTable) -> str:
-        void, sectors = self._void()
-        table = f"mirror core 2 {region_sectors(sectors)} nosync 2 {disk} {self._start()} {void} 0 1 handle_errors"
-        return load(self._named("guard", wwid), (sectors, table))
+        _, sectors = self._void()
+        return load(self._named("guard", wwid), (sectors, self.guard_table(disk, self._start(), sectors)))
 
     def _cover_guard(self, wwid: str, disk: str, guard: str, load: _LoadTable) -> str:
         return load(self._named("leg", wwid), (self._void()[1], f"delay {disk} {self._start()} 0 {guard} 0 0"))

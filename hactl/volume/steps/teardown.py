@@ -74,6 +74,7 @@ class MirrorTeardown(threading.Thread):
         """A held write may end as if it had succeeded, so clients and services must be cut off BEFORE."""
         if self._silenced:
             legs = self.device.legs(self._label.wwids)
+            self.device.shield.cut()
             self.device.cut([wwid for wwid in self._label.wwids if legs.get(wwid) is not LegCondition.CUT])
             for wwid in legs:
                 self.device.unblock(wwid)

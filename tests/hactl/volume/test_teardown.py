@@ -34,6 +34,7 @@ def test_held_writes_end_on_all_legs_at_once_after_the_address_is_gone(host, mon
     assert teardown.remove_mirrors(host.records) == {}
     order = [call[0] for call in host.mock_calls].index
     assert order("service.remove_address") < order("service.units.kill") < order("device.cut")
+    assert order("service.units.kill") < order("device.shield.cut")
     host.device.cut.assert_called_with(["a", "b"])
 
 

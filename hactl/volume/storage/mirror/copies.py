@@ -4,7 +4,7 @@ md skips a range that it cannot read, and may then report the copy as finished. 
 the leg counts only when hactld has found each window on it. The target gets every write meanwhile, so a block is good
 if it had the same contents on both disks at any two moments of the copy.
 
-Reading ahead keeps md away from bad sectors, at which Linux 7 fails all later writes (commit fd4d44c14ff6).
+Reading ahead keeps md away from bad sectors, at which Linux 7 fails all later writes (`fs/mount/mirror/_shield.py`).
 
 md clears the bitmap behind itself, whether or not a window has been verified. The label therefore names a window
 BEFORE md gets it, and the next copy repeats what the label names.

@@ -103,6 +103,8 @@ class MirrorKeeper:
             complete = members.having(label, COMPLETE)
             if handle.lost or complete <= broken:
                 raise self._lose("no complete leg of its mirror works")
+            if self.device.shield.has_failed():
+                raise self._lose("md refuses all writes, because a copy has met an unreadable block")
             if complete - broken - handle.failing:  # no write need find out
                 broken |= handle.failing.intersection(legs)
             wanted = self._note_late(label, legs.keys() - broken, now_s, at_once=has_rested)
@@ -236,6 +238,7 @@ class MirrorKeeper:
                 self.hold_reads(())
                 for wwid in sorted(wwid for wwid in legs if legs[wwid] is not CUT):
                     self.abort(wwid, self.handle.proposed.leg_deadline_s)
+                self.device.shield.cut()
                 self._release(legs, set(legs))
 
     def close(self) -> None:

@@ -66,7 +66,7 @@ class LegReturns:
         if self._copy:
             self._advance(self._copy, sources, label)
         else:
-            device.copier.allow(None)
+            device.copier.rest()
         if device.data_bytes() >= label.data_bytes:
             self._bring_back(label, legs)
         elif not copying and device.idle() and device.copier.may_start():
