@@ -127,9 +127,10 @@ class Copier:
         array.put("sync_speed_max", copy_mb_s * 10**6 >> 10)
         for wwid in avoided:
             array.layers.count_io(wwid)
-        if array.get("sync_action") == "frozen" and time.monotonic() >= self.held_until_s:
-            array.put("sync_action", "idle")  # The assembly or an interrupted change has left it frozen.
-        if array.resyncing():
+        action, resyncing = array.get("sync_action"), array.resyncing()
+        if (action == "frozen" or (action == "idle" and resyncing)) and time.monotonic() >= self.held_until_s:
+            array.put("sync_action", "idle")  # The assembly or an interrupted change has left md waiting for this.
+        if resyncing:
             return
         for wwid, is_avoided in avoided.items():
             state = f"{array.member(wwid)}/state"
