@@ -5,6 +5,7 @@ with each step. It keeps nothing between two passes but the directives, as if th
 """
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 from fencing.acquisition import set_change
 from fencing.errors import FencingError
@@ -13,7 +14,7 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, WITNESS, MirrorMember
 from fencing.testing.fake import FakeLogicalUnit, seed_label
 from hactl.cluster.members import MemberFacts
-from hactl.cluster.messages import MirrorReport, OrderReport, Report
+from hactl.cluster.messages import OrderReport, Report
 from hactl.cluster.placement.disk_orders import storage_directives
 from hactl.config.directives import DISK_SUBJECT, Directive
 from hactl.config.local_disks import WWID_PREFIX
@@ -23,10 +24,11 @@ from hactl.protocol.changes import LunEdit, LunLayout
 from hactl.protocol.luns import ChangeStorage
 from hactl.volume.changes.next_step import BeginChange, CloseOrder, EndOrder, MoveForChange, next_step
 from hactl.volume.storage.mirror import change_rules
+from hactl.volume.storage.mirror.disk import MirroredDisk
 from tests.hactl.cluster import examples
 
 from . import local_disks
-from .mirror_kernel import Array
+from .mirror_model.disks import Array
 
 ORDER = storage_of("")
 TAKE_AGAIN_S = 6
@@ -78,10 +80,6 @@ class World(local_disks.World):
             self.stop()
             seed_label(self.arrays[label.wwids[0]].unit, replace(label, epoch=label.epoch + 1, seq=label.seq + 1))
             self.plain = server, server.kernel, label.wwids[0]
-
-    def stop(self):
-        for server in self.servers:
-            server.crash()
 
     def update(self, change, refused=lambda text: None):
         """The primary changes its label."""
@@ -141,13 +139,12 @@ class World(local_disks.World):
             ordered=OrderReport(serial=serial, epoch=label.epoch, layout=layout, refusal=refusal)
             if is_certain
             else None,
-            legs=None if self.plain else self._legs(node.keeper, label),
+            legs=None if self.plain else self._legs(node),
             **known,
         )
 
-    def _legs(self, keeper, label):
-        unreadable = {str(offset): "a file" for offset in keeper.rescue.lost}
-        return MirrorReport(troubles=keeper.troubles(), unreadable=unreadable, votes=members.votes(label))
+    def _legs(self, node):
+        return MirroredDisk.mirror_report(SimpleNamespace(_keeper=node.keeper, _comparisons=node.comparisons))
 
     def issue(self, directives):
         for subject, directive in directives.items():
@@ -182,7 +179,7 @@ class World(local_disks.World):
         self.run(0.5)
         node, label = self.primary()
         if node is None:
-            if self.now_s >= self.take_again_s:
+            if self.now_s >= self.take_again_s and not any(server.is_taking for server in self.servers):
                 self.take(self.random.choice(self.servers))
             return None
         if label.loose and not self.is_updating():

@@ -5,12 +5,11 @@ has the mirror witness. A server may also drop the other's leg by mistake.
 """
 
 from functools import partial
-from unittest.mock import patch
 
 from . import mirror
 from .parallel import print_counts
 
-KINDS = ("kill", "kill", "freeze", "link", "disk", "wrong drop", "blackout", "restart", "take", "replace")
+KINDS = ("kill", "kill", "freeze", "link", "disk", "wrong drop", "blackout", "restart", "take", "move", "replace")
 
 
 class World(mirror.World):
@@ -59,17 +58,18 @@ class World(mirror.World):
                 primary.restart()
             case "take":
                 self.take(backup)
+            case "move":
+                primary.hand_over(backup)
             case "replace" if len(self.arrays) < 5:
                 old = random.choice(list(self.arrays))
-                self.start(primary, primary.daemon, partial(self._replace, primary, old))
+                primary.order(partial(self._replace, primary, old))
         if (kind in ("kill", "freeze") and host is primary) or (kind == "link" and random.random() < 0.5):
             self.counts["failovers begun"] += 1
             self.take(backup)
 
 
-@patch.object(mirror, "World", World)
 def run_seed(seed):
-    return mirror.run_seed(seed)
+    return mirror.run_seed(seed, World)
 
 
 if __name__ == "__main__":

@@ -1,213 +1,71 @@
 """Mirrors under misfortune: `python -m tests.sim.mirror SEEDS`.
 
-The shipped handle and keeper run on fake LUNs, over a model of md and its guards. There is no leader and no lease: any
-node may take the volume at any time, so the disks alone must keep the promise. Every thread stops before each command,
-and the seed says which one goes on.
+The shipped handle, keeper, copies and comparisons run on the disks and kernels of `mirror_model`. There is no leader
+and no lease: any node may take the volume at any time, so the disks alone must keep the promise. This module chooses
+the faults, and acts as the administrator.
 """
-
-from __future__ import annotations
 
 import copy
 from collections import Counter
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import lru_cache, partial
-from random import Random
-from typing import Any
 from unittest.mock import patch
-
-from greenlet import getcurrent, greenlet
 
 from fencing import label as labels
 from fencing._lost_luns import FORCED_EPOCHS
-from fencing.errors import FencingError, LostRace
-from fencing.label import Label, age
+from fencing.label import MIRROR
 from fencing.mirror import members
-from fencing.mirror.members import BLANK, COMPLETE, STALE, WITNESS, MirrorMember
-from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts
-from fencing.model import Identity
-from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
-from fencing.testing.faulty import Fault, faulty_lun
+from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
+from fencing.testing.fake import FakeLogicalUnit, seed_label
 from hactl.volume.storage.mirror import leg_choice
-from hactl.volume.storage.mirror.keeper import MirrorKeeper
-from tests.fencing.conftest import CLUSTER, label_for
+from hactl.volume.storage.mirror.differences import CONTINUOUS_S
+from tests.fencing.conftest import label_for
 
-from .mirror_kernel import CHUNKS, FREE, Array, Kernel, Lock, pause
+from .mirror_model.checker import Checker
+from .mirror_model.disks import CHUNK_BYTES, CHUNKS, FOREIGN, FREE, Array
+from .mirror_model.node import USED, Node
+from .mirror_model.sysfs import modelled_devices
+from .mirror_model.threads import Scheduler
 from .parallel import print_counts
 
-STEP_S, SETTLE_S = 0.005, 1.0
 FAULTS, HEAL_S = 25, 120.0
+HEAL_REQUESTS = 150
+"""A slow disk gets the time for so many label requests in addition."""
 SICKNESSES = ("hung", "slow", "failing")
-SICK = (*SICKNESSES, "flapping", "unreadable")
+SICK = (*SICKNESSES, "flapping", "unreadable", "decaying", "unreadable bitmap", "sluggish")
+STRIKES = ("array", "array", "path", "split", "crash", "freeze", "restart", "take", "move", "replace", "grow")
 STEADY_S = 12.0
 """A snapshot that is younger cannot be told from the present."""
 
 
-class Node:
-    def __init__(self, world: World, number: int) -> None:
-        self.world, self.nexus, self.floor, self.frozen_s = world, b"n%d" % number, 0, 0.0
-        self.daemon: list[greenlet] = []
-        self.in_kernel: list[greenlet] = []
-        self.lanes: dict[tuple[Lane, str], greenlet] = {}
-        self.ports = MirrorPorts(
-            identity=Identity(cluster_uuid=CLUSTER, node=number, node_name=f"n{number}"),
-            ask=self.ask,
-            clock=lambda: world.now_s,
-            record=partial(setattr, self, "recorded"),
-            prepare=lambda lun: None,
-            settle_s=SETTLE_S,
-            unix_s=lambda: world.now_s,
-        )
-        self.crash()
-
-    def reaches(self, wwid: str) -> bool:
-        world = self.world
-        return wwid not in world.absent and all(world.down.get((who, wwid), 0) <= world.now_s for who in (None, self))
-
-    def ask(self, lane: Lane, wwids: Iterable[str], task: Any, enough: Any) -> tuple[Any, Any]:
-        world, answers, errors = self.world, {}, {}
-
-        def run(wwid: str) -> None:
-            def choose(operation: str, changes: bool) -> Fault:
-                pause()
-                began_s = world.now_s
-                while "label" in operation and world.arrays[wwid].delays(began_s, world.now_s):
-                    world.sleep(0.3)
-                if not self.reaches(wwid):
-                    world.sleep(world.random.choice((0, 0.5, 2)))
-                if not self.reaches(wwid):
-                    return Fault.LOST
-                return Fault.UNANSWERED if world.writing and world.random.random() < world.unanswered else Fault.NONE
-
-            try:
-                answers[wwid] = task(faulty_lun(fake_lun(world.arrays[wwid].unit, self.nexus), choose))
-            except FencingError as error:
-                errors[wwid] = error
-
-        idle = [wwid for wwid in sorted(wwids) if (lane, wwid) not in self.lanes or self.lanes[lane, wwid].dead]
-        for wwid in idle:
-            self.lanes[lane, wwid] = world.start(self, self.daemon, partial(run, wwid))
-        deadline_s, judged = world.now_s + 3, -1
-        while len(answers) + len(errors) < len(idle) and world.now_s < deadline_s:
-            if judged != (judged := len(answers)) and enough(answers):
-                deadline_s = min(deadline_s, world.now_s + 0.3)
-            world.sleep(0.05)
-        return dict(answers), dict(errors)
-
-    def take(self) -> None:
-        def run() -> None:
-            world = self.world
-            seen = [label for wwid, each in world.arrays.items() if self.reaches(wwid) and (label := each.label)]
-            intent, settle = partial(setattr, self, "floor"), partial(world.sleep, SETTLE_S)
-            with suppress(FencingError):
-                known = max(seen, key=age, default=world.first)
-                handle = MirrorHandle.acquire(known, self.ports, floor=self.floor, intent=intent, settle=settle)
-                world.counts["takeovers"] += 1
-                self._keep(handle).assemble()
-                self.serving = not handle.lost
-
-        self.crash()
-        self.world.start(self, self.daemon, run)
-        for work in (self.kernel.write, self.kernel.copy):
-            self._repeat(self.in_kernel, work, 0.2)
-
-    def restart(self) -> None:
-        """hactld is killed; the kernel goes on."""
-        if self.serving:
-            handle = MirrorHandle(key=self.keeper.handle.key, ports=self.ports, proposed=self.recorded)
-
-            def run() -> None:
-                with suppress(FencingError):
-                    handle.adopt()
-                    self._keep(handle)
-
-            self.world.kill(self.daemon)
-            self.keeper.handle.label = None
-            self.world.start(self, self.daemon, run)
-
-    def hand_over(self, successor):
-        """As `MirroredDisk.seal`. md stops, even in a copy, and the old keeper's threads go on for a while."""
-
-        def seal():
-            self.serving = False
-            self.kernel.busy.__enter__()  # The writes in flight end, and no further one begins.
-            self.keeper.close()
-            self.world.counts["handovers"] += 1
-            self.world.sleep(1000)
-
-        self.world.start(self, self.daemon, seal)
-        self.world.run(0.5)
-        self.world.take(successor)
-
-    def crash(self) -> None:
-        self.world.kill(self.daemon)
-        self.world.kill(self.in_kernel)
-        self.kernel, self.serving = Kernel(self), False
-
-    def _keep(self, handle: MirrorHandle) -> MirrorKeeper:
-        keeper = self.keeper = MirrorKeeper(
-            handle=handle,
-            device=self.kernel,
-            disk=str,
-            proposing=Lock(),
-            abort=self.kernel.abort,
-            writes_ended=self.world.writes_ended,
-        )
-
-        def guard() -> None:
-            legs = self.kernel.attached.values()
-            stirred = any(any(leg.in_flight) or leg.condition.name in ("FAILED", "CUT") for leg in legs)
-            if keeper.is_calm and not stirred and self.world.now_s < keeper.pulse_due_s:
-                self.world.counts["rests"] += 1
-                return
-            try:
-                keeper.guard()
-            except LostRace:
-                self.serving = False
-                keeper.abandon()
-                self.world.sleep(1000)
-
-        for work, every_s in ((guard, 0.2), (keeper.tend, 0.5), (handle.verify, 1)):
-            self._repeat(self.daemon, work, every_s)
-        return keeper
-
-    def _repeat(self, group: list[greenlet], work: Callable[[], object], every_s: float) -> None:
-        def run() -> None:
-            while True:
-                with suppress(FencingError):
-                    work()
-                self.world.sleep(every_s)
-
-        self.world.start(self, group, run)
-
-    @property
-    def owns(self) -> bool:
-        return self.serving and self.keeper.handle.label is not None
+class NoMirrorLeft(Exception):
+    """Restores have left a single disk. Only `recovery.py` has the commands that make a mirror of it."""
 
 
-class World:
+class World(Scheduler):
     WWIDS = ("a", "b", "w")
+    free_offset = FREE * CHUNK_BYTES
 
-    def __init__(self, seed: int) -> None:
-        self.random, self.now_s, self.writing = Random(seed), 0.0, True
-        self.counts = Counter[str]()
-        self.acknowledged: dict[int, set[int]] = {chunk: set() for chunk in CHUNKS}
-        self.acknowledged_s, self.given_up, self.unanswered = 0.0, set(), 0.003
-        self.down: dict[tuple[Node | None, str], float] = {}
+    def __init__(self, seed):
+        super().__init__(seed)
+        self.counts, self.checker = Counter(), Checker(self)
+        self.writing, self.reading, self.hot_chunk, self.unanswered = True, True, 0, 0.003
+        self.pending_share = 0.7
+        """How often a target has I/O pending when md aborts its copy."""
+        self.down = {}
+        """Until when a node cannot reach a disk. The node None stands for all."""
         self.absent = set()
         """The disks that are destroyed or no longer shared."""
-        self._threads: dict[greenlet, tuple[Node, float]] = {}
-        self._due_s: dict[greenlet, float] = {}
-        """When each thread may go on: after its sleep, and after the freeze of its node."""
-        self._main = getcurrent()
+        self.snapshots = {}
         states = zip(self.WWIDS, (COMPLETE, BLANK, WITNESS), strict=True)
         all_of = {wwid: MirrorMember(1, state) for wwid, state in states}
-        self.first = members.with_members(label_for(self.WWIDS[0]), all_of, data_bytes=1)
+        copy_mb_s = self.random.choice((4, 12, 100, 100))
+        self.first = members.with_members(label_for(self.WWIDS[0]), all_of, data_bytes=1, copy_mb_s=copy_mb_s)
         self.arrays = {wwid: Array(FakeLogicalUnit(name=wwid)) for wwid in all_of}
         self.arrays[self.WWIDS[0]].chunks = dict.fromkeys(CHUNKS, frozenset())
-        for each in self.arrays.values():
-            seed_label(each.unit, self.first)
+        for array in self.arrays.values():
+            seed_label(array.unit, self.first)
         self.nodes = [Node(self, number) for number in (1, 2, 3)]
         self.hosts = dict(zip(self.arrays, self.nodes, strict=True))
         """LUNs with the same value fail together."""
@@ -215,281 +73,378 @@ class World:
     def writes_ended(self, wwid):
         return not self.arrays[wwid].late_writes
 
-    def _land_late_writes(self):
-        for array in self.arrays.values():
-            for late in [late for late in array.late_writes if late[0] <= self.now_s]:
-                array.late_writes.remove(late)
-                late[1](array)
-                self.check()
+    def end_late_writes(self, wwid, until_s=float("inf")):
+        array = self.arrays[wwid]
+        for late in [late for late in array.late_writes if late[0] <= until_s]:
+            array.late_writes.remove(late)
+            late[1](array)
+            self.check()
+
+    def run(self, seconds, until=()):
+        for wwid in self.arrays:
+            self.end_late_writes(wwid, self.now_s)
+        return super().run(seconds, until)
+
+    def check(self):
+        self.checker.check()
 
     def take(self, node):
         node.take()
 
     def owner(self):
-        return next((node for node in self.nodes if node.owns), None)
+        owners = (node for node in self.nodes if node.owns)
+        return max(owners, key=lambda node: node.recorded.epoch, default=None)
 
-    def start(self, node: Node, group: list[greenlet], run: Callable[[], object]) -> greenlet:
-        group.append(thread := greenlet(run, self._main))
-        self._wake(thread, node, 0.0)
-        return thread
+    def other_than(self, node):
+        return self.random.choice([other for other in self.nodes if other is not node])
 
-    def kill(self, group: list[greenlet]) -> None:
-        while group:
-            self._forget(thread := group.pop())
-            thread.throw()
+    def keep_served(self):
+        if not self.owner() and not any(node.is_taking for node in self.nodes):
+            self.take(self.random.choice(self.nodes))
 
-    def sleep(self, seconds: float) -> None:
-        thread = getcurrent()
-        self._wake(thread, self._threads[thread][0], self.now_s + seconds)
-        pause()
+    def stop(self):
+        for node in self.nodes:
+            node.crash()
 
-    def _wake(self, thread: greenlet, node: Node, at_s: float) -> None:
-        self._threads[thread], self._due_s[thread] = (node, at_s), max(node.frozen_s, at_s)
+    # -- faults ---------------------------------------------------------------------------------------------------
 
-    def _forget(self, thread: greenlet) -> None:
-        self._threads.pop(thread, None)
-        self._due_s.pop(thread, None)
+    def misfortune(self):
+        random, owner, disks = self.random, self.owner(), len(self.arrays)
+        self.take_snapshots()
+        weights = {self.strike: 12, self.sicken: 5 if owner and len(owner.kernel.attached) > 1 else 1}
+        if owner:
+            weights |= {self.meet_a_copy: 2, self.tear_a_write: 0.5, self.restore: 1, self.tamper: 0.3, self.rest: 0.5}
+        else:
+            weights[self.restore] = 0.5
+        random.choices(list(weights), weights.values())[0]()
+        self.run(random.random())
+        if random.random() < (0.5 if len(self.arrays) > disks else 0.04):
+            self.outlast(self.hosts[random.choice(list(self.arrays))], random.choice(("dead", *SICKNESSES)))
+        for _ in range(random.randint(0, 4)):
+            self.run(random.random())
+            self.check()
+        self._recover_if_needed()
 
-    def run(self, seconds: float) -> None:
-        self._land_late_writes()
-        end_s = self.now_s + seconds
-        self._due_s = {thread: max(node.frozen_s, at_s) for thread, (node, at_s) in self._threads.items()}
-        while self.now_s < end_s:
-            self.now_s = now_s = max(self.now_s + STEP_S, min([end_s, *self._due_s.values()]))
-            if ready := [thread for thread, due_s in self._due_s.items() if due_s <= now_s]:
-                (thread := self.random.choice(ready)).switch()
-                if thread.dead:
-                    self._forget(thread)
+    def take_snapshots(self):
+        for wwid, array in self.arrays.items():
+            if array.label:
+                self.snapshots.setdefault(wwid, []).append(array.snapshot(self.now_s))
 
-    def check(self) -> None:
-        """The promise, for every set of LUNs that a node could find now."""
-        there = {wwid: label for wwid, each in self.arrays.items() if (label := each.label)}
-        for choice in range(1, 1 << len(there)):
-            found = {wwid: label for bit, (wwid, label) in enumerate(there.items()) if choice >> bit & 1}
-            label, counted = members.newest(found)
-            for wwid in members.having(label, COMPLETE) & counted if members.is_majority(label, counted) else ():
-                whole = all(self.acknowledged[chunk] <= self.arrays[wwid].chunks[chunk] for chunk in CHUNKS)
-                assert whole, f"{sorted(found)} would serve from {wwid}, which lacks an acknowledged write"
+    def rest(self):
+        """md needs this long to clear its bits."""
+        self.run(self.random.uniform(10, 30))
+
+    def _any_disk(self):
+        attached = self.owner().kernel.attached if self.owner() else ()
+        return self.random.choice([*self.arrays, *attached, *attached])
 
     def sicken(self):
         random, kind = self.random, self.random.choice(SICK)
-        attached = self.owner().kernel.attached if self.owner() else ()
-        array = self.arrays[wwid := random.choice([*self.arrays, *attached, *attached])]
+        array = self.arrays[wwid := self._any_disk()]
         self.counts[kind] += 1
-        if kind == "unreadable":
-            array.unreadable |= {FREE, *random.sample(CHUNKS, 3)}
-        elif kind == "flapping":
-            for _ in range(4):
-                self.down[None, wwid] = self.now_s + 0.6
-                self.run(2)
-        else:
-            array.sickness, array.sick_until_s = kind, self.now_s + random.uniform(3, 12)
-            self.run(random.choice((0, 7)))
+        match kind:
+            case "unreadable":
+                array.unreadable |= (chunks := {FREE, *random.sample(CHUNKS, 3)})
+                array.worn |= chunks if random.random() < 0.3 else set()
+            case "decaying":
+                array.decaying.update(random.sample(CHUNKS, 4))
+            case "unreadable bitmap":
+                array.is_bitmap_unreadable = True
+            case "sluggish":
+                array.latency_s = random.choice((0, 0.05, 0.1, 0.4, 1, 2))
+            case "flapping":
+                for _ in range(4):
+                    self.down[None, wwid] = self.now_s + 0.6
+                    self.run(2)
+            case _:
+                array.sickness, array.sick_until_s = kind, self.now_s + random.uniform(3, 12)
+                self.run(random.choice((0, 7)))
+
+    def strike(self, kinds=STRIKES):
+        random, owners = self.random, [node for node in self.nodes if node.owns]
+        node = random.choice(owners or self.nodes)
+        wwid, until_s = random.choice(list(self.arrays)), self.now_s + random.expovariate(1 / 4)
+        kind = random.choice(kinds) if owners else "take"
+        self.counts[kind] += 1
+        match kind:
+            case "array" | "path":
+                self.down[node if kind == "path" else None, wwid] = until_s
+            case "split":  # The owner keeps one LUN, and a node of the other site takes the rest.
+                other = self.other_than(node)
+                self.down |= {(other if each == wwid else node, each): until_s + 4 for each in self.arrays}
+                self.take(other)
+            case "crash":
+                node.crash()
+            case "freeze":
+                node.frozen_s = until_s
+            case "long freeze":
+                node.frozen_s = self.now_s + 40
+                self.run(38)
+            case "restart":
+                node.restart()
+            case "move":
+                node.hand_over(self.other_than(node))
+            case "take":
+                for each in random.sample(self.nodes, random.choice((1, 1, 2))):
+                    self.take(each)
+            case "replace" if len(self.arrays) < 5:
+                node.order(partial(self._replace, node, wwid))
+            case "grow":  # The command refuses an incomplete leg, but a leg may fail just after its check.
+                node.order(partial(node.keeper.update, lambda label: replace(label, data_bytes=label.data_bytes + 1)))
+
+    def meet_a_copy(self):
+        """A leg misses writes. A second fault then meets its attachment, or the moment at which md skips a block."""
+        random, owner = self.random, self.owner()
+        legs, moment = sorted(members.legs(owner.recorded)), random.choice(("attach", "skip"))
+        complete = members.having(owner.recorded, COMPLETE)
+        if len(complete) == len(legs):
+            self.down[None, away := random.choice(legs)] = self.now_s + 2
+            complete.remove(away)
+        for wwid in sorted(complete) if moment == "skip" else ():
+            self.arrays[wwid].decaying.update(random.sample(CHUNKS, 4), [self.hot_chunk])
+        for _ in range(random.randint(1, 5) if moment == "attach" else 1):
+            if not self.run(7, until=[moment]):
+                return
+        self.counts[f"faults at an {moment}" if moment == "attach" else "faults at a skip"] += 1
+        self.run(0 if moment == "attach" else random.choice((0, 0, 0.3, 3)))
+        World.strike(self, ("restart", "restart", "move", "move", "crash", "array", "path", "long freeze"))
+
+    def tear_a_write(self):
+        """The owner crashes when one leg has a write. Half of the time, a leg is being replaced."""
+        owner = self.owner()
+        if len(self.arrays) < 5 and self.random.random() < 0.5:
+            owner.order(partial(self._replace, owner, self.random.choice(sorted(members.legs(owner.recorded)))))
+            self.run(0.5)
+        if self.run(2, until=["half a write"]):
+            self.counts["torn writes"] += 1
+            self.hot_chunk = self.random.choice(USED)
+            owner.crash()
+            self.take(self.other_than(owner))
+            self.run(self.random.choice((0, 6)))
+
+    def restore(self):
+        """A disk returns to any earlier moment. Recent ones are more likely, because they are harder to notice."""
+        random, wwid = self.random, self._any_disk()
+        if wwid not in self.snapshots:
+            return
+        snapshot = random.choice(self.snapshots[wwid][random.choice((0, -3, -1)) :])
+        self.run(random.choice((0, 1, 3, 3, 30 if self.arrays[wwid].latency_s else 8)))
+        self.disconnect(wwid, random.uniform(2, 6))
+        if random.random() < 0.5:
+            self.run(1.5)
+            World.strike(self, ("move", "move", "crash", "restart"))
+        self.arrays[wwid].restore(snapshot)
+        self.checker.restored(wwid, snapshot.at_s)
+        self.counts["disks restored"] += 1
+
+    def disconnect(self, wwid, seconds):
+        """The disk is taken away for work, and no running mirror gets it back without noticing."""
+        self.down[None, wwid] = self.now_s + seconds
+        for node in self.nodes:
+            if leg := node.kernel.attached.get(wwid):
+                leg.is_gone = True
+
+    def tamper(self, wwid=None):
+        """Another program writes to a leg while it is away."""
+        wwid = wwid or self.random.choice(sorted(members.legs(self.owner().recorded)))
+        self.disconnect(wwid, CONTINUOUS_S + 3)
+        self.run(CONTINUOUS_S + 2)
+        chunks = self.arrays[wwid].chunks
+        chunks |= {chunk: chunks[chunk] | {FOREIGN} for chunk in self.random.sample(CHUNKS, 4)}
+        self.checker.changed(wwid, self.owner() and self.owner().keeper.handle.label)
+        self.counts["legs changed"] += 1
+
+    def _replace(self, node, old):
+        new = f"new{len(self.arrays)}"
+        self.arrays[new], self.hosts[new] = Array(FakeLogicalUnit(name=new)), self.hosts[old]
+
+        def plan(label):
+            if old not in label.wwids or len(label.wwids) != 3:
+                return label
+            state = BLANK if old in members.legs(label) else WITNESS
+            return members.planned(label, {new: MirrorMember(1, state)}, [old])
+
+        node.keeper.update(plan)
 
     def _end_faults(self):
+        """Slow disks stay slow, and bad sectors stay until they are written."""
         self.down.clear()
         for node in self.nodes:
             node.frozen_s = 0
         for array in self.arrays.values():
-            array.sick_until_s = 0
+            array.sick_until_s, array.worn = 0, set()
 
-    def outlast(self, host, kind):
-        """A volume with a healthy complete leg and a majority is served. Two of the three hosts are a majority."""
+    def _allowance_s(self):
+        return HEAL_REQUESTS * max(array.latency_s for array in self.arrays.values())
+
+    def outlast(self, host, kind, blink_s=None):
+        """A volume with a healthy complete leg and a majority is served. Two of the three hosts are a majority.
+
+        A disk that is dead or hangs can take no write, so the other leg stays complete even if it is disconnected."""
         self._end_faults()
-        began_s = self.now_s
-        for _ in range(40):
+        began_s, owner = self.now_s, self.owner()
+        lost = {wwid for wwid in self.arrays if self.hosts[wwid] is host}
+        is_whole = owner and owner.recorded is owner.keeper.handle.label and members.is_whole(owner.recorded)
+        is_steady = is_whole and not any(node.is_taking for node in self.nodes)
+        survivors = members.legs(owner.recorded) - lost if is_steady and kind in ("dead", "hung") else set()
+        blink_s = self.random.choice((0, 1.5, 3)) if blink_s is None else blink_s
+        for second in range(40 + round(self._allowance_s())):
             lost = {wwid for wwid in self.arrays if self.hosts[wwid] is host}
             for wwid in lost:
                 self.arrays[wwid].sickness, self.arrays[wwid].sick_until_s = kind, self.now_s + 2
                 self.down[None, wwid] = self.now_s + 2 * (kind == "dead")
-            if not self.owner() and round(self.now_s - began_s) % 5 == 0:
-                self.take(self.random.choice(self.nodes))
+            if second == 1 and len(survivors) == 1:
+                self.down[None, min(survivors)] = self.now_s + blink_s
+            self.keep_served()
             self.run(1)
             self.check()
-            left = {wwid: each.label for wwid, each in self.arrays.items() if wwid not in lost and each.label}
+            left = {wwid: array.label for wwid, array in self.arrays.items() if wwid not in lost and array.label}
             label, counted = members.newest(left)
-            if counted != left.keys() or not members.having(label, COMPLETE) - lost:
+            if counted != left.keys() or not (len(survivors) == 1 or members.having(label, COMPLETE) - lost):
                 return
-            if self.acknowledged_s > began_s + 2 and not members.having(label, COMPLETE) & lost:
+            if self.checker.acknowledged_s > began_s + 2 and not members.having(label, COMPLETE) & lost:
                 self.counts["faults outlasted"] += 1
                 return
         raise AssertionError(f"the volume is not served while {sorted(lost)} is {kind}")
 
     def roll_back(self):
         """Each member returns to one of three moments. The newest leg is never overwritten without an order."""
-        random, moments, self.writing = self.random, [], True
+        random, checker, moments, self.writing = self.random, self.checker, [], True
+        for array in self.arrays.values():
+            array.latency_s = 0  # The labels of a slow disk cannot tell moments apart that are so close.
         for number in range(3):
             if number and random.random() < 0.3:
                 self.take(random.choice(self.nodes))
             self.run(STEADY_S if number else 1)
             if not self.owner() or not members.is_whole(label := self.owner().keeper.handle.label):
                 return
-            moments.append(copy.deepcopy((self.arrays, self.acknowledged, [node.floor for node in self.nodes])))
+            moments.append(copy.deepcopy((self.arrays, checker.acknowledged, [node.floor for node in self.nodes])))
         chosen = {wwid: random.choice((0, 0, 1, 2)) for wwid in label.wwids}
         for node, floor in zip(self.nodes, moments[min(chosen.values())][2], strict=True):
             node.crash()
             node.floor = floor
         self.arrays = {wwid: moments[moment][0][wwid] for wwid, moment in chosen.items()}
         newest = max(sorted(members.legs(label)), key=chosen.get)
-        kept, self.acknowledged = moments[chosen[newest]][1], {chunk: set() for chunk in CHUNKS}
+        kept, checker.may_diverge = moments[chosen[newest]][1], True
+        checker.forgive()
         self.down[None, random.choice([newest, *chosen])] = self.now_s + random.choice((0, 5, 5))
         self.counts["rollbacks"] += 1
         for _ in range(5):
             if not self.owner() or random.random() < 0.2:
                 self.take(random.choice(self.nodes))
             self.run(3)
-            whole = all(kept[chunk] <= self.arrays[newest].chunks[chunk] for chunk in CHUNKS)
-            assert whole, "the newest leg was overwritten without an order"
+            assert self.arrays[newest].has(kept), "the newest leg was overwritten without an order"
         if self.owner():
             self.counts["legs protected"] += len(self.owner().keeper.handle.diverged)
-            self.heal(overwrite=True)
         else:
             self._recover(kept)
+        self.heal()
 
-    def _recover(self, kept):
-        """As `hactl volume recover`, which may be interrupted after any label. The newest data must survive."""
-        for node in self.nodes:
-            node.crash()
-        while not leg_choice.is_servable(found := {wwid: array.label for wwid, array in self.arrays.items()}):
+    # -- the administrator ----------------------------------------------------------------------------------------
+
+    def _found(self):
+        found = {wwid: array.label for wwid, array in self.arrays.items() if array.label}
+        return {wwid: own for wwid, own in found.items() if wwid in max(found.values(), key=labels.age).wwids}
+
+    def _recover_if_needed(self):
+        if self.counts["disks restored"] and not self.owner() and not leg_choice.is_servable(self._found()):
+            self._recover()
+
+    def _recover(self, kept=None):
+        """As `hactl volume recover`, which may be interrupted after any label. It must choose a leg with `kept`."""
+        self.stop()
+        while not leg_choice.is_servable(found := self._found()):
             leg = leg_choice.newest_leg(found)
-            assert leg, "the recovery finds no newest leg"
+            assert leg or not kept, "the recovery finds no newest leg"
+            assert not kept or self.arrays[leg].has(kept), "older data was chosen"
+            if not (leg := leg or min(leg_choice.readable_legs(found), default=None)):
+                raise NoMirrorLeft
             epoch = max(own.epoch for own in found.values()) + FORCED_EPOCHS
             label = replace(members.restarted_from(leg, found, str(epoch)), epoch=epoch)
-            for wwid in sorted(found, key=lambda wwid: wwid != leg)[: self.random.randint(1, 3)]:
+            if label.stack != MIRROR or not all(self.arrays[wwid].label for wwid in label.wwids):
+                raise NoMirrorLeft
+            for wwid in sorted(label.wwids, key=lambda wwid: wwid != leg)[: self.random.randint(1, 3)]:
                 seed_label(self.arrays[wwid].unit, label)
-            self.acknowledged = {chunk: set() for chunk in CHUNKS}
+                self.arrays[wwid].told = {}
+            self.checker.forgive()
+            self.checker.may_diverge = True
             self.counts["recoveries"] += 1
-            assert all(kept[chunk] <= self.arrays[leg].chunks[chunk] for chunk in CHUNKS), "older data was chosen"
-        self.heal(overwrite=True)
 
-    def _follow_advice(self, owner, overwrite):
+    def _follow_advice(self, owner):
         """The administrator gives lost blocks up, and does not wait for the longer delays of a leg."""
-        keeper = owner.keeper
-        assert overwrite or not keeper.handle.diverged, "a leg counts as diverged without a rollback"
-        self.given_up.update(keeper.rescue.lost)
+        keeper, checker = owner.keeper, self.checker
+        assert checker.may_diverge or not keeper.handle.diverged, "a leg counts as diverged without a rollback"
+        checker.given_up.update(keeper.rescue.lost)
         keeper.rescue.give_up(keeper.rescue.lost)
+        annex = keeper.handle.proposed.annex
+        for wwid in keeper.troubles():
+            if wwid in keeper.handle.diverged or (wwid in annex.faults and annex.faults[wwid].failures > 1):
+                owner.order(partial(keeper.retry, wwid, overwrite=wwid in keeper.handle.diverged))
+        if annex.differing_bytes and members.is_whole(keeper.handle.proposed):
+            self.counts["differences resolved"] += 1
+            owner.order(partial(keeper.retry, annex.suspect[0], overwrite=True))
 
-        def retry():
-            for wwid in keeper.troubles():
-                fault = keeper.handle.proposed.annex.faults.get(wwid)
-                with suppress(FencingError):
-                    if overwrite or fault is None or fault.failures > 1:
-                        keeper.retry(wwid, overwrite=overwrite)
+    def is_settled(self):
+        """Returns whether the owner has nothing left to do. If the manual demands a comparison, it is ordered."""
+        owner = self.owner()
+        label, kernel = owner.keeper.handle.label, owner.kernel
+        if label is not owner.recorded or not members.is_whole(label) or label.annex.differing_bytes:
+            return False
+        if kernel.size < label.data_bytes or not (kernel.idle() and owner.comparisons.is_idle):
+            return False
+        if self.checker.needs_comparison:
+            owner.order(self._compare)
+            return False
+        return not any(self.arrays[wwid].late_writes for wwid in label.wwids)
 
-        self.start(owner, owner.daemon, retry)
+    def _compare(self):
+        if owner := self.owner():
+            owner.comparisons.request()
+            self.checker.needs_comparison = False
 
-    def strike(self) -> None:
-        random, owners = self.random, [node for node in self.nodes if node.owns]
-        node = random.choice(owners or self.nodes)
-        wwid, until_s = random.choice(list(self.arrays)), self.now_s + random.expovariate(1 / 4)
-        kinds = ("array", "array", "path", "split", "crash", "freeze", "restart", "take", "restore", "replace", "grow")
-        kind = random.choice(kinds) if owners else "take"
-        self.counts[kind] += 1
-        match kind:
-            case "array" | "path":
-                self.down[node if kind == "path" else None, wwid] = until_s
-            case "split":  # the owner keeps one LUN, and a node of the other site takes the rest
-                other = random.choice([each for each in self.nodes if each is not node])
-                self.down |= {(other if each == wwid else node, each): until_s + 4 for each in self.arrays}
-                other.take()
-            case "crash":
-                node.crash()
-            case "freeze":
-                node.frozen_s = until_s
-            case "restart":
-                node.restart()
-            case "take" if owners and self.counts[kind] % 2:
-                node.hand_over(random.choice([each for each in self.nodes if each is not node]))
-            case "take":
-                for each in random.sample(self.nodes, random.choice((1, 1, 2))):
-                    each.take()
-            case "restore" if self.counts[kind] == 1:
-                self._restore(node.keeper.handle, wwid)
-            case "replace" if len(self.arrays) < 5:
-                self.start(node, node.daemon, partial(self._replace, node, wwid))
-            case "grow":
-                self.start(node, node.daemon, partial(self._grow, node))
-
-    def _grow(self, node: Node) -> None:
-        """The command would refuse this with an incomplete leg, but a leg may fail just after its check."""
-        with suppress(FencingError):
-            node.keeper.update(lambda label: replace(label, data_bytes=label.data_bytes + 1))
-
-    def _restore(self, handle: MirrorHandle, wwid: str) -> None:
-        """An array fails, and its leg comes back from a snapshot. The other members know that it is out, and so do
-        those of the snapshot's time: a whole majority from the past cannot be told from the present."""
-        array = self.arrays[wwid]
-        old = copy.deepcopy(array)
-        self.run(12)
-        self.down[None, wwid] = self.now_s + 6
-        self.run(5)
-        label = handle.proposed
-        known = all(self.arrays[each].label == label.on(each) for each in label.wwids if each != wwid)
-        known &= old.label is not None and set(old.label.wwids) <= set(label.wwids)
-        if known and wwid in members.having(label, STALE) and old.label and members.went_back(label, wwid, old.label):
-            array.chunks, array.bits, array.unit.blocks = old.chunks, old.bits, old.unit.blocks
-            array.size = old.size
-            self.counts["legs restored"] += 1
-
-    def _replace(self, node: Node, old: str) -> None:
-        new = f"new{len(self.arrays)}"
-        self.arrays[new], self.hosts[new] = Array(FakeLogicalUnit(name=new)), self.hosts[old]
-
-        def plan(label: Label) -> Label:
-            if old not in label.wwids or len(label.wwids) != 3:
-                return label
-            state = BLANK if old in members.legs(label) else WITNESS
-            return members.planned(label, {new: MirrorMember(1, state)}, [old])
-
-        with suppress(FencingError):
-            node.keeper.update(plan)
-
-    def heal(self, *, overwrite=False) -> None:
-        """Without faults, both legs become complete, and equal."""
+    def heal(self):
+        """Without faults, both legs become complete and equal."""
         self._end_faults()
-        self.writing = False
-        for _ in range(round(HEAL_S / 4)):
-            self.run(4)
+        self.writing, until_s = False, self.now_s + HEAL_S + self._allowance_s()
+        while self.now_s < until_s:
+            self._recover_if_needed()
+            self.keep_served()
+            self.run(3)
             self.check()
-            if (owner := self.owner()) is None:
-                self.random.choice(self.nodes).take()
-            elif sorted((label := owner.keeper.handle.label).states) != [COMPLETE, COMPLETE, WITNESS]:
-                self._follow_advice(owner, overwrite)
-            elif not any(self.arrays[wwid].late_writes for wwid in label.wwids):
-                self.run(2)
-                first, second = (self.arrays[wwid].chunks for wwid in members.legs(label))
+            if not self.owner():
+                continue
+            if self.is_settled() and leg_choice.is_servable(self._found()):
+                first, second = (self.arrays[wwid].chunks for wwid in members.legs(self.owner().recorded))
                 assert first == second, "the legs differ"
-                if owner.kernel.size < label.data_bytes:
-                    continue
                 return
+            self._follow_advice(self.owner())
         raise AssertionError("no recovery")
 
 
-@patch.object(labels, "decode", lru_cache(256)(labels.decode))
-def run_seed(seed: int) -> Counter[str]:
-    """What happened. AssertionError if a promise was broken."""
-    world = World(seed)
-    try:
-        for _ in range(FAULTS):
-            arrays = len(world.arrays)
-            is_mirrored = world.owner() and len(world.owner().kernel.attached) > 1
-            world.sicken() if world.random.random() < (0.3 if is_mirrored else 0.05) else world.strike()
-            world.run(world.random.random())
-            if world.random.random() < (0.5 if len(world.arrays) > arrays else 0.04):
-                host = world.hosts[world.random.choice(list(world.arrays))]
-                world.outlast(host, world.random.choice(("dead", *SICKNESSES)))
-            for _ in range(world.random.randint(0, 5)):
-                world.run(world.random.random())
-                world.check()
-        world.heal()
-        if seed % 3 == 0:
-            world.roll_back()
-    except AssertionError as broken:
-        raise AssertionError(f"seed {seed}: {broken}") from broken
-    finally:
-        for node in world.nodes:
-            node.crash()
-    return world.counts + Counter(acknowledged=sum(map(len, world.acknowledged.values())))
+@contextmanager
+def simulated(world):
+    """A world runs only inside this context."""
+    with modelled_devices(), patch.object(labels, "decode", lru_cache(256)(labels.decode)):
+        try:
+            yield world
+        finally:
+            world.stop()
+
+
+def run_seed(seed, make_world=World):
+    """Returns what happened. Raises AssertionError if a promise was broken."""
+    with simulated(make_world(seed)) as world:
+        try:
+            for _ in range(FAULTS):
+                world.misfortune()
+            world.heal()
+            if seed % 3 == 0:
+                world.roll_back()
+        except NoMirrorLeft:
+            world.counts["seeds without a mirror"] += 1
+        except AssertionError as broken:
+            raise AssertionError(f"seed {seed} at {world.now_s:.1f} s: {broken}") from broken
+    return world.counts
 
 
 if __name__ == "__main__":

@@ -8,15 +8,13 @@ mirrored, with no other disk shared, and with every acknowledged write unless a 
 import copy
 import re
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from unittest.mock import patch
 
 from fencing import _lost_luns
-from fencing import label as labels
 from fencing.errors import FencingError
 from fencing.mirror import members
 from fencing.testing.fake import fake_lun
-from fs.mount.mirror.model import CLEAR_S
 from hactl.cli.disks.local import disk_of
 from hactl.errors import HaError
 from hactl.volume.offline.rules import refuse_servable
@@ -24,7 +22,7 @@ from hactl.volume.storage.mirror import leg_choice
 from tests.hactl.cluster.test_copies import status
 
 from . import disk_orders
-from .mirror_kernel import CHUNKS
+from .mirror import simulated
 from .parallel import print_counts
 
 EVENTS, ROUNDS = 8, 400
@@ -47,16 +45,13 @@ class World(disk_orders.World):
         """Only orders change the disks here."""
 
     def misfortune(self):
-        self.backups.append({wwid: self.snapshot(wwid) for wwid in self.shared() - self.absent})
-        self.random.choice(
-            (self.strike, self.strike, self.sicken, self.command, self.command, self.destroy, self.restore)
-        )()
+        self.backups.append((self.now_s, {wwid: self.snapshot(wwid) for wwid in self.shared() - self.absent}))
+        faults = [self.strike, self.strike, self.sicken, self.command, self.command, self.destroy, self.restore]
+        self.random.choice([*faults, self.random.choice((self.tamper, self.meet_a_copy))] if self.owner() else faults)()
         self.pass_time(self.random.choice((0.5, 1, 2, 3, 6, 12)))
 
     def snapshot(self, wwid):
-        array = copy.deepcopy(self.arrays[wwid])
-        array.bits |= {chunk for chunk, marked_s in array.marked_s.items() if self.now_s - marked_s < CLEAR_S}
-        return array
+        return copy.deepcopy(self.arrays[wwid])
 
     def command(self):
         label = self.primary()[1] or self.first
@@ -97,24 +92,28 @@ class World(disk_orders.World):
             set(self.absent),
             self.random.sample(self.everybody, self.random.randint(1, 3)),
         )
+        times = {}
         for host in hosts:
-            backup = self.random.choice(self.backups)
+            at_s, backup = self.random.choice(self.backups)
             for wwid in sorted(wwid for wwid in self.shared() if self.hosts[wwid] is host):
                 absent.add(wwid)
                 if wwid in backup and backup[wwid].label:
                     absent.remove(wwid)
-                    arrays[wwid] = copy.deepcopy(backup[wwid])
+                    arrays[wwid], times[wwid] = copy.deepcopy(backup[wwid]), at_s
         if self._has_a_leg(arrays, absent):
             self.stop()
             self.arrays, self.absent = arrays, absent
             for host in hosts:
                 host.floor = 0
                 self.switch_off(host)
+            for wwid, at_s in times.items():
+                self.checker.restored(wwid, at_s)
             self._accept_loss()
             self.note("restore", [host.nexus.decode() for host in hosts])
 
     def _accept_loss(self):
-        self.acknowledged = {chunk: set() for chunk in CHUNKS}
+        self.checker.forgive()
+        self.checker.culprit = None
 
     def follow_the_status(self):
         self._end_faults()
@@ -122,7 +121,7 @@ class World(disk_orders.World):
         for _ in range(ROUNDS):
             self.pass_time(4)
             volume, label = status(self.facts()), self.primary()[1]
-            is_mirrored = label and members.is_whole(label) and self.owner().kernel.idle()
+            is_mirrored = label and members.is_whole(label) and self.is_settled()
             if is_mirrored and not (volume.problems or volume.change) and set(label.wwids) == self.shared():
                 return label
             commands = re.findall(r"`hactl (?:volume|disk) (.*?)`", " ".join(volume.problems))
@@ -144,7 +143,7 @@ class World(disk_orders.World):
                         self.owner(), self.owner().daemon, partial(self._retry, disk_of(leg, volume), bool(options))
                     )
                 case "zero-unreadable", "v1":
-                    self.given_up.update(offsets := [block.offset for block in volume.unreadable])
+                    self.checker.given_up.update(offsets := [block.offset for block in volume.unreadable])
                     self.owner().keeper.rescue.give_up(offsets)
                 case "cancel-change", "v1":
                     self.cancel()
@@ -178,22 +177,23 @@ class World(disk_orders.World):
         self.order_the_rest({wwid for label in found.values() for wwid in label.wwids})
 
 
-@patch.object(labels, "decode", lru_cache(256)(labels.decode))
 def run_seed(seed):
-    world = World(seed)
+    with simulated(World(seed)) as world:
+        return _run(world, seed)
+
+
+def _run(world, seed):
     try:
         world.pass_time(5)
         for _ in range(EVENTS):
             world.misfortune()
-        first, second = (world.arrays[wwid].chunks for wwid in members.legs(world.follow_the_status()))
-        assert first == second, "the legs differ"
-        assert all(world.acknowledged[chunk] <= first[chunk] for chunk in CHUNKS), "an acknowledged write is lost"
+        first, second = (world.arrays[wwid] for wwid in members.legs(world.follow_the_status()))
+        assert first.chunks == second.chunks, "the legs differ"
+        assert first.has(world.checker.acknowledged), "an acknowledged write is lost"
     except AssertionError as error:
         disks = (f"{wwid[-2:]}: {_described(label)}" for wwid, label in world.labels(world.servers[0]).items())
         shared = f"shared: {sorted(wwid[-2:] for wwid in world.shared())}"
         raise AssertionError("\n".join([f"seed {seed}: {error}", *world.story[:12], *disks, shared])) from error
-    finally:
-        world.stop()
     return world.counts
 
 

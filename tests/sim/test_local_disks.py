@@ -10,8 +10,9 @@ pytestmark = pytest.mark.sim
 
 @pytest.mark.parametrize("name", ["release too early", "bitmap lost"])
 def test_a_planted_fault_is_caught(name, monkeypatch):
-    monkeypatch.setattr(*PLANTED[name])
-    with pytest.raises(AssertionError, match=r"lacks an acknowledged write|the legs differ") as caught:
+    *replacement, broken = PLANTED[name]
+    monkeypatch.setattr(*replacement)
+    with pytest.raises(AssertionError, match=broken) as caught:
         for seed in range(100):
             run_seed(seed)
     print(caught.value)

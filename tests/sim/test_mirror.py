@@ -1,82 +1,141 @@
 """The simulation of mirrors catches each planted fault; and what it once found."""
 
-from __future__ import annotations
+from functools import partial
 
 import pytest
 
 from fencing.errors import NotDelivered
 from fencing.mirror import members
 from fencing.mirror.quorum import MirrorHandle
-from fencing.port import Lun
+from fs.mount.mirror import _copier
+from fs.mount.mirror._bitmaps import BitmapArea
+from fs.mount.mirror._copier import Copier
+from fs.mount.mirror.model import may_start_copy
+from hactl.volume.storage.mirror import differences
+from hactl.volume.storage.mirror.copies import Copy
 from hactl.volume.storage.mirror.keeper import FAILED, MirrorKeeper
+from hactl.volume.storage.mirror.returns import LegReturns
 
-from .mirror import STEP_S, World, run_seed
-from .mirror_kernel import BadBlocks, Kernel
+from .mirror import World, run_seed, simulated
+from .mirror_model.device import Kernel
+from .mirror_model.reader import BadBlocks
+from .mirror_model.threads import STEP_S
 
-GUARD, ASSEMBLE, GROW = MirrorKeeper.guard, Kernel.assemble, Kernel.grow
+GUARD, ASSEMBLE, GROW, COMMIT = MirrorKeeper.guard, Kernel.assemble, Kernel.grow, MirrorHandle.commit
+ATTACH, CLEAR_AWAY, KEEP_MARKS, RETURNING = (
+    Copier.attach,
+    LegReturns._clear_away,
+    Copier.keep_marks,
+    differences.returning,
+)
 
 
-def release_too_early(keeper: MirrorKeeper) -> None:
+def release_too_early(keeper):
     legs = keeper.device.legs(keeper.handle.proposed.wwids)
-    keeper.device.cut([wwid for wwid, each in legs.items() if each is FAILED])
+    failed = [wwid for wwid, condition in legs.items() if condition is FAILED]
+    keeper.device.cut(failed)
+    for wwid in failed:
+        keeper.device.unblock(wwid)
     GUARD(keeper)
 
 
-def lose_bitmap(kernel: Kernel, *arguments: object) -> None:
-    ASSEMBLE(kernel, *arguments)
-    kernel.needed.clear()
-    kernel.to_copy.clear()
+def lose_marks(work, kernel, *arguments):
+    work(kernel, *arguments)
+    with kernel.md.busy:
+        kernel.md.needed.clear()
+        kernel.md.bits.clear()
+        kernel.md._write_bitmap()
 
 
-def forget_missing_leg(kernel: Kernel, *arguments: object) -> None:
-    GROW(kernel, *arguments)
-    kernel.needed.clear()
-    kernel.to_copy.clear()
-    for array in kernel.world.arrays.values():
-        array.bits, array.size = set(), kernel.size
+def skip_verification(copy, sources, copied):
+    while copy._windows and copy._windows[0].end <= copied:
+        copy._windows.popleft()
 
 
+def commit_seeing_only_prompt_members(handle, label):
+    for wwid in list(handle.taken):
+        if wwid not in vars(handle.ports.ask).get("prompt", ()):
+            del handle.taken[wwid]
+    label = COMMIT(handle, label)
+    handle.ports.ask.prompt = handle.current
+    handle.proven_s = dict.fromkeys(label.wwids, handle.ports.clock())
+    return label
+
+
+def require_a_prompt_label(returns, wwid, state):
+    returns._awaited_seq[wwid] = returns.update(lambda label: RETURNING(label, wwid, returns.handle.ports.unix_s())).seq
+    return wwid in returns.handle.current
+
+
+def trust_an_earlier_attachment(returns, label, legs, copying):
+    copier = returns.device.copier
+    if not returns._copy:
+        copier.synced.update(wwid for wwid in copying if "in_sync" in copier._array.get(f"dev-{wwid}/state"))
+    CLEAR_AWAY(returns, label, legs, copying - copier.synced)
+
+
+def ignore_torn_writes(in_sync, *, resyncing):
+    return may_start_copy(in_sync, resyncing=resyncing and sum(in_sync.values()) == 1)
+
+
+def return_without_comparison(label, wwid, unix_s):
+    return members.noted(RETURNING(label, wwid, unix_s), compare_from=0)
+
+
+def suspect_the_other_leg(label, near):
+    return min(members.legs(label), key=lambda wwid: wwid in label.annex.returned_unix_s), "it stayed"
+
+
+LACKS = "lacks an acknowledged write|has read old data|the legs differ"
 PLANTED = {
-    "growth forgets a missing leg": (Kernel, "grow", forget_missing_leg),
-    "release too early": (MirrorKeeper, "guard", release_too_early),
-    "epoch not compared": (members, "age", lambda label: label.seq),
-    "bitmap lost": (Kernel, "assemble", lose_bitmap),
-    "restored leg trusted": (members, "forgetting", lambda label, wwids: members.changed(label, wwids, seen=0)),
-    "late writes ignored": (World, "writes_ended", lambda world, wwid: True),
-    "no deadline": (MirrorKeeper, "_note_late", lambda keeper, label, *rest, **more: label),
-    "hung I/O not aborted": (Kernel, "abort", Kernel.nothing),
-    "history ignored": (members, "lacks", lambda label, other: False),
-    "files taken for free space": (BadBlocks, "unused", lambda blocks, offsets: set(offsets)),
+    "growth forgets a missing leg": (Kernel, "grow", lambda *arguments: lose_marks(GROW, *arguments), LACKS),
+    "release too early": (MirrorKeeper, "guard", release_too_early, LACKS),
+    "epoch not compared": (members, "age", lambda label: label.seq, LACKS),
+    "bitmap lost": (Kernel, "assemble", lambda *arguments: lose_marks(ASSEMBLE, *arguments), LACKS),
+    "restored leg trusted": (members, "forgetting", partial(members.changed, seen=0), LACKS),
+    "late writes ignored": (World, "writes_ended", lambda world, wwid: True, LACKS),
+    "no deadline": (MirrorKeeper, "_note_late", lambda keeper, label, *rest, **more: label, "is not served"),
+    "hung I/O not aborted": (Kernel, "abort", Kernel.nothing, "is not served"),
+    "history ignored": (members, "lacks", lambda label, other: False, f"{LACKS}|without an order"),
+    "files taken for free space": (BadBlocks, "unused", lambda blocks, offsets: set(offsets), "without an order"),
+    "no verification": (Copy, "_verify", skip_verification, LACKS),
+    "unverified windows forgotten": (Copier, "attach", lambda *arguments: ATTACH(*arguments[:3], ()), LACKS),
+    "only prompt members seen": (MirrorHandle, "commit", commit_seeing_only_prompt_members, LACKS),
+    "marks not pinned": (Copier, "pin_marks", Kernel.nothing, LACKS),
+    "marks not kept": (Copier, "keep_marks", lambda copier, keep: KEEP_MARKS(copier, False), LACKS),
+    "no read hold": (MirrorKeeper, "_hold_last_leg", Kernel.nothing, "has got an error"),
+    "unreadable bitmap is an error": (BitmapArea, "read", BitmapArea._read, "no recovery|is not served"),
+    "leg dropped beside a dead one": (MirrorHandle, "drops_a_leg", lambda handle, label: False, "is not served"),
+    "slow leg must be prompt": (LegReturns, "_announce", require_a_prompt_label, "no recovery"),
+    "copy before the resynchronization": (_copier, "may_start_copy", ignore_torn_writes, LACKS),
+    "interrupted attachment trusted": (LegReturns, "_clear_away", trust_an_earlier_attachment, LACKS),
+    "no comparison after a return": (differences, "returning", return_without_comparison, "the legs differ"),
+    "wrong suspect": (differences, "_suspect", suspect_the_other_leg, "the wrong leg is suspect"),
 }
-BROKEN = "lacks an acknowledged write|the legs differ|is not served|without an order"
-LIKELY_SEED = {
-    "growth forgets a missing leg": 22,
-    "release too early": 6,
-    "epoch not compared": 160,
-    "bitmap lost": 7,
-    "restored leg trusted": 108,
-    "late writes ignored": 19,
-    "no deadline": 58,
-    "hung I/O not aborted": 58,
-    "history ignored": 99,
-    "files taken for free space": 56,
-}
+"""Each fault replaces an attribute, and must break the promise that the last item matches."""
+LIKELY_SEED = dict.fromkeys(PLANTED, 0)
 """The search begins with a seed that has caught the fault before."""
 
 
 @pytest.mark.sim
 @pytest.mark.parametrize("name", PLANTED)
-def test_a_planted_fault_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(*PLANTED[name])
-    with pytest.raises(AssertionError, match=BROKEN) as caught:
-        for seed in range(LIKELY_SEED[name], 300):
+def test_a_planted_fault_is_caught(name, monkeypatch):
+    *replacement, broken = PLANTED[name]
+    monkeypatch.setattr(*replacement)
+    with pytest.raises(AssertionError, match=broken) as caught:
+        for seed in range(LIKELY_SEED[name], LIKELY_SEED[name] + 300):
             run_seed(seed)
     print(caught.value)
 
 
-def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced() -> None:
+@pytest.fixture
+def world():
+    with simulated(World(0)) as made:
+        yield made
+
+
+def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced(world):
     """With a lower `seq` than that, every member would look as if it had been restored from a snapshot."""
-    world = World(0)
     old, new, _ = world.nodes
     world.writing = False
     old.take()
@@ -90,11 +149,10 @@ def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced() -> None
     assert new.owns and new.keeper.handle.label.seq > old.keeper.handle.label.seq
 
 
-def test_why_a_member_cannot_be_fenced_is_known_until_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    world, fence = World(0), MirrorHandle._fence
-    owner = world.nodes[0]
+def test_why_a_member_cannot_be_fenced_is_known_until_it_is(world, monkeypatch):
+    owner, fence = world.nodes[0], MirrorHandle._fence
 
-    def refuse_witness(handle: MirrorHandle, lun: Lun) -> None:
+    def refuse_witness(handle, lun):
         if lun.wwid == "w":
             raise NotDelivered("refused", device=lun.wwid, operation="register", next_action="wait")
         fence(handle, lun)

@@ -5,12 +5,14 @@ import itertools
 import pytest
 
 from fencing.mirror import members
+from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
 from hactl.api.storage_status import disks
 from hactl.config.storage_orders import pending_orders
 from hactl.volume.storage.mirror.keeper import PULSE_S
 
-from . import recovery
+from .mirror_model.disks import CHUNKS, FOREIGN
+from .mirror_model.sysfs import modelled_devices
 from .recovery import World, run_seed
 
 pytestmark = pytest.mark.sim
@@ -21,6 +23,12 @@ CHANGES = {
     "remove-leg": ([], B),
     "add-leg": (["n2", "n3"], ""),
 }
+
+
+@pytest.fixture(autouse=True)
+def devices():
+    with modelled_devices():
+        yield
 
 
 def finish(world):
@@ -61,6 +69,20 @@ def test_a_change_finishes_although_its_primary_is_killed_after_any_step(change)
     assert passes > 3
 
 
+@pytest.mark.parametrize("leg", [A, B])
+def test_the_status_leads_out_of_a_leg_that_was_changed_while_it_was_away(leg):
+    world = World(0)
+    world.unanswered = 0
+    world.follow_the_status()
+    world.run(3 * CLEAR_S)
+    world.tamper(leg)
+    assert world.checker.culprit == leg
+    world.follow_the_status()
+    world.stop()
+    assert world.counts["suggested retry-leg"] == 1
+    assert not any(FOREIGN in world.arrays[wwid].chunks[chunk] for wwid in (A, B) for chunk in CHUNKS)
+
+
 def test_a_missing_remedy_is_caught(monkeypatch):
     monkeypatch.setattr(disks, "_missing_disks", lambda *_: ())
     with pytest.raises(AssertionError, match="no way out"):
@@ -68,9 +90,10 @@ def test_a_missing_remedy_is_caught(monkeypatch):
             run_seed(seed)
 
 
-@pytest.mark.parametrize(("clear_s", "are_equal"), [(CLEAR_S, True), (5, False)])
+@pytest.mark.parametrize(("clear_s", "are_equal"), [(CLEAR_S, True), (2, False)])
 def test_the_bitmap_must_cover_snapshots_that_the_labels_cannot_tell_apart(monkeypatch, clear_s, are_equal):
-    monkeypatch.setattr(recovery, "CLEAR_S", clear_s)
+    for module in (_array, _copier):
+        monkeypatch.setattr(module, "CLEAR_S", clear_s)
     world = World(0)
     world.unanswered = 0
     world.follow_the_status()

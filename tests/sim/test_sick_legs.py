@@ -10,21 +10,17 @@ from fencing.mirror import members
 from fencing.mirror.quorum import Restored, read_majority
 from hactl.volume.storage.mirror import retries
 
-from .mirror import World
-from .mirror_kernel import FREE
+from .mirror import World, simulated
+from .mirror_model.disks import CHUNK_BYTES, CHUNKS, FREE
 
 
 @contextmanager
 def healthy():
-    world = World(3)
-    world.unanswered = 0
-    world.heal()
-    world.writing = True
-    try:
+    with simulated(World(3)) as world:
+        world.unanswered = 0
+        world.heal()
+        world.writing = True
         yield world
-    finally:
-        for node in world.nodes:
-            node.crash()
 
 
 @pytest.fixture
@@ -46,7 +42,7 @@ def troubles(world):
 
 
 def order(world, work):
-    world.start(world.owner(), world.owner().daemon, work)
+    world.owner().order(work)
     world.run(8)
 
 
@@ -56,7 +52,7 @@ def order(world, work):
 def test_a_sick_leg_is_dropped_and_named_also_by_the_next_owner(world, sickness, reason):
     sicken(world, "b", sickness)
     world.run(7.5)
-    assert complete(world) == {"a"} and world.now_s - world.acknowledged_s < 1
+    assert complete(world) == {"a"} and world.now_s - world.checker.acknowledged_s < 1
     next(node for node in world.nodes if not node.owns).take()
     world.run(5)
     assert reason in troubles(world)["b"]
@@ -99,15 +95,17 @@ def test_a_flapping_connection_delays_the_leg_but_is_no_failure_of_its_disk(worl
     assert complete(world) == {"a", "b"} and not world.owner().keeper.handle.label.annex.faults
 
 
+@pytest.mark.parametrize("is_worn", [False, True])
 @pytest.mark.parametrize("chunk", [FREE, 9])
-def test_only_a_block_of_a_file_needs_an_order_before_the_copy_finishes(world, chunk):
+def test_only_a_block_of_a_file_needs_an_order_before_the_copy_finishes(world, chunk, is_worn):
+    world.reading, world.arrays["a"].worn = False, {chunk} if is_worn else set()
     world.writing, world.arrays["a"].unreadable, keeper = False, {chunk}, world.owner().keeper
     order(world, partial(keeper.update, lambda label: members.forgetting(label, ["b"])))
     world.run(10)
     if chunk != FREE:
-        assert keeper.rescue.lost == {chunk: "a file"} and complete(world) == {"a"}
-        world.given_up.add(chunk)
-        order(world, partial(keeper.rescue.give_up, [chunk]))
+        assert keeper.rescue.lost == {chunk * CHUNK_BYTES: "a file"} and complete(world) == {"a"}
+        world.checker.given_up.add(chunk * CHUNK_BYTES)
+        order(world, partial(keeper.rescue.give_up, [chunk * CHUNK_BYTES]))
     assert complete(world) == {"a", "b"} and not keeper.rescue.lost
 
 
@@ -118,13 +116,13 @@ def test_any_host_may_die_after_any_label_write_of_a_replacement(old, victim):
     for writes in range(100):
         with healthy() as world:
             owner, seen = world.owner(), set()
-            world.start(owner, owner.daemon, partial(world._replace, owner, old))
+            owner.order(partial(world._replace, owner, old))
             while len(seen) < writes and old in owner.keeper.handle.label.wwids:
                 world.run(0.005)
                 seen.add(tuple(each.label.seq for each in world.arrays.values() if each.label))
             if writes % 2:
                 owner.crash()
-            world.outlast(world.hosts[victim], "dead")
+            world.outlast(world.hosts[victim], "dead", blink_s=0)
             assert world.counts["faults outlasted"] == 1
             if len(seen) < writes:
                 break
@@ -138,12 +136,126 @@ def test_four_whole_votes_would_stop_the_volume(monkeypatch):
         test_any_host_may_die_after_any_label_write_of_a_replacement("b", "b")
 
 
+def miss_a_write(world, chunk):
+    """Leg b is dropped, and lacks a write to this chunk. It is about to return."""
+    world.writing, world.down[None, "b"] = False, world.now_s + 4
+    world.run(3)
+    write(world, chunk)
+    assert complete(world) == {"a"} and not world.arrays["b"].has(world.checker.acknowledged)
+
+
+def write(world, chunk):
+    owner = world.owner()
+    world.start(owner, owner.in_kernel, partial(owner.write, chunk))
+    world.run(0.9)
+
+
+def read(world, chunk):
+    owner, results = world.owner(), []
+    world.start(owner, owner.in_kernel, lambda: results.append(owner.kernel.md.read(chunk)[0]))
+    while not results:
+        world.run(0.02)
+    return results[0]
+
+
+def skip_a_block(world, chunk):
+    """A sector of the source goes bad between hactld's read and md's, and md continues behind it."""
+    world.reading, world.pending_share = False, 1
+    miss_a_write(world, chunk)
+    world.arrays["a"].decaying = {chunk}
+    assert world.run(15, until=["skip"]) and world.counts["blocks skipped"] == 1
+
+
+@pytest.mark.parametrize("then", ["nothing", "restart", "move", "long freeze"])
+def test_a_leg_does_not_become_complete_after_md_has_skipped_a_block(world, then):
+    skip_a_block(world, 3)
+    world.strike([then])
+    world.run(20)
+    assert complete(world) == {"a"} and world.owner().keeper.rescue.lost == {3 * CHUNK_BYTES: "a file"}
+    write(world, 3)
+    world.run(45)
+    assert complete(world) == {"a", "b"} and world.arrays["b"].has(world.checker.acknowledged)
+
+
+@pytest.mark.xfail(strict=True, reason="md reads from a target as far as its copy has come, even what it has skipped")
+def test_a_lost_block_is_not_replaced_by_the_old_data_of_a_target(world):
+    skip_a_block(world, 3)
+    assert read(world, 3) is None
+
+
+def test_a_read_waits_while_the_last_leg_is_briefly_disconnected(world):
+    miss_a_write(world, 3)
+    world.down[None, "a"] = world.now_s + 3
+    assert read(world, 3) >= world.checker.acknowledged[3]
+
+
+@pytest.mark.xfail(strict=True, reason="reads wait for a connection only while a single good leg is left")
+def test_a_read_waits_while_both_legs_are_briefly_disconnected(world):
+    world.writing = False
+    world.run(1)
+    world.down[None, "a"] = world.down[None, "b"] = world.now_s + 0.5
+    assert read(world, 3) is not None
+
+
+@pytest.mark.parametrize("latency_s", [0.08, 2])
+@pytest.mark.parametrize("age_s", [4, 20, 60])
+def test_a_slow_leg_has_every_write_after_a_restore(world, latency_s, age_s):
+    world.arrays["b"].latency_s, world.writing = latency_s, False
+    world.run(40)
+    snapshot = world.arrays["b"].snapshot(world.now_s)
+    write(world, 3)
+    world.run(age_s)
+    world.disconnect("b", 5)
+    world.arrays["b"].restore(snapshot)
+    world.run(5)
+    world.heal()
+    assert world.checker.acknowledged[3] and world.arrays["b"].has(world.checker.acknowledged)
+
+
+@pytest.mark.parametrize("latency_s", [0.1, 2])
+def test_a_slow_but_healthy_leg_returns(world, latency_s):
+    miss_a_write(world, 3)
+    world.arrays["b"].latency_s = latency_s
+    world.run(10 + 40 * latency_s)
+    assert complete(world) == {"a", "b"} and world.arrays["b"].has(world.checker.acknowledged)
+
+
+def test_a_briefly_disconnected_leg_is_not_dropped_in_favour_of_one_that_hangs(world):
+    world.outlast(world.hosts["a"], "hung", blink_s=1.5)
+    assert complete(world) == {"b"} and world.counts["faults outlasted"] == 1
+
+
+def test_an_unreadable_bitmap_counts_as_completely_set(world):
+    world.writing, world.arrays["a"].is_bitmap_unreadable = False, True
+    world.run(1)
+    world.owner().hand_over(successor := world.other_than(world.owner()))
+    world.arrays["b"].is_bitmap_unreadable = True
+    world.run(1.5)
+    assert successor.owns and successor.kernel.md.needed == set(CHUNKS)
+
+
+def test_a_copy_to_a_third_leg_waits_until_a_torn_write_is_repaired(world):
+    owner = world.owner()
+    owner.order(partial(world._replace, owner, "b"))
+    while "new3" not in owner.kernel.md.members:
+        world.run(0.05)
+    while world.arrays["a"].chunks == world.arrays["b"].chunks:
+        world.run(5, until=["half a write"])
+    world.writing = False
+    owner.crash()
+    (successor := world.other_than(owner)).take()
+    while "new3" not in successor.kernel.md.members:
+        world.run(0.05)
+    assert world.arrays["a"].chunks == world.arrays["b"].chunks
+
+
 def roll_back_two(world):
     snapshot = {wwid: copy.deepcopy(world.arrays[wwid]) for wwid in "bw"}
     world.run(20)
     world.owner().crash()
     world.arrays |= snapshot
-    world.acknowledged = {chunk: set() for chunk in world.acknowledged}
+    world.checker.forgive()
+    world.checker.may_diverge = True
 
 
 @pytest.mark.parametrize("answers", [True, False])
@@ -166,4 +278,4 @@ def test_the_newer_leg_is_untouched_until_an_order_and_then_gets_a_full_copy(wor
     world.run(10)
     assert troubles(world)["a"].startswith("protected: it has the data of 1970-")
     assert (world.arrays["a"].chunks, world.arrays["a"].label) == (before.chunks, before.label)
-    world.heal(overwrite=True)
+    world.heal()
