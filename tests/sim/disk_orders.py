@@ -139,6 +139,7 @@ class World(local_disks.World):
             ordered=OrderReport(serial=serial, epoch=label.epoch, layout=layout, refusal=refusal)
             if is_certain
             else None,
+            mirror={} if self.plain else MirroredDisk.states(SimpleNamespace(_keeper=node.keeper)),
             legs=None if self.plain else self._legs(node),
             **known,
         )

@@ -18,6 +18,7 @@ from fencing.label import MIRROR
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.testing.fake import FakeLogicalUnit, seed_label
+from fs.mount.mirror.model import CLEAR_S
 from hactl.volume.storage.mirror import leg_choice
 from hactl.volume.storage.mirror.differences import CONTINUOUS_S
 from tests.fencing.conftest import label_for
@@ -29,7 +30,10 @@ from .mirror_model.sysfs import modelled_devices
 from .mirror_model.threads import Scheduler
 from .parallel import print_counts
 
-FAULTS, HEAL_S = 25, 120.0
+FAULTS, HEAL_S = 20, 120.0
+PLOTS, PLOT_SHARE = ("restore", "meet_a_copy", "tear_a_write", "restore", "lose_a_leg", "meet_a_copy", "tamper"), 0.2
+"""The methods that aim several faults at one moment. Each seed prefers one of them."""
+LATENCIES_S = (0.05, 0.1, 0.1, 0.4, 1, 2)
 HEAL_REQUESTS = 150
 """A slow disk gets the time for so many label requests in addition."""
 SICKNESSES = ("hung", "slow", "failing")
@@ -57,7 +61,7 @@ class World(Scheduler):
         """Until when a node cannot reach a disk. The node None stands for all."""
         self.absent = set()
         """The disks that are destroyed or no longer shared."""
-        self.snapshots = {}
+        self.snapshots, self.favourite_plot = {}, PLOTS[seed % len(PLOTS)]
         states = zip(self.WWIDS, (COMPLETE, BLANK, WITNESS), strict=True)
         all_of = {wwid: MirrorMember(1, state) for wwid, state in states}
         copy_mb_s = self.random.choice((4, 12, 100, 100))
@@ -111,12 +115,16 @@ class World(Scheduler):
     def misfortune(self):
         random, owner, disks = self.random, self.owner(), len(self.arrays)
         self.take_snapshots()
-        weights = {self.strike: 12, self.sicken: 5 if owner and len(owner.kernel.attached) > 1 else 1}
-        if owner:
-            weights |= {self.meet_a_copy: 2, self.tear_a_write: 0.5, self.restore: 1, self.tamper: 0.3, self.rest: 0.5}
+        if random.random() < PLOT_SHARE:
+            plot = self.favourite_plot if random.random() < 0.6 else random.choice(PLOTS)
+            if random.random() < 0.7:
+                self.calm_down(clear_bits=plot not in ("tear_a_write", "lose_a_leg"))
+            if self.owner() or plot == "restore":
+                getattr(self, plot)()
+        elif random.random() < (0.3 if owner and len(owner.kernel.attached) > 1 else 0.05):
+            self.sicken()
         else:
-            weights[self.restore] = 0.5
-        random.choices(list(weights), weights.values())[0]()
+            self.strike()
         self.run(random.random())
         if random.random() < (0.5 if len(self.arrays) > disks else 0.04):
             self.outlast(self.hosts[random.choice(list(self.arrays))], random.choice(("dead", *SICKNESSES)))
@@ -130,9 +138,30 @@ class World(Scheduler):
             if array.label:
                 self.snapshots.setdefault(wwid, []).append(array.snapshot(self.now_s))
 
-    def rest(self):
-        """md needs this long to clear its bits."""
-        self.run(self.random.uniform(10, 30))
+    def change_hot_chunk(self):
+        self.hot_chunk = self.random.choice(USED)
+
+    def calm_down(self, *, clear_bits):
+        """Gives the mirror a chance to become whole. A bitmap that is completely set would hide most mistakes."""
+        self._end_faults()
+        for _ in range(12):
+            if (owner := self.owner()) and members.is_whole(owner.recorded) and owner.kernel.idle():
+                if clear_bits:
+                    self.let_bits_expire()
+                return
+            self.keep_served()
+            self.run(1)
+            if owner := self.owner():
+                self._follow_advice(owner)
+
+    def let_bits_expire(self):
+        if self.random.random() < 0.7 and (owner := self.owner()):
+            owner.hand_over(self.other_than(owner))
+            self.run(3)
+        else:
+            self.writing = self.reading = False
+            self.run(3 * CLEAR_S)
+            self.writing = self.reading = True
 
     def _any_disk(self):
         attached = self.owner().kernel.attached if self.owner() else ()
@@ -150,8 +179,9 @@ class World(Scheduler):
                 array.decaying.update(random.sample(CHUNKS, 4))
             case "unreadable bitmap":
                 array.is_bitmap_unreadable = True
+                World.strike(self, ("crash", "array"))
             case "sluggish":
-                array.latency_s = random.choice((0, 0.05, 0.1, 0.4, 1, 2))
+                array.latency_s = random.choice((0, *LATENCIES_S))
             case "flapping":
                 for _ in range(4):
                     self.down[None, wwid] = self.now_s + 0.6
@@ -200,14 +230,17 @@ class World(Scheduler):
         if len(complete) == len(legs):
             self.down[None, away := random.choice(legs)] = self.now_s + 2
             complete.remove(away)
+        self.run(1.5)
         for wwid in sorted(complete) if moment == "skip" else ():
-            self.arrays[wwid].decaying.update(random.sample(CHUNKS, 4), [self.hot_chunk])
+            self.arrays[wwid].decaying.update([self.hot_chunk, random.choice(CHUNKS)])
+        self.change_hot_chunk()
         for _ in range(random.randint(1, 5) if moment == "attach" else 1):
             if not self.run(7, until=[moment]):
                 return
         self.counts[f"faults at an {moment}" if moment == "attach" else "faults at a skip"] += 1
         self.run(0 if moment == "attach" else random.choice((0, 0, 0.3, 3)))
-        World.strike(self, ("restart", "restart", "move", "move", "crash", "array", "path", "long freeze"))
+        likely = ("restart",) * 4 if moment == "attach" else ("move", "move", "long freeze")
+        World.strike(self, (*likely, "restart", "move", "crash", "array", "path"))
 
     def tear_a_write(self):
         """The owner crashes when one leg has a write. Half of the time, a leg is being replaced."""
@@ -217,25 +250,39 @@ class World(Scheduler):
             self.run(0.5)
         if self.run(2, until=["half a write"]):
             self.counts["torn writes"] += 1
-            self.hot_chunk = self.random.choice(USED)
+            self.change_hot_chunk()
             owner.crash()
             self.take(self.other_than(owner))
             self.run(self.random.choice((0, 6)))
 
+    def lose_a_leg(self):
+        wwid = self.random.choice(sorted(members.legs(self.owner().recorded)))
+        self.outlast(self.hosts[wwid], self.random.choice(("dead", "hung", *SICKNESSES)))
+
     def restore(self):
         """A disk returns to any earlier moment. Recent ones are more likely, because they are harder to notice."""
         random, wwid = self.random, self._any_disk()
+        if random.random() < 0.3:  # A backup makes a disk slow.
+            self.arrays[wwid].latency_s = random.choice(LATENCIES_S)
+            self.run(random.uniform(0, 12))
+        self.take_snapshots()
         if wwid not in self.snapshots:
             return
-        snapshot = random.choice(self.snapshots[wwid][random.choice((0, -3, -1)) :])
-        self.run(random.choice((0, 1, 3, 3, 30 if self.arrays[wwid].latency_s else 8)))
-        self.disconnect(wwid, random.uniform(2, 6))
-        if random.random() < 0.5:
-            self.run(1.5)
-            World.strike(self, ("move", "move", "crash", "restart"))
+        snapshot = random.choice(self.snapshots[wwid][random.choice((0, -3, -1, -1)) :])
+        for seconds in (1, random.choice((0, 0, 3, 14))):
+            self.change_hot_chunk()
+            self.run(seconds)
+        if random.random() < 0.3:
+            self.let_bits_expire()
+        self.change_hot_chunk()
+        self.disconnect(wwid, random.uniform(3, 6))
+        if random.random() < 0.6:
+            self.run(2)
+            World.strike(self, ("move", "move", "move", "crash", "restart"))
         self.arrays[wwid].restore(snapshot)
         self.checker.restored(wwid, snapshot.at_s)
         self.counts["disks restored"] += 1
+        self.check()
 
     def disconnect(self, wwid, seconds):
         """The disk is taken away for work, and no running mirror gets it back without noticing."""

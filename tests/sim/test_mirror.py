@@ -12,7 +12,7 @@ from fs.mount.mirror._bitmaps import BitmapArea
 from fs.mount.mirror._copier import Copier
 from fs.mount.mirror.model import may_start_copy
 from hactl.volume.storage.mirror import differences
-from hactl.volume.storage.mirror.copies import Copy
+from hactl.volume.storage.mirror.copies import VerifiedCopy
 from hactl.volume.storage.mirror.keeper import FAILED, MirrorKeeper
 from hactl.volume.storage.mirror.returns import LegReturns
 
@@ -45,6 +45,12 @@ def lose_marks(work, kernel, *arguments):
         kernel.md.needed.clear()
         kernel.md.bits.clear()
         kernel.md._write_bitmap()
+
+
+def forget_missing_leg(kernel, *arguments):
+    lose_marks(GROW, kernel, *arguments)
+    for array in kernel.world.arrays.values():
+        array.bitmap = kernel.md.bitmap, 0
 
 
 def skip_verification(copy, sources, copied):
@@ -88,7 +94,7 @@ def suspect_the_other_leg(label, near):
 
 LACKS = "lacks an acknowledged write|has read old data|the legs differ"
 PLANTED = {
-    "growth forgets a missing leg": (Kernel, "grow", lambda *arguments: lose_marks(GROW, *arguments), LACKS),
+    "growth forgets a missing leg": (Kernel, "grow", forget_missing_leg, LACKS),
     "release too early": (MirrorKeeper, "guard", release_too_early, LACKS),
     "epoch not compared": (members, "age", lambda label: label.seq, LACKS),
     "bitmap lost": (Kernel, "assemble", lambda *arguments: lose_marks(ASSEMBLE, *arguments), LACKS),
@@ -98,7 +104,7 @@ PLANTED = {
     "hung I/O not aborted": (Kernel, "abort", Kernel.nothing, "is not served"),
     "history ignored": (members, "lacks", lambda label, other: False, f"{LACKS}|without an order"),
     "files taken for free space": (BadBlocks, "unused", lambda blocks, offsets: set(offsets), "without an order"),
-    "no verification": (Copy, "_verify", skip_verification, LACKS),
+    "no verification": (VerifiedCopy, "_verify", skip_verification, LACKS),
     "unverified windows forgotten": (Copier, "attach", lambda *arguments: ATTACH(*arguments[:3], ()), LACKS),
     "only prompt members seen": (MirrorHandle, "commit", commit_seeing_only_prompt_members, LACKS),
     "marks not pinned": (Copier, "pin_marks", Kernel.nothing, LACKS),

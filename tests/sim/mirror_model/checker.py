@@ -10,7 +10,6 @@ The legs must end up equal in any case. The administrator has to ask for a compa
 after a planned stop that followed such a snapshot, and after a change to a leg that was never dropped.
 """
 
-from contextlib import contextmanager
 from functools import lru_cache
 
 from fencing.mirror import members
@@ -38,16 +37,17 @@ class Checker:
         self.acknowledged[chunk].add(number)
         self.acknowledged_s, self._epoch = self.world.now_s, max(self._epoch, node.recorded.epoch)
         self.world.counts["acknowledged"] += 1
+        self.check([chunk])
 
     def zeroed(self, offset):
         assert offset in (self.world.free_offset, *self.given_up), "data was replaced by zeros without an order"
         self.world.counts["blocks zeroed"] += 1
 
-    def check(self):
+    def check(self, chunks=CHUNKS):
         """Tries every set of disks that a node could find now."""
         arrays = self.world.arrays
         self._labels = {wwid: label for wwid, array in arrays.items() if (label := array.label)}
-        lacking = {wwid for wwid in self._labels if not arrays[wwid].has(self.acknowledged)}
+        lacking = {wwid for wwid in self._labels if not arrays[wwid].has(self.acknowledged, chunks)}
         for found, complete in self._majorities(tuple(map(id, self._labels.values()))):
             for wwid in sorted(complete & lacking):
                 assert self._unexposed(found), f"{found} would serve from {wwid}, which lacks an acknowledged write"
@@ -86,6 +86,16 @@ class Checker:
             for other in world.nodes:  # Its node lease has expired.
                 other.serving &= other is node
 
+    def resynchronized(self, node, legs):
+        """md now reads any of these legs, so the complete ones must be equal wherever they can be read."""
+        complete = members.having(node.recorded, COMPLETE)
+        working = (leg.wwid for leg in legs if not (leg.has_failed or leg.is_cut or leg.is_gone))
+        arrays = [self.world.arrays[wwid] for wwid in working if wwid in complete]
+        if not self.may_differ and all(array.unit.may_write(node.nexus) for array in arrays):
+            for chunk in CHUNKS:
+                contents = {array.chunks[chunk] for array in arrays if chunk not in array.unreadable}
+                assert len(contents) < 2, "the legs differ after a resynchronization"
+
     def stopping(self, kernel):
         self.stops.append((self.world.now_s, set(kernel.md.members)))
 
@@ -118,9 +128,10 @@ class Checker:
             self.acknowledged[chunk] &= content
             self.world.counts["lost blocks replaced by old data"] += 1
 
-    @contextmanager
-    def reading(self, node, chunk):
-        """Node leases keep clients from a former owner, so its reads count only until a later owner has written."""
+    def begin_read(self, node, chunk):
+        """Returns the function that judges the result.
+
+        Node leases keep clients from a former owner, so its reads count only until a later owner has written."""
         world, began_s, expected = self.world, self.world.now_s, set(self.acknowledged[chunk])
         is_current, before = node.recorded.epoch >= self._epoch, node.keeper.handle.label
 
@@ -141,4 +152,4 @@ class Checker:
                 assert len(complete) > 1, f"a client has got an error, although {min(complete)} has the block"
                 world.counts["reads that failed on two legs"] += 1
 
-        yield judge
+        return judge

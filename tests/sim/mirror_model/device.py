@@ -55,7 +55,7 @@ class Kernel:
         return 0, bitmap_for(self.size).size
 
     def idle(self):
-        return self.array.idle()
+        return self.array.idle() and not self.array.resyncing()
 
     def grow(self, disks, data_bytes):
         """The model has no new chunks. It shows what the replacement of the bitmap does to the old ones."""

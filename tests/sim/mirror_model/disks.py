@@ -72,8 +72,8 @@ class Array:
     def write_bitmap(self, bitmap):
         self.bitmap, self.is_bitmap_unreadable = bitmap, False
 
-    def has(self, writes):
-        return all(writes[chunk] <= self.chunks[chunk] for chunk in CHUNKS)
+    def has(self, writes, chunks=CHUNKS):
+        return all(writes[chunk] <= self.chunks[chunk] for chunk in chunks)
 
     @property
     def label(self):

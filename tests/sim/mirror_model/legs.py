@@ -105,8 +105,6 @@ class Layers:
                     written.append(leg)
                 else:
                     leg.has_failed = True
-            if len(written) == 1 < len(legs):
-                world.reach("half a write")
         while not all(leg.is_cut or leg in written for leg in legs):
             world.sleep(0.1)
         return written

@@ -6,6 +6,7 @@ writes its bitmap over that of a target, and reads from a target as far as the c
 
 import math
 from dataclasses import dataclass
+from functools import partial
 
 from fs.mount.mirror.model import NEVER_S
 
@@ -42,6 +43,8 @@ class Md:
         self.needed = set()
         self.in_progress = set()
         """The chunk whose mark the running copy is about to consume."""
+        self.is_waiting = False
+        """A copy waits at `sync_max`. The failure of its target does not end it."""
         self.masked = set()
         self.resync_start = self.sync_max = None
         self.time_base_s, self._cleared_s = NEVER_S, self.world.now_s
@@ -63,7 +66,7 @@ class Md:
     def action(self):
         if self.is_frozen:
             return "frozen"
-        return "recover" if self.targets() else "idle" if self.resync_start is None else "resync"
+        return "recover" if self.targets() or self.is_waiting else "idle" if self.resync_start is None else "resync"
 
     def position(self):
         """Returns None unless a copy or a resynchronization is running."""
@@ -153,10 +156,15 @@ class Md:
                 self._set_bits([chunk])
             earlier = (self.world.arrays[member.leg.wwid].chunks[chunk] for member in self.sources())
             content = frozenset({number}).union(*earlier) - {FOREIGN}
-            written = self._write(self.active(), lambda array: array.write(chunk, content))
+            written = self._write(self.active(), partial(self._write_data, chunk, content))
             if self.has_bitmap and len(self.sources() if self.is_recent else written) < self.slots:
                 self.needed.add(chunk)
             return any(member.in_sync for member in written)
+
+    def _write_data(self, chunk, content, array):
+        array.write(chunk, content)
+        if any(self.world.arrays[member.leg.wwid].chunks[chunk] != content for member in self.sources()):
+            self.world.reach("half a write")
 
     def read(self, chunk):
         """Returns the block and the leg that delivered it, or None twice."""
@@ -215,13 +223,14 @@ class Md:
 
     def advance(self):
         """Copies up to the end of the next marked chunk, but not beyond `sync_max`. The caller holds `busy`."""
-        if (start := self.position()) is None:
+        if self.is_waiting or (start := self.position()) is None:
             return False
         size, targets = self.bitmap.size, self.targets()
         if start >= size or (not targets and len(self.active()) < 2):
             self._finish(targets)
             return True
         if start >= (limit := size if self.sync_max is None else min(self.sync_max, size)):
+            self.is_waiting = bool(targets)
             return False
         marked = self.needed | self.in_progress if self.has_bitmap else CHUNKS
         chunk = min((chunk for chunk in marked if chunk >= start // CHUNK_BYTES), default=len(CHUNKS))
@@ -265,3 +274,4 @@ class Md:
         self.sync_max = None
         if not targets:
             self.resync_start = None
+            self.world.checker.resynchronized(self.layers.node, [member.leg for member in self.sources()])

@@ -278,8 +278,8 @@ class Node:
         world = self.world
         if not (world.writing and self.kernel.assembled()):
             return 0.5
-        if world.random.random() < 0.15:
-            world.hot_chunk = world.random.choice(USED)
+        if world.random.random() < 0.08:
+            world.change_hot_chunk()
         return self.write(world.hot_chunk)
 
     def write(self, chunk):
@@ -289,7 +289,8 @@ class Node:
             world.checker.acknowledge(self, chunk, number)
 
     def _read(self):
-        if not (self.serving and self.world.reading):
+        if not self.serving:
             self.world.sleep()
-        with self.world.checker.reading(self, chunk := self.world.random.choice(USED)) as judge:
+        if self.world.reading:
+            judge = self.world.checker.begin_read(self, chunk := self.world.random.choice(USED))
             judge(*self.kernel.md.read(chunk))

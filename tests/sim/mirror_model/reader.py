@@ -2,7 +2,7 @@
 
 from concurrent.futures import Future
 
-from fs.mount.mirror.model import BLOCK_BYTES, Finding, SourceRead
+from fs.mount.mirror.model import BLOCK_BYTES, BlockState, SourceRead
 
 from .disks import CHUNK_BYTES, FREE, chunks_in
 from .legs import READ, failure
@@ -72,12 +72,12 @@ class Reader(DirectIo):
     def _judge(self, sources, wwid, chunk, repair_source):
         source, own = self._through_legs(sources, chunk), self._through_legs([wwid], chunk)
         if source is None and (own is None or not repair_source):
-            return Finding.LOST
+            return BlockState.LOST
         if source is None:
             source = self._rewritten(sources[0], chunk, own)
         elif own is None:
             own = self._rewritten(wwid, chunk, source)
-        return Finding.EQUAL if own == source else Finding.DIFFERENT
+        return BlockState.EQUAL if own == source else BlockState.DIFFERENT
 
     def _through_legs(self, wwids, chunk):
         legs = [self.layers.legs.get(wwid) for wwid in wwids]
@@ -122,7 +122,7 @@ class BadBlocks(DirectIo):
             if not self._is_lost(disks, offset):
                 return False
             self.world.checker.zeroed(offset)
-            md.masked, md.sync_max = {offset // CHUNK_BYTES}, offset + BLOCK_BYTES
+            md.masked, md.sync_max, md.is_waiting = {offset // CHUNK_BYTES}, offset + BLOCK_BYTES, False
             try:
                 while md.advance():
                     pause()

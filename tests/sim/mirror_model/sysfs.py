@@ -58,12 +58,12 @@ class Sysfs(_array.MdArray):
         match name, value:
             case "sync_action", "frozen":
                 with md.busy:
-                    md.is_frozen = True
+                    md.is_frozen, md.is_waiting = True, False
                     md.interrupt()
             case "sync_action", "idle":
                 md.thaw()
             case "sync_max", _:
-                md.sync_max = None if value == "max" else value << 9
+                md.sync_max, md.is_waiting = None if value == "max" else value << 9, False
                 md.world.wake(md.thread)
             case "resync_start", "none":
                 md.resync_start = None
@@ -100,7 +100,7 @@ class Sysfs(_array.MdArray):
                 member.write_mostly = value == "writemostly"
             case "state", "remove":
                 is_in_use = not member.faulty or member.blocked or any(member.leg.in_flight)
-                if member.slot is not None and is_in_use:
+                if member.slot is not None and (is_in_use or md.action() == "recover"):
                     raise OSError(errno.EBUSY, "the leg is in use")
                 del md.members[wwid]
             case "slot", _:
