@@ -13,6 +13,8 @@ KINDS = ("kill", "kill", "freeze", "link", "disk", "wrong drop", "blackout", "re
 
 
 class World(mirror.World):
+    FAULTS = 15
+
     def __init__(self, seed):
         super().__init__(seed)
         self.servers, self.everybody = self.nodes[:2], self.nodes

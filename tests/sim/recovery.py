@@ -22,7 +22,7 @@ from hactl.volume.storage.mirror import leg_choice
 from tests.hactl.cluster.test_copies import status
 
 from . import disk_orders
-from .mirror import simulated
+from .mirror_model.cluster import simulated
 from .parallel import print_counts
 
 EVENTS, ROUNDS = 8, 400
@@ -107,6 +107,7 @@ class World(disk_orders.World):
                 host.floor = 0
                 self.switch_off(host)
             for wwid, at_s in times.items():
+                arrays[wwid].restored = at_s, arrays[wwid].label
                 self.checker.restored(wwid, at_s)
             self._accept_loss()
             self.note("restore", [host.nexus.decode() for host in hosts])

@@ -1,5 +1,6 @@
 """The simulation of mirrors catches each planted fault; and what it once found."""
 
+import itertools
 from functools import partial
 
 import pytest
@@ -16,7 +17,8 @@ from hactl.volume.storage.mirror.copies import VerifiedCopy
 from hactl.volume.storage.mirror.keeper import FAILED, MirrorKeeper
 from hactl.volume.storage.mirror.returns import LegReturns
 
-from .mirror import World, run_seed, simulated
+from .mirror import PLOTS, World, run_seed
+from .mirror_model.cluster import simulated
 from .mirror_model.device import Kernel
 from .mirror_model.reader import BadBlocks
 from .mirror_model.threads import STEP_S
@@ -120,7 +122,7 @@ PLANTED = {
 }
 """Each fault replaces an attribute, and must break the promise that the last item matches."""
 LIKELY_SEED = dict.fromkeys(PLANTED, 0)
-"""The search begins with a seed that has caught the fault before."""
+"""The search begins with a seed that has caught the fault, and continues with those that prefer the same plot."""
 
 
 @pytest.mark.sim
@@ -129,7 +131,7 @@ def test_a_planted_fault_is_caught(name, monkeypatch):
     *replacement, broken = PLANTED[name]
     monkeypatch.setattr(*replacement)
     with pytest.raises(AssertionError, match=broken) as caught:
-        for seed in range(LIKELY_SEED[name], LIKELY_SEED[name] + 300):
+        for seed in itertools.islice(itertools.count(LIKELY_SEED[name], len(PLOTS)), 300):
             run_seed(seed)
     print(caught.value)
 

@@ -107,6 +107,8 @@ def test_the_bitmap_must_cover_snapshots_that_the_labels_cannot_tell_apart(monke
     world.run(2 * PULSE_S - 1)
     world.stop()
     world.arrays |= {A: older, B: world.snapshot(B)}
+    world.checker.forgive()
+    world.checker.may_differ = not are_equal
     world.follow_the_status()
     world.stop()
     assert (world.arrays[A].chunks == world.arrays[B].chunks) == are_equal

@@ -8,9 +8,10 @@ import pytest
 
 from fencing.mirror import members
 from fencing.mirror.quorum import Restored, read_majority
-from hactl.volume.storage.mirror import retries
+from hactl.volume.storage.mirror import differences, retries
 
-from .mirror import World, simulated
+from .mirror import World
+from .mirror_model.cluster import simulated
 from .mirror_model.disks import CHUNK_BYTES, CHUNKS, FREE
 
 
@@ -181,6 +182,17 @@ def test_a_leg_does_not_become_complete_after_md_has_skipped_a_block(world, then
 def test_a_lost_block_is_not_replaced_by_the_old_data_of_a_target(world):
     skip_a_block(world, 3)
     assert read(world, 3) is None
+
+
+BLAMES_ANY_LEG = pytest.mark.xfail(strict=True, reason="a block that stays unreadable counts as a plain difference")
+
+
+@pytest.mark.parametrize("leg", [pytest.param("a", marks=BLAMES_ANY_LEG), "b"])
+def test_a_comparison_does_not_suspect_the_good_leg_of_a_sector_that_stays_bad(world, leg):
+    world.writing = world.reading = False
+    world.arrays[leg].unreadable, world.arrays[leg].worn, world.checker.may_differ = {3}, {3}, True
+    order(world, world.owner().comparisons.request)
+    assert differences.suspect_of(world.owner().recorded) == leg or leg not in complete(world)
 
 
 def test_a_read_waits_while_the_last_leg_is_briefly_disconnected(world):

@@ -86,6 +86,13 @@ class Checker:
             for other in world.nodes:  # Its node lease has expired.
                 other.serving &= other is node
 
+    def relabelling(self, wwid, label):
+        """A running owner cannot notice a restore either if no disk shows it."""
+        arrays = self.world.arrays
+        if wwid in members.having(label, COMPLETE) and wwid in self._unexposed(arrays):
+            self.world.counts["restores that no disk shows"] += 1
+            self.acknowledged = {chunk: self.acknowledged[chunk] & arrays[wwid].chunks[chunk] for chunk in CHUNKS}
+
     def resynchronized(self, node, legs):
         """md now reads any of these legs, so the complete ones must be equal wherever they can be read."""
         complete = members.having(node.recorded, COMPLETE)

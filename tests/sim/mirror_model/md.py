@@ -6,7 +6,6 @@ writes its bitmap over that of a target, and reads from a target as far as the c
 
 import math
 from dataclasses import dataclass
-from functools import partial
 
 from fs.mount.mirror.model import NEVER_S
 
@@ -156,12 +155,12 @@ class Md:
                 self._set_bits([chunk])
             earlier = (self.world.arrays[member.leg.wwid].chunks[chunk] for member in self.sources())
             content = frozenset({number}).union(*earlier) - {FOREIGN}
-            written = self._write(self.active(), partial(self._write_data, chunk, content))
+            written = self._write(self.active(), lambda array: self._write_data(array, chunk, content))
             if self.has_bitmap and len(self.sources() if self.is_recent else written) < self.slots:
                 self.needed.add(chunk)
             return any(member.in_sync for member in written)
 
-    def _write_data(self, chunk, content, array):
+    def _write_data(self, array, chunk, content):
         array.write(chunk, content)
         if any(self.world.arrays[member.leg.wwid].chunks[chunk] != content for member in self.sources()):
             self.world.reach("half a write")

@@ -90,7 +90,9 @@ class Lanes:
             return Fault.LOST
         if "label" in operation:
             self._answered_s[wwid] = world.now_s
-            if not changes and array.label:
+            if changes and array.restored:
+                world.checker.relabelling(wwid, node.recorded)
+            elif not changes and array.label:
                 node.written[wwid] = array.label.seq
         return Fault.UNANSWERED if world.writing and world.random.random() < world.unanswered else Fault.NONE
 
