@@ -120,6 +120,7 @@ class World(disk_orders.World):
         self._end_faults()
         self.off_until_s, self.writing = dict.fromkeys(self.everybody, 0), False
         for _ in range(ROUNDS):
+            self.avoid_lost_blocks()
             self.pass_time(4)
             volume, label = status(self.facts()), self.primary()[1]
             is_mirrored = label and members.is_whole(label) and self.is_settled()

@@ -1,6 +1,7 @@
 """The simulation of mirrors catches each planted fault; and what it once found."""
 
 import itertools
+from contextlib import nullcontext, suppress
 from functools import partial
 
 import pytest
@@ -11,13 +12,14 @@ from fencing.mirror.quorum import MirrorHandle
 from fs.mount.mirror import _copier
 from fs.mount.mirror._bitmaps import BitmapArea
 from fs.mount.mirror._copier import Copier
-from fs.mount.mirror.model import may_start_copy
+from fs.mount.mirror.model import CLEAR_S, may_start_copy
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.copies import VerifiedCopy
 from hactl.volume.storage.mirror.keeper import FAILED, MirrorKeeper
 from hactl.volume.storage.mirror.returns import LegReturns
 
 from .mirror import PLOTS, World, run_seed
+from .mirror_model.administrator import NoMirrorLeft
 from .mirror_model.cluster import simulated
 from .mirror_model.device import Kernel
 from .mirror_model.reader import BadBlocks
@@ -110,7 +112,6 @@ PLANTED = {
     "unverified windows forgotten": (Copier, "attach", lambda *arguments: ATTACH(*arguments[:3], ()), LACKS),
     "only prompt members seen": (MirrorHandle, "commit", commit_seeing_only_prompt_members, LACKS),
     "marks not pinned": (Copier, "pin_marks", Kernel.nothing, LACKS),
-    "marks not kept": (Copier, "keep_marks", lambda copier, keep: KEEP_MARKS(copier, False), LACKS),
     "no read hold": (MirrorKeeper, "_hold_last_leg", Kernel.nothing, "has got an error"),
     "unreadable bitmap is an error": (BitmapArea, "read", BitmapArea._read, "no recovery|is not served"),
     "leg dropped beside a dead one": (MirrorHandle, "drops_a_leg", lambda handle, label: False, "is not served"),
@@ -121,8 +122,47 @@ PLANTED = {
     "wrong suspect": (differences, "_suspect", suspect_the_other_leg, "the wrong leg is suspect"),
 }
 """Each fault replaces an attribute, and must break the promise that the last item matches."""
-LIKELY_SEED = dict.fromkeys(PLANTED, 0)
+LIKELY_SEED = {
+    "growth forgets a missing leg": 7,
+    "release too early": 0,
+    "epoch not compared": 0,
+    "bitmap lost": 2,
+    "restored leg trusted": 0,
+    "late writes ignored": 0,
+    "no deadline": 2,
+    "hung I/O not aborted": 1,
+    "history ignored": 0,
+    "files taken for free space": 1,
+    "no verification": 10,
+    "unverified windows forgotten": 54,
+    "only prompt members seen": 7,
+    "marks not pinned": 0,
+    "no read hold": 7,
+    "unreadable bitmap is an error": 18,
+    "leg dropped beside a dead one": 18,
+    "slow leg must be prompt": 7,
+    "copy before the resynchronization": 44,
+    "interrupted attachment trusted": 5,
+    "no comparison after a return": 13,
+    "wrong suspect": 27,
+}
 """The search begins with a seed that has caught the fault, and continues with those that prefer the same plot."""
+FOCUS = {
+    "epoch not compared": lambda world: world.strike(["split"]),
+    "late writes ignored": lambda world: world.outlast(world.hosts["b"], "hung"),
+    "history ignored": World.roll_back,
+    "marks not pinned": lambda world: (world.let_bits_expire(), world.restore()),
+}
+"""Few seeds meet these faults. Their search saves time by giving a healthy mirror only the misfortune that matters."""
+
+
+def run_focused(seed, misfortune):
+    with simulated(World(seed)) as world, suppress(NoMirrorLeft):
+        world.calm_down(clear_bits=False)
+        misfortune(world)
+        world.run(5)
+        world.calm_down(clear_bits=False)
+        world.heal()
 
 
 @pytest.mark.sim
@@ -132,14 +172,35 @@ def test_a_planted_fault_is_caught(name, monkeypatch):
     monkeypatch.setattr(*replacement)
     with pytest.raises(AssertionError, match=broken) as caught:
         for seed in itertools.islice(itertools.count(LIKELY_SEED[name], len(PLOTS)), 300):
-            run_seed(seed)
-    print(caught.value)
+            run_focused(seed, FOCUS[name]) if name in FOCUS else run_seed(seed)
+    print(seed, caught.value)
 
 
 @pytest.fixture
 def world():
     with simulated(World(0)) as made:
         yield made
+
+
+@pytest.mark.parametrize("are_kept", [True, False])
+def test_kept_marks_cover_a_young_snapshot_of_a_leg_whose_marks_are_not_pinned(world, monkeypatch, are_kept):
+    """Pinned marks hide this fault from the seeds, because they cover the same writes in nearly every case."""
+    monkeypatch.setattr(Copier, "pin_marks", Kernel.nothing)
+    monkeypatch.setattr(Copier, "keep_marks", lambda copier, keep: KEEP_MARKS(copier, keep and are_kept))
+    world.heal()
+    world.run(3 * CLEAR_S)
+    owner, leg = world.owner(), world.arrays["b"]
+    owner.order(partial(owner.keeper.update, lambda label: label))
+    world.run(0.5)
+    snapshot = leg.snapshot(world.now_s)
+    world.start(owner, owner.in_kernel, partial(owner.write, 3))
+    world.run(0.5)
+    world.disconnect("b", 4 * CLEAR_S)
+    world.run(4 * CLEAR_S)
+    leg.restore(snapshot)
+    with nullcontext() if are_kept else pytest.raises(AssertionError, match=LACKS):
+        world.heal()
+    assert leg.has(world.checker.acknowledged) == are_kept
 
 
 def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced(world):

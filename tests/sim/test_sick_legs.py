@@ -8,7 +8,8 @@ import pytest
 
 from fencing.mirror import members
 from fencing.mirror.quorum import Restored, read_majority
-from hactl.volume.storage.mirror import differences, retries
+from fs.mount.mirror.model import CLEAR_S
+from hactl.volume.storage.mirror import retries
 
 from .mirror import World
 from .mirror_model.cluster import simulated
@@ -184,15 +185,23 @@ def test_a_lost_block_is_not_replaced_by_the_old_data_of_a_target(world):
     assert read(world, 3) is None
 
 
-BLAMES_ANY_LEG = pytest.mark.xfail(strict=True, reason="a block that stays unreadable counts as a plain difference")
+@pytest.mark.xfail(strict=True, reason="md drops a leg at each read, and a comparison never reaches the block")
+def test_a_block_that_both_legs_have_lost_is_named_while_a_client_keeps_reading_it(world):
+    world.writing = False
+    world.run(3 * CLEAR_S)
+    world.arrays["a"].unreadable, world.arrays["b"].unreadable, keeper = {3}, {3}, world.owner().keeper
+    for _ in range(120):
+        assert read(world, 3) is None
+        world.run(0.5)
+    assert keeper.rescue.lost == {3 * CHUNK_BYTES: "a file"}
 
 
-@pytest.mark.parametrize("leg", [pytest.param("a", marks=BLAMES_ANY_LEG), "b"])
-def test_a_comparison_does_not_suspect_the_good_leg_of_a_sector_that_stays_bad(world, leg):
+@pytest.mark.parametrize("leg", "ab")
+def test_a_comparison_drops_the_leg_with_a_sector_that_stays_bad(world, leg):
     world.writing = world.reading = False
-    world.arrays[leg].unreadable, world.arrays[leg].worn, world.checker.may_differ = {3}, {3}, True
+    world.arrays[leg].unreadable, world.arrays[leg].worn = {3}, {3}
     order(world, world.owner().comparisons.request)
-    assert differences.suspect_of(world.owner().recorded) == leg or leg not in complete(world)
+    assert troubles(world) == {leg: "retrying: read errors"}
 
 
 def test_a_read_waits_while_the_last_leg_is_briefly_disconnected(world):

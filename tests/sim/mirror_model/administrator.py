@@ -7,12 +7,12 @@ from fencing import label as labels
 from fencing._lost_luns import FORCED_EPOCHS
 from fencing.label import MIRROR
 from fencing.mirror import members
-from fencing.mirror.members import BLANK, WITNESS, MirrorMember
+from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from fencing.testing.fake import FakeLogicalUnit, seed_label
 from hactl.volume.storage.mirror import leg_choice
 
 from .cluster import Cluster
-from .disks import Array
+from .disks import CHUNKS, Array
 
 HEAL_S = 120.0
 HEAL_REQUESTS = 150
@@ -94,6 +94,13 @@ class AdministeredCluster(Cluster):
             return False
         return not any(self.arrays[wwid].late_writes for wwid in label.wwids)
 
+    def avoid_lost_blocks(self):
+        """The product has a known gap: a client that keeps reading a block which all legs have lost makes md drop one
+        leg after the other, and the status never names the block. So the administrator stops that client."""
+        if owner := self.owner():
+            legs = members.having(owner.recorded, COMPLETE)
+            self.avoided = set(CHUNKS).intersection(*(self.arrays[wwid].unreadable for wwid in legs))
+
     def _compare(self):
         if owner := self.owner():
             owner.comparisons.request()
@@ -105,6 +112,7 @@ class AdministeredCluster(Cluster):
         self.writing, until_s = False, self.now_s + HEAL_S + self._allowance_s()
         while self.now_s < until_s:
             self._recover_if_needed()
+            self.avoid_lost_blocks()
             self.keep_served()
             self.run(3)
             self.check()

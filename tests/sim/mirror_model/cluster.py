@@ -28,6 +28,8 @@ class Cluster(Scheduler):
         self.writing, self.reading, self.hot_chunk, self.unanswered = True, True, 0, 0.003
         self.pending_share = 0.7
         """How often a target has I/O pending when md aborts its copy."""
+        self.avoided = set()
+        """Clients no longer read these chunks."""
         self.down = {}
         """Until when a node cannot reach a disk. The node None stands for all."""
         self.absent = set()

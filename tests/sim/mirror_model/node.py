@@ -293,6 +293,6 @@ class Node:
     def _read(self):
         if not self.serving:
             self.world.sleep()
-        if self.world.reading:
-            judge = self.world.checker.begin_read(self, chunk := self.world.random.choice(USED))
+        if self.world.reading and (chunk := self.world.random.choice(USED)) not in self.world.avoided:
+            judge = self.world.checker.begin_read(self, chunk)
             judge(*self.kernel.md.read(chunk))

@@ -91,7 +91,10 @@ class Reader(DirectIo):
     def _rewritten(self, wwid, chunk, content):
         if not self.layers.write([self.layers.legs[wwid]], lambda array: array.write(chunk, content)):
             raise failure(wwid)
-        return self._through_legs([wwid], chunk)
+        if (found := self._through_legs([wwid], chunk)) is None:
+            self.md.fail(self.md.members[wwid])
+            raise failure(wwid)
+        return found
 
 
 class BadBlocks(DirectIo):
