@@ -25,6 +25,7 @@ from .mirror_model.device import Kernel
 from .mirror_model.reader import BadBlocks
 from .mirror_model.threads import STEP_S
 
+ANNOUNCE = LegReturns._announce
 GUARD, ASSEMBLE, GROW, COMMIT = MirrorKeeper.guard, Kernel.assemble, Kernel.grow, MirrorHandle.commit
 ATTACH, CLEAR_AWAY, KEEP_MARKS, RETURNING = (
     Copier.attach,
@@ -73,8 +74,9 @@ def commit_seeing_only_prompt_members(handle, label):
 
 
 def require_a_prompt_label(returns, wwid, state):
-    returns._awaited_seq[wwid] = returns.update(lambda label: RETURNING(label, wwid, returns.handle.ports.unix_s())).seq
-    return wwid in returns.handle.current
+    is_announced = ANNOUNCE(returns, wwid, state)
+    returns.update(lambda label: label)
+    return is_announced and wwid in returns.handle.current
 
 
 def trust_an_earlier_attachment(returns, label, legs, copying):
@@ -125,24 +127,24 @@ PLANTED = {
 LIKELY_SEED = {
     "growth forgets a missing leg": 7,
     "release too early": 0,
-    "epoch not compared": 0,
+    "epoch not compared": 5,
     "bitmap lost": 2,
     "restored leg trusted": 0,
     "late writes ignored": 0,
     "no deadline": 2,
     "hung I/O not aborted": 1,
-    "history ignored": 0,
+    "history ignored": 3,
     "files taken for free space": 1,
     "no verification": 10,
     "unverified windows forgotten": 54,
     "only prompt members seen": 7,
-    "marks not pinned": 0,
+    "marks not pinned": 1,
     "no read hold": 7,
     "unreadable bitmap is an error": 18,
     "leg dropped beside a dead one": 18,
-    "slow leg must be prompt": 7,
+    "slow leg must be prompt": 3,
     "copy before the resynchronization": 44,
-    "interrupted attachment trusted": 5,
+    "interrupted attachment trusted": 6,
     "no comparison after a return": 13,
     "wrong suspect": 27,
 }
