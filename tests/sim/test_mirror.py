@@ -23,6 +23,7 @@ from .mirror_model.administrator import NoMirrorLeft
 from .mirror_model.cluster import simulated
 from .mirror_model.device import Kernel
 from .mirror_model.reader import BadBlocks
+from .mirror_model.shield import Shield
 from .mirror_model.threads import STEP_S
 
 ANNOUNCE = LegReturns._announce
@@ -114,6 +115,7 @@ PLANTED = {
     "unverified windows forgotten": (Copier, "attach", lambda *arguments: ATTACH(*arguments[:3], ()), LACKS),
     "only prompt members seen": (MirrorHandle, "commit", commit_seeing_only_prompt_members, LACKS),
     "marks not pinned": (Copier, "pin_marks", Kernel.nothing, LACKS),
+    "no shield": (Shield, "insert", Kernel.nothing, "write has failed"),
     "no read hold": (MirrorKeeper, "_hold_last_leg", Kernel.nothing, "has got an error"),
     "unreadable bitmap is an error": (BitmapArea, "read", BitmapArea._read, "no recovery|is not served"),
     "leg dropped beside a dead one": (MirrorHandle, "drops_a_leg", lambda handle, label: False, "is not served"),
@@ -139,6 +141,7 @@ LIKELY_SEED = {
     "unverified windows forgotten": 54,
     "only prompt members seen": 7,
     "marks not pinned": 1,
+    "no shield": 1,
     "no read hold": 7,
     "unreadable bitmap is an error": 18,
     "leg dropped beside a dead one": 18,

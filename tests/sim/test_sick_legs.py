@@ -160,9 +160,9 @@ def read(world, chunk):
     return results[0]
 
 
-def skip_a_block(world, chunk):
+def skip_a_block(world, chunk, *, on_linux_7=False):
     """A sector of the source goes bad between hactld's read and md's, and md continues behind it."""
-    world.reading, world.pending_share = False, 1
+    world.reading, world.pending_share, world.owner().kernel.md.is_recent = False, 1, on_linux_7
     miss_a_write(world, chunk)
     world.arrays["a"].decaying = {chunk}
     assert world.run(15, until=["skip"]) and world.counts["blocks skipped"] == 1
@@ -177,6 +177,13 @@ def test_a_leg_does_not_become_complete_after_md_has_skipped_a_block(world, then
     write(world, 3)
     world.run(45)
     assert complete(world) == {"a", "b"} and world.arrays["b"].has(world.checker.acknowledged)
+
+
+def test_the_volume_is_given_up_before_a_client_sees_that_md_refuses_writes(world):
+    skip_a_block(world, 3, on_linux_7=True)
+    owner = world.owner()
+    write(world, 4)
+    assert "md refuses all writes" in owner.keeper.handle.lost.reason and world.counts["writes refused by md"] == 1
 
 
 @pytest.mark.xfail(strict=True, reason="md reads from a target as far as its copy has come, even what it has skipped")

@@ -39,6 +39,10 @@ class Checker:
         self.world.counts["acknowledged"] += 1
         self.check([chunk])
 
+    def write_refused(self, node):
+        assert not node.serving, "a client's write has failed"
+        self.world.counts["writes refused by md"] += 1
+
     def zeroed(self, offset):
         assert offset in (self.world.free_offset, *self.given_up), "data was replaced by zeros without an order"
         self.world.counts["blocks zeroed"] += 1

@@ -20,7 +20,8 @@ class Kernel:
         self.node, self.world, self.layers = node, node.world, Layers(node)
         self.md = Md(self.layers, is_recent=node.nexus == b"n2")
         self.attached, self.array, self.size = self.layers.legs, Sysfs(self.md), 0
-        self.copier, self.reader, self.bad_blocks = Copier(self.array), Reader(self.md), BadBlocks(self.md)
+        self.shield = self.md.shield
+        self.copier, self.reader, self.bad_blocks = Copier(self.array, self.shield), Reader(self.md), BadBlocks(self.md)
         self.equalizer = SimpleNamespace(action=lambda: None)
 
     def assembled(self):

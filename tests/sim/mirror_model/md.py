@@ -11,6 +11,7 @@ from fs.mount.mirror.model import NEVER_S
 
 from .disks import CHUNK_BYTES, CHUNKS, FOREIGN, bitmap_for
 from .legs import Leg
+from .shield import Shield
 from .threads import Lock
 
 
@@ -29,7 +30,7 @@ class Member:
 
 
 class Md:
-    """`is_recent` selects the behaviour of Linux 6.12 and later, instead of that of Linux 6.1."""
+    """`is_recent` selects the behaviour of Linux 7, instead of that of Linux 6.1."""
 
     def __init__(self, layers, *, is_recent):
         self.layers, self.world, self.is_recent = layers, layers.world, is_recent
@@ -42,6 +43,8 @@ class Md:
         self.needed = set()
         self.in_progress = set()
         """The chunk whose mark the running copy is about to consume."""
+        self.is_broken, self.shield = False, Shield(self)
+        """Linux 7 refuses all writes once a copy has met an unreadable block of its only source."""
         self.is_waiting = False
         """A copy waits at `sync_max`. The failure of its target does not end it."""
         self.masked = set()
@@ -150,6 +153,10 @@ class Md:
         with self.busy:
             self._await_metadata()
             if not self.is_running:
+                return False
+            if self.is_broken:
+                self.shield.hold()
+                self.world.checker.write_refused(self.layers.node)
                 return False
             if self.has_bitmap:
                 self._set_bits([chunk])
@@ -263,6 +270,7 @@ class Md:
         """md removes a target only while it has no I/O pending. Otherwise the copy continues behind the block."""
         is_pending = self.world.random.random() < self.world.pending_share
         self.world.counts["blocks skipped" if is_pending else "copies aborted"] += 1
+        self.is_broken |= self.is_recent and bool(targets) and len(self.sources()) == 1
         for member in () if is_pending else targets:
             member.slot, member.rejected = None, True
         self.world.reach("skip")

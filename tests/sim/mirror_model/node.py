@@ -186,7 +186,7 @@ class Node:
 
             self._end_daemon()
             self.keeper.handle.label, self.keeper.dropping, self.frozen_s = None, set(), 0
-            self.kernel.copier = Copier(self.kernel.array)
+            self.kernel.copier = Copier(self.kernel.array, self.kernel.shield)
             self._taking = self.world.start(self, self.daemon, run)
 
     def hand_over(self, successor):
