@@ -17,7 +17,7 @@ import time
 from hwlab.judge.blocks import BLOCK_BYTES, BLOCKS, HOT, encode, wrong_content
 
 WRITERS = 4
-WRITE_PAUSE_S = 0.3
+WRITE_PERIOD_S = 0.15
 READ_PAUSE_S = 0.15
 READ_BLOCKS = 8
 ORDER_BLOCKS = 64
@@ -66,10 +66,12 @@ class Client:
         self.report("read", first, count, took_s, None)
 
     def keep_writing(self, numbers: range) -> None:
+        """A slow disk leaves no pause, so that it always has writes in flight."""
         buffer = mmap.mmap(-1, BLOCK_BYTES)
         while True:
+            next_s = time.monotonic() + random.uniform(0, 2 * WRITE_PERIOD_S)
             self.write(random.choice(numbers), 1, buffer)
-            time.sleep(random.uniform(0, WRITE_PAUSE_S))
+            time.sleep(max(next_s - time.monotonic(), 0))
 
     def keep_reading(self) -> None:
         buffer = mmap.mmap(-1, READ_BLOCKS * BLOCK_BYTES)

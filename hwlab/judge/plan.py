@@ -164,7 +164,8 @@ def draw(seed: int, number: int, *, snapshots: bool) -> Round:
         background_stays=rng.random() < 0.5,
         # The manual promises nothing for a backup from the last 10 s. The bitmaps forget a write within 36 s.
         backup_age_s=rng.choice((15, 45, 45)) if restores else 0,
-        writes=(_cold_span(rng), _cold_span(rng)),
+        # After a restore, many writes would mark the chunks that the restore has changed, and so repair them.
+        writes=(_cold_span(rng), _cold_span(rng)[: 3 if activity is Activity.FULL_COPY else None]),
         outage=outage,
         early=early,
         faults=tuple(faults),
