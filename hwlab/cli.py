@@ -239,7 +239,7 @@ def judge(
     context: Context, minutes: float, seed: int, first: int, name: str, release: str, keep: bool, out: Path
 ) -> None:
     """Inject faults into the copies of a mirror in a new lab, and check its disks. Exit codes are as for `drill`."""
-    from hwlab.judge import run
+    from hwlab.runner.judge import run
     from hwlab.runner.series import say
 
     lab = open_lab(context.lab, name)

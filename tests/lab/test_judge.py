@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from hwlab.judge.run import judge
+from hwlab.runner.judge.run import judge
 from hwlab.runner.series import DrillExit, say
 from tests.lab.labs import fresh_lab
 

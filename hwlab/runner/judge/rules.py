@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from hwlab.judge.blocks import Found
+from hwlab.runner.judge.blocks import Found
 
 SERVED_S = 120.0
 MIRRORED_S = 180.0

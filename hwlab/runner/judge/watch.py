@@ -18,12 +18,12 @@ import time
 from collections.abc import Sequence
 
 from hwlab.errors import LabLost
-from hwlab.judge import blocks, labels, rules
-from hwlab.judge.disks import Disk
-from hwlab.judge.labels import COMPLETE, COPYING, Label
-from hwlab.judge.load import Load
-from hwlab.judge.rules import Damage, Rule, Violation
 from hwlab.paths import LogFunction
+from hwlab.runner.judge import blocks, labels, rules
+from hwlab.runner.judge.disks import Disk
+from hwlab.runner.judge.labels import COMPLETE, COPYING, Label
+from hwlab.runner.judge.load import Load
+from hwlab.runner.judge.rules import Damage, Rule, Violation
 
 SCAN_S = 4.0
 _READINGS = 3

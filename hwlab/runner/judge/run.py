@@ -13,18 +13,18 @@ from hwlab.checker.gather import kernel_failure
 from hwlab.cluster import setup
 from hwlab.errors import LabError
 from hwlab.image.package import RELEASES
-from hwlab.judge import blocks, plan
-from hwlab.judge.admin import Admin
-from hwlab.judge.disks import create_devices, find_disks
-from hwlab.judge.load import Load
-from hwlab.judge.rounds import RoundPlayer
-from hwlab.judge.rules import Rule, Violation
-from hwlab.judge.scene import Scene
-from hwlab.judge.watch import Watch
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
 from hwlab.paths import LogFunction
+from hwlab.runner.judge import blocks, plan
+from hwlab.runner.judge.admin import Admin
+from hwlab.runner.judge.disks import create_devices, find_disks
+from hwlab.runner.judge.load import Load
+from hwlab.runner.judge.rounds import RoundPlayer
+from hwlab.runner.judge.rules import Rule, Violation
+from hwlab.runner.judge.scene import Scene
+from hwlab.runner.judge.watch import Watch
 from hwlab.runner.series import DrillExit
 
 FILL_S = 300.0
@@ -106,6 +106,8 @@ def judge(
         finally:
             lab.with_role(HostRole.CLIENT)[0].power.off()
             scene.load.close()
+            for host in lab.hosts.values():
+                (folder / f"{host.name}-console.txt").write_text(host.console())
     result.writes, result.reads = scene.load.writes, scene.load.reads
     result.copies, result.excused, result.scans = scene.watch.copies, scene.watch.excused, scene.watch.scans
     (folder / "verdict.json").write_text(json.dumps(result.as_dict(), indent=2) + "\n")
@@ -161,9 +163,10 @@ def _keep_evidence(scene: Scene, folder: Path) -> None:
     for disk in scene.disks:
         if scene.watch.state(disk):
             (folder / f"{disk.name}.img").write_bytes(disk.read())
-    for host in scene.lab.hosts.values():
-        if host.role is HostRole.NODE:
-            with suppress(LabError):
-                state = host.sh("timeout 15 hactl status; cat /proc/mdstat; dmsetup table", timeout_s=25, check=False)
-                (folder / f"{host.name}-state.txt").write_text(state + "\n")
-        (folder / f"{host.name}-console.txt").write_text(host.console())
+
+    def keep_state(node: Host) -> None:
+        with suppress(LabError):
+            state = node.sh("timeout 30 hactl status; cat /proc/mdstat; dmsetup table", timeout_s=45, check=False)
+            (folder / f"{node.name}-state.txt").write_text(state + "\n")
+
+    in_parallel(keep_state, scene.lab.with_role(HostRole.NODE))

@@ -6,17 +6,17 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 
-from hwlab.judge import rules
-from hwlab.judge.admin import COMMAND_S, Admin
-from hwlab.judge.disks import Disk
-from hwlab.judge.labels import COMPLETE
-from hwlab.judge.load import Load
-from hwlab.judge.rules import Rule, Violation
-from hwlab.judge.watch import Watch
 from hwlab.machines.protocols import Host, Lab, LinkStatus, PowerState
 from hwlab.machines.ssh import Completed
 from hwlab.machines.topology import SAN, HostRole
 from hwlab.paths import LogFunction
+from hwlab.runner.judge import rules
+from hwlab.runner.judge.admin import COMMAND_S, Admin
+from hwlab.runner.judge.disks import Disk
+from hwlab.runner.judge.labels import COMPLETE
+from hwlab.runner.judge.load import Load
+from hwlab.runner.judge.rules import Rule, Violation
+from hwlab.runner.judge.watch import Watch
 
 POLL_S = 0.25
 

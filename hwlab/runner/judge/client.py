@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 
-from hwlab.judge.blocks import BLOCK_BYTES, BLOCKS, HOT, encode, wrong_content
+from hwlab.runner.judge.blocks import BLOCK_BYTES, BLOCKS, HOT, encode, wrong_content
 
 WRITERS = 4
 WRITE_PERIOD_S = 0.15

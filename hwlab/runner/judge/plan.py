@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TypeVar
 
-from hwlab.judge.blocks import COLD
+from hwlab.runner.judge.blocks import COLD
 
 T = TypeVar("T")
 
@@ -68,6 +68,8 @@ class Remedy(StrEnum):
 SECTORS = (Kind.HEALING_SECTOR, Kind.DEAD_SECTOR)
 RESTORES = (Kind.RESTORE_DISK, Kind.RESTORE_HOST)
 WITHOUT_DISK = (Kind.KILL_PRIMARY, Kind.KILL_WITNESS, Kind.POWER_LOSS, Kind.KILL_DAEMON, Kind.MOVE)
+BITMAP_S = 36
+"""The bitmaps forget a write within this time."""
 HEALTHY_DELAY_MS = 100
 """A disk with at most this delay counts as healthy."""
 
@@ -162,7 +164,7 @@ def draw(seed: int, number: int, *, snapshots: bool) -> Round:
         copy_mb_s=copy_mb_s,
         background=background,
         background_stays=rng.random() < 0.5,
-        # The manual promises nothing for a backup from the last 10 s. The bitmaps forget a write within 36 s.
+        # The manual promises nothing for a backup from the last 10 s.
         backup_age_s=rng.choice((15, 45, 45)) if restores else 0,
         # After a restore, many writes would mark the chunks that the restore has changed, and so repair them.
         writes=(_cold_span(rng), _cold_span(rng)[: 3 if activity is Activity.FULL_COPY else None]),

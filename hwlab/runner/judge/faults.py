@@ -7,16 +7,16 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar, assert_never
 
 from hwlab.cluster.faults import DAEMON
-from hwlab.judge import blocks, labels, rules
-from hwlab.judge.disks import Disk, await_boot
-from hwlab.judge.labels import COMPLETE, COPYING
-from hwlab.judge.plan import Aim, Fault, Kind
-from hwlab.judge.rules import Damage
-from hwlab.judge.scene import Scene
-from hwlab.judge.tables import SECTOR_BYTES, Spot
 from hwlab.machines.protocols import Host, PowerState
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import SAN
+from hwlab.runner.judge import blocks, labels, rules
+from hwlab.runner.judge.disks import Disk, await_boot
+from hwlab.runner.judge.labels import COMPLETE, COPYING
+from hwlab.runner.judge.plan import Aim, Fault, Kind
+from hwlab.runner.judge.rules import Damage
+from hwlab.runner.judge.scene import Scene
+from hwlab.runner.judge.tables import SECTOR_BYTES, Spot
 
 T = TypeVar("T")
 Undo = Callable[[], object]
@@ -123,12 +123,7 @@ class Injector:
     def _fail(self, disk: Disk) -> Undo:
         damage = self._damage(disk, blocks.BLOCKS)
         disk.change(lambda state: replace(state, failures=state.failures + 1))
-
-        def undo() -> None:
-            disk.change(lambda state: replace(state, failures=state.failures - 1))
-            damage.ended_s = time.monotonic()
-
-        return undo
+        return lambda: disk.change(lambda state: replace(state, failures=state.failures - 1), then=_ending(damage))
 
     def _spoil(self, disk: Disk, fault: Fault) -> Undo | None:
         places = self._places(disk, fault.aim)
@@ -145,9 +140,8 @@ class Injector:
         self.counts[f"sector-in-{fault.aim}"] += 1
 
         def undo() -> None:
-            disk.change(lambda state: replace(state, spots=_without(state.spots, spot)))
+            disk.change(lambda state: replace(state, spots=_without(state.spots, spot)), then=_ending(damage))
             self.sectors.remove(sector)
-            damage.ended_s = time.monotonic()
 
         return undo
 
@@ -207,6 +201,13 @@ class Injector:
                 disk.apply()
 
         return undo
+
+
+def _ending(damage: Damage) -> Callable[[], None]:
+    def end() -> None:
+        damage.ended_s = time.monotonic()
+
+    return end
 
 
 def _without(items: tuple[T, ...], item: T) -> tuple[T, ...]:

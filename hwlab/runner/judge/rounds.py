@@ -7,14 +7,14 @@ from concurrent.futures import Future
 from typing import Any, assert_never
 
 from hwlab.errors import LabError
-from hwlab.judge import blocks, rules
-from hwlab.judge.faults import DROP_S, Injector, Undo
-from hwlab.judge.labels import COMPLETE, COPYING
-from hwlab.judge.plan import HEALTHY_DELAY_MS, SECTORS, Activity, Fault, Kind, Remedy, Role, Round
-from hwlab.judge.rules import Damage, Rule, Violation
-from hwlab.judge.scene import Scene
-from hwlab.judge.tables import SECTOR_BYTES
 from hwlab.machines.ssh import Completed
+from hwlab.runner.judge import blocks, rules
+from hwlab.runner.judge.faults import DROP_S, Injector, Undo
+from hwlab.runner.judge.labels import COMPLETE, COPYING
+from hwlab.runner.judge.plan import BITMAP_S, HEALTHY_DELAY_MS, SECTORS, Activity, Fault, Kind, Remedy, Role, Round
+from hwlab.runner.judge.rules import Damage, Rule, Violation
+from hwlab.runner.judge.scene import Scene
+from hwlab.runner.judge.tables import SECTOR_BYTES
 
 FAST_MB_S = 20
 GROWTH_MB = 8
@@ -44,7 +44,7 @@ class RoundPlayer:
         self._command: Future[Completed] | None = None
         self._retry: Future[Completed] | None = None
         self._status: dict[str, Any] = {}
-        self._status_due_s = 0.0
+        self._began_s = self._status_due_s = time.monotonic()
         self._retry_due_s = math.inf
         self._remedied_s = math.inf
         self._given_up: list[Damage] = []
@@ -77,10 +77,15 @@ class RoundPlayer:
     def _inject(self, fault: Fault) -> Undo:
         return self._injector.inject(fault, self._disks[fault.role])
 
-    def _insist(self, command: str, *arguments: str) -> Completed:
-        """Repeats a command that must succeed on a healthy mirror. A node may not be ready for it at once."""
+    def _insist(self, command: str, *arguments: str, needless: str | None = None) -> Completed:
+        """Repeats a command that must succeed on a healthy mirror. A node may not be ready for it at once.
+
+        An error with the text `needless` means that an earlier command has done the work.
+        """
         deadline_s = time.monotonic() + rules.MIRRORED_S
         while (result := self._scene.finish(self._admin.start(command, *arguments))).status not in (0, DIFFERENT):
+            if needless and needless in result.stderr.decode():
+                break
             if time.monotonic() > deadline_s:
                 raise Violation(Rule.MIRRORED, f"`hactl volume {command}` keeps failing: {result.stderr.decode()}")
             self._scene.wait(REPEAT_S / 2)
@@ -97,6 +102,8 @@ class RoundPlayer:
     def _back_up(self) -> None:
         plan, scene = self._plan, self._scene
         if plan.backup_age_s:
+            # The bitmap in a backup marks the recent writes, and a copy of those chunks would hide the restore.
+            scene.wait(BITMAP_S if plan.backup_age_s > BITMAP_S else 0)
             self._injector.backups = {disk: disk.back_up() for disk in self._watch.having(COMPLETE)}
         scene.load.order("write", plan.writes[0])
         scene.wait(DROP_S, scene.load.is_idle)
@@ -235,18 +242,25 @@ class RoundPlayer:
         if plan.activity is Activity.REPLACEMENT and self._watch.state(self._disks[Role.LEAVING]):
             self._insist("replace-lun", *self._replacement())
         elif plan.activity is Activity.GROWTH and status:
-            self._insist("grow")
+            self._insist("grow", needless="has not grown")
         for damage in self._given_up:
             scene.load.order("write", damage.blocks)
             scene.finish_orders()
             damage.ended_s = time.monotonic()
         if plan.activity is Activity.COMPARISON and status:
-            # A comparison counts a sector that it has repaired as a difference. The next one must find none.
-            is_planted = any(fault.kind in SECTORS for fault in plan.faults)
-            if (status == DIFFERENT and not is_planted) or self._insist("compare").status == DIFFERENT:
-                raise Violation(Rule.EQUAL, "`hactl volume compare` reports that the legs differ")
+            self._compare_again(differed=status == DIFFERENT, since_s=self._began_s)
+        elif (self._status.get("comparison") or {}).get("differing_bytes"):
+            # hactl has started this comparison, perhaps during the previous round.
+            self._compare_again(differed=True, since_s=self._began_s - rules.MIRRORED_S)
         scene.load.order("read", blocks.BLOCKS)
         scene.finish_orders()
         if not self._is_whole():
             self._demand_mirror()
         self._watch.poll(thorough=True)
+
+    def _compare_again(self, *, differed: bool, since_s: float) -> None:
+        """A comparison counts a sector that it has repaired as a difference. The next one must find none."""
+        if differed and not any(damage.ended_s > since_s for damage in self._watch.unreadable):
+            raise Violation(Rule.EQUAL, "a comparison has found differences, although no sector was unreadable")
+        if self._insist("compare").status == DIFFERENT:
+            raise Violation(Rule.EQUAL, "`hactl volume compare` finds differences after all faults have ended")

@@ -1,9 +1,9 @@
 """The rounds that a seed draws."""
 
-from hwlab.judge.blocks import COLD
-from hwlab.judge.plan import RESTORES, SECTORS, Activity, Aim, Kind, Role, draw
+from hwlab.runner.judge.blocks import COLD
+from hwlab.runner.judge.plan import RESTORES, SECTORS, Activity, Aim, Kind, Role, draw
 
-ROUNDS = [draw(seed, number, snapshots=True) for seed in range(50) for number in range(1, 41)]
+ROUNDS = [draw(seed, number, snapshots=True) for seed in range(200) for number in range(1, 41)]
 
 
 def test_a_round_depends_only_on_its_seed_and_its_number():

@@ -7,13 +7,14 @@ import time
 from typing import TextIO
 
 from hwlab.errors import LabLost
-from hwlab.judge.blocks import BLOCKS
-from hwlab.judge.rules import Complaint
 from hwlab.machines.protocols import Host
 from hwlab.machines.ssh import end_process
 from hwlab.paths import PACKAGE_DIR
+from hwlab.runner.judge.blocks import BLOCKS
+from hwlab.runner.judge.rules import Complaint
 
 _ROOT = "/run/judge"
+_FILES = ("runner/judge/blocks.py", "runner/judge/client.py")
 
 
 class Load:
@@ -26,8 +27,8 @@ class Load:
         self._journal = journal
         self._ordered = self._done = 0
         self._began_s = {"written": 0.0, "read": 0.0}
-        client.command.put({f"{_ROOT}/hwlab/judge/{n}": PACKAGE_DIR / "judge" / n for n in ("blocks.py", "client.py")})
-        argv = ["sh", "-c", f'cd {_ROOT} && exec python3 -m hwlab.judge.client "$0" 2>/dev/console', path]
+        client.command.put({f"{_ROOT}/hwlab/{name}": PACKAGE_DIR / name for name in _FILES})
+        argv = ["sh", "-c", f'cd {_ROOT} && exec python3 -m hwlab.runner.judge.client "$0" 2>/dev/console', path]
         self._process = client.command.start(argv, stdin=subprocess.PIPE)
         self._thread = threading.Thread(target=self._receive, daemon=True)
         self._thread.start()

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from hwlab.errors import CommandFailed, LabError
-from hwlab.judge import labels, tables
-from hwlab.judge.blocks import BLOCK_BYTES
-from hwlab.judge.plan import HEALTHY_DELAY_MS
-from hwlab.judge.tables import BOOT_DIR, DiskState
 from hwlab.machines.guests import Guest
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.ssh import SSH_FAILED, in_parallel
+from hwlab.runner.judge import labels, tables
+from hwlab.runner.judge.blocks import BLOCK_BYTES
+from hwlab.runner.judge.plan import HEALTHY_DELAY_MS
+from hwlab.runner.judge.tables import BOOT_DIR, DiskState
 
 FIRST_SIZE_MB = 128
 BOOT_S = 180.0
@@ -77,6 +77,7 @@ class Disk:
     """How `replace-lun` names it."""
     state: DiskState = field(default_factory=lambda: DiskState(size_mb=FIRST_SIZE_MB))
     _applied: DiskState = field(default_factory=lambda: DiskState(size_mb=FIRST_SIZE_MB))
+    _awaiting: list[Callable[[], None]] = field(default_factory=list)
 
     @property
     def is_healthy(self) -> bool:
@@ -96,18 +97,24 @@ class Disk:
     def label(self) -> labels.Label | None:
         return labels.newest(*(labels.decode(self.read(offset, labels.COPY_BYTES)) for offset in labels.COPY_OFFSETS))
 
-    def change(self, change: Callable[[DiskState], DiskState]) -> None:
+    def change(self, change: Callable[[DiskState], DiskState], then: Callable[[], None] = lambda: None) -> None:
+        """Calls `then` when the change has taken effect, which is not before the host is on."""
         self.state = change(self.state)
+        self._awaiting.append(then)
         self.apply()
 
     def apply(self) -> None:
         """Brings the dm device up to date. Call it again when a host that was off has booted."""
-        if self.state != self._applied and self.host.power.state() is PowerState.ON:
+        if self.host.power.state() is not PowerState.ON:
+            return
+        if self.state != self._applied:
             file = f"{BOOT_DIR}/{self.name}"
             save = f'printf %s "$1" >{file}.new; sync {file}.new; mv {file}.new {file}.sh; sync {BOOT_DIR}\n'
             script = tables.change_script(self.name, self.device, self._applied, self.state)
             run_script(self.host, script + save, tables.boot_script(self.name, self.device, self.state))
             self._applied = self.state
+        while self._awaiting:
+            self._awaiting.pop()()
 
     def back_up(self) -> bytes:
         """Returns the contents at one moment, for which the disk is stopped, as a hypervisor would do."""

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from hwlab.judge import labels, tables
-from hwlab.judge.blocks import BLOCK_BYTES, encode
-from hwlab.judge.disks import Disk
-from hwlab.judge.rules import Complaint, Rule, Violation
-from hwlab.judge.tables import DiskState, Spot
-from hwlab.judge.watch import Watch
+from hwlab.runner.judge import labels, tables
+from hwlab.runner.judge.blocks import BLOCK_BYTES, encode
+from hwlab.runner.judge.disks import Disk
+from hwlab.runner.judge.rules import Complaint, Rule, Violation
+from hwlab.runner.judge.tables import DiskState, Spot
+from hwlab.runner.judge.watch import Watch
 
 
 def write(disk, offset, data):

@@ -4,9 +4,9 @@ import struct
 
 import pytest
 
-from hwlab.judge import blocks, rules
-from hwlab.judge.blocks import BLOCK_BYTES, Found, encode
-from hwlab.judge.rules import Complaint, Damage
+from hwlab.runner.judge import blocks, rules
+from hwlab.runner.judge.blocks import BLOCK_BYTES, Found, encode
+from hwlab.runner.judge.rules import Complaint, Damage
 
 EMPTY = bytes(BLOCK_BYTES)
 TORN = encode(1, 5)[:2048] + encode(1, 6)[2048:]
