@@ -1,7 +1,8 @@
 """Runs on the NFS client: writes and reads numbered blocks with O_DIRECT, and reports each result as a line of JSON.
 
-Each line on stdin is an order: `["write", FIRST, STOP, STEP]` or `["read", FIRST, STOP, STEP]`. The hot blocks are
-written, and all blocks are read, from the end of the first order until stdin is closed.
+Each line on stdin is an order `[VERB, FIRST, STOP, STEP]`, which writes or reads a range of blocks. After the first
+order, the hot blocks are written and all blocks are read until stdin is closed. The verbs `rest` and `resume` stop and
+continue the writes to the hot blocks.
 """
 
 import errno
@@ -14,11 +15,11 @@ import sys
 import threading
 import time
 
-from hwlab.runner.judge.blocks import BLOCK_BYTES, BLOCKS, HOT, encode, wrong_content
+from hwlab.runner.judge.blocks import BLOCK_BYTES, BLOCKS, COLD, HOT, encode, wrong_content
 
 WRITERS = 4
 WRITE_PERIOD_S = 0.15
-READ_PAUSE_S = 0.15
+READ_PAUSE_S = 0.2
 READ_BLOCKS = 8
 ORDER_BLOCKS = 64
 
@@ -32,6 +33,8 @@ class Client:
         self._sent = [0] * len(BLOCKS)
         self._acknowledged = [0] * len(BLOCKS)
         self._printing = threading.Lock()
+        self._writing = threading.Event()
+        self._writing.set()
 
     def report(self, *event: object) -> None:
         with self._printing:
@@ -68,18 +71,22 @@ class Client:
     def keep_writing(self, numbers: range) -> None:
         """A slow disk leaves no pause, so that it always has writes in flight."""
         buffer = mmap.mmap(-1, BLOCK_BYTES)
-        while True:
+        while self._writing.wait():
             next_s = time.monotonic() + random.uniform(0, 2 * WRITE_PERIOD_S)
             self.write(random.choice(numbers), 1, buffer)
             time.sleep(max(next_s - time.monotonic(), 0))
 
-    def keep_reading(self) -> None:
+    def keep_reading(self, ranges: tuple[range, ...]) -> None:
         buffer = mmap.mmap(-1, READ_BLOCKS * BLOCK_BYTES)
-        for numbers in itertools.cycle((HOT, BLOCKS, BLOCKS, BLOCKS)):
+        for numbers in itertools.cycle(ranges):
             self.read(random.choice(numbers[::READ_BLOCKS]), READ_BLOCKS, buffer)
             time.sleep(READ_PAUSE_S)
 
     def carry_out(self, verb: str, first: int, stop: int, step: int) -> None:
+        if verb == "rest":
+            self._writing.clear()
+        elif verb == "resume":
+            self._writing.set()
         buffer, most = mmap.mmap(-1, ORDER_BLOCKS * BLOCK_BYTES), ORDER_BLOCKS if step == 1 else 1
         for number in range(first, stop, step * most):
             (self.write if verb == "write" else self.read)(number, min(most, stop - number), buffer)
@@ -91,7 +98,9 @@ def main(path: str) -> None:
     client.carry_out(*json.loads(sys.stdin.readline()))
     for writer in range(WRITERS):
         threading.Thread(target=client.keep_writing, args=(HOT[writer::WRITERS],), daemon=True).start()
-    threading.Thread(target=client.keep_reading, daemon=True).start()
+    # A read of a hot block may wait for a write, so one reader leaves them out.
+    for ranges in ((HOT, COLD), (COLD,)):
+        threading.Thread(target=client.keep_reading, args=(ranges,), daemon=True).start()
     for line in sys.stdin:
         client.carry_out(*json.loads(line))
 

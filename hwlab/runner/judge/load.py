@@ -33,8 +33,8 @@ class Load:
         self._thread = threading.Thread(target=self._receive, daemon=True)
         self._thread.start()
 
-    def order(self, verb: str, blocks: range) -> None:
-        """Has the client write or read these blocks after its earlier orders. It returns at once."""
+    def order(self, verb: str, blocks: range = range(0)) -> None:
+        """Gives the client an order, which it carries out after the earlier ones. It returns at once."""
         assert self._process.stdin is not None
         self.check()
         self._ordered += 1

@@ -127,6 +127,8 @@ class Round:
     remedy: Remedy
     patience_s: float
     """How long the administrator waits before `retry-leg`."""
+    only_reads: bool
+    """Whether the client only reads during the early fault. A failed write would tell the primary about that fault."""
 
     def __str__(self) -> str:
         parts = [f"{self.activity} of the {'near' if self.target_is_near else 'far'} leg at {self.copy_mb_s} MB/s"]
@@ -173,6 +175,7 @@ def draw(seed: int, number: int, *, snapshots: bool) -> Round:
         faults=tuple(faults),
         remedy=rng.choice(list(Remedy)),
         patience_s=rng.choice((0, 0, 25)),
+        only_reads=rng.random() < 0.5,
     )
 
 

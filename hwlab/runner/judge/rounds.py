@@ -116,10 +116,12 @@ class RoundPlayer:
         self._watch.read_labels()
         must_serve = self._watch.state(source) == COMPLETE and scene.is_healthy(source)
         if plan.early:
+            scene.load.order("rest" if plan.only_reads else "resume")
             scene.wait(plan.early.after_s)
             end_early = self._inject(plan.early)
             scene.wait(plan.early.hold_s)
             end_early()
+            scene.load.order("resume")
         if must_serve:
             scene.demand_service()
             scene.load.order("write", plan.writes[1])
