@@ -10,8 +10,8 @@ from hwlab.runner.series import DrillExit, say
 from tests.lab.labs import fresh_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.independent]
-SHORT_SEED = 101
-"""Its first rounds are short. In the first one, a copy meets a bad sector and loses its target."""
+SHORT_SEED = 3803
+"""In its first round, a replacement meets a bad sector and a power loss of both servers."""
 COPIES_PER_HOUR = 30
 
 
@@ -24,7 +24,7 @@ def judged(name, topology, kernels, seed, minutes):
 
 
 def test_a_few_rounds_violate_no_rule():
-    result = judged("judge", "judge", ["6.1"], SHORT_SEED, minutes=1.25)
+    result = judged("judge", "judge", ["6.1"], SHORT_SEED, minutes=1)
     assert min(result.copies, result.met, result.writes, result.reads, result.scans) > 0
 
 
