@@ -20,6 +20,8 @@ FAST_MB_S = 20
 GROWTH_MB = 8
 BEGIN_S = 60.0
 """How long the faults wait for the activity to begin."""
+CHECKS_S = 240.0
+"""The same for a command, which may check its disks for minutes on a busy machine."""
 REMEDY_S = 10.0
 """How long a bad sector stays after the administrator has dealt with it."""
 REPEAT_S = 10.0
@@ -62,7 +64,7 @@ class RoundPlayer:
                 end_background = None
             end_outage()
         self._start_activity()
-        scene.wait(BEGIN_S, self._has_begun)
+        scene.wait(CHECKS_S if self._command else BEGIN_S, self._has_begun)
         met = self._meet_faults()
         if end_background and plan.background and plan.background.delay_ms > HEALTHY_DELAY_MS:
             end_background()
