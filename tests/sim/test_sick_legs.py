@@ -186,7 +186,6 @@ def test_the_volume_is_given_up_before_a_client_sees_that_md_refuses_writes(worl
     assert "md refuses all writes" in owner.keeper.handle.lost.reason and world.counts["writes refused by md"] == 1
 
 
-@pytest.mark.xfail(strict=True, reason="md reads from a target as far as its copy has come, even what it has skipped")
 def test_a_lost_block_is_not_replaced_by_the_old_data_of_a_target(world):
     skip_a_block(world, 3)
     assert read(world, 3) is None

@@ -173,11 +173,14 @@ class Md:
             self.world.reach("half a write")
 
     def read(self, chunk):
-        """Returns the block and the leg that delivered it, or None twice."""
+        """Returns the block and the leg that delivered it, or None twice. An error of the last leg that is in sync is
+        passed on without a retry (`raid1_end_read_request`)."""
         tried = []
         while member := self._choose(chunk, tried):
             if (content := self.layers.read(member.leg, chunk)) is not None:
                 return content, member.leg.wwid
+            if self.sources() == [member]:
+                break
             tried.append(member)
             self._fix_read_error(member, chunk)
         return None, None

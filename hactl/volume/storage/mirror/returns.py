@@ -43,6 +43,7 @@ class LegReturns:
     _copy: VerifiedCopy | None = None
     _awaited_seq: dict[str, int] = field(default_factory=dict)
     """A leg is attached once it has taken this label, which also shows that it was not restored."""
+    _unpinned: set[str] = field(default_factory=set)
     _miscopied: set[str] = field(default_factory=set)
 
     def step(self, label: Label) -> CopyProgress | None:
@@ -83,8 +84,11 @@ class LegReturns:
             self.device.cut(sorted(copying))
         for wwid in cut:
             copier.detach(wwid)
-        if members.staying(label, STALE).intersection(cut) and not copying and copier.may_start():
-            copier.pin_marks()  # The leg may return from a snapshot that is too young for its label to show that.
+        # A leg may return from a snapshot that is too young for its label to show that.
+        self._unpinned = members.staying(label, STALE) & self._unpinned.union(cut)
+        if self._unpinned and not copying and copier.may_start():
+            copier.pin_marks()
+            self._unpinned = set()
 
     def _advance(self, copy: VerifiedCopy, sources: Mapping[str, str], label: Label) -> None:
         try:
