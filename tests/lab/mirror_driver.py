@@ -310,6 +310,21 @@ def torn_write(folder: Path) -> dict[str, object]:
         rig.close()
 
 
+def suspect_first(folder):
+    """The leg that would come first has a wrong block, in a chunk that a crash has left marked."""
+    rig, at = Rig(folder, 16 * MIB, 16 * MIB), 10 * MIB
+    try:
+        write(rig.disks["b"], SMALL_BITMAP_AT, rig.small.encode(rig.small.everything))
+        write(rig.disks["b"], DATA_AT + at, block_for(at))
+        rig.device.assemble(rig.disks, 2, rig.data_bytes, suspect="a")
+        is_right = read(rig.device.data, at) == block_for(at)
+        rig.release_copy(200)
+        rig.wait(rig.device.idle)
+        return {"read": is_right, "missing": rig.missing([at])}
+    finally:
+        rig.close()
+
+
 def gained_cache(folder: Path) -> dict[str, object]:
     """Both disks get a write cache after the assembly. Returns their flushes during 100 synchronous writes."""
     rig = Rig(folder, 8 * MIB, 8 * MIB)
@@ -529,7 +544,7 @@ def announced(folder):
 
 SCENARIOS = (
     announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, skipped_range, wrong_copy,
-    bad_bitmap, third_leg, half_attached, kept_marks, compared,
+    bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -42,6 +42,10 @@ def test_a_resynchronization_does_not_change_what_was_read(drive):
     assert drive("torn_write") == {"values": 1, "during_copy": True, "avoided": 1}
 
 
+def test_a_suspect_leg_is_neither_read_nor_copied_after_an_assembly(drive):
+    assert drive("suspect_first") == {"read": True, "missing": 0}
+
+
 def test_a_disk_that_gains_a_write_cache_gets_every_flush(drive):
     assert min(drive("gained_cache").values()) >= 100
 

@@ -82,8 +82,9 @@ class MirrorDevice:
     def assembled(self) -> bool:
         return os.path.exists(self.data)
 
-    def assemble(self, disks: Mapping[str, str], slots: int, data_bytes: int) -> None:
-        """From the complete legs, which the caller has fenced. Where they differ after a crash, md makes them equal."""
+    def assemble(self, disks: Mapping[str, str], slots: int, data_bytes: int, suspect: str | None = None) -> None:
+        """From the complete legs, which the caller has fenced. Where they differ after a crash, md makes them equal to
+        the first one. A `suspect` leg therefore comes last, and is avoided from the first read on."""
         if self.assembled():
             return
         _udev.pause()
@@ -92,7 +93,8 @@ class MirrorDevice:
         array.number, array.room = array.number + 1, bitmap.room
         with array.changing:
             self._layers.make_void((array.data_offset + bitmap.size) >> 9)
-            legs = [self._layers.make(wwid, disk) for wwid, disk in sorted(disks.items())]
+            wwids = sorted(disks, key=lambda wwid: (wwid == suspect, wwid))
+            legs = [self._layers.make(wwid, disks[wwid]) for wwid in wwids]
             dirty = 0
             for leg in legs:
                 dirty |= array.area.read(leg, bitmap)
@@ -106,7 +108,7 @@ class MirrorDevice:
             array.put("raid_disks", slots)
             array.put("component_size", bitmap.size >> 10)
             for slot, leg in enumerate(legs):
-                array.add(leg, slot)
+                array.add(leg, slot, write_mostly=wwids[slot] == suspect)
             array.put("resync_start", "none")
             for _ in range(2):  # with the module's start_ro, the first one starts it read-only
                 array.put("array_state", "active")

@@ -27,7 +27,7 @@ class Kernel:
     def assembled(self):
         return self.md.is_running and self.size > 0
 
-    def assemble(self, disks, slots, data_bytes):
+    def assemble(self, disks, slots, data_bytes, suspect):
         array, md, dirty = self.array, self.md, 0
         md.bitmap, md.slots = bitmap_for(data_bytes), slots
         with array.changing:
@@ -36,8 +36,8 @@ class Kernel:
                 dirty |= array.area.read(leg, md.bitmap)
             for leg in legs:
                 array.area.write(leg, md.bitmap, dirty)
-            for slot, wwid in enumerate(sorted(disks)):
-                md.members[wwid] = Member(self.attached[wwid], slot, in_sync=True)
+            for slot, wwid in enumerate(sorted(disks, key=lambda wwid: (wwid == suspect, wwid))):
+                md.members[wwid] = Member(self.attached[wwid], slot, in_sync=True, write_mostly=wwid == suspect)
             md.is_running, md.bits = True, {chunk: 2 for chunk in CHUNKS if dirty >> chunk & 1}
             md.thread = self.world.start(self.node, self.node.in_kernel, md.run_copies)
             self.copier.held_until_s = self.world.now_s + HOLD_RESYNC_S

@@ -90,7 +90,7 @@ class MirrorKeeper:
         if label is not self.handle.label:
             label = self.update(lambda label: label)
         disks = {wwid: self.disk(wwid) for wwid in members.having(label, COMPLETE)}
-        self.device.assemble(disks, len(members.legs(label)), label.data_bytes)
+        self.device.assemble(disks, len(members.legs(label)), label.data_bytes, differences.suspect_of(label))
 
     def guard(self) -> None:
         """LostRace: the handle has ended, and `abandon` is due."""
