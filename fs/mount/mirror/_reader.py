@@ -7,7 +7,6 @@ Long reads go straight to the disks, on threads of their own, so that neither md
 from __future__ import annotations
 
 import errno
-import hashlib
 import mmap
 import os
 import threading
@@ -27,6 +26,8 @@ _SIZES = (1 << 20, 64 << 10, BLOCK_BYTES)
 """A range that cannot be read is tried again in the next smaller pieces."""
 _READINGS = 3
 """A block that differs in so many readings is hardly explained by a write in flight."""
+_NICE = -5
+"""A job must not starve nfsd, as at hactld's priority, nor be starved while it has the interpreter lock."""
 _PAUSE_S = 0.2
 """No further block is rechecked after clients have waited for this long."""
 
@@ -37,6 +38,7 @@ def in_background(work: Callable[[], T]) -> Future[T]:
 
     def run() -> None:
         try:
+            os.setpriority(os.PRIO_PROCESS, 0, max(os.getpriority(os.PRIO_PROCESS, 0), _NICE))
             future.set_result(work())
         except Exception as error:
             future.set_exception(error)
@@ -57,7 +59,7 @@ class Scanner:
         """Yields the data with its offsets, and None for each block that no source can read."""
         for offset, last in _pieces([(start, end)], _SIZES[level]):
             if (data := self._read_any(sources, offset, last)) is not None:
-                yield offset, data
+                yield offset, bytes(data)
             elif _SIZES[level] == BLOCK_BYTES:
                 yield offset, self.block(sources, offset)
             else:
@@ -65,19 +67,26 @@ class Scanner:
                 yield from self.parts(sources, offset, last, level + 1)
 
     def block(self, sources: Sequence[str], offset: int) -> bytes | None:
-        if (data := self._read_any(sources, offset, offset + BLOCK_BYTES)) is not None:
-            return data
-        self._require_working(sources)
-        return self._read_any(sources, offset, offset + BLOCK_BYTES)
+        if (data := self._read_any(sources, offset, offset + BLOCK_BYTES)) is None:
+            self._require_working(sources)
+            data = self._read_any(sources, offset, offset + BLOCK_BYTES)
+        return None if data is None else bytes(data)
 
-    def differences(self, sources: Sequence[str], disk: str, piece: Extent, digest: bytes | None) -> set[int]:
+    def digest(self, sources: Sequence[str], piece: Extent) -> int | None:
+        """Returns None unless one source can read the whole piece.
+
+        Python's own hash is a keyed SipHash, and three times as fast as SHA-1. A CRC would not do, because all blocks
+        that end with their own CRC have the same one."""
+        data = self._read_any(sources, *piece)
+        return None if data is None else hash(data)
+
+    def differences(self, sources: Sequence[str], disk: str, piece: Extent, digest: int | None) -> set[int]:
         """Returns the blocks that differ, or that one side cannot read. `digest` is that of an earlier source read."""
+        if digest is not None and self.digest([disk], piece) == digest:
+            return set()
         doubtful = set(range(*piece, BLOCK_BYTES))
         for _ in range(_READINGS):
-            own = dict(self.parts([disk], *piece))
-            if digest is not None and _digest(own.get(piece[0]) or b"") == digest:
-                return set()
-            other = dict(self.parts(sources, *piece))
+            own, other = dict(self.parts([disk], *piece)), dict(self.parts(sources, *piece))
             if own == other and None not in own.values():
                 return set()
             own_blocks, other_blocks = _blocks(own), _blocks(other)
@@ -95,7 +104,8 @@ class Scanner:
             except OSError:
                 self._read(disk, self._start, BLOCK_BYTES)
 
-    def _read_any(self, sources: Sequence[str], start: int, end: int) -> bytes | None:
+    def _read_any(self, sources: Sequence[str], start: int, end: int) -> memoryview | None:
+        """The next read overwrites the result."""
         if self._is_stopped():
             raise OSError(errno.ECANCELED, "the mirror has been stopped")
         for disk in sources:
@@ -103,11 +113,11 @@ class Scanner:
                 return self._read(disk, self._start + start, end - start)
         return None
 
-    def _read(self, disk: str, at: int, length: int) -> bytes:
+    def _read(self, disk: str, at: int, length: int) -> memoryview:
         with Descriptor(os.open(disk, os.O_RDONLY | os.O_DIRECT)) as descriptor:
             if os.preadv(descriptor, [self._buffer[:length]], at) != length:
                 raise OSError(errno.EIO, "only a part was read", disk)
-        return bytes(self._buffer[:length])
+        return self._buffer[:length].toreadonly()
 
 
 class LegReader:
@@ -128,11 +138,11 @@ class LegReader:
         def run() -> SourceRead:
             found = SourceRead(digests={}, unreadable=set())
             for piece in _pieces(extents, _SIZES[0]):
-                for offset, data in scanner.parts(sources, *piece):
-                    if data is None:
-                        found.unreadable.add(offset)
-                    elif (offset, offset + len(data)) == piece:
-                        found.digests[piece] = _digest(data)
+                if (digest := scanner.digest(sources, piece)) is not None:
+                    found.digests[piece] = digest
+                    continue
+                for offset in (offset for offset, data in scanner.parts(sources, *piece) if data is None):
+                    found.unreadable.add(offset)
                     if len(found.unreadable) == unreadable_max:
                         return found
             return found
@@ -140,7 +150,7 @@ class LegReader:
         return in_background(run)
 
     def compare(
-        self, sources: Sequence[str], disk: str, extents: Sequence[Extent], digests: Mapping[Extent, bytes]
+        self, sources: Sequence[str], disk: str, extents: Sequence[Extent], digests: Mapping[Extent, int]
     ) -> Future[list[int]]:
         """Returns the blocks that need a `recheck`. A piece that still has its digest needs no second source read."""
         scanner = self._scanner()
@@ -200,8 +210,3 @@ def _blocks(parts: Mapping[int, bytes | None]) -> dict[int, bytes | None]:
         for offset, data in parts.items()
         for at in range(0, len(data) if data else BLOCK_BYTES, BLOCK_BYTES)
     }
-
-
-def _digest(data: bytes) -> bytes:
-    """A CRC would not do, because all blocks that end with their own CRC have the same one."""
-    return hashlib.sha1(data, usedforsecurity=False).digest()

@@ -55,7 +55,7 @@ class LegIo(NamedTuple):
 
 
 class SourceRead(NamedTuple):
-    digests: dict[Extent, bytes]
+    digests: dict[Extent, int]
     unreadable: set[int]
 
 

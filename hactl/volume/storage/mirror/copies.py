@@ -23,6 +23,8 @@ from fs.mount.mirror.model import BLOCK_BYTES, BlockState, CopyProgress, Extent,
 from hactl.volume.storage.mirror.rescue import LOST_MAX, Rescue
 
 _WINDOWS_MAX = 3
+_PARTS_MIN, _PART_BYTES = 32, 32 << 20
+"""Even a small mirror gets many windows, so that reading, copying and verifying overlap."""
 _STOPPED_S = 2.0
 """md also looks idle for a moment before it begins. If it is slower than this, the copy only starts again."""
 _ANNOUNCED_WINDOWS, _EXTENTS_MAX = 10, 32
@@ -48,7 +50,7 @@ class CopyWindow:
 
     start: int
     end: int
-    digests: Mapping[Extent, bytes]
+    digests: Mapping[Extent, int]
     targets: list[str]
     """The legs that have yet to be compared. The other fields concern the first one."""
     comparing: Future[list[int]] | None = None
@@ -103,7 +105,7 @@ class VerifiedCopy:
         copier.allow(None if self._allowed == size else self._allowed)
         is_ahead = len(self._windows) == _WINDOWS_MAX or sum(each.end > copied for each in self._windows) > 1
         if self._reading is None and not is_ahead:
-            self._read([*sources.values()], window)
+            self._read([*sources.values()], min(window, max(size // _PARTS_MIN, _PART_BYTES)))
 
     def _verify(self, sources: Mapping[str, str], copied: int) -> None:
         while self._windows and (window := self._windows[0]).end <= copied:
