@@ -100,3 +100,17 @@ IFS=';'
         echo "route add ${pair%,*} via ${pair#*,}"
     done
 } | ip -batch -
+
+# Heavy network I/O overflows the signal stack of User-Mode Linux 6.1, unless threads receive the packets. They get
+# real-time priority, because the interrupts that they replace could not be starved either.
+read -r release </proc/sys/kernel/osrelease
+if [ "$nic" = vec ] && [ "${release#6.1.}" != "$release" ]; then
+    for setting in /sys/class/net/*/threaded; do
+        echo 1 2>/dev/null >"$setting" || true
+    done
+    for process in /proc/[0-9]*; do
+        if read -r name 2>/dev/null <"$process/comm" && [ "${name#napi/}" != "$name" ]; then
+            chrt --fifo --pid 50 "${process#/proc/}"
+        fi
+    done
+fi

@@ -222,8 +222,6 @@ def test_no_leg_is_dropped_under_ten_minutes_of_saturating_writes_to_slow_disks(
     with served_lab("saturated", write_topology(tmp_path, "localcache", *sizes, kernel=kernel)) as lab:
         (primary, backup), epoch = servers(lab), volume(lab)["epoch"]
         for node in (primary, backup):
-            if kernel == "6.1":  # The packets would overflow its signal stack: docs/testing/lab.md.
-                node.sh("echo 1 | tee /sys/class/net/mgmt/threaded /sys/class/net/[ls]an/threaded")
             node.sh("tc qdisc replace dev mgmt root netem delay 20ms rate 160mbit limit 100000")
         writer = WritingClient(lab.hosts["c1"])
         inject("saturate", lab.hosts["c1"])

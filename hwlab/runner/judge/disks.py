@@ -17,7 +17,6 @@ from hwlab.runner.judge.tables import BOOT_DIR, DiskState
 FIRST_SIZE_MB = 128
 BOOT_S = 180.0
 _UNIT = "hwlab-judge.service"
-# The network driver of User-Mode Linux 6.1 can overflow its signal stack without threaded NAPI: docs/testing/lab.md.
 _SERVICE = f"""[Unit]
 Description=Lab host: the disks of the judge
 DefaultDependencies=no
@@ -27,7 +26,6 @@ Before=hwlab-target.service hactl-disks.service hactld.service
 [Service]
 Type=oneshot
 RemainAfterExit=yes
-ExecStart=sh -c 'uname -r | grep -q "^6[.]1[.]" && echo 1 | tee /sys/class/net/*/threaded; true'
 ExecStart=modprobe --all dm-mod dm-delay dm-dust
 ExecStart=sh -ec 'for script in {BOOT_DIR}/*.sh; do . $script; done'
 ExecStart=udevadm settle
