@@ -95,7 +95,7 @@ class Copier:
         return Marks(bitmap, missed)
 
     def allow(self, offset: int | None) -> None:
-        """Raises the limit of the copy, or lifts it. md lifts it by itself at the end."""
+        """Raises the limit of the copy, or lifts it. md lifts it automatically at the end."""
         sectors = self._array.get("sync_max")
         if sectors.isdecimal() and (offset is None or offset >> 9 > int(sectors)):
             self._array.put("sync_max", "max" if offset is None else offset >> 9)

@@ -84,7 +84,7 @@ class Comparisons:
         return Compared(running=False, differing_bytes=self._result)
 
     def request(self) -> None:
-        """A comparison that nobody has asked for starts again, because the result must cover the present."""
+        """A background comparison starts again, because the result must cover the present."""
         if not (self._is_requested and self.followed().running):
             self._scan, self._result, self._is_requested = None, None, True
             self._note(compare_from=1)
