@@ -504,6 +504,9 @@ def compared(folder):
             offsets = reader.compare([rig.disks["a"]], rig.disks["b"], [rig.device.data_extent()], {}).result()
             found = [reader.recheck("a", "b", [at], repair_source=True)[at] is BlockState.DIFFERENT for at in offsets]
             seen.append({(at - start) // MIB: differs for at, differs in zip(offsets, found, strict=True)})
+        rig.device.cut(["b"])
+        with suppress(OSError):
+            seen.append(reader.recheck("a", "b", offsets, repair_source=True) and "a dropped leg was compared")
         return seen
     finally:
         rig.close()

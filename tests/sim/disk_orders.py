@@ -68,7 +68,9 @@ class World(local_disks.World):
         if self.plain and self.plain[0].kernel is self.plain[1] and self.plain[0].reaches(self.plain[2]):
             return self.plain[0], self.arrays[self.plain[2]].label
         self.plain, owner = None, self.owner()
-        has_quorum = owner and not members.missing(owner.keeper.handle.label, self.labels(owner))
+        # hactld gives a volume up unless a majority of the disks that it has fenced answers.
+        fenced = self.labels(owner).keys() & owner.keeper.handle._fenced.keys() if owner else ()
+        has_quorum = owner and not members.missing(owner.keeper.handle.label, fenced)
         return (owner, owner.keeper.handle.label) if has_quorum else (None, None)
 
     def take(self, server):

@@ -67,6 +67,9 @@ class Reader(DirectIo):
 
     def recheck(self, sources, wwid, offsets, *, repair_source):
         with self.md.busy:
+            for each in (*sources, wwid):
+                if (leg := self.layers.legs.get(each)) is None or leg.is_cut or leg.has_failed:
+                    raise failure(each)
             return {at: self._judge(sources, wwid, at // CHUNK_BYTES, repair_source) for at in offsets[:2]}
 
     def _judge(self, sources, wwid, chunk, repair_source):
