@@ -247,6 +247,9 @@ class World(AdministeredCluster):
             label, counted = members.newest(left)
             if counted != left.keys() or not (len(survivors) == 1 or members.having(label, COMPLETE) - lost):
                 return
+            visible = {wwid: array.label for wwid, array in self.arrays.items() if array.label}
+            if kind in ("failing", "slow") and not left.keys() <= members.newest(visible)[1]:
+                return  # The sick disk can still be read, and shows that the others were restored.
             if self.checker.acknowledged_s > began_s + 2 and not members.having(label, COMPLETE) & lost:
                 self.counts["faults outlasted"] += 1
                 return
