@@ -19,6 +19,7 @@ from fencing.label import Label
 from fencing.mirror import members
 from fencing.model import Identity
 from fs.errors import FsError
+from hactl.config.local_disks import is_local
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import Cancelled, Compared, LegRepair, LunEdit, LunLayout, LunRequest
 from hactl.volume.steps.executor import Executor
@@ -162,6 +163,10 @@ class LunChanges(ABC):
         """Makes ordinary disks of the LUNs that have left. Returns what prevents that, or ""."""
         self.left = frozenset()
         for wwid in set(label.loose) - self.storage.taken:
+            if is_local(wwid) and wwid not in self.listed():
+                # The leader may have withdrawn it already. If it returns with its label, it becomes `loose` again.
+                await self.update_label(partial(_forget, wwid=wwid))
+                continue
             try:
                 await self._release_one(wwid)
             except RequestRefused as error:
