@@ -23,6 +23,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
+from hactl._imports import defer_initialization
+
+if __name__ == "__main__":
+    defer_initialization("pyroute2")
+
 from fencing.devices._disk import RawDisk
 from fs.address._floating_ip import watch_links
 from fs.mount._file_system import own_io, udev_pauses

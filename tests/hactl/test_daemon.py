@@ -175,6 +175,19 @@ def test_a_daemon_that_has_loaded_shortens_the_watchdog_that_covered_its_start(t
     assert "\nWatchdogSec=300\n" in unit
 
 
+def test_the_daemon_loads_only_the_parts_of_pyroute2_that_it_uses_until_another_is_needed() -> None:
+    program = """
+import contextlib, runpy, sys
+sys.argv[1:] = ["--config", "/nonexistent"]
+with contextlib.suppress(SystemExit):
+    runpy.run_module("hactl.daemon", run_name="__main__")
+print("pyroute2.netlink.rtnl" in sys.modules, "pyroute2.ndb" in sys.modules)
+from pyroute2 import IPRoute
+print("pyroute2.ndb" in sys.modules)
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], timeout=120).split() == [b"True", b"False", b"True"]
+
+
 @pytest.mark.skipif(os.geteuid() or not os.path.exists("/proc/self/autogroup"), reason="needs root and autogroups")
 def test_the_nice_value_of_the_unit_also_counts_against_other_sessions():
     code = "from hactl.daemon import *; extend_priority_to_session(); print(open('/proc/self/autogroup').read())"
