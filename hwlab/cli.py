@@ -232,21 +232,36 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
 @click.option(
     "--release", default="this", show_default=True, type=click.Choice(["this", "previous"]), help="Release under test."
 )
+@click.option(
+    "--favour", multiple=True, metavar="NAME", help="Give this activity, fault or aim ten times its weight; repeatable."
+)
 @click.option("--keep", is_flag=True, help="Do not remove the lab at the end.")
 @_out_option("build/judge")
 @click.pass_obj
 def judge(
-    context: Context, minutes: float, seed: int, first: int, name: str, release: str, keep: bool, out: Path
+    context: Context,
+    minutes: float,
+    seed: int,
+    first: int,
+    name: str,
+    release: str,
+    favour: tuple[str, ...],
+    keep: bool,
+    out: Path,
 ) -> None:
     """Inject faults into the copies of a mirror in a new lab, and check its disks. Exit codes are as for `drill`."""
-    from hwlab.runner.judge import run
+    from hwlab.runner.judge import plan, run
     from hwlab.runner.series import say
 
+    if not set(favour) <= set(plan.FAVOURABLE):
+        raise click.BadParameter(f"choose among {', '.join(plan.FAVOURABLE)}", param_hint="--favour")
     lab = open_lab(context.lab, name)
     if lab.exists():
         raise PreconditionError(f"the judge needs a new lab: run `hwlab --lab {lab.name} down`, or use another --lab")
     try:
-        result = run.judge(lab, seed=seed, minutes=minutes, first=first, release=release, out=out, say=say)
+        result = run.judge(
+            lab, seed=seed, minutes=minutes, first=first, release=release, favoured=favour, out=out, say=say
+        )
     finally:
         if not keep:
             lab.down(context.log)

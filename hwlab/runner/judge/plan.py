@@ -1,11 +1,12 @@
-"""The rounds of a seed. Pure: a round depends only on the seed, its number, and whether there is a snapshot pool.
+"""The rounds of a seed. Pure: a round depends only on the seed, its number, the weights, and the snapshot pool.
 
 A round starts one activity of the mirror, and injects one or two faults while that runs. Faults name their disks by
 role, because the primary and the disks in use change from round to round.
 """
 
+import operator
 import random
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TypeVar
@@ -73,6 +74,10 @@ BITMAP_S = 36
 HEALTHY_DELAY_MS = 100
 """A disk with at most this delay counts as healthy."""
 
+FAVOURABLE = sorted({*Activity, *Kind, *Aim})
+"""The names of what a run can draw more often."""
+_FAVOUR = 10
+
 _ACTIVITIES = {
     Activity.CATCH_UP: 8, Activity.FULL_COPY: 5, Activity.REPLACEMENT: 3, Activity.COMPARISON: 2, Activity.GROWTH: 2,
 }  # fmt: skip
@@ -137,19 +142,35 @@ class Round:
         return f"{' '.join(parts)} meets {' and '.join(map(str, self.faults))}"
 
 
-def draw(seed: int, number: int, *, snapshots: bool) -> Round:
-    rng = random.Random(f"judge/{seed}/{number}")
-    activity, copy_mb_s = _weighted(rng, _ACTIVITIES), _weighted(rng, _COPY_MB_S)
+class Dice(random.Random):
+    """Each favoured choice has `_FAVOUR` times its usual weight."""
+
+    favoured: Collection[str] = ()
+
+    def weighted(self, weights: Mapping[T, float]) -> T:
+        factors = (_FAVOUR if choice in self.favoured else 1 for choice in weights)
+        return self.choices(list(weights), list(map(operator.mul, weights.values(), factors)))[0]
+
+    def happens(self, chance: float, kinds: Collection[Kind]) -> bool:
+        """Decides whether one of these faults occurs."""
+        weight = chance * (_FAVOUR if any(kind in self.favoured for kind in kinds) else 1)
+        return self.random() < weight / (weight + 1 - chance)
+
+
+def draw(seed: int, number: int, *, snapshots: bool, favoured: Collection[str] = ()) -> Round:
+    rng = Dice(f"judge/{seed}/{number}")
+    rng.favoured = favoured
+    activity, copy_mb_s = rng.weighted(_ACTIVITIES), rng.weighted(_COPY_MB_S)
     outage = early = background = None
     if activity is Activity.CATCH_UP:
-        outage = Fault(kind=_weighted(rng, _OUTAGES), role=Role.TARGET)
-        if rng.random() < 0.6:
+        outage = Fault(kind=rng.weighted(_OUTAGES), role=Role.TARGET)
+        if rng.happens(0.6, _BRIEF):
             after_s, hold_s = rng.choice((0, 1, 3, 8, 12)), rng.choice((1.5, 3, 5, 8))
-            early = Fault(kind=_weighted(rng, _BRIEF), role=Role.SOURCE, after_s=after_s, hold_s=hold_s)
+            early = Fault(kind=rng.weighted(_BRIEF), role=Role.SOURCE, after_s=after_s, hold_s=hold_s)
     elif activity is Activity.FULL_COPY:
-        outage = Fault(kind=_weighted(rng, {Kind.RESTORE_DISK: 3, Kind.RESTORE_HOST: 1}), role=Role.TARGET)
-    if rng.random() < 0.75:
-        role = _weighted(rng, {Role.TARGET: 4, Role.SOURCE: 1})
+        outage = Fault(kind=rng.weighted({Kind.RESTORE_DISK: 3, Kind.RESTORE_HOST: 1}), role=Role.TARGET)
+    if rng.happens(0.75, [Kind.DELAY]):
+        role = rng.weighted({Role.TARGET: 4, Role.SOURCE: 1})
         role = Role.LEAVING if activity is Activity.REPLACEMENT and rng.random() < 0.3 else role
         background = Fault(kind=Kind.DELAY, role=role, delay_ms=rng.choice(_DELAYS_MS))
     first = _second_fault(rng, activity, snapshots, _first_after_s(rng, activity, copy_mb_s))
@@ -165,7 +186,7 @@ def draw(seed: int, number: int, *, snapshots: bool) -> Round:
         target_is_near=rng.random() < 0.5,
         copy_mb_s=copy_mb_s,
         background=background,
-        background_stays=rng.random() < 0.5,
+        background_stays=rng.happens(0.5, [Kind.DELAY]),
         # The manual promises nothing for a backup from the last 10 s.
         backup_age_s=rng.choice((15, 45, 45)) if restores else 0,
         # After a restore, many writes would mark the chunks that the restore has changed, and so repair them.
@@ -186,16 +207,16 @@ def _first_after_s(rng: random.Random, activity: Activity, copy_mb_s: int) -> fl
     return rng.choice((2, 30, 60, 100) if is_long else (0, 1, 2, 4))
 
 
-def _second_fault(rng: random.Random, activity: Activity, snapshots: bool, after_s: float) -> Fault:
-    kind = _weighted(rng, _SECOND)
+def _second_fault(rng: Dice, activity: Activity, snapshots: bool, after_s: float) -> Fault:
+    kind = rng.weighted(_SECOND)
     roles = {Role.SOURCE: 4 if kind in SECTORS else 1, Role.TARGET: 1}
     roles |= {Role.LEAVING: 1} if activity is Activity.REPLACEMENT else {}
     if kind in RESTORES:  # The source of a copy is the only complete leg, and a new disk has no backup.
         replacing = activity is Activity.REPLACEMENT
         roles = {Role.SOURCE: 1, Role.LEAVING: 1} if replacing else {Role.TARGET: 1}
-    fault = Fault(kind=kind, role=_weighted(rng, roles), after_s=after_s, hold_s=rng.choice((1.5, 3, 5, 8, 15)))
+    fault = Fault(kind=kind, role=rng.weighted(roles), after_s=after_s, hold_s=rng.choice((1.5, 3, 5, 8, 15)))
     if kind in SECTORS:
-        aim = _weighted(rng, {Aim.DATA: 8, Aim.BITMAP: 2, Aim.LABEL: 1, Aim.POOL: 3 if snapshots else 0})
+        aim = rng.weighted({Aim.DATA: 8, Aim.BITMAP: 2, Aim.LABEL: 1, Aim.POOL: 3 if snapshots else 0})
         return replace(fault, aim=aim, place=rng.random(), hold_s=60 if aim is Aim.DATA else 15)
     return replace(fault, delay_ms=rng.choice(_DELAYS_MS), hold_s=20) if kind is Kind.DELAY else fault
 
@@ -205,7 +226,3 @@ def _cold_span(rng: random.Random) -> range:
     length = rng.randrange(len(COLD) // 2, len(COLD))
     first = rng.randrange(COLD.start, COLD.stop - length)
     return range(first, first + length, length // 24)
-
-
-def _weighted(rng: random.Random, weights: Mapping[T, int]) -> T:
-    return rng.choices(list(weights), list(weights.values()))[0]

@@ -46,7 +46,7 @@ class RoundPlayer:
         self._command: Future[Completed] | None = None
         self._retry: Future[Completed] | None = None
         self._status: dict[str, Any] = {}
-        self._began_s = self._status_due_s = time.monotonic()
+        self._status_due_s = time.monotonic()
         self._retry_due_s = math.inf
         self._remedied_s = math.inf
         self._given_up: list[Damage] = []
@@ -211,6 +211,8 @@ class RoundPlayer:
         if now_s < self._status_due_s or not (status := self._admin.news()):
             return
         self._status, self._status_due_s = status, now_s + STATUS_EVERY_S
+        if (status.get("comparison") or {}).get("differing_bytes"):
+            raise Violation(Rule.EQUAL, "; ".join(status["problems"]))
         healthy = {self._watch.wwid(disk) for disk in self._scene.disks if self._scene.is_healthy(disk)}
         healthy -= {self._watch.wwid(disk) for disk in self._watch.having(COPYING)} if status["copy"] else set()
         dropped = {leg["wwid"] for leg in status["sick_legs"] if leg["action"] in ("retrying", "excluded")} & healthy
@@ -251,20 +253,12 @@ class RoundPlayer:
             scene.load.order("write", damage.blocks)
             scene.finish_orders()
             damage.ended_s = time.monotonic()
-        if plan.activity is Activity.COMPARISON and status:
-            self._compare_again(differed=status == DIFFERENT, since_s=self._began_s)
-        elif (self._status.get("comparison") or {}).get("differing_bytes"):
-            # hactl has started this comparison, perhaps during the previous round.
-            self._compare_again(differed=True, since_s=self._began_s - rules.MIRRORED_S)
+        if plan.activity is Activity.COMPARISON and status not in (0, DIFFERENT):
+            status = self._insist("compare").status
+        if plan.activity is Activity.COMPARISON and status == DIFFERENT:
+            raise Violation(Rule.EQUAL, "`hactl volume compare` has found differences")
         scene.load.order("read", blocks.BLOCKS)
         scene.finish_orders()
         if not self._is_whole():
             self._demand_mirror()
         self._watch.poll(thorough=True)
-
-    def _compare_again(self, *, differed: bool, since_s: float) -> None:
-        """A comparison counts a sector that it has repaired as a difference. The next one must find none."""
-        if differed and not any(damage.ended_s > since_s for damage in self._watch.unreadable):
-            raise Violation(Rule.EQUAL, "a comparison has found differences, although no sector was unreadable")
-        if self._insist("compare").status == DIFFERENT:
-            raise Violation(Rule.EQUAL, "`hactl volume compare` finds differences after all faults have ended")

@@ -19,7 +19,7 @@ class Rule(StrEnum):
     DELIVERED = "no client gets an error or old data"
     SERVED = "the volume is served again"
     MIRRORED = "the volume is mirrored again"
-    EQUAL = "a comparison finds only planted differences"
+    EQUAL = "a comparison finds no difference"
     KERNEL = "no kernel fails"
 
 

@@ -46,6 +46,7 @@ class JudgeResult:
     seed: int
     topology: str
     release: str
+    favoured: tuple[str, ...] = ()
     kernel: str = ""
     minutes: float = 0
     rounds: int = 0
@@ -74,6 +75,7 @@ class JudgeResult:
         return (
             f"seed {self.seed} on {self.topology}, Linux {self.kernel}, release {self.release}: {self.rounds} rounds "
             f"in {self.minutes:.1f} minutes, {self.copies} copies; faults met a running activity in {self.met} rounds\n"
+            f"favoured: {', '.join(self.favoured) or 'nothing'}\n"
             f"activities: {listed(self.activities)}\nfaults: {listed(self.faults)}\n"
             f"{self.writes} acknowledged writes, {self.reads} reads, {self.excused} excused errors, "
             f"{self.scans} checks of a disk\n{self.exit.name.lower()}: {self.verdict}\nlogs: {self.evidence}"
@@ -81,13 +83,22 @@ class JudgeResult:
 
 
 def judge(
-    lab: Lab, *, seed: int, minutes: float, first: int = 1, release: str = "this", out: Path, say: LogFunction
+    lab: Lab,
+    *,
+    seed: int,
+    minutes: float,
+    first: int = 1,
+    release: str = "this",
+    favoured: tuple[str, ...] = (),
+    out: Path,
+    say: LogFunction,
 ) -> JudgeResult:
     """Starts rounds in a new lab until the time is over or a rule is violated. The caller removes the lab."""
-    folder = out / f"{lab.topology.name}-{seed}-{time.strftime('%Y%m%dT%H%M%S')}"
-    folder.mkdir(parents=True)
-    result = JudgeResult(seed=seed, topology=lab.topology.name, release=release, evidence=str(folder))
-    with (folder / "events.txt").open("w", buffering=1) as events, (folder / "client.txt").open("w") as journal:
+    directory = out / f"{lab.topology.name}-{seed}-{time.strftime('%Y%m%dT%H%M%S')}"
+    directory.mkdir(parents=True)
+    result = JudgeResult(seed=seed, topology=lab.topology.name, release=release, favoured=favoured)
+    result.evidence = str(directory)
+    with (directory / "events.txt").open("w", buffering=1) as events, (directory / "client.txt").open("w") as journal:
 
         def log(line: str) -> None:
             with suppress(ValueError):  # A command may end after the run.
@@ -102,15 +113,15 @@ def judge(
             result.exit = DrillExit.INVALID if isinstance(error, Violation) else DrillExit.UNKNOWN
             result.verdict = f"round {first + result.rounds}: {error}"
             log(result.verdict)
-            _keep_evidence(scene, folder)
+            _keep_evidence(scene, directory)
         finally:
             lab.with_role(HostRole.CLIENT)[0].power.off()
             scene.load.close()
             for host in lab.hosts.values():
-                (folder / f"{host.name}-console.txt").write_text(host.console())
+                (directory / f"{host.name}-console.txt").write_text(host.console())
     result.writes, result.reads = scene.load.writes, scene.load.reads
     result.copies, result.excused, result.scans = scene.watch.copies, scene.watch.excused, scene.watch.scans
-    (folder / "verdict.json").write_text(json.dumps(result.as_dict(), indent=2) + "\n")
+    (directory / "verdict.json").write_text(json.dumps(result.as_dict(), indent=2) + "\n")
     return result
 
 
@@ -141,7 +152,7 @@ def _keep_cache_cold(node: Host) -> None:
 def _play(scene: Scene, result: JudgeResult, first: int, minutes: float, say: LogFunction) -> None:
     volume, began_s = scene.lab.topology.volume, time.monotonic()
     for number in itertools.count(first):
-        drawn = plan.draw(result.seed, number, snapshots=bool(volume and volume.snapshots))
+        drawn = plan.draw(result.seed, number, snapshots=bool(volume and volume.snapshots), favoured=result.favoured)
         with Path(result.evidence, "plan.jsonl").open("a") as file:
             file.write(json.dumps(asdict(drawn), default=str) + "\n")
         for tell in (say, scene.log):
@@ -159,14 +170,14 @@ def _play(scene: Scene, result: JudgeResult, first: int, minutes: float, say: Lo
             return
 
 
-def _keep_evidence(scene: Scene, folder: Path) -> None:
+def _keep_evidence(scene: Scene, directory: Path) -> None:
     for disk in scene.disks:
         if scene.watch.state(disk):
-            (folder / f"{disk.name}.img").write_bytes(disk.read())
+            (directory / f"{disk.name}.img").write_bytes(disk.read())
 
     def keep_state(node: Host) -> None:
         with suppress(LabError):
             state = node.sh("timeout 30 hactl status; cat /proc/mdstat; dmsetup table", timeout_s=45, check=False)
-            (folder / f"{node.name}-state.txt").write_text(state + "\n")
+            (directory / f"{node.name}-state.txt").write_text(state + "\n")
 
     in_parallel(keep_state, scene.lab.with_role(HostRole.NODE))

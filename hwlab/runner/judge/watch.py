@@ -31,7 +31,7 @@ _SHOWN = 5
 
 
 class Watch:
-    """It has no thread of its own. Whoever waits for something calls `poll`."""
+    """It has no thread of its own. Every wait calls `poll`."""
 
     def __init__(self, disks: Sequence[Disk], load: Load, log: LogFunction) -> None:
         self.unreadable: list[Damage] = []

@@ -11,6 +11,11 @@ def test_a_round_depends_only_on_its_seed_and_its_number():
     assert len({str(each) for each in ROUNDS[:40]}) > 35
 
 
+def test_a_favoured_fault_is_frequent_and_excludes_no_other():
+    kinds = [draw(1, number, snapshots=False, favoured=["hang"]).faults[0].kind for number in range(2000)]
+    assert max(Kind, key=kinds.count) is Kind.HANG and set(kinds) == set(Kind)
+
+
 def test_every_kind_of_fault_meets_every_activity():
     met = {(each.activity, fault.kind) for each in ROUNDS for fault in each.faults}
     assert met == {(activity, kind) for activity in Activity for kind in Kind}
