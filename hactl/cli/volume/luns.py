@@ -18,7 +18,7 @@ from hactl.cli.client import Exit, fail
 from hactl.cli.disks.local import ANY_DISK, NodeDisk, disk_of
 from hactl.cli.disks.orders import WantedChange, await_the_rest, checked_luns, order_the_rest
 from hactl.cli.disks.replacement import reuses_disk
-from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, yes_option
+from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, warn, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.plan import Plan, agree_with_move, backups, force_option, plan_option, stall_of_move
 from hactl.cli.volume.recover import cancel_unserved, replace_lost
@@ -126,6 +126,8 @@ def volume_replace_lun(
     elif not change.carry_out(agree, planning=planning):
         unchanged(f"volume {name} already uses {new}, and does not use {old}")
     click.echo(f"volume {name} now uses {new} in place of {old}")
+    if set(look(name)[1].mirror.values()) - {MemberState.COMPLETE, MemberState.WITNESS}:  # The old leg had failed.
+        warn(f"volume {name} is not mirrored again yet; `hactl status` shows the copy, or what it waits for")
 
 
 @click.command("test-luns", hidden=True)

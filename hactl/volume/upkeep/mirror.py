@@ -44,7 +44,7 @@ class KeeperLoops:
         with self._watch:
             await asyncio.gather(
                 self._repeat("guarding", self._guard, self._guard_due, lambda: 1),
-                self._repeat("repairing", self._resync, self._repair_due, self._guards_per_repair),
+                self._repeat("copying or comparing", self._resync, self._repair_due, self._guards_per_repair),
             )
 
     def _guards_per_repair(self) -> int:

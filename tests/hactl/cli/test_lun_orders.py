@@ -9,7 +9,7 @@ from hactl.cli.volume import luns, mirror
 from hactl.protocol.changes import LunEdit, LunLayout
 from hactl.protocol.luns import ChangeProgress, ChangeStorage, CheckedLuns, CheckLuns
 from tests.hactl.cli.examples import run
-from tests.hactl.cli.test_volume import answer
+from tests.hactl.cli.test_volume import STATE, VOLUME, answer
 
 GROW = ("volume", "grow", "v1", "/dev/b")
 
@@ -52,6 +52,14 @@ def test_the_luns_at_the_end_of_the_order_decide_the_result(hactld, end, code, t
     result = run(*GROW)
     assert result.exit_code == code and text in result.output, result.output
     assert hactld.stored == [ChangeStorage(volume="v1", joins=("b",), before=("a",))]
+
+
+@pytest.mark.parametrize("state", ["complete", "copying", "blank, unreachable"])
+def test_a_replacement_warns_if_it_ends_before_the_new_leg_is_complete(hactld, daemon, state):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": {"a": "complete", "b": state, "w": "witness"}}]})
+    hactld.layout, hactld.end = LunLayout(wwids=("a", "c", "w")), ChangeProgress(after=("a", "b", "w"))
+    result = run("volume", "replace-lun", "v1", "c", "/dev/b")
+    assert result.exit_code == 0 and ("not mirrored" in result.output) == (state != "complete")
 
 
 def test_a_repeated_command_follows_the_pending_order(hactld):
