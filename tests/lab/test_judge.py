@@ -10,8 +10,8 @@ from hwlab.runner.series import DrillExit, say
 from tests.lab.labs import fresh_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.independent]
-SHORT_SEED = 3803
-"""In its first round, a replacement meets a bad sector and a power loss of both servers."""
+SHORT_SEED = 2390
+"""In its first round, the only complete leg is remote, loses its connection, and gets a bad sector during the copy."""
 COPIES_PER_HOUR = 30
 
 

@@ -79,7 +79,7 @@ FAVOURABLE = sorted({*Activity, *Kind, *Aim})
 _FAVOUR = 10
 
 _ACTIVITIES = {
-    Activity.CATCH_UP: 8, Activity.FULL_COPY: 5, Activity.REPLACEMENT: 3, Activity.COMPARISON: 2, Activity.GROWTH: 2,
+    Activity.CATCH_UP: 20, Activity.FULL_COPY: 4, Activity.REPLACEMENT: 3, Activity.COMPARISON: 2, Activity.GROWTH: 2,
 }  # fmt: skip
 _OUTAGES = {Kind.FAIL: 6, Kind.HANG: 2, Kind.CUT: 1, Kind.KILL_HOST: 1}
 _BRIEF = {Kind.RESET: 3, Kind.CUT: 4, Kind.HANG: 1, Kind.KILL_DAEMON: 1}
@@ -188,7 +188,7 @@ def draw(seed: int, number: int, *, snapshots: bool, favoured: Collection[str] =
         background=background,
         background_stays=rng.happens(0.5, [Kind.DELAY]),
         # The manual promises nothing for a backup from the last 10 s.
-        backup_age_s=rng.choice((15, 45, 45)) if restores else 0,
+        backup_age_s=(45 if rng.happens(0.5, RESTORES) else 15) if restores else 0,
         # After a restore, many writes would mark the chunks that the restore has changed, and so repair them.
         writes=(_cold_span(rng), _cold_span(rng)[: 3 if activity is Activity.FULL_COPY else None]),
         outage=outage,

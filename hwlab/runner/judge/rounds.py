@@ -56,7 +56,8 @@ class RoundPlayer:
         plan, scene = self._plan, self._scene
         self._prepare()
         end_background = self._inject(plan.background) if plan.background else None
-        self._back_up()
+        if plan.backup_age_s:
+            self._back_up()
         if plan.outage:
             end_outage = self._suffer_outage(plan.outage)
             if end_background and not plan.background_stays:
@@ -103,10 +104,9 @@ class RoundPlayer:
 
     def _back_up(self) -> None:
         plan, scene = self._plan, self._scene
-        if plan.backup_age_s:
-            # The bitmap in a backup marks the recent writes, and a copy of those chunks would hide the restore.
-            scene.wait(BITMAP_S if plan.backup_age_s > BITMAP_S else 0)
-            self._injector.backups = {disk: disk.back_up() for disk in self._watch.having(COMPLETE)}
+        # The bitmap in a backup marks the recent writes, and a copy of those chunks would hide the restore.
+        scene.wait(BITMAP_S if plan.backup_age_s > BITMAP_S else 0)
+        self._injector.backups = {disk: disk.back_up() for disk in self._watch.having(COMPLETE)}
         scene.load.order("write", plan.writes[0])
         scene.wait(DROP_S, scene.load.is_idle)
         scene.wait(plan.backup_age_s)
