@@ -28,6 +28,8 @@ from hwlab.runner.judge.watch import Watch
 from hwlab.runner.series import DrillExit
 
 FILL_S = 300.0
+MINUTES_PER_COPY = 2
+"""A run that has fewer copies when its time is over continues until it has them, so a slow machine tests as much."""
 _COLD_UNIT = "hwlab-cold.service"
 _COLD_SERVICE = b"""[Unit]
 Description=Lab node: drop the page cache, so that the reads of clients reach the disks
@@ -166,7 +168,7 @@ def _play(scene: Scene, result: JudgeResult, first: int, minutes: float, say: Lo
                 raise Violation(Rule.KERNEL, f"{host.name}: {failure}")
         result.rounds += 1
         result.activities[drawn.activity] += 1
-        if result.minutes >= minutes:
+        if result.minutes >= minutes and scene.watch.copies >= minutes // MINUTES_PER_COPY:
             return
 
 
