@@ -126,7 +126,7 @@ def volume_replace_lun(
     elif not change.carry_out(agree, planning=planning):
         unchanged(f"volume {name} already uses {new}, and does not use {old}")
     click.echo(f"volume {name} now uses {new} in place of {old}")
-    if set(look(name)[1].mirror.values()) - {MemberState.COMPLETE, MemberState.WITNESS}:  # The old leg had failed.
+    if not all(leg.startswith((MemberState.COMPLETE, MemberState.WITNESS)) for leg in look(name)[1].mirror.values()):
         warn(f"volume {name} is not mirrored again yet; `hactl status` shows the copy, or what it waits for")
 
 

@@ -56,7 +56,8 @@ def test_the_luns_at_the_end_of_the_order_decide_the_result(hactld, end, code, t
 
 @pytest.mark.parametrize("state", ["complete", "copying", "blank, unreachable"])
 def test_a_replacement_warns_if_it_ends_before_the_new_leg_is_complete(hactld, daemon, state):
-    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": {"a": "complete", "b": state, "w": "witness"}}]})
+    legs = {"a": "complete", "b": state, "w": "witness, unreachable"}
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": legs}]})
     hactld.layout, hactld.end = LunLayout(wwids=("a", "c", "w")), ChangeProgress(after=("a", "b", "w"))
     result = run("volume", "replace-lun", "v1", "c", "/dev/b")
     assert result.exit_code == 0 and ("not mirrored" in result.output) == (state != "complete")
