@@ -14,10 +14,10 @@ from hwlab.image.package import ensure_commit, ensure_package
 BUILDS = {"0.4.0": ensure_commit("0003a1ad"), "This build": ensure_package}
 KERNELS = {"n1": "6.1", "n2": "7.2"}
 """The primary's kernel matters, because 0.4.0 reads the source twice only on Linux 7."""
-SPEED = "MB/s"
+SPEED, COPY_PAUSE = "MB/s", "pause during the copy, ms"
 VOLUME, DISKS, DISK_BYTES = "v1", ("/dev/ubdb", "/dev/ubdc"), 1 << 30
 _UNLIMITED_MB_S = "1000"
-_LEG_CHANGE = re.compile(r"^\[ *([\d.]+)\].* is (copying|complete)$", re.MULTILINE)
+_LEG_CHANGE = re.compile(r"^([\d.]+) .* is (copying|complete)$", re.MULTILINE)
 
 
 def measure(measurement: Measurement) -> None:
@@ -41,11 +41,15 @@ def _copy(measurement: Measurement, cluster: BenchCluster, row: str, server: str
     replace = partial(cluster.hactl, "volume", "replace-lun", VOLUME, disk.partition(":")[0], disk, "--force")
     with cluster.loaded([VOLUME]) as feed:
         run = events.observe(feed, partial(replace, on=cluster.nodes[-1]))
-    changes = _LEG_CHANGE.findall(primary.sh("journalctl -t hactld -o short-monotonic -n 200 --no-pager"))[-2:]
-    if [state for _, state in changes] != ["copying", "complete"]:
-        raise LabError(f"the journal of {server} shows no finished copy")
+        changes = _LEG_CHANGE.findall(primary.sh("journalctl -t hactld -o short-unix -n 200 --no-pager"))[-2:]
+        if [state for _, state in changes] != ["copying", "complete"]:
+            raise LabError(f"the journal of {server} shows no finished copy")
+        began_s, ended_s = (float(unix_s) for unix_s, _ in changes)
+        during = events.ask(feed, f"between {began_s} {ended_s}", "between")
     events.record(measurement, row, run)
-    measurement.add(row, SPEED, DISK_BYTES / 1e6 / (float(changes[1][0]) - float(changes[0][0])))
+    if not run["problems"]:
+        measurement.add(row, SPEED, DISK_BYTES / 1e6 / (ended_s - began_s))
+        measurement.add(row, COPY_PAUSE, *during["pauses_ms"])
 
 
 def _row(build: str, primary: str) -> str:
@@ -53,10 +57,11 @@ def _row(build: str, primary: str) -> str:
 
 
 def table(record: BenchRecord) -> list[str]:
-    lines = ["| Full copy | Speed, MB/s | Ratio | Longest client pause, ms | Valid runs |", "|---|---|---|---|---|"]
+    head = "| Full copy | Speed, MB/s | Ratio | Pause during the copy, ms | Pause during the command, ms | Valid runs |"
+    lines = [head, "|---|---|---|---|---|---|"]
     for primary in KERNELS:
         for row in (rows := [_row(build, primary) for build in BUILDS]):
             speeds, before = record.of(row, SPEED), record.of(rows[0], SPEED)
-            cells = (row, spread(speeds), ratio(speeds, before))
+            cells = (row, spread(speeds), ratio(speeds, before), spread(record.of(row, COPY_PAUSE)))
             lines.append(f"| {' | '.join(cells)} | {spread(record.of(row))} | {record.valid_runs(row)} |")
     return lines
