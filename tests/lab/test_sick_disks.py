@@ -180,7 +180,7 @@ def test_a_leg_that_was_changed_while_it_was_away_is_named_avoided_and_overwritt
     [command] = re.findall(r"`(hactl volume retry-leg .*?)`", shown)
     third.sh(f"{command} --yes", timeout_s=90)
     assert_legs_equal(lab)
-    assert not volume(lab)["problems"]
+    wait_until(lambda: not volume(lab)["problems"], "the report of the restart to end", every_s=1)
     assert backup.sh(f"dd if=/dev/ubdb bs=4k skip={sector // 8} count=1 iflag=direct") == "x" * 4096
 
 
