@@ -23,7 +23,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
-from hactl._imports import defer_initialization
+from fs._imports import defer_initialization
 
 if __name__ == "__main__":
     defer_initialization("pyroute2")
