@@ -23,7 +23,7 @@ from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.plan import Plan, agree_with_move, backups, force_option, plan_option, stall_of_move
 from hactl.cli.volume.recover import cancel_unserved, replace_lost
 from hactl.config.settings import load
-from hactl.errors import RefusalCode, RequestRefused
+from hactl.errors import HaError, RefusalCode, RequestRefused
 from hactl.protocol.changes import CancelChange, Cancelled, Grow, Grown
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
@@ -126,7 +126,18 @@ def volume_replace_lun(
     elif not change.carry_out(agree, planning=planning):
         unchanged(f"volume {name} already uses {new}, and does not use {old}")
     click.echo(f"volume {name} now uses {new} in place of {old}")
-    if not all(leg.startswith((MemberState.COMPLETE, MemberState.WITNESS)) for leg in look(name)[1].mirror.values()):
+    if volume.mirror:
+        _warn_unless_mirrored(name)
+
+
+def _warn_unless_mirrored(name: str) -> None:
+    """The replacement has succeeded, so a status that cannot be read must not change the exit code."""
+    try:
+        states = look(name)[1].mirror.values()
+    except HaError as error:
+        warn(f"check with `hactl status` that volume {name} is mirrored again: {error}")
+        return
+    if not all(state.startswith((MemberState.COMPLETE, MemberState.WITNESS)) for state in states):
         warn(f"volume {name} is not mirrored again yet; `hactl status` shows the copy, or what it waits for")
 
 

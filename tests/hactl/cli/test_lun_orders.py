@@ -63,6 +63,15 @@ def test_a_replacement_warns_if_it_ends_before_the_new_leg_is_complete(hactld, d
     assert result.exit_code == 0 and ("not mirrored" in result.output) == (state != "complete")
 
 
+def test_a_finished_replacement_succeeds_although_the_status_is_then_unavailable(hactld, daemon, monkeypatch):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": {"a": "complete", "c": "complete", "w": "witness"}}]})
+    hactld.layout = LunLayout(wwids=("a", "c", "w"))
+    refusal = {"ok": False, "error": "hactld is starting", "kind": "RequestRefused"}
+    monkeypatch.setattr(orders, "follow", lambda *_: daemon.update(status=refusal))
+    result = run("volume", "replace-lun", "v1", "c", "/dev/b")
+    assert result.exit_code == 0 and "check with `hactl status`" in result.output
+
+
 def test_a_repeated_command_follows_the_pending_order(hactld):
     hactld.progress = [ChangeProgress(edit=LunEdit(joins=("b",)), step="copying"), ChangeProgress(after=("a", "b"))]
     assert run(*GROW).exit_code == 0 and not hactld.stored
