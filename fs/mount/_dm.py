@@ -70,8 +70,8 @@ def create(name: str, *targets: tuple[int, str], uuid: str = "", read_only: bool
         raise
 
 
-def load(name: str, *targets: tuple[int, str], read_only: bool = False) -> str:
-    """Replaces the table, and resumes the device."""
+def load(name: str, *targets: tuple[int, str], read_only: bool = False, freeze: bool = True) -> str:
+    """Replaces the table, and resumes the device. `freeze` first makes its file system write all of its cache."""
     start, packed = 0, []
     for sectors, table in targets:
         kind, _, arguments = table.encode().partition(b" ")
@@ -79,7 +79,7 @@ def load(name: str, *targets: tuple[int, str], read_only: bool = False) -> str:
         packed.append(_TARGET.pack(start, sectors, 0, _TARGET.size + len(arguments), kind) + arguments)
         start += sectors
     _call(_LOAD, name, _READ_ONLY if read_only else 0, packed)
-    return _path(_call(_SUSPEND, name))
+    return _path(_call(_SUSPEND, name, 0 if freeze else _SKIP_LOCKFS))
 
 
 def suspend(name: str, *, freeze: bool = False) -> None:

@@ -63,11 +63,12 @@ class Shield:
         remove_mapped(self._name)
 
     def _route_writes(self, shield: str | None) -> None:
+        """Clients wait only for the requests in flight. A freeze would make them wait for the whole page cache."""
         array, start = self._array, 0
         for name in (f"{array.name}-records", f"{array.name}-data"):
             _, sectors, _ = _dm.status(name) or ("", 0, "")
             table = f"delay {array.device} {start} 0 {shield} {start} 0" if shield else f"linear {array.device} {start}"
-            _dm.load(name, (sectors, table))
+            _dm.load(name, (sectors, table), freeze=False)
             start += sectors
 
     @property
