@@ -491,6 +491,25 @@ def kept_marks(folder):
         rig.close()
 
 
+def dirty_pages(folder):
+    """The file system has 16 MiB in its cache. Returns how many of them are written when a copy begins and ends."""
+    rig, point = Rig(folder, 64 * MIB, 64 * MIB), folder / "mounted"
+    try:
+        rig.assemble("a")
+        output("mkfs.ext4", "-q", "-E", "lazy_itable_init=0", rig.device.data)
+        output("mount", "--mkdir", rig.device.data, str(point))
+        try:
+            before = rig.written_sectors("a")
+            (point / "file").write_bytes(bytes(16 * MIB))
+            rig.device.shield.insert()
+            rig.device.shield.withdraw()
+            return {"written_mib": (rig.written_sectors("a") - before) >> 11}
+        finally:
+            output("umount", str(point))
+    finally:
+        rig.close()
+
+
 def compared(folder):
     """The legs differ in one block, and each has a bad sector that a write heals."""
     rig, start = Rig(folder, 16 * MIB, 16 * MIB), DATA_AT - RECORDS_AT
@@ -547,7 +566,7 @@ def announced(folder):
 
 SCENARIOS = (
     announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, skipped_range, wrong_copy,
-    bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first,
+    bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first, dirty_pages,
 )  # fmt: skip
 
 if __name__ == "__main__":

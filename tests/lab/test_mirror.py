@@ -221,6 +221,11 @@ def test_a_mirror_that_outgrows_its_bitmap_still_knows_what_a_leg_missed(lab: La
 
 
 @long
+def test_a_copy_does_not_make_clients_wait_for_the_page_cache(lab):
+    assert drive(lab, "dirty_pages") == {"written_mib": 0}
+
+
+@long
 def test_a_growth_can_be_killed_at_every_step(lab: Lab) -> None:
     seen = drive(lab, "killed")
     assert seen["kills"] > 20 and seen["missing"] == 0
