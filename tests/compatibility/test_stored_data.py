@@ -42,6 +42,7 @@ STORED = Path(__file__).parent / "stored"
 FIRST, SECOND, THIRD, FOURTH = (STORED / release for release in ("e040837", "8e4190b", "0.2.0", "0.3.0"))
 LOCAL_WWID = "naa.60014054ac710ac19c0ad692afbdb511"
 LABELS = sorted(STORED.glob("*/label-*.bin"))
+UNVERIFIED = [path for path in LABELS if path.parent in (FIRST, SECOND, THIRD, FOURTH, STORED / "0.4.0")]
 
 
 @pytest.mark.parametrize("path", LABELS, ids=lambda path: path.stem)
@@ -53,7 +54,7 @@ def test_a_label_has_every_field_that_was_written(path):
     assert label.decode(label.encode(read)) == read
 
 
-@pytest.mark.parametrize("path", LABELS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", UNVERIFIED, ids=lambda path: path.stem)
 def test_a_mirror_of_a_release_that_did_not_verify_its_copies_is_due_for_a_comparison(path):
     assert label.decode(path.read_bytes()).annex.compare_from == 1
 
