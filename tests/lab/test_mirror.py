@@ -82,6 +82,10 @@ def read_mib(lab: Lab, node: Host, name: str) -> int:
     return int(node.sh(f"cat {sysfs(lab, name)}/stat").split()[2]) >> 11
 
 
+def written_mib(lab, node, name):
+    return int(node.sh(f"cat {sysfs(lab, name)}/stat").split()[6]) >> 11
+
+
 def assert_legs_equal(lab: Lab) -> None:
     serve(lab, print)
     node = server(lab)
@@ -161,12 +165,12 @@ def test_a_minute_of_writes_is_caught_up_without_a_full_copy(lab: Lab) -> None:
     writer = WritingClient(client)
     client.sh("for n in $(seq 60); do head -c 500K /dev/urandom >>/mnt/v1/minute; sleep 1; done", timeout_s=120)
     writer.end()
-    writer, before = WritingClient(client), read_mib(lab, node, "b")
+    writer, before = WritingClient(client), written_mib(lab, node, "a")
     inject("power-on", lab.hosts["sana"])
     await_leg(lab, "a", "complete")
     writer.end()
     print(node.sh("journalctl -t hactld -o short-precise | grep mirror: | tail -n 2"))
-    print("copied", copied := read_mib(lab, node, "b") - before, "MiB")
+    print("copied", copied := written_mib(lab, node, "a") - before, "MiB")
     assert 29 <= copied < 128
     assert_legs_equal(lab)
 
