@@ -16,6 +16,7 @@ from tests.lab.test_local_disks import assert_legs_equal, await_writes, volume
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 DEFAULT_KERNEL = "7.2"
 DATA_SECTOR = 8192
+CHUNK_SECTORS = 8192
 MARKED = "/srv/v1/export/marked"
 FLOOD = "while :; do dd if=/dev/zero of=/srv/v1/flood bs=1M count=160 conv=notrunc,fsync; done"
 PREEMPT_BESIDE_READS = """
@@ -70,6 +71,15 @@ def write_marked_file(primary):
     primary.sh(f"tr '\\0' x </dev/zero | head -c 1M >{MARKED} && sync {MARKED}", timeout_s=60)
     first = primary.sh(f"filefrag -e -b512 {MARKED} | grep '^ *0:'").split(":")[2].partition("..")[0]
     return DATA_SECTOR + int(first) // 8 * 8 + 8
+
+
+def write_marked_chunk(primary):
+    """Returns a sector whose chunk of the bitmap holds only this file, so that no later write of metadata marks it."""
+    primary.sh(f"tr '\\0' x </dev/zero | head -c 32M >{MARKED} && sync {MARKED}", timeout_s=120)
+    extents = re.findall(r"(\d+)\.\. *\d+: +(\d+):", primary.sh(f"filefrag -e -b512 {MARKED}"))
+    length, first = max((int(length), int(first)) for first, length in extents)
+    assert length >= 2 * CHUNK_SECTORS
+    return DATA_SECTOR + (first + length // 2) // 8 * 8
 
 
 def spoil(node, sector, *, heals):
@@ -132,13 +142,16 @@ def test_a_copy_gets_past_an_unreadable_sector(lab, used, heals):
 
 
 def test_a_slow_disk_is_fenced_while_this_node_reads_it(lab):
-    """LIO deadlocks the session if a PREEMPT AND ABORT meets one of these reads."""
+    """LIO deadlocks the session if a PREEMPT AND ABORT meets one of these reads. The script takes the place of hactld,
+    which would add its own reads, and would take the script's key for that of a cloned node."""
     primary, backup = servers(lab)
     [wwid] = [wwid for wwid, host in volume(lab)["hosts"].items() if host == primary.name]
     primary.sh("hactl volume stop v1", timeout_s=90)
+    backup.sh("systemctl stop hactld", timeout_s=60)
     inject("slow-disk", primary)
     backup.sh('PYTHONPATH=/usr/lib/hactl python3 -c "$1" "$2"', PREEMPT_BESIDE_READS, wwid, timeout_s=60)
     inject("mend-disk", primary)
+    backup.sh("systemctl start hactld", timeout_s=60)
     primary.sh("hactl volume start v1", timeout_s=90)
     assert_legs_equal(lab)
 
@@ -163,25 +176,28 @@ def test_a_comparison_repairs_a_sector_from_the_other_leg(lab):
 
 def test_a_leg_that_was_changed_while_it_was_away_is_named_avoided_and_overwritten(lab):
     (primary, backup), third = servers(lab), lab.hosts["n3"]
-    sector = write_marked_file(primary)
+    sector = write_marked_chunk(primary)
+    read_sector = f"dd if=/dev/ubdb bs=4k skip={sector // 8} count=1 iflag=direct"
     primary.sh("hactl volume compare v1", timeout_s=120)
     time.sleep(3 * CLEAR_S)  # md clears the marks of that file.
     inject("hang-disk", backup)
     wait_until(lambda: state_of(lab, backup).startswith("stale"), "the leg to be dropped", every_s=1)
     backup.sh(f"dd if=/dev/zero of=/dev/ubdb bs=4k seek={sector // 8} count=1 oflag=direct")
     inject("mend-disk", backup)
+    wait_until(lambda: state_of(lab, backup) == "complete", "the leg to return", 300, every_s=1)
+    assert backup.sh(read_sector) == "\0" * 4096, "the copy covered the sector, so the legs do not differ"
     wait_until(lambda: "/export/marked" in str(volume(lab)["problems"]), "the status to name the file", 180, every_s=1)
     print(shown := third.sh("hactl status"))
     assert re.search(f"leg {backup.name}:/dev/sd. is suspect, because it was away", shown)
     assert "hactl doctor" not in shown
     primary.sh("hactl volume move v1", timeout_s=90)
     wait_until(lambda: "/export/marked" in str(volume(lab)["problems"]), "the next primary to name it", every_s=1)
-    assert backup.sh(f"dd if={MARKED} bs=4k iflag=direct | tr -d x") == ""
+    assert backup.sh(f"dd if={MARKED} bs=1M iflag=direct | tr -d x", timeout_s=60) == ""
     [command] = re.findall(r"`(hactl volume retry-leg .*?)`", shown)
     third.sh(f"{command} --yes", timeout_s=90)
     assert_legs_equal(lab)
     wait_until(lambda: not volume(lab)["problems"], "the report of the restart to end", every_s=1)
-    assert backup.sh(f"dd if=/dev/ubdb bs=4k skip={sector // 8} count=1 iflag=direct") == "x" * 4096
+    assert backup.sh(read_sector) == "x" * 4096
 
 
 def test_a_client_reads_on_while_the_link_to_the_only_complete_leg_is_cut(lab):
