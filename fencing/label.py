@@ -37,7 +37,7 @@ LABEL_BYTES_MAX = 16384
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
-FORMAT = 11
+FORMAT = 12
 
 # magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
@@ -80,9 +80,12 @@ SINCE = {
     "thin": 11,
     "snapshot_schedule": 11,
     "snapshot_orders": 11,
+    "protect_days": 12,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
+UNPROTECTED = -1
+"""The `protect_days` of a volume that a release without protected snapshots may still serve. It acts as 0."""
 RESTORED = 2**64 - 1
 """The `round` of a LUN that is known to have older data than the others."""
 THREADS = 8
@@ -120,7 +123,8 @@ class VolumeSettings:
     `threads` is the minimum size of its nfsd thread pool. Empty `nfs_versions` means 4.1 and 4.2.
     `interfaces` may carry the floating IP, each written as NAME or NODE=NAME; empty means any. With `keep_dormancy`,
     idle clients become dormant despite the export option `insecure`. A `thin` volume has the snapshot layer
-    (`fs/mount/thin/`), or gets it from its next primary.
+    (`fs/mount/thin/`), or gets it from its next primary. Its snapshots are not removed for lack of space until they are
+    `protect_days` old.
     """
 
     cluster_name: str
@@ -143,6 +147,7 @@ class VolumeSettings:
     keep_dormancy: bool = False
     thin: bool = False
     snapshot_schedule: str = ""
+    protect_days: int = UNPROTECTED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

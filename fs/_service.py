@@ -41,6 +41,7 @@ class VolumeService:
         self.address = FloatingAddress(spec, self.namespace, self._background)
         self.file_system = FileSystem(spec, RUN / spec.name)
         self.nfs = NfsServer(spec, self.file_system, self._background)
+        self.file_system.layer.on_refusal(self.nfs.exports.refuse_writes)
         self.units = Units(spec.name)
         self.legacy_records = LegacyImport(self.file_system, self.nfs, self.address)
         self._inspector = Inspector(spec, self.file_system, self.nfs, self.address)

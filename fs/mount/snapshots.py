@@ -29,6 +29,13 @@ class Snapshot:
     name: str
     size_bytes: int
     used_percent: float | None
+    scheduled: bool = False
+    discarded: bool = False
+    """It has the contents that a restore replaced."""
+    holds: tuple[str, ...] = ()
+    protected: tuple[str, ...] = ()
+    """The reasons why it is not removed for lack of space."""
+    frees_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -232,6 +232,8 @@ class VolumeReport(PlacementReport):
     """When the newest snapshot was made that is of use; 0 = none, or another node serves the volume."""
     snapshot_schedule: str | None = None
     """It is None unless the volume has the snapshot layer."""
+    protect_days: int | None = None
+    """It is None until it has been set."""
     pool: PoolReport | None = None
     backups: dict[str, int] | None = None
     """When each backup job last succeeded."""
@@ -494,6 +496,8 @@ class SnapshotRequest(FromAnyRelease):
     verb: str
     name: str = ""
     keep: int = 0
+    tag: str = ""
+    spare: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -645,6 +649,7 @@ _OPTIONAL = frozenset(
         "ordered",
         "link_test",
         "snapshot_schedule",
+        "protect_days",
         "pool",
         "backups",
     }

@@ -124,6 +124,11 @@ class SnapshotRow(Payload):
     size_bytes: int
     used_percent: float | None
     mounted: bool
+    scheduled: bool = False
+    discarded: bool = False
+    holds: tuple[str, ...] = ()
+    protected: tuple[str, ...] = ()
+    frees_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,7 +143,8 @@ class SnapshotReply(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManageSnapshots(RootRequest[SnapshotReply]):
-    """`node` is the primary. `verb` is create, remove, mount, unmount or list."""
+    """`node` is the primary. `verb` is create, remove, mount, unmount, hold, release or list. `tag` names a hold. With
+    `spare`, a create removes no protected snapshot."""
 
     VERB = "snapshot"
     node: str
@@ -146,6 +152,8 @@ class ManageSnapshots(RootRequest[SnapshotReply]):
     verb: str
     name: str
     keep: int
+    tag: str = ""
+    spare: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -31,6 +31,9 @@ from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.upkeep import chores
+from hactl.volume.upkeep.snapshot_views import show_snapshots
+from hactl.volume.upkeep.snapshots import trim
+from hactl.volume.upkeep.step import step, thin_snapshots
 
 _log = logging.getLogger(__name__)
 
@@ -204,13 +207,13 @@ async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> me
 
 
 async def _thin_snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> messages.SnapshotResult:
-    if (own := await chores.thin_snapshots(volume)) and request.verb == "create":
-        await chores.trim(volume, own)
+    if (own := await thin_snapshots(volume)) and request.verb == "create":
+        await trim(volume, own)
     new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)
-    result = await chores.step(volume, lambda service: _on_snapshots(request, service.file_system.snapshots, new))
+    result = await step(volume, lambda service: _on_snapshots(request, service.file_system.snapshots, new))
     if own and request.verb in ("create", "remove"):
         with suppress(RequestRefused, FsError, OSError):  # The change is durable, and the upkeep tries this again.
-            await chores.show_snapshots(volume, own)
+            await show_snapshots(volume, own)
     return result
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from pathlib import Path
 
 from fs.errors import FsError
@@ -31,6 +32,10 @@ class NoLayer:
 
     def continue_io(self) -> None:
         """Releases the I/O that waits for an earlier hactld."""
+
+    def on_refusal(self, refuse_writes: Callable[[bool], None]) -> None:
+        """Any thread will call the function, to say whether the writes of clients must be refused."""
+        self._refuse_writes = refuse_writes
 
     def has_failed(self) -> bool:
         """No disk I/O. Any thread."""

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import errno
-import os
 import struct
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 from fs.errors import NotPossible, Tolerated
-from fs.kernel import _device, _libc, mountinfo
+from fs.kernel import _device
 from fs.model import VolumeSpec
 from fs.mount._mount import SRV
 from fs.mount._quotas import STEP_S
-from fs.mount._snapshots import Snapshots
 from fs.mount.snapshots import PoolUsage, Snapshot, made_unix_s
-from fs.mount.thin._pool import ACTIVE, ThinPool
+from fs.mount.thin._mounts import MountedSnapshots
 from fs.mount.thin.catalog import PoolState
 from fs.mount.thin.schedule import SnapshotSchedule
 from fs.stack import Stack
@@ -24,29 +22,14 @@ from fs.stack import Stack
 _FITRIM, _TRIM_BYTES = 0xC0185879, 1 << 30
 
 
-class ThinSnapshots(Snapshots):
-    """Each snapshot is mounted below the volume's run directory, and bound from there. `flush` leaves a freeze little
-    to write."""
+class ThinSnapshots(MountedSnapshots):
+    """`flush` leaves a freeze little to write."""
 
     def __init__(self, spec: VolumeSpec, stack: Stack, run: Path, flush: Callable[[], None]) -> None:
-        super().__init__(spec, stack)
-        self.obstacle = "hactld was interrupted"
-        """Why the volume has not been converted, if it has no pool."""
-        self._home, self._flush = run / "snapshots", flush
-        self._unmountable: dict[str, str] = {}
+        super().__init__(spec, stack, run)
+        self._flush = flush
         self._most_free = 0
         """The most free blocks that the pool has had since the last trim."""
-
-    @property
-    def has_pool(self) -> bool:
-        return self._stack.device in ACTIVE
-
-    @property
-    def _pool(self) -> ThinPool:
-        if (pool := ACTIVE.get(self._stack.device)) is None:
-            retry = f"`hactl volume move {self._spec.name}` tries again"
-            raise NotPossible(self._spec.name, f"it is not converted for snapshots yet: {self.obstacle}", retry)
-        return pool
 
     def listed(self) -> tuple[Snapshot, ...]:
         """All snapshots share the space that the file system does not use."""
@@ -124,58 +107,6 @@ class ThinSnapshots(Snapshots):
                 )
         self._most_free = 0
         return None
-
-    def _mounts(self) -> dict[str, mountinfo.Mount]:
-        prefix = f"{self._home}/"
-        return {mount.path.removeprefix(prefix): mount for mount in _device.mounts() if mount.path.startswith(prefix)}
-
-    def mount_points(self) -> dict[str, Path]:
-        listed = self._pool.catalog.devices if self.has_pool else {}
-        return {name: self._home / name for name in self._mounts() if name in listed}
-
-    def mount_all(self) -> bool:
-        """Returns whether all are mounted. The newest ones come first."""
-        names, mounts, until_s = self._pool.catalog.devices, self._mounts(), time.monotonic() + STEP_S
-        for name in mounts.keys() - names.keys() - {self.mounted()}:
-            self._detach(name)
-        missing = [name for name in names if name not in mounts and name not in self._unmountable]
-        while missing and time.monotonic() < until_s:
-            try:
-                self._mount_inside(name := missing.pop())
-            except OSError as error:
-                self._unmountable[name] = f"snapshot {name} cannot be mounted ({error.strerror}); see the kernel log"
-        return not missing
-
-    def _mount_inside(self, name: str) -> None:
-        if name not in self._mounts():
-            self._home.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (self._home / name).mkdir(exist_ok=True)
-            self._mount_device(self._pool.device_of(name), self._home / name)
-
-    def _mount_at_path(self, name: str) -> None:
-        self._mount_inside(name)
-        _libc.mount(str(self._home / name), str(self.path), "none", _libc.MS_BIND)
-
-    def _device(self, name: str) -> str:
-        return self._mounts()[name].source
-
-    def mounted(self) -> str:
-        found = mountinfo.at(_device.mounts(), str(self.path))
-        return next((name for name, mount in self._mounts().items() if found and mount.device == found.device), "")
-
-    def release(self, within_s: float) -> str:
-        ended = super().release(within_s)
-        for name in os.listdir(self._home) if self._home.exists() else ():
-            self._detach(name)
-        if self.has_pool:
-            self._pool.devices.drop_snapshots()
-        self._unmountable = {}
-        return ended
-
-    def _detach(self, name: str) -> None:
-        with Tolerated(errno.EINVAL):  # Nothing is mounted there.
-            _libc.umount(str(self._home / name), _libc.MNT_DETACH)
-        (self._home / name).rmdir()
 
     def refuse_growth(self, kept_percent: int | None = None) -> None:
         if kept_percent:

@@ -70,6 +70,7 @@ class ExportResponder:
         self._served = ServedExports(table=table, nodes={})
         self._channels: dict[str, int] = {}
         self._names = names
+        self._read_only = False
         self._caches: int | None = None
         """The directory of the caches, for the background thread, which is not in the volume's namespace."""
 
@@ -87,6 +88,16 @@ class ExportResponder:
         missing = (f"{node} is not exported: {why}" for node, why in self._tree.missing.copy().items())
         return next(missing, self._views.trouble if self._views else "")
 
+    def refuse_writes(self, refuse: bool) -> None:
+        """Makes all exports read-only, or ends that. May be called by any thread."""
+        if refuse != self._read_only:
+            self._read_only = refuse
+            if self._caches is not None:
+                self._background.soon(self._flush_replies)
+
+    def _offered(self) -> ServedExports:
+        return replace(self._served, read_only=self._read_only)
+
     def check(self, table: ExportTable) -> None:
         self._tree.check(table, self.table)
 
@@ -97,15 +108,18 @@ class ExportResponder:
             return
         self._served = self._build(self.table)
         self._tree.hand_over(_flush_handles if running else None)
-        if self.table.has_names:
+        if self.table.has_names or self._views:
             self._open_caches()
+        if self.table.has_names:
             self._background.soon(self._look_up_hosts)
         for cache in channel.CACHES:
             self._channels[cache] = os.open(f"{_RPC}/{cache}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         if running:  # Without an open channel, the kernel would deny the clients whose entries are gone.
             flush(channel.CACHES)
-        for cache, line in channel.opening_lines(self._served, peers):
+        for cache, line in channel.opening_lines(offered := self._offered(), peers):
             os.write(self._channels[cache], line)
+        if offered.read_only != self._read_only:  # Its flush may have preceded these entries.
+            flush(channel.CACHES)
         for cache, fd in self._channels.items():
             self._background.watch(fd, partial(self._serve, cache, fd))
 
@@ -141,7 +155,7 @@ class ExportResponder:
         def ask(facts: Facts) -> CacheReply:
             paths = _paths(self._served)
             around = (paths.get(export.path, "") for export in self.table.around(wanted))
-            replies = (channel.export_reply(name, each, self._served, facts) for each in around)
+            replies = (channel.export_reply(name, each, self._offered(), facts) for each in around)
             return next((reply for reply in replies if reply.rule), CacheReply((name, wanted)))
 
         def finish(reply: CacheReply, expiry: int) -> None:
@@ -223,7 +237,7 @@ class ExportResponder:
             self._write(cache, reply.line(expiry))
 
         if request:
-            self._decide(lambda facts: channel.answer(cache, request, self._served, facts), finish)
+            self._decide(lambda facts: channel.answer(cache, request, self._offered(), facts), finish)
 
     def _decide(
         self, ask: Callable[[Facts], CacheReply], finish: Callable[[CacheReply, int], None], *, first: bool = True

@@ -57,6 +57,12 @@ class ServedExports:
     """That of the volume's file system."""
     views: Mapping[str, SnapshotView] = field(default_factory=dict)
     """The mounts below `.snapshots`, by local path."""
+    read_only: bool = False
+    """All writes are refused, whatever the rules allow."""
+
+    @property
+    def flags(self) -> int:
+        return FLAGS[READ_ONLY] if self.read_only else 0
 
     def identity(self, node: str) -> int | bytes:
         """Returns the number or the UUID by which file handles name the node. It is the same on every host."""
@@ -101,7 +107,7 @@ def opening_lines(served: ServedExports, addresses: Iterable[str]) -> list[tuple
     """
     table, hosts, exports = served.table, [], []
     root = table.at("/") if table.plain else None
-    words = {rule: _export_words(rule, served.identity("/")) for rule in root.access} if root else {}
+    words = {rule: _export_words(rule, served.identity("/"), served.flags) for rule in root.access} if root else {}
     for peer in () if table.has_names else dict.fromkeys(addresses):
         address = client_address(peer)
         if address is not None and table.leads_to_export("/", address, no_facts):
@@ -148,7 +154,7 @@ def export_reply(name: str, path: str, served: ServedExports, facts: Facts) -> C
         return CacheReply((name, path))
     export = table.at(node)
     # Without this flag, an NFSv3 client of the enclosing export would stay in that one, and keep its rights.
-    entered = _NOHIDE if table.is_nested(node) else 0
+    entered = (_NOHIDE if table.is_nested(node) else 0) | served.flags
     rule = export.rule_for(address, facts) if export is not None and export.directory is not None else None
     if rule is None and not table.leads_to_export(node, address, facts):
         return CacheReply((name, path))
