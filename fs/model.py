@@ -17,6 +17,7 @@ from fs.stack import Stack
 
 Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 NFS_VERSIONS = ("3", "4.0", "4.1", "4.2")
+PROTECT_DAYS_MAX = 3650
 DEFAULT_VERSIONS = ("4.1", "4.2")
 
 
@@ -69,10 +70,15 @@ class VolumeSpec:
     pool_uuid: str = ""
     """It is set if the snapshot layer lies between `stack` and `device`, which is then a link."""
     snapshot_orders: tuple[str, ...] = ()
+    protect_days: int = 0
 
-    def with_snapshot_layer(self, uuid: str, orders: tuple[str, ...] = ()) -> VolumeSpec:
+    def with_snapshot_layer(
+        self, uuid: str, orders: tuple[str, ...] = (), protect_days: int = PROTECT_DAYS_MAX
+    ) -> VolumeSpec:
+        """A caller that does not know the volume's setting must not remove any snapshot."""
         stack = self.stack or Stack.of("", self.name, "", (self.device,))
-        return replace(self, device=f"/dev/hactl/{uuid}-volume", stack=stack, pool_uuid=uuid, snapshot_orders=orders)
+        layered = replace(self, device=f"/dev/hactl/{uuid}-volume", stack=stack, pool_uuid=uuid)
+        return replace(layered, snapshot_orders=orders, protect_days=protect_days)
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:

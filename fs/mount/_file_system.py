@@ -22,14 +22,14 @@ from fs.mount.mirror._new_legs import both_legs
 from fs.mount.mirror._watch import DeviceWatch
 from fs.mount.thin._devices import PoolDevices, prepare_host
 from fs.mount.thin._layer import NoLayer, ThinLayer
-from fs.mount.thin._offline import checked_layer, new_layer, read_catalog
+from fs.mount.thin._offline import checked_layer, new_layer, read_pool
 from fs.mount.thin._snapshots import ThinSnapshots
 from fs.stack import Stack
 
 __all__ = [
     "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "DeviceWatch", "FileSystem", "MirrorDevice", "Snapshots",
     "ThinSnapshots", "both_legs", "checked_layer", "md_superblock", "new_layer", "own_io", "prepare_host",
-    "read_catalog", "udev_pauses",
+    "read_pool", "udev_pauses",
 ]  # fmt: skip
 
 _GROW_WITHIN_S = 600.0
@@ -49,7 +49,8 @@ class FileSystem(MountPoint):
         self.layer = NoLayer()
         if spec.pool_uuid:
             self.snapshots = ThinSnapshots(spec, self.stack, run_directory, self._empty_journal)
-            self.layer = ThinLayer(self, PoolDevices(spec.name, spec.pool_uuid, self.stack.device), self.snapshots)
+            devices = PoolDevices(spec.name, spec.pool_uuid, self.stack.device)
+            self.layer = ThinLayer(self, devices, self.snapshots, run_directory)
 
     def prepare(self) -> None:
         self.layer.prepare()
@@ -73,7 +74,9 @@ class FileSystem(MountPoint):
         self.count_io()
         notes = self._assembly.assemble(), self.layer.activate()
         enable_io_stats(self.spec.name, [self.spec.device])
-        return "; ".join(filter(None, (*notes, self.mount(expect_clean=expect_clean))))
+        mounted = self.mount(expect_clean=expect_clean)
+        self.layer.limit_writes()
+        return "; ".join(filter(None, (*notes, mounted)))
 
     def damaged(self) -> bool:
         return self.layer.has_failed() or super().damaged()

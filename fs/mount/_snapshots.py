@@ -67,8 +67,9 @@ class Snapshots:
         """Before one is made, so that clients need not wait for that. May take long. Any thread."""
         run(self._spec.name, "sync", "--file-system", str(SRV / self._spec.name), within_s=_FLUSH_WITHIN_S)
 
-    def make(self, name: str, keep: int) -> tuple[str, tuple[str, ...]]:
-        """Removes older ones, so that `keep` are left with this one. Returns its name and theirs."""
+    def make(self, name: str, keep: int, *, spare: bool = False) -> tuple[str, tuple[str, ...]]:
+        """Removes older ones, so that `keep` are left with this one. Returns its name and theirs. `spare` keeps the
+        protected ones, which classic snapshots never are."""
         gone, extents = (group := self.look()).make_room(keep)
         if not extents:
             raise NotPossible(self._spec.name, *_no_space(group, keep))
@@ -83,6 +84,9 @@ class Snapshots:
             raise self._unknown(name)
         self._remove((name,))
         return len(names) - 1
+
+    def hold(self, name: str, tag: str, *, held: bool) -> None:
+        raise NotPossible(self._spec.name, "a hold needs the snapshot layer", "see docs/manual/snapshots.md")
 
     def _remove(self, names: tuple[str, ...]) -> None:
         if (mounted := self.mounted()) in names:

@@ -46,6 +46,11 @@ class PoolUsage:
     used_bytes: int
     free_bytes: int
     evicted_unix_s: int | None
+    protected: int = 0
+    metadata_percent: int | None = None
+    refuses_writes: bool = False
+    warning: str = ""
+    """Says that the space will soon run out, and what to do."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -143,10 +143,15 @@ def _snapshots(volumes: Sequence[VolumeStatus]) -> Iterator[Metric]:
     yield _by_volume("hactl_volume_snapshots", "Number of snapshots in the snapshot layer", pools, lambda p: p.count)
     text = "Space that only the volume's snapshots use"
     yield _by_volume("hactl_volume_snapshot_used_bytes", text, pools, lambda pool: pool.used_bytes)
-    text = "Space that is left for new data before the oldest snapshots are removed"
+    text = "Space that is left for new data before snapshots are removed or writes fail"
     yield _by_volume("hactl_volume_snapshot_free_bytes", text, pools, lambda pool: pool.free_bytes)
     text = "When a snapshot was last removed for lack of space, in Unix time"
     yield _by_volume("hactl_volume_snapshot_evicted_seconds", text, pools, lambda pool: pool.evicted_unix_s)
+    text = "Share of the snapshot pool's metadata that is in use"
+    known = {name: pool.metadata_percent for name, pool in pools.items() if pool.metadata_percent is not None}
+    yield _by_volume("hactl_volume_snapshot_metadata_ratio", text, known, lambda percent: percent / 100)
+    text = "1 if the volume is read-only because protected snapshots need its space"
+    yield _by_volume("hactl_volume_snapshot_refuses_writes", text, pools, lambda pool: pool.refuses_writes)
     times = [([volume.name, kind], unix_s) for volume in volumes for kind, unix_s in volume.backups.items()]
     text = "When a backup or an off-site copy last succeeded, in Unix time; 0 if it has only failed"
     yield gauges("hactl_volume_backup_success_seconds", text, ["volume", "kind"], times)

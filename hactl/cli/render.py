@@ -59,6 +59,8 @@ def status(state: ClusterStatus, devices: Mapping[str, str] | None = None, *, ve
     term = f" (term {state.term})" if verbose else ""
     watchdog = f" (watchdog {'off' if state.watchdog is None else 'on'})" if verbose else ""
     risks = [harmless(f"volume {row.name}: {_risk(row)}", keep="") for row in state.volumes if row.risk]
+    pools = ((volume.name, volume.snapshots) for volume in state.volumes)
+    warnings = [f"volume {name}: {pool.warning}" for name, pool in pools if pool and pool.warning]
     parts = [
         f"cluster {state.cluster}   leader {plain(state.leader)}{term}   "
         f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me}{watchdog}",
@@ -69,7 +71,9 @@ def status(state: ClusterStatus, devices: Mapping[str, str] | None = None, *, ve
         nodes(state, brief=not verbose),
         *([witness(state.witness)] if state.witness else []),
         *(["\n  ".join(["Accepted risks:", *risks])] if risks else []),
-        "\n  ".join(["Wrong:", *(harmless(line, keep="") for line in lines)]) if lines else "Nothing is wrong.",
+        *(["\n  ".join(["Warnings:", *(harmless(line, keep="") for line in warnings)])] if warnings else []),
+        *(["\n  ".join(["Wrong:", *(harmless(line, keep="") for line in lines)])] if lines else []),
+        *([] if lines or warnings else ["Nothing is wrong."]),
     ]
     return "\n\n".join(parts)
 
@@ -86,6 +90,8 @@ def snapshot_summary(volume: VolumeStatus) -> str:
     they_use = "1 snapshot uses" if pool.count == 1 else f"{pool.count} snapshots use"
     parts = (
         f"{they_use} {pool.used_bytes / 2**30:.2f} GiB, and {pool.free_bytes / 2**30:.2f} GiB are free",
+        f"{pool.protected} protected" if pool.protected else "",
+        "" if pool.metadata_percent is None else f"the metadata is {pool.metadata_percent} % full",
         "" if volume.snapshot_age_s is None else f"the newest is {timedelta(seconds=volume.snapshot_age_s)} old",
         f"space last ran out on {utc(pool.evicted_unix_s)}" if pool.evicted_unix_s else "",
         "" if volume.snapshot_schedule else "there is no schedule",

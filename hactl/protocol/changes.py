@@ -35,6 +35,7 @@ class ChangeSettings:
     interfaces: tuple[str, ...] | None = None
     keep_dormancy: bool | None = None
     snapshot_schedule: str | None = None
+    protect_days: int | None = None
     replaces: str | None = None
     """The `exports_digest` from which the new `clients` and `exports` were derived. They then take effect at once."""
 
@@ -42,13 +43,14 @@ class ChangeSettings:
         """Returns the settings that change, under their names in the label."""
         names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
         added = ("exports", "nfs_versions", "mount_options", "interfaces", "keep_dormancy", "snapshot_schedule")
-        named = {name: getattr(self, name) for name in (*names, *added)} | {"volume": self.name}
+        named = {name: getattr(self, name) for name in (*names, *added, "protect_days")} | {"volume": self.name}
         return {name: value for name, value in named.items() if value is not None}
 
     @property
     def needs_move(self) -> bool:
         """New `interfaces` must not need one, because the old ones may be the reason why no other node is ready."""
-        return bool(self.settings().keys() - {"nodes", "weight", "wanted", "interfaces", "snapshot_schedule"})
+        at_once = {"nodes", "weight", "wanted", "interfaces", "snapshot_schedule", "protect_days"}
+        return bool(self.settings().keys() - at_once)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -241,6 +243,7 @@ class VolumeChange(FromAnyRelease):
     interfaces: tuple[str, ...] | None = None
     keep_dormancy: bool | None = None
     snapshot_schedule: str | None = None
+    protect_days: int | None = None
     replaces: str | None = None
     leg_deadline_s: int | None = None
     compare_days: int | None = None

@@ -148,6 +148,10 @@ class PoolStatus(Payload):
     used_bytes: int
     free_bytes: int
     evicted_unix_s: int | None
+    protected: int = 0
+    metadata_percent: int | None = None
+    refuses_writes: bool = False
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -182,6 +186,7 @@ class VolumeStatus(Payload):
     owner: str | None
     snapshot_age_s: int | None = None
     snapshot_schedule: str | None = None
+    protect_days: int | None = None
     snapshots: PoolStatus | None = None
     backups: Mapping[str, int] = field(default_factory=dict)
     replay_ms: int | None = None

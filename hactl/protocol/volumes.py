@@ -143,8 +143,8 @@ class SnapshotReply(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManageSnapshots(RootRequest[SnapshotReply]):
-    """`node` is the primary. `verb` is create, remove, mount, unmount, hold, release or list. `tag` names a hold. With
-    `spare`, a create removes no protected snapshot."""
+    """`node` is the primary. `verb` is create, remove, mount, unmount, hold, release, list or measure. The last is a
+    list with current sizes. `tag` names a hold. With `spare`, a create removes no protected snapshot."""
 
     VERB = "snapshot"
     node: str

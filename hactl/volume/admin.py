@@ -11,10 +11,10 @@ from functools import partial
 from typing import assert_never
 
 from fencing.errors import FencingError, some
-from fencing.label import ADOPTED, SINCE
+from fencing.label import ADOPTED, SINCE, UNPROTECTED
 from fs.address.links.parents import names_on
 from fs.errors import FsError
-from fs.model import interfaces
+from fs.model import PROTECT_DAYS_MAX, interfaces
 from fs.mount import snapshots
 from fs.mount._file_system import Snapshots
 from fs.rules.syntax import rules_of, table_of
@@ -32,7 +32,7 @@ from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.upkeep import chores
 from hactl.volume.upkeep.snapshot_views import show_snapshots
-from hactl.volume.upkeep.snapshots import trim
+from hactl.volume.upkeep.snapshots import measure, trim
 from hactl.volume.upkeep.step import step, thin_snapshots
 
 _log = logging.getLogger(__name__)
@@ -87,6 +87,10 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings,
     """The settings take effect when a node next takes the volume, since that node makes its service from the label."""
     executor = volume.runtime.executor
     new = with_settings(volume.label, request)  # A refusal must not happen while the label is written.
+    if request.protect_days is not None and not (new.thin and 0 <= request.protect_days <= PROTECT_DAYS_MAX):
+        raise RequestRefused(
+            f"protection needs the snapshot layer, and 0 to {PROTECT_DAYS_MAX} days. Nothing was changed"
+        )
     if request.mount_options:
         await executor.on_service(lambda service: service.file_system.allow_options(request.mount_options or ()))
     await _refuse_cut_off(volume, request)
@@ -209,12 +213,29 @@ async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> me
 async def _thin_snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> messages.SnapshotResult:
     if (own := await thin_snapshots(volume)) and request.verb == "create":
         await trim(volume, own)
+    if own and request.verb == "measure":
+        await measure(volume, own)
+    if own and request.verb == "hold":
+        await _keep_older_releases_out(volume)
     new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)
     result = await step(volume, lambda service: _on_snapshots(request, service.file_system.snapshots, new))
     if own and request.verb in ("create", "remove"):
         with suppress(RequestRefused, FsError, OSError):  # The change is durable, and the upkeep tries this again.
             await show_snapshots(volume, own)
     return result
+
+
+async def _keep_older_releases_out(volume: LocalVolume) -> None:
+    """They would remove a held snapshot, so the label gets a format that they refuse BEFORE the first hold."""
+    if volume.label.protect_days != UNPROTECTED:
+        return
+    if not volume.node.all_read_labels(SINCE["protect_days"]):
+        why = "a node is unreachable or runs an older release, which does not know holds"
+        raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
+    disk, executor = volume.storage.disk, volume.runtime.executor
+    volume.relabel(
+        await executor.on_disk(lambda: disk.note(lambda old: replace(old, protect_days=max(0, old.protect_days))))
+    )
 
 
 async def _note_snapshots(volume: LocalVolume, present: bool) -> None:
@@ -231,7 +252,7 @@ async def _note_snapshots(volume: LocalVolume, present: bool) -> None:
 def _on_snapshots(request: messages.SnapshotRequest, own: Snapshots, new: str) -> messages.SnapshotResult:
     match request.verb:
         case "create":
-            name, removed = own.make(new, request.keep)
+            name, removed = own.make(new, request.keep, spare=request.spare)
             return messages.SnapshotMade(name=name, removed=removed)
         case "remove":
             return messages.SnapshotRemoved(left=own.remove(request.name))
@@ -239,7 +260,9 @@ def _on_snapshots(request: messages.SnapshotRequest, own: Snapshots, new: str) -
             return messages.SnapshotMounted(name=own.mount(request.name), path=str(own.path))
         case "unmount":
             own.unmount()
-        case "list":
+        case "hold" | "release":
+            own.hold(request.name, request.tag, held=request.verb == "hold")
+        case "list" | "measure":
             mounted = own.mounted()
             rows = (convert(SnapshotRow, each, mounted=each.name == mounted) for each in own.listed())
             return messages.SnapshotList(snapshots=tuple(rows))

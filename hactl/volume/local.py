@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from fencing.label import Label, MemberState
+from fencing.label import UNPROTECTED, Label, MemberState
 from fencing.mirror import members
 from fs.model import Usage
 from fs.mount.snapshots import PoolUsage
@@ -119,6 +119,8 @@ class LocalVolume:
     """Which of its disks are not seen; "" = none."""
     services: str = ""
     """Which of the administrator's services on it failed, or why that is unknown; "" = none."""
+    services_paused: bool = False
+    """They were stopped because its snapshots leave no space."""
     snapshot_unix_s: int = 0
     """When its newest snapshot was made; 0 = there is none."""
     pool: PoolUsage | None = None
@@ -221,6 +223,7 @@ class LocalVolume:
             uuid=label.volume_uuid,
             snapshot_unix_s=self.snapshot_unix_s if machine.phase is VolumePhase.SERVING else 0,
             snapshot_schedule=label.snapshot_schedule if label.thin else None,
+            protect_days=None if label.protect_days == UNPROTECTED else label.protect_days,
             pool=convert(PoolReport, self.pool) if self.pool and self.served else None,
             backups=self.backups if self.backups and self.served else None,
             replay_ms=self.replay.expected_ms if machine.phase is VolumePhase.SERVING else None,

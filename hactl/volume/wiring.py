@@ -140,7 +140,7 @@ def _make_storage(
 def _service_settings(label: Label) -> tuple[object, ...]:
     """Returns the fields of the label that need a new service when they change."""
     nfs = label.clients, label.exports, label.nfs_versions, label.lease_s, label.grace_s, label.threads
-    storage = label.mount_options, label.joining, label.leaving, label.thin, label.snapshot_orders
+    storage = label.mount_options, label.joining, label.leaving, label.thin, label.snapshot_orders, label.protect_days
     return *nfs, *storage, label.address, label.interfaces, label.keep_dormancy, label.old_lease_s, label.scope
 
 

@@ -8,6 +8,7 @@ meta, data          linear: their extents of the volume's storage
 from __future__ import annotations
 
 import errno
+import os
 import struct
 import threading
 import time
@@ -26,10 +27,10 @@ from fs.kernel.host_settings import THIN_TIMEOUT
 from fs.kernel.record import BLOCK_BYTES
 from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct, write_direct
+from fs.mount.thin.advice import REPAIR
 from fs.mount.thin.catalog import PoolState
 from fs.mount.thin.layout import Extent, PoolLayout, length
 
-REPAIR = "see docs/manual/snapshots.md#a-damaged-pool"
 _PARTS = ("meta", "data", "pool", "volume")
 _SUPERBLOCK = struct.Struct("<4xI24xQ")
 """The flags and the magic number in `struct thin_disk_superblock`."""
@@ -91,6 +92,20 @@ class PoolDevices:
         path = self._load("volume", self._thin(layout, device), writable)
         _inherit_page_cache_settings(path, self.storage)
         return path
+
+    def replace_volume(self, layout: PoolLayout, device: int) -> None:
+        """The page cache of the previous contents ends with their device."""
+        retry_busy(partial(_dm.remove, self._prefix + "volume"))
+        self.load_volume(layout, device)
+
+    def fill(self, layout: PoolLayout, device: int, blocks: Iterable[int]) -> None:
+        """Makes the pool give these blocks to the thin device. One write of a page suffices for each."""
+        part = f"snap{device}-{time.monotonic_ns()}"
+        with open(self._load(part, self._thin(layout, device), True), "r+b", buffering=0) as opened:
+            _dm.remove(self._prefix + part, deferred=True)
+            for block in blocks:
+                os.pwrite(opened.fileno(), bytes(BLOCK_BYTES), block * layout.block_bytes)
+            os.fsync(opened)
 
     def load_snapshot(self, layout: PoolLayout, device: int) -> str:
         """Each gets a new name, because an earlier one may be cut off and still open."""

@@ -10,10 +10,12 @@ from fs.errors import FsError
 from fs.kernel._device import ensure_partition
 from fs.model import Mounted
 from fs.mount import _udev
-from fs.mount._mount import MountPoint
+from fs.mount._mount import MountPoint, read_superblock
 from fs.mount.thin._convert import build_pool, reserve_space
 from fs.mount.thin._devices import PoolDevices, prepare_host
+from fs.mount.thin._guard import GUARDS, Served, SpaceGuard
 from fs.mount.thin._pool import ACTIVE, ThinPool, size_bytes
+from fs.mount.thin._readers import Readers
 from fs.mount.thin._snapshots import ThinSnapshots
 from fs.mount.thin.layout import reserved_bytes
 
@@ -35,7 +37,9 @@ class NoLayer:
 
     def on_refusal(self, refuse_writes: Callable[[bool], None]) -> None:
         """Any thread will call the function, to say whether the writes of clients must be refused."""
-        self._refuse_writes = refuse_writes
+
+    def limit_writes(self) -> None:
+        """Is called after the mount, before anything can use it."""
 
     def has_failed(self) -> bool:
         """No disk I/O. Any thread."""
@@ -51,9 +55,13 @@ class NoLayer:
 class ThinLayer(NoLayer):
     """The mount point's device is a link. It leads to the storage itself until the volume has been converted."""
 
-    def __init__(self, mount: MountPoint, devices: PoolDevices, snapshots: ThinSnapshots) -> None:
-        self._mount, self._devices, self._snapshots = mount, devices, snapshots
+    def __init__(self, mount: MountPoint, devices: PoolDevices, snapshots: ThinSnapshots, run: Path) -> None:
+        self._mount, self._devices, self._snapshots, self._run = mount, devices, snapshots, run
         self._link = Path(mount.spec.device)
+        self._served = Served(mount.path, lambda _: None)
+
+    def on_refusal(self, refuse_writes: Callable[[bool], None]) -> None:
+        self._served = Served(self._mount.path, refuse_writes)
 
     def prepare(self) -> None:
         prepare_host(self._devices.volume)
@@ -69,9 +77,34 @@ class ThinLayer(NoLayer):
         found = ThinPool.find(self._devices)
         if (pool := found or self._convert()) is None:
             return "NOT CONVERTED for snapshots"
-        self._lead_to(pool.activate(self._mount.spec.snapshot_orders))
-        pool.start()
+        orders = self._mount.spec.snapshot_orders
+        self._lead_to(pool.activate(orders))
+        self._guard(pool)
+        if pool.restores:
+            self._replay_journal()
+        pool.carry_out(orders)
+        self._lead_to(self._devices.path("volume"))
         return "" if found else "converted for snapshots"
+
+    def _guard(self, pool: ThinPool) -> None:
+        pool.protect_days, pool.users = self._mount.spec.protect_days, Readers(self._run)
+        pool.mounted = self._snapshots.mounted
+        SpaceGuard(pool, self._served).start()
+
+    def _replay_journal(self) -> None:
+        """The contents that a restore discards become a snapshot, which is mounted without a replay. They may be too
+        damaged for that, which must not prevent the restore."""
+        found = read_superblock(self._mount.spec.device)
+        if found is not None and found.dirty is not False:
+            try:
+                self._mount.mount()
+            except (OSError, FsError) as error:
+                _log.warning("volume=%s the contents that the restore replaces: %s", self._devices.volume, error)
+            self._mount.unmount(self._mount.damaged())
+
+    def limit_writes(self) -> None:
+        if guard := GUARDS.get(self._devices.storage):
+            guard.limit_now()
 
     def _convert(self) -> ThinPool | None:
         """A volume that cannot be converted is served without snapshots."""
@@ -98,11 +131,14 @@ class ThinLayer(NoLayer):
     def continue_io(self) -> None:
         if self._mount.mounted() is not Mounted.OURS or not self._devices.path("volume"):
             return
+        if guard := GUARDS.get(self._devices.storage):
+            guard.served = self._served
+            guard.pool.release_waiting_writes()
         self._devices.resume()
-        if self._devices.storage not in ACTIVE:
+        if guard is None:
             try:
                 if pool := ThinPool.find(self._devices):
-                    pool.start()
+                    self._guard(pool)
             except (OSError, FsError):
                 self._devices.fail_writes()  # Nothing would make room for them.
                 raise
@@ -117,6 +153,6 @@ class ThinLayer(NoLayer):
     def deactivate(self, *, force: bool) -> None:
         """The link goes first, because its target's number is reused."""
         self._link.unlink(missing_ok=True)
-        if pool := ACTIVE.get(self._devices.storage):
-            pool.stop()
-        self._devices.remove(force=force or pool is None)
+        if guard := GUARDS.get(self._devices.storage):
+            guard.stop()
+        self._devices.remove(force=force or guard is None)

@@ -10,13 +10,15 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from fs.mount.thin._devices import PoolDevices, prepare_host
+from fs.mount.thin._guard import SpaceGuard
 from fs.mount.thin._pool import ThinPool
 from fs.mount.thin.catalog import Catalog
+from fs.mount.thin.protection import Notes
 
 
-def read_catalog(volume: str, storage: str) -> Catalog | None:
+def read_pool(volume: str, storage: str) -> tuple[Catalog, Notes] | None:
     pool = ThinPool.find(PoolDevices(volume, "", storage))
-    return pool.catalog if pool else None
+    return (pool.catalog, pool.notes) if pool else None
 
 
 @contextmanager
@@ -29,7 +31,7 @@ def new_layer(volume: str, fstype: str, storage: str) -> Iterator[str]:
 
 @contextmanager
 def checked_layer(
-    volume: str, volume_uuid: str, storage: str, before_write: Callable[[], None]
+    volume: str, volume_uuid: str, protect_days: int, storage: str, before_write: Callable[[], None]
 ) -> Iterator[tuple[str, Callable[[], None]]]:
     """Checks the pool. Yields the device of the file system, which is read-only until the function has been called."""
     devices = PoolDevices(volume, volume_uuid, storage)
@@ -38,6 +40,7 @@ def checked_layer(
         return
     prepare_host(volume)
     devices.remove(force=True)
+    catalog, notes = pool.catalog, pool.notes
     with tempfile.TemporaryDirectory(dir="/run") as directory, ExitStack() as active:
         link = Path(directory, volume)
 
@@ -45,7 +48,9 @@ def checked_layer(
             before_write()
             active.close()
             link.unlink()
-            link.symlink_to(active.enter_context(_active(pool, writable=True)))
+            writable = ThinPool(devices, catalog, notes)
+            writable.protect_days = protect_days
+            link.symlink_to(active.enter_context(_active(writable, writable=True)))
 
         link.symlink_to(active.enter_context(_active(pool, writable=False)))
         yield str(link), make_writable
@@ -54,14 +59,15 @@ def checked_layer(
 @contextmanager
 def _active(pool: ThinPool, *, writable: bool) -> Iterator[str]:
     """The devices disappear even if this process is killed."""
+    guard = SpaceGuard(pool)
     try:
         with open(device := pool.activate(writable=writable, check=not writable), "rb", buffering=0) as opened:
             pool.devices.remove_when_closed()
             if writable:
-                pool.start()
+                guard.start()
             yield device
             if writable:
                 os.fsync(opened)
     finally:
-        pool.stop()
+        guard.stop()
         pool.devices.remove(force=False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from collections.abc import Callable, Collection
 
 from fs.mount.mirror._block_owners import BlockOwners
@@ -47,17 +46,11 @@ def _names(pool: ThinPool, offsets: Collection[int]) -> dict[int, str]:
 def _users(pool: ThinPool, blocks: set[int]) -> dict[tuple[int, int], int]:
     """Returns the block of the file system, by data block and thin device."""
     users, catalog = dict[tuple[int, int], int](), pool.catalog
-    pool.devices.send("reserve_metadata_snap")
-    try:
+    with pool.metadata.reserved():
         for device in (catalog.live, *catalog.devices.values()):
-            argv = ["/usr/sbin/thin_dump", "--metadata-snap", "--dev-id", str(device), pool.devices.path("meta")]
-            with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as dump:
-                pool.readers.append(dump.kill)
-                for found in filter(None, map(_MAPPING.search, dump.stdout or ())):
+            argv = ("/usr/sbin/thin_dump", "--metadata-snap", "--dev-id", str(device), pool.devices.path("meta"))
+            with pool.metadata.output(*argv) as dump:
+                for found in filter(None, map(_MAPPING.search, dump)):
                     origin, first, count = map(int, found.groups(b"1"))
                     users |= {(at, device): origin + at - first for at in blocks if first <= at < first + count}
-            if dump.returncode:
-                raise OSError("thin_dump has failed")
-    finally:
-        pool.devices.send("release_metadata_snap")
     return users

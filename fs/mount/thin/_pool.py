@@ -1,7 +1,6 @@
 """Changes a pool and its catalog together, by the rules of `catalog.py`. Failure raises OSError or FsError.
 
-A write to a full pool waits, and so does every thread that uses the file system. The *evictor* therefore is a thread of
-its own, and no lock that it needs is held while the file system is used.
+Nothing here holds the pool's lock while it uses the file system, because the evictor needs that lock (`_guard.py`).
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 
@@ -20,15 +20,28 @@ from fs.kernel._host_settings import HOST
 from fs.kernel._record import Record
 from fs.kernel.host_settings import THIN_TIMEOUT
 from fs.kernel.record import BLOCK_BYTES, COPIES, Room
-from fs.mount.durability import _threads
+from fs.mount import superblock
 from fs.mount.mirror._bitmaps import read_direct, write_direct
-from fs.mount.thin._devices import REPAIR, PoolDevices
-from fs.mount.thin.catalog import CATALOG_BYTES, RESTORE, Catalog, PoolState, ThinSnapshot, catalog_offset, marker
+from fs.mount.thin._devices import PoolDevices
+from fs.mount.thin._metadata import MetadataReader
+from fs.mount.thin._readers import Readers
+from fs.mount.thin.advice import REPAIR
+from fs.mount.thin.catalog import (
+    BALLAST,
+    CATALOG_BYTES,
+    REMOVE,
+    RESTORE,
+    Catalog,
+    PoolState,
+    ThinSnapshot,
+    catalog_offset,
+    marker,
+)
 from fs.mount.thin.layout import PoolLayout
+from fs.mount.thin.protection import NOTES_BYTES, NOTES_OFFSET, Notes, Reason
 
 _log = logging.getLogger(__name__)
 
-POLL_S = 0.25
 ACTIVE: dict[str, ThinPool] = {}
 """The pools that this process has started, by their storage. They outlive the service that started them."""
 
@@ -39,26 +52,44 @@ def size_bytes(device: str) -> int:
 
 
 class ThinPool:
-    def __init__(self, devices: PoolDevices, catalog: Catalog, stored: Record | None = None) -> None:
-        self.devices, self.catalog = devices, catalog
+    def __init__(self, devices: PoolDevices, catalog: Catalog, notes: Notes | None = None) -> None:
+        self.devices, self.catalog, self.notes = devices, catalog, notes or Notes()
         self.failed = False
         """The pool accepts no more writes, so the volume must be mounted again."""
         self.readers: list[Callable[[], None]] = []
         """Each ends a process that may have one of the devices open."""
-        self._record = stored or _record_at(devices.storage, catalog.layout.catalog * catalog.layout.block_bytes)
+        self.metadata = MetadataReader(devices)
+        self.protect_days = 0
+        self.users: Readers | None = None
+        self.mounted: Callable[[], str] = lambda: ""
+        """Returns the snapshot that an administrator has mounted."""
+        self.protections: dict[str, tuple[Reason, ...]] = {}
+        """The result of `update_protections`. A snapshot that it lacks is new, and counts as protected."""
+        self._record = _record_at(devices.storage, catalog.layout.catalog * catalog.layout.block_bytes, CATALOG_BYTES)
+        self._notes_record = _record_at(devices.storage, NOTES_OFFSET, NOTES_BYTES)
         self._lock = threading.RLock()
         self._making: int | None = None
+        self._restoring: Collection[str] = ()
+        self._stopped = self._filling = False
 
     @classmethod
     def find(cls, devices: PoolDevices) -> ThinPool | None:
-        """Only reads. Returns None if the storage has no snapshot layer."""
-        if (offset := catalog_offset(read_direct(devices.storage, 0, BLOCK_BYTES))) is None:
+        """Only reads. Returns None if the storage begins with a file system.
+
+        Any other storage is refused: a repair of a converted one would find the former file system's superblocks."""
+        head = read_direct(devices.storage, 0, BLOCK_BYTES)
+        if (offset := catalog_offset(head)) is None and superblock.parse(head):
             return None
-        stored = _record_at(devices.storage, offset)
         try:
-            return cls(devices, Catalog.decode(stored.read()), stored)
+            notes = Notes()
+            with Tolerated(errno.ENODATA):  # No release that knows the notes has served the pool yet.
+                notes = Notes.decode(_record_at(devices.storage, NOTES_OFFSET, NOTES_BYTES).read())
+            if not (offset := offset or notes.catalog_offset):
+                raise FsError(devices.volume, "it begins with neither a snapshot pool nor a file system", REPAIR)
+            catalog = Catalog.decode(_record_at(devices.storage, offset, CATALOG_BYTES).read())
         except ValueError as error:
             raise FsError(devices.volume, f"its list of snapshots is damaged ({error})", REPAIR) from error
+        return cls(devices, catalog, notes)
 
     @classmethod
     def create(cls, devices: PoolDevices, fstype: str) -> ThinPool:
@@ -76,17 +107,20 @@ class ThinPool:
         return pool
 
     def establish(self) -> None:
-        """Only the last write touches a file system that is being converted, and it changes one sector."""
+        """The marker commits a conversion. It changes one sector, and no earlier write touches the file system."""
         self._change(lambda catalog: catalog)
         first, storage = marker(self.catalog.layout), self.devices.storage
         write_direct(storage, 0, first + read_direct(storage, 0, BLOCK_BYTES)[len(first) :])
+        self.note(lambda notes: notes, always=True)
 
     def activate(self, orders: Iterable[str] = (), *, writable: bool = True, check: bool = False) -> str:
-        """Returns the device for the file system. None of the pool's devices may exist."""
+        """Returns the device for the file system. None of the pool's devices may exist. `restore` must follow if one
+        of the orders asks for that."""
         devices, layout = self.devices, self.catalog.layout
         needs_check = devices.settle_superblock(layout, writable=writable)
         if writable:
-            self._record.write(self.catalog.encode())  # Its copies or the legs may differ after a crash.
+            self._record.write(self.catalog.encode())  # The copies or the legs may differ after a crash.
+            self._notes_record.write(self.notes.of(self.catalog).encode())
             head = marker(layout).ljust(BLOCK_BYTES, b"\0")
             if read_direct(devices.storage, 0, BLOCK_BYTES) != head:  # The former superblock must not stay usable.
                 write_direct(devices.storage, 0, head)
@@ -94,34 +128,77 @@ class ThinPool:
         if check or needs_check:
             devices.run_tool("thin_check", *["--clear-needs-check-flag"] * writable)
         devices.load_pool(layout, writable=writable)
-        self._carry_out(orders)
+        pending = self.catalog.pending(orders)
+        self._restoring = [order.name for order in pending if order.verb == RESTORE]
+        self.remove([order.name for order in pending if order.verb == REMOVE and order.name not in self._restoring])
+        if writable and (devices.state() or PoolState()).free_blocks < self.ballast_blocks:
+            self.drop_ballast()
         return devices.load_volume(layout, self.catalog.live, writable=writable)
 
-    def _carry_out(self, orders: Iterable[str]) -> None:
+    @property
+    def restores(self) -> bool:
+        return bool(self._restoring)
+
+    def carry_out(self, orders: Iterable[str]) -> None:
+        """The file system must not be mounted."""
         for order in self.catalog.pending(orders):
-            if order.verb == RESTORE:
-                if order.name not in self.catalog.devices:
-                    way_out = f"stop it, and run `hactl volume snapshot cancel {self.devices.volume}`"
-                    raise NotPossible(self.devices.volume, f"the snapshot {order.name} to restore is gone", way_out)
-                new = self._change(Catalog.with_new_device).last_device
-                self.devices.send(f"create_snap {new} {self.catalog.devices[order.name]}")
-            self._change(partial(Catalog.after, order=order, unix_s=time.time()))
+            with self._lock:
+                if order.verb == RESTORE:
+                    self._copy_for_restore(order.name)
+                self._change(partial(Catalog.after, order=order, unix_s=time.time()))
+                if order.verb == RESTORE:
+                    self.devices.replace_volume(self.catalog.layout, self.catalog.live)
             _log.info("volume=%s snapshot=%s: the order to %s it is done", self.devices.volume, order.name, order.verb)
+        self._restoring = ()
+
+    def _copy_for_restore(self, name: str) -> None:
+        if name not in self.catalog.devices:
+            way_out = f"stop it, and run `hactl volume snapshot cancel {self.devices.volume}`"
+            raise NotPossible(self.devices.volume, f"the snapshot {name} to restore is gone", way_out)
+        self.note(lambda notes: replace(notes, discarded=(*{*notes.discarded, self.catalog.live},)))
+        new = self._change(Catalog.with_new_device).last_device
+        self.devices.send(f"create_snap {new} {self.catalog.devices[name]}")
 
     def start(self) -> None:
-        """Must be called BEFORE the file system is written, because even its journal replay needs new blocks."""
-        if (self.devices.state() or PoolState()).holds_metadata_snapshot:  # Its reader has ended.
-            self.devices.send("release_metadata_snap")
+        self.metadata.release()  # Its reader has ended.
+        self.update_protections()
         ACTIVE[self.devices.storage] = self
         HOST.watch(THIN_TIMEOUT, self.devices.volume)
-        _threads.start(f"evict-{self.devices.volume}", self._run_evictor)
 
     def stop(self) -> None:
         while self.readers:
             self.readers.pop()()
-        _threads.stop(f"evict-{self.devices.volume}")
+        self.metadata.cancel(close=True)
+        with self._lock:
+            self._stopped = True
         HOST.release(THIN_TIMEOUT, self.devices.volume)
         ACTIVE.pop(self.devices.storage, None)
+
+    def release_waiting_writes(self) -> None:
+        """A failed pool that is full would keep nfsd from ever stopping."""
+        if self.failed and (self.devices.state() or PoolState()).is_full:
+            self.devices.fail_writes()
+
+    def update_protections(self, locked: Collection[str] | None = None) -> dict[str, tuple[Reason, ...]]:
+        """A read is stored, so that the next primary also protects a snapshot from which a client is copying."""
+        with self._lock:
+            now_s, devices = time.time(), self.catalog.devices
+            if self.users and (read := self.users.read_by_clients() & devices.keys()):
+                self.note(lambda notes: notes.reading([devices[name] for name in read], int(now_s)))
+            if locked is None:
+                locked = self.users.locked() if self.users else ()
+            in_use = {*locked, *self._restoring, self.mounted()}
+            self.protections = {
+                snapshot.name: self.notes.reasons(snapshot, self.protect_days, in_use, now_s)
+                for snapshot in self.catalog.snapshots
+            }
+            return self.protections
+
+    def hold(self, name: str, tag: str, *, held: bool) -> None:
+        with self._lock:
+            device = self._device_number(name)
+            self.note(lambda notes: notes.holding(device, tag, held=held))
+            self.update_protections()
 
     def make(self, unix_s: float, *, scheduled: bool) -> str:
         """Returns the name of the new snapshot. Only one thread may call it."""
@@ -134,19 +211,69 @@ class ThinPool:
             self._change(lambda catalog: catalog.listing(snapshot, unix_s))
         finally:
             self._making = None
+        self.update_protections()
         return snapshot.name
 
     def remove(self, names: Collection[str]) -> None:
-        if names:
+        """Removes them whether they are protected or not."""
+        if set(names) & self.catalog.devices.keys():
             self._change(lambda catalog: catalog.without(names))
-            self._delete_unlisted()
+            self.delete_unlisted()
+
+    def remove_if(self, names: Collection[str], allows: Callable[[Collection[Reason]], bool]) -> tuple[str, ...]:
+        """Removes those whose protection allows it at this moment, and returns them."""
+        with self._lock, self.users.excluded(names) if self.users else nullcontext(set[str]()) as locked:
+            reasons = self.update_protections(locked)
+            gone = tuple(name for name in names if name in reasons and allows(reasons[name]))
+            if gone:
+                self._change(lambda catalog: catalog.without(gone))
+            if self.users:
+                self.users.forget(gone)
+        self.update_protections()
+        self.delete_unlisted()
+        return gone
+
+    def evict(self, devices: Collection[int]) -> None:
+        names = [name for name, device in self.catalog.devices.items() if device in devices]
+        for name in (gone := self.remove_if(names, lambda reasons: not reasons)):
+            _log.warning("volume=%s snapshot=%s is removed for lack of space", self.devices.volume, name)
+        if gone:
+            self._change(lambda catalog: replace(catalog, evicted_unix_s=int(time.time())))
+
+    @property
+    def ballast_blocks(self) -> int:
+        return self.notes.ballast_blocks if BALLAST in self.catalog.unlisted else 0
+
+    def add_ballast(self, blocks: int) -> None:
+        """Its writes wait if the pool is full, so they are made without the lock."""
+        try:
+            with self._lock:
+                self._filling = True
+                if BALLAST not in self.catalog.unlisted:
+                    self.note(lambda notes: replace(notes, ballast_blocks=0))
+                    self._change(lambda catalog: replace(catalog, unlisted=(*catalog.unlisted, BALLAST)))
+                with Tolerated(errno.EEXIST):
+                    self.devices.send(f"create_thin {BALLAST}")
+            self.devices.fill(self.catalog.layout, BALLAST, range(self.ballast_blocks, blocks))
+            self.note(lambda notes: replace(notes, ballast_blocks=blocks))
+        finally:
+            self._filling = False
+
+    def drop_ballast(self) -> None:
+        with self._lock:
+            if not self._filling:
+                self.note(lambda notes: replace(notes, ballast_blocks=0))
+                self.delete_unlisted()
+
+    def _device_number(self, name: str) -> int:
+        if name not in self.catalog.devices:
+            raise FileNotFoundError(errno.ENOENT, "the snapshot has been removed", name)
+        return self.catalog.devices[name]
 
     def device_of(self, name: str) -> str:
         """Returns a read-only device, which fails once the snapshot is removed."""
         with self._lock:
-            if name not in self.catalog.devices:
-                raise FileNotFoundError(errno.ENOENT, "the snapshot has been removed", name)
-            return self.devices.load_snapshot(self.catalog.layout, self.catalog.devices[name])
+            return self.devices.load_snapshot(self.catalog.layout, self._device_number(name))
 
     def grow(self) -> None:
         """The catalog has the new size BEFORE the pool does, because the kernel refuses a pool that has shrunk."""
@@ -161,62 +288,47 @@ class ThinPool:
         self.devices.load_volume(layout, self.catalog.live)
 
     def _change(self, change: Callable[[Catalog], Catalog]) -> Catalog:
-        """Writes both copies, so that losing one cannot undo the change. A write that has failed may still have reached
-        the disk, so nothing is changed after it until the catalog has been read again."""
         with self._lock:
-            if self.failed:
-                raise OSError(errno.EIO, "the snapshot pool has failed")
             changed = change(self.catalog)
-            if not self._record.fits(changed.encode()):
-                raise OSError(errno.ENOSPC, "the list of snapshots is full")
-            try:
-                for _ in range(COPIES):
-                    self._record.write(changed.encode())
-            except OSError:
-                self.failed = True
-                raise
+            self._store(self._record, changed.encode())
             self.catalog = changed
             return changed
 
-    def _delete_unlisted(self) -> None:
+    def note(self, change: Callable[[Notes], Notes], *, always: bool = False) -> None:
         with self._lock:
-            for device in () if self.failed else sorted(set(self.catalog.unlisted) - {self._making}):
-                self.devices.drop_snapshots(device)
-                with Tolerated(errno.ENODATA):  # It was never created, or is deleted already.
-                    self.devices.send(f"delete {device}")
-                self._change(partial(Catalog.forgetting, device=device))
+            if (changed := change(self.notes)) != self.notes or always:
+                self._store(self._notes_record, (changed := changed.of(self.catalog)).encode())
+                self.notes = changed
 
-    def make_room(self) -> None:
-        """Removes the oldest snapshots while the pool is low. A commit alone may free enough blocks."""
-        self._delete_unlisted()
-        while self._is_low() and self._is_low(commit=True) and self.catalog.snapshots:
-            self._change(self._without_oldest)
-            self._delete_unlisted()
-
-    def _without_oldest(self, catalog: Catalog) -> Catalog:
-        oldest = list(catalog.devices)[:1]
-        _log.warning("volume=%s snapshot=%s is removed for lack of space", self.devices.volume, "".join(oldest))
-        return replace(catalog.without(oldest), evicted_unix_s=int(time.time()))
-
-    def _is_low(self, *, commit: bool = False) -> bool:
-        if (state := self.devices.state(commit=commit)) is not None and not state.works:
+    def _store(self, record: Record, content: bytes) -> None:
+        """Writes both copies, so that losing one cannot undo the change. A write that has failed may still have reached
+        the disk, so nothing is changed after it until the records have been read again."""
+        if self.failed or self._stopped:
+            raise OSError(errno.EIO, "the snapshot pool has failed" if self.failed else "the volume has left this node")
+        if not record.fits(content):
+            raise OSError(errno.ENOSPC, "the list of snapshots is full")
+        try:
+            for _ in range(COPIES):
+                record.write(content)
+        except OSError:
             self.failed = True
-        return state is not None and state.is_low(self.catalog.layout)
+            raise
 
-    def _run_evictor(self, stopping: threading.Event) -> None:
-        failing = False
-        while not stopping.wait(POLL_S):
-            try:
-                if not self.failed:
-                    self.make_room()
-                elif (self.devices.state() or PoolState()).is_full:  # nfsd could never be stopped otherwise.
-                    self.devices.fail_writes()
-                failing = False
-            except OSError as error:
-                if not failing:
-                    _log.error("volume=%s cannot remove snapshots: %s", self.devices.volume, error)
-                failing = True
+    def delete_unlisted(self) -> None:
+        """One device that cannot be deleted does not keep the others."""
+        with self._lock:
+            kept, errors = {self._making, BALLAST if self._filling or self.ballast_blocks else None}, []
+            for device in () if self.failed else sorted(set(self.catalog.unlisted).difference(kept)):
+                try:
+                    self.devices.drop_snapshots(device)
+                    with Tolerated(errno.ENODATA):  # It was never created, or is deleted already.
+                        self.devices.send(f"delete {device}")
+                    self._change(partial(Catalog.forgetting, device=device))
+                except OSError as error:
+                    errors.append(error)
+            if errors:
+                raise errors[0]
 
 
-def _record_at(storage: str, offset: int) -> Record:
-    return Record(Room((storage,), offset, CATALOG_BYTES))
+def _record_at(storage: str, offset: int, size: int) -> Record:
+    return Record(Room((storage,), offset, size))

@@ -6,6 +6,8 @@ import errno
 import struct
 import time
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from fs.errors import NotPossible, Tolerated
@@ -14,9 +16,12 @@ from fs.model import VolumeSpec
 from fs.mount._mount import SRV
 from fs.mount._quotas import STEP_S
 from fs.mount.snapshots import PoolUsage, Snapshot, made_unix_s
+from fs.mount.thin._guard import GUARDS, SpaceGuard
 from fs.mount.thin._mounts import MountedSnapshots
-from fs.mount.thin.catalog import PoolState
+from fs.mount.thin.advice import REPAIR, Advice
+from fs.mount.thin.protection import TAG, Reason, may_expire
 from fs.mount.thin.schedule import SnapshotSchedule
+from fs.mount.thin.space import METADATA_REFUSE, METADATA_RESUME, frees, reserve_blocks
 from fs.stack import Stack
 
 _FITRIM, _TRIM_BYTES = 0xC0185879, 1 << 30
@@ -30,27 +35,68 @@ class ThinSnapshots(MountedSnapshots):
         self._flush = flush
         self._most_free = 0
         """The most free blocks that the pool has had since the last trim."""
+        self._least_unused = 0
+        """The fewest bytes that the file system has had unused since then."""
+        self._trim_began_s = 0.0
+
+    @property
+    def _guard(self) -> SpaceGuard:
+        return GUARDS[self._pool.devices.storage]
+
+    def follow(self, protect_days: int) -> bool:
+        """Is called regularly after the grace period. Returns whether writes are refused."""
+        self._guard.reclaiming, self._pool.protect_days = False, protect_days
+        self._pool.update_protections()
+        return self._guard.refusing
+
+    def is_measured(self, since_s: float) -> bool:
+        """Returns whether `listed` knows what each snapshot would have freed at that monotonic time."""
+        return self._guard.has_counted_since(since_s)
 
     def listed(self) -> tuple[Snapshot, ...]:
         """All snapshots share the space that the file system does not use."""
-        catalog, usage = self._pool.catalog, self.usage()
+        pool, usage, space = self._pool, self.usage(), self._guard.space
         used, size = (usage.used_bytes, usage.used_bytes + usage.free_bytes) if usage else (0, 0)
+        reasons, catalog = pool.update_protections(), pool.catalog
+
+        def frees_bytes(device: int) -> int | None:
+            if space.sharing is None or device not in space.sharing.devices:
+                return None
+            return frees(space.sharing.data, [device], catalog.devices.values()) * catalog.layout.block_bytes
+
         return tuple(
-            Snapshot(name=name, size_bytes=size, used_percent=100 * used / max(size, 1)) for name in catalog.devices
+            replace(
+                pool.notes.describe(snapshot, reasons.get(snapshot.name, ())),
+                size_bytes=size,
+                used_percent=100 * used / max(size, 1),
+                frees_bytes=frees_bytes(snapshot.device),
+            )
+            for snapshot in catalog.snapshots
         )
 
     def usage(self) -> PoolUsage | None:
-        if not self.has_pool:
-            return None
-        catalog, devices = self._pool.catalog, self._pool.devices
-        state, own = devices.state(), devices.volume_blocks(catalog.layout)
-        if state is None or own is None:
+        if not self.has_pool or (space := self._guard.look()) is None:
             return None
         return PoolUsage(
-            count=len(catalog.snapshots),
-            used_bytes=max(0, state.used_blocks - own) * catalog.layout.block_bytes if catalog.snapshots else 0,
-            free_bytes=state.free_blocks * catalog.layout.block_bytes,
-            evicted_unix_s=catalog.evicted_unix_s or None,
+            count=len(space.listed),
+            used_bytes=space.held * space.layout.block_bytes if space.listed else 0,
+            free_bytes=space.state.free_blocks * space.layout.block_bytes,
+            evicted_unix_s=self._pool.catalog.evicted_unix_s or None,
+            protected=len(space.listed) - len(space.unprotected),
+            metadata_percent=space.state.metadata_percent,
+            refuses_writes=self._guard.refusing,
+            warning=self._advice().warning(time.time()),
+        )
+
+    def _advice(self) -> Advice:
+        guard = self._guard
+        return Advice(
+            volume=self._spec.name,
+            catalog=guard.pool.catalog,
+            notes=guard.pool.notes,
+            space=guard.space,
+            refusing=guard.refusing,
+            available_bytes=guard.allowance.available if guard.is_short else None,
         )
 
     def watch(self) -> tuple[int, str]:
@@ -58,45 +104,63 @@ class ThinSnapshots(MountedSnapshots):
             names = self._pool.catalog.devices
         except NotPossible as error:
             return 0, str(error)
-        troubles = (why for name, why in self._unmountable.items() if name in names)
-        return made_unix_s([*names][-1]) if names else 0, next(troubles, "")
+        stuck = self._guard.error and f"a snapshot cannot be deleted ({self._guard.error}); {REPAIR}"
+        troubles = (self._advice().problem(), stuck, *(why for name, why in self._unmountable.items() if name in names))
+        return made_unix_s([*names][-1]) if names else 0, next(filter(None, troubles), "")
 
-    def make(self, name: str, keep: int) -> tuple[str, tuple[str, ...]]:
+    def make(self, name: str, keep: int, *, spare: bool = False) -> tuple[str, tuple[str, ...]]:
         """`keep` counts only the snapshots that a command has made."""
         new = self._make(made_unix_s(name), scheduled=False)
         older = [snapshot.name for snapshot in self._pool.catalog.snapshots if not snapshot.scheduled][: -max(keep, 1)]
-        return new, self._expire(older)
+        return new, self._pool.remove_if(older, partial(may_expire, spare_young=spare))
 
     def is_due(self, schedule: SnapshotSchedule, unix_s: int) -> bool:
-        return schedule.is_due(self._pool.catalog.scheduled_unix_s, unix_s)
+        """The schedule rests while the pool is at its limits. It would replace the snapshots from before the damage."""
+        rests = self._guard.refusing or self._guard.space.state.metadata_percent >= METADATA_RESUME
+        return not rests and schedule.is_due(self._pool.catalog.scheduled_unix_s, unix_s)
 
     def make_scheduled(self, schedule: SnapshotSchedule, unix_s: int) -> None:
         self._make(unix_s, scheduled=True)
-        self._expire(schedule.expired(snapshot.name for snapshot in self._pool.catalog.snapshots if snapshot.scheduled))
+        scheduled = (snapshot.name for snapshot in self._pool.catalog.snapshots if snapshot.scheduled)
+        self._pool.remove_if(schedule.expired(scheduled), may_expire)
 
     def _make(self, unix_s: int, *, scheduled: bool) -> str:
-        pool = self._pool
-        pool.make_room()
+        if self._guard.space.state.metadata_percent >= METADATA_REFUSE:
+            raise NotPossible(self._spec.name, "the metadata of its snapshots is almost full", "remove some first")
         self._flush()
-        return pool.make(unix_s, scheduled=scheduled)
+        return self._pool.make(unix_s, scheduled=scheduled)
 
-    def _expire(self, names: list[str]) -> tuple[str, ...]:
-        """A backup may be reading the mounted one."""
-        mounted = self.mounted()
-        self._pool.remove(gone := tuple(name for name in names if name != mounted))
-        return gone
+    def hold(self, name: str, tag: str, *, held: bool) -> None:
+        if name not in self._pool.catalog.devices:
+            raise self._unknown(name)
+        if not TAG.fullmatch(tag):
+            raise NotPossible(self._spec.name, f"{tag!r:.40} is not a tag", "use lowercase letters, digits and hyphens")
+        self._pool.hold(name, tag, held=held)
 
     def _delete(self, names: tuple[str, ...]) -> None:
-        self._pool.remove(names)
+        """An administrator who names a snapshot overrules its age, and a client's recent read."""
+        gone = self._pool.remove_if(names, lambda reasons: not {Reason.HELD, Reason.IN_USE} & set(reasons))
+        for name in self._pool.catalog.devices.keys() & set(names) - set(gone):
+            if tags := self._pool.notes.holds.get(self._pool.catalog.devices[name]):
+                release = f"run `hactl volume snapshot release {self._spec.name} {name} --tag {tags[0]}` first"
+                raise NotPossible(self._spec.name, f"snapshot {name} is held", f"{release}. Nothing was changed")
+            raise NotPossible(self._spec.name, f"a backup is reading snapshot {name}", "wait until it has ended")
 
     def needs_trim(self) -> bool:
-        """The blocks of deleted files must return to the pool before snapshots have to make room."""
-        free = (self._pool.devices.state() or PoolState()).free_blocks
-        self._most_free = max(self._most_free, free)
-        return bool(self._pool.catalog.snapshots) and free < self._most_free // 2
+        """The blocks of deleted files must return to the pool before snapshots have to make room, or writes fail."""
+        space, allowance = self._guard.space, self._guard.allowance
+        self._most_free = max(self._most_free, space.state.free_blocks)
+        self._least_unused = min(self._least_unused, allowance.unused)
+        deleted_blocks = (allowance.unused - self._least_unused) // space.layout.block_bytes
+        was_emptied = bool(allowance.withheld) and deleted_blocks > reserve_blocks(space.layout) // 4
+        has_halved = space.state.free_blocks < self._most_free // 2
+        return bool(space.listed) and (self._guard.wants_trim or was_emptied or has_halved)
 
     def trim(self, start: int) -> int | None:
         """Returns where to continue, or None at the end."""
+        if not start:
+            self._trim_began_s, self._least_unused = time.monotonic(), self._guard.allowance.unused
+            self._flush()  # The blocks of a deleted file are not free before the journal has been committed.
         layout, until_s = self._pool.catalog.layout, time.monotonic() + STEP_S
         for offset in range(start, layout.volume_blocks * layout.block_bytes, _TRIM_BYTES):
             if offset > start and time.monotonic() > until_s:
@@ -105,7 +169,7 @@ class ThinSnapshots(MountedSnapshots):
                 _device.ioctl(
                     SRV / self._spec.name, _FITRIM, struct.pack("=3Q", offset, _TRIM_BYTES, layout.block_bytes)
                 )
-        self._most_free = 0
+        self._most_free, self._guard.trimmed_s = 0, self._trim_began_s
         return None
 
     def refuse_growth(self, kept_percent: int | None = None) -> None:

@@ -5,7 +5,7 @@ The catalog lies on the same device as the pool, so the two agree on a stale leg
 Rules
   T1  A thin device is stored as `unlisted` BEFORE it is created or deleted. Every owner deletes the unlisted ones. A
       crash therefore leaks no space, and each listed snapshot exists.
-  T2  No device number is used twice.
+  T2  No snapshot's device number is used twice.
   T3  An order in the label is carried out once: the write that completes it also stores its number.
 """
 
@@ -19,13 +19,13 @@ from typing import NamedTuple
 
 from fs.kernel import record
 from fs.mount.snapshots import made_unix_s, name_at
-from fs.mount.thin.layout import BLOCK_BYTES_MIN, PoolLayout, slack_blocks
+from fs.mount.thin.layout import BLOCK_BYTES_MIN, PoolLayout
 
 CATALOG_BYTES = BLOCK_BYTES_MIN
 RESTORE, REMOVE = "restore", "remove"
 _MARKER = re.compile(rb"HACTL-THIN 1 ([0-9]{1,19})\n")
-_METADATA_PERCENT_MAX = 70
-"""A pool whose metadata is full cannot even delete a snapshot."""
+BALLAST = (1 << 24) - 1
+"""This thin device of `space.py` is always `unlisted`, so a release that does not know it deletes it."""
 
 
 def marker(layout: PoolLayout) -> bytes:
@@ -157,7 +157,7 @@ class PoolState:
 
     works: bool = False
     is_full: bool = False
-    holds_metadata_snapshot: bool = False
+    metadata_snapshot: int | None = None
     metadata_percent: int = 0
     used_blocks: int = 0
     free_blocks: int = 0
@@ -170,12 +170,8 @@ class PoolState:
         return cls(
             works=found[6] != "ro" and "needs_check" not in status,
             is_full=found[6] == "out_of_data_space",
-            holds_metadata_snapshot=found[5] != "-",
+            metadata_snapshot=int(found[5]) if found[5].isdecimal() else None,
             metadata_percent=100 * metadata_used // metadata,
             used_blocks=used,
             free_blocks=total - used,
         )
-
-    def is_low(self, layout: PoolLayout) -> bool:
-        few_blocks = self.free_blocks < slack_blocks(layout.blocks, layout.block_bytes) // 2
-        return self.works and (self.is_full or few_blocks or self.metadata_percent >= _METADATA_PERCENT_MAX)

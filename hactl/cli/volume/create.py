@@ -10,9 +10,9 @@ from typing import TypedDict, Unpack
 
 import click
 
-from fencing.label import MIRROR, SINCE, VolumeSettings
+from fencing.label import MIRROR, SINCE, UNPROTECTED, VolumeSettings
 from fs.mount.superblock import FILE_SYSTEMS
-from fs.mount.thin import schedule
+from fs.mount.thin import protection, schedule
 from fs.stack import KINDS
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
@@ -158,7 +158,7 @@ def volume_add(
         if snapshot_percent:
             fail("--snapshots uses the volume's free space, so --snapshot-space cannot be given", Exit.USAGE)
         refuse_older_nodes(SINCE["thin"], "--snapshots")
-        new = replace(new, thin=True, snapshot_schedule=schedule.DEFAULT)
+        new = replace(new, thin=True, snapshot_schedule=schedule.DEFAULT, protect_days=first_protect_days())
     if fstype == "xfs":
         warn(XFS_WARNING)
     if not formatting:
@@ -267,6 +267,14 @@ def refuse_older_nodes(label_format: int = SINCE["states"], feature: str = "mirr
     nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
     if behind := [node.name for node in nodes if node.label_format < label_format]:
         fail(f"{', '.join(behind)}: unreachable or too old to support {feature}. Nothing was changed", Exit.REFUSED)
+
+
+def first_protect_days() -> int:
+    """A volume that gets snapshots during a rolling upgrade must stay usable by the nodes of the older release."""
+    nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
+    if behind := [node.name for node in nodes if node.label_format < SINCE["protect_days"]]:
+        warn(f"{', '.join(behind)} cannot protect snapshots; run `hactl volume snapshot protect` after the upgrade")
+    return UNPROTECTED if behind else protection.DEFAULT_DAYS
 
 
 def refuse_known(name: str, reuse: bool) -> None:

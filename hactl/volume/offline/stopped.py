@@ -18,11 +18,12 @@ from fencing.devices._partitions import extend_data, partition, wipe
 from fencing.errors import some
 from fencing.label import ADOPTED, COPIES, MIRROR, Label
 from fencing.mirror import members
-from fs.mount._file_system import Assembly, Checker, checked_layer, prepare_host, read_catalog
+from fs.mount._file_system import Assembly, Checker, checked_layer, prepare_host, read_pool
 from fs.mount.durability import mount_options
 from fs.mount.snapshots import Snapshot
 from fs.mount.superblock import CheckOutcome
 from fs.mount.thin.catalog import Catalog
+from fs.mount.thin.protection import Notes
 from fs.stack import KINDS
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
@@ -113,18 +114,21 @@ class StoppedVolume:
     def _checker(self) -> Iterator[tuple[Checker, Callable[[], None]]]:
         """The function must be called before the file system is written."""
         with self._owned() as (label, handle), self._file_system(label, handle) as storage:
-            layer = checked_layer(self.name, label.volume_uuid, *storage) if label.thin else nullcontext(storage)
-            with layer as (device, before_write):
+            layer = partial(checked_layer, self.name, label.volume_uuid, label.protect_days)
+            with layer(*storage) if label.thin else nullcontext(storage) as (device, before_write):
                 yield Checker(volume=self.name, fstype=label.fstype, device=device, say=self.say), before_write
 
     def require_snapshot_tools(self) -> None:
         prepare_host(self.name)
 
     def catalog(self) -> Catalog | None:
+        return found[0] if (found := self._pool()) else None
+
+    def _pool(self) -> tuple[Catalog, Notes] | None:
         """Returns None if the data has no snapshot layer. The label gets a new epoch, so `find` must be repeated."""
         self.require_usable()
         with self._owned() as (label, handle), self._file_system(label, handle) as (device, _):
-            return read_catalog(self.name, device)
+            return read_pool(self.name, device)
 
     def relabel(self, change: Callable[[Label], Label]) -> None:
         self.require_usable()
@@ -188,8 +192,11 @@ class StoppedVolume:
 
     def list_snapshots(self) -> list[Snapshot]:
         if self.luns.label.thin:
-            names = catalog.names_after(self.luns.label.snapshot_orders) if (catalog := self.catalog()) else []
-            return [Snapshot(name=name, size_bytes=0, used_percent=None) for name in names]
+            if (found := self._pool()) is None:
+                return []
+            (catalog, notes), label = found, self.luns.label
+            left = [each for each in catalog.snapshots if each.name in catalog.names_after(label.snapshot_orders)]
+            return [notes.describe(each, notes.reasons(each, label.protect_days, (), time.time())) for each in left]
         with self._volume_group() as group:
             return group.inactive_snapshots()
 

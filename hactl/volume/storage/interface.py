@@ -92,7 +92,9 @@ class VolumeStorage:
             first_name=label.first_name,
             room=room,
         )
-        return spec.with_snapshot_layer(label.volume_uuid, label.snapshot_orders) if label.thin else spec
+        if not label.thin:
+            return spec
+        return spec.with_snapshot_layer(label.volume_uuid, label.snapshot_orders, label.protect_days)
 
 
 def stack_on(devices: Mapping[str, str], label: Label, joined_by: str) -> Stack:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+
 from fs._service import VolumeService
 from fs.mount._file_system import ThinSnapshots
 from fs.mount.thin.schedule import SnapshotSchedule
 from hactl.volume.local import LocalVolume
+from hactl.volume.steps.departure import UNITS_S
 from hactl.volume.upkeep.snapshot_views import show_snapshots
 from hactl.volume.upkeep.step import step, thin_snapshots
+
+MEASURE_S, _POLL_S = 20.0, 0.1
 
 
 async def tend_snapshots(volume: LocalVolume) -> None:
@@ -18,13 +24,30 @@ async def tend_snapshots(volume: LocalVolume) -> None:
 
     if (own := await thin_snapshots(volume)) is None:
         return
+    await _pause_services(volume, await step(volume, lambda _: own.follow(volume.label.protect_days)))
     await show_snapshots(volume, own)
+    volume.pool = await step(volume, lambda _: own.usage())
     is_due = await step(volume, lambda _: own.is_due(schedule, now_s()))
     if is_due or await step(volume, lambda _: own.needs_trim()):
         await trim(volume, own)
     if is_due:
         await step(volume, lambda _: own.make_scheduled(schedule, now_s()))
         await show_snapshots(volume, own)
+
+
+async def _pause_services(volume: LocalVolume, refusing: bool) -> None:
+    """The services that follow the volume do not write through its exports, so only stopping them protects the pool."""
+    executor = volume.runtime.executor
+    if volume.served and (refusing or volume.services_paused):
+        volume.services_paused = refusing
+        await executor.on_service(lambda service: service.units.stop(UNITS_S) if refusing else service.units.start())
+
+
+async def measure(volume: LocalVolume, own: ThinSnapshots) -> None:
+    """Counts what each snapshot would free. On a large volume, the count continues after this has returned."""
+    began_s = time.monotonic()
+    while not await step(volume, lambda _: own.is_measured(began_s)) and time.monotonic() < began_s + MEASURE_S:
+        await asyncio.sleep(_POLL_S)
 
 
 async def trim(volume: LocalVolume, own: ThinSnapshots) -> None:

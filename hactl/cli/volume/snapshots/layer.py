@@ -4,14 +4,18 @@ A command for a stopped volume only writes the label. The next primary does the 
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from pathlib import Path
 
 import click
 
-from fencing.label import SINCE, Label
+from fencing.label import SINCE, UNPROTECTED, Label
+from fs.mount.snapshots import name_at
 from fs.mount.thin import schedule
 from fs.mount.thin.catalog import RESTORE
+from fs.mount.thin.protection import may_expire
+from fs.mount.thin.schedule import SnapshotSchedule
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import VOLUME, config_option, confirm, yes_option
@@ -25,8 +29,9 @@ from hactl.cli.volume.change import (
     set_volume,
     wait_for_volume,
 )
-from hactl.cli.volume.create import SNAPSHOT_COST, refuse_older_nodes
+from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days, refuse_older_nodes
 from hactl.cli.volume.plan import Plan, plan_option
+from hactl.cli.volume.snapshots.requests import agree_to, listing, removal
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
@@ -58,8 +63,9 @@ def snapshot_enable(volume: str, planning: bool, config: Path) -> None:
     stopped.require_snapshot_tools()
     steps = (f"the next primary converts the volume, and keeps the snapshots {schedule.DEFAULT}. {SNAPSHOT_COST}",)
     Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
+    days = first_protect_days()
     find_stopped(volume, config).relabel(
-        lambda label: replace(label, thin=True, snapshots=False, snapshot_schedule=schedule.DEFAULT)
+        lambda label: replace(label, thin=True, snapshots=False, snapshot_schedule=schedule.DEFAULT, protect_days=days)
     )
     call(RescanDisks(volume=volume, after="volume snapshot enable"))
     click.echo(f"volume {volume} is converted at `hactl volume start {volume}`")
@@ -68,10 +74,11 @@ def snapshot_enable(volume: str, planning: bool, config: Path) -> None:
 @click.command("schedule")
 @click.argument("volume", type=VOLUME)
 @click.argument("periods", nargs=-1, required=True, metavar="PERIOD=NUMBER...")
+@yes_option
 @plan_option
 @config_option
 @changing
-def snapshot_schedule(volume: str, periods: tuple[str, ...], planning: bool, config: Path) -> None:
+def snapshot_schedule(volume: str, periods: tuple[str, ...], yes: bool, planning: bool, config: Path) -> None:
     """Set how many scheduled snapshots a volume keeps.
 
     The periods are minutely, hourly, daily, weekly and monthly. Surplus snapshots are removed after the next scheduled
@@ -85,8 +92,14 @@ def snapshot_schedule(volume: str, periods: tuple[str, ...], planning: bool, con
     state, before = look(volume)
     if (before.snapshot_schedule or "") == wanted:
         unchanged(f"volume {volume} already has this schedule")
-    steps, able = (f"the snapshot schedule becomes {wanted or 'none'}",), before.ready if before.is_served else None
+    known = before.snapshot_schedule is not None and (before.is_served or is_stopped(before))
+    rows = [row for row in (listing(volume, config) if known and wanted else ()) if row.scheduled]
+    expired = SnapshotSchedule.parse(wanted).expired([*(row.name for row in rows), name_at(time.time())])
+    doomed = [row.name for row in rows if row.name in expired and may_expire(row.protected)]
+    steps = (f"the snapshot schedule becomes {wanted or 'none'}", *removal("the next scheduled snapshot", doomed))
+    able = before.ready if before.is_served else None
     Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning)
+    agree_to(steps[1:], yes=yes)
     change = ChangeSettings(volume=volume, snapshot_schedule=wanted)
     if is_stopped(before):
         change_stopped(change, config)
@@ -106,15 +119,18 @@ def snapshot_schedule(volume: str, periods: tuple[str, ...], planning: bool, con
 def snapshot_restore(volume: str, name: str, yes: bool, planning: bool, config: Path) -> None:
     """Put a whole stopped volume back to a snapshot.
 
-    NAME may be `newest`. The restore takes effect when the volume next starts. Unmount the volume on all clients first,
-    because their caches would be newer than the files.
+    NAME may be `newest`, which skips the contents that an earlier restore has replaced. The restore takes effect when
+    the volume next starts. Unmount the volume on all clients first, because their caches would be newer than the
+    files.
     """
     look(volume)
     stopped = find_stopped(volume, config)
     if not stopped.luns.label.thin:
         fail(f"volume {volume} does not have the snapshot layer. Nothing was changed", Exit.REFUSED)
-    names = [snapshot.name for snapshot in stopped.list_snapshots()]
-    name = names[-1] if names and name == "newest" else name
+    snapshots = stopped.list_snapshots()
+    names = [snapshot.name for snapshot in snapshots]
+    if name == "newest":
+        name = next((snapshot.name for snapshot in reversed(snapshots) if not snapshot.discarded), name)
     if name not in names:
         fail(f"there is no snapshot {name!r} (it has: {', '.join(names) or 'none'}). Nothing was changed", Exit.REFUSED)
     steps = (
@@ -157,7 +173,7 @@ def snapshot_cancel(volume: str, config: Path) -> None:
 
     def cancelled(label: Label) -> Label:
         label = replace(label, snapshot_orders=())
-        return label if catalog else replace(label, thin=False, snapshot_schedule="")
+        return label if catalog else replace(label, thin=False, snapshot_schedule="", protect_days=UNPROTECTED)
 
     find_stopped(volume, config).relabel(cancelled)
     call(RescanDisks(volume=volume, after="volume snapshot cancel"))

@@ -1,0 +1,287 @@
+"""Carries out the rules of `space.py` for one active pool.
+
+A write to a full pool waits, and so does every thread that uses the file system. The *evictor* therefore is a thread
+that never does, and no lock that it needs is held while the file system is used. A second thread limits the file
+system. A third one exists only while the metadata is being read.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from fs.mount.durability import _threads
+from fs.mount.thin import _allowance
+from fs.mount.thin._allowance import Allowance
+from fs.mount.thin._metadata import ReaderFailed
+from fs.mount.thin._pool import ThinPool
+from fs.mount.thin.catalog import PoolState
+from fs.mount.thin.space import Sharing, Space, reserve_blocks
+
+_log = logging.getLogger(__name__)
+
+POLL_S = 0.25
+GUARDS: dict[str, SpaceGuard] = {}
+"""The guards of the active pools, by their storage."""
+_CHECK_EVERY_S = 86400
+_COUNT_EVERY_S, _COUNT_SHARE = 5.0, 10
+"""Counts are repeated no sooner than this, and take at most one part in so many of the time."""
+_GIVE_UP_S = 3.0
+"""A failed pool keeps its waiting writes for this long, so that the volume's gate closes before clients get errors."""
+_EXT4_ROOT_SHARE = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Served:
+    """The volume that is, or will be, mounted on a pool."""
+
+    path: Path
+    refuse_writes: Callable[[bool], None]
+
+
+class SpaceGuard:
+    def __init__(self, pool: ThinPool, served: Served | None = None) -> None:
+        self.pool, self.served = pool, served
+        self.space = Space(layout=pool.catalog.layout, state=PoolState(), held=0)
+        self.allowance = Allowance()
+        self.refusing = False
+        self.reclaiming = True
+        """The volume's grace period may still be running."""
+        self.trimmed_s = -math.inf
+        """When the last complete trim began."""
+        self.error = ""
+        """Why the last attempt to remove a snapshot has failed."""
+        self._low_s = self._failed_s = math.inf
+        """Since when the pool has been so."""
+        self._sharing: Sharing | None = None
+        self._counted_s = self._count_again_s = -math.inf
+        self._uncountable = self._suspect = False
+        self._reading: threading.Thread | None = None
+        self._protections_s = -math.inf
+
+    def start(self) -> None:
+        """Must be called BEFORE the file system is written, because even its journal replay needs new blocks."""
+        self.pool.start()
+        self._suspect = self.pool.notes.damaged
+        GUARDS[self.pool.devices.storage] = self
+        for name, step in (("evict", self.keep_room), ("limit", self._limit_writers)):
+            _threads.start(f"{name}-{self.pool.devices.volume}", partial(self._repeat, step))
+
+    def stop(self) -> None:
+        for name in ("limit", "evict"):  # The first may need the second in order to end.
+            _threads.stop(f"{name}-{self.pool.devices.volume}")
+        GUARDS.pop(self.pool.devices.storage, None)
+        self.pool.stop()
+
+    def _repeat(self, step: Callable[[], None], stopping: threading.Event) -> None:
+        failing = False
+        while not stopping.wait(POLL_S):
+            try:
+                step()
+                failing = False
+            except OSError as error:
+                if not failing:
+                    _log.error(
+                        "volume=%s cannot manage the space of its snapshots: %s", self.pool.devices.volume, error
+                    )
+                failing = True
+
+    @property
+    def wants_trim(self) -> bool:
+        return self.trimmed_s < self._low_s < math.inf
+
+    def look(self, *, commit: bool = False) -> Space | None:
+        """Returns None while a device is being reloaded. Any thread may call it."""
+        pool, catalog = self.pool, self.pool.catalog
+        if (state := pool.devices.state(commit=commit)) is None:
+            return None
+        pool.failed |= not state.works
+        own = pool.devices.volume_blocks(catalog.layout)  # It is unknown during a freeze, which may need space.
+        self.space = Space(
+            layout=catalog.layout,
+            state=state,
+            held=self.space.held if own is None else max(0, state.used_blocks - own - pool.ballast_blocks),
+            listed=tuple(catalog.devices.values()),
+            unprotected=tuple(device for name, device in catalog.devices.items() if pool.protections.get(name) == ()),
+            sharing=self._sharing,
+            root_blocks=catalog.layout.volume_blocks // _EXT4_ROOT_SHARE if catalog.fstype == "ext4" else 0,
+        )
+        return self.space
+
+    def keep_room(self) -> None:
+        """One step of the evictor."""
+        pool, now_s = self.pool, time.monotonic()
+        if pool.failed:
+            self._failed_s = min(self._failed_s, now_s)
+            if now_s - self._failed_s >= _GIVE_UP_S:
+                pool.release_waiting_writes()
+            return
+        self._delete(pool.delete_unlisted)
+        space = self.look()
+        if space and space.is_low:  # A commit alone may free enough blocks.
+            if space.is_urgent or now_s - self._protections_s > _COUNT_EVERY_S:
+                self._protections_s = now_s
+                pool.update_protections()
+            space = self.look(commit=True)
+        if space is None or pool.failed:
+            return
+        if pool.ballast_blocks and not space.ballast(pool.ballast_blocks):
+            self._delete(pool.drop_ballast)
+        elif space.is_low:
+            self._low_s = min(self._low_s, now_s)
+            self._relieve(space)
+        else:
+            self._low_s = math.inf
+            self._refuse(False)
+            self._read_if_due(space)
+
+    def _relieve(self, space: Space) -> None:
+        counted = space.is_counted or self._counted_s >= self._low_s
+        victims = space.unprotected[:1] if self._uncountable and counted else space.victims(counted=counted)
+        if space.state.metadata_snapshot is not None and (victims or (counted and space.is_urgent)):
+            self.pool.metadata.cancel()  # It may be all that keeps blocks from being free.
+            if not space.state.is_full:
+                self._refuse_if_needed(space, not victims)
+        elif victims and (space.is_urgent or not self.wants_trim):
+            self._low_s = time.monotonic()
+            self._delete(partial(self.pool.evict, victims))
+        elif not counted:
+            self._read(self._count)
+        else:
+            self._refuse_if_needed(space, not victims)
+            if space.state.is_full:
+                _log.error("volume=%s its snapshot pool is full, and no snapshot may go", self.pool.devices.volume)
+                self.pool.failed = True
+            elif not space.is_urgent:
+                self._read_if_due(space)
+            elif not space.is_counted and time.monotonic() >= self._count_again_s:
+                self._low_s = time.monotonic()
+
+    def _refuse_if_needed(self, space: Space, is_last_resort: bool) -> None:
+        needed = space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming)
+        self._refuse(needed and (self.refusing or (is_last_resort and (space.protects or space.state.is_full))))
+
+    def _refuse(self, refuse: bool) -> None:
+        if refuse != self.refusing:
+            news = "are refused, because its snapshots need the space" if refuse else "are accepted again"
+            _log.warning("volume=%s writes %s", self.pool.devices.volume, news)
+        self.refusing = refuse
+        if self.served:
+            self.served.refuse_writes(refuse)
+
+    def _delete(self, action: Callable[[], None]) -> None:
+        """A deletion that damaged metadata keeps from succeeding must not stop the other steps."""
+        try:
+            action()
+            self.error = ""
+        except OSError as error:
+            self._suspect |= not self.error
+            self.error = str(error)
+
+    def _read_if_due(self, space: Space) -> None:
+        if self.reclaiming or time.monotonic() < self._count_again_s:
+            return
+        is_new = not set(space.listed) <= set(self._sharing.devices if self._sharing else ())
+        if self._suspect or abs(time.time() - self.pool.notes.checked_unix_s) >= _CHECK_EVERY_S:
+            self._read(self._check)
+        elif space.protects and (space.unprotected or self.is_short):
+            has_changed = abs(space.held - self._counted_blocks()) > reserve_blocks(space.layout) // 4
+            if is_new or (has_changed and (self.is_short or not space.is_counted)):
+                self._read(self._count)
+
+    def _counted_blocks(self) -> int:
+        listed = set(self.space.listed)
+        return sum(count for group, count in self._sharing.data.items() if group & listed) if self._sharing else 0
+
+    @property
+    def is_short(self) -> bool:
+        """Returns whether protected snapshots are the reason why little space is available."""
+        found, space = self.allowance, self.space
+        holds_much = space.protects and space.held > reserve_blocks(space.layout) // 4
+        return holds_much and bool(found.withheld) and found.available < found.size // 8
+
+    def _read(self, read: Callable[[], object]) -> None:
+        """A count displaces a check, because writes may be waiting for its result."""
+
+        def attempt() -> None:
+            began_s = time.monotonic()
+            try:
+                read()
+            except OSError as error:
+                _log.info("volume=%s %s", self.pool.devices.volume, error)
+            self._count_again_s = time.monotonic() + max(_COUNT_EVERY_S, (time.monotonic() - began_s) * _COUNT_SHARE)
+
+        name = f"{read.__name__.strip('_')}-{self.pool.devices.volume}"
+        if self._reading is None or not self._reading.is_alive():
+            self._reading = threading.Thread(target=attempt, name=name, daemon=True)
+            self._reading.start()
+        elif self._reading.name != name and self.space.is_urgent:
+            self.pool.metadata.cancel()
+
+    def has_counted_since(self, moment_s: float) -> bool:
+        """Starts a count if not. Any thread may call it."""
+        if self._counted_s < moment_s:
+            self._read(self._count)
+        return self._counted_s >= moment_s
+
+    def _count(self) -> None:
+        """It may take minutes. If it cannot be done, the oldest snapshots are removed first."""
+        began_s = time.monotonic()
+        try:
+            self._sharing = self.pool.metadata.count(self.pool.catalog)
+        except OSError as error:
+            if not self.pool.metadata.was_cancelled:
+                self._suspect |= isinstance(error, ReaderFailed) and not self._uncountable
+                self._uncountable, self._counted_s = True, began_s
+            raise
+        self._uncountable, self._counted_s = False, began_s
+
+    def _check(self) -> None:
+        try:
+            self.pool.metadata.check()
+            damaged = False
+        except ReaderFailed:
+            damaged = True
+        self.pool.note(lambda notes: replace(notes, checked_unix_s=int(time.time()), damaged=damaged))
+        self._suspect = False
+
+    def limit_now(self) -> None:
+        """A failure must not keep the volume from being served, and the threads try again."""
+        with suppress(OSError):
+            if (space := self.look()) and space.protects:
+                self._limit()
+                self._refuse_if_needed(space, space.is_counted and not space.victims(counted=True))
+
+    def _limit(self) -> int:
+        """Gives the file system its allowance. Returns the pool blocks that its cached writes may need."""
+        space, device = self.space, self.pool.devices.path("volume")
+        if self.served is None or not device or self.pool.failed:
+            return 0
+        size = space.layout.block_bytes
+        pending = _allowance.unwritten_bytes(device) // size if space.protects else 0
+        room = None if space.room is None else (space.room - pending) * size
+        self.allowance = _allowance.limit(self.served.path, device, self.pool.catalog.fstype, room) or Allowance()
+        return pending
+
+    def _limit_writers(self) -> None:
+        """If the cached writes may not fit, a freeze stops new ones until it is known what those need."""
+        if not (self.space.protects or self.allowance.withheld) or (space := self.look()) is None:
+            return
+        pending = self._limit()
+        if (
+            pending > space.reserve // 8
+            and space.state.free_blocks - pending < space.reserve // 2
+            and not self.refusing
+        ):
+            with self.pool.devices.frozen():
+                if (space := self.look()) and space.is_counted:
+                    self._refuse_if_needed(space, not space.victims(counted=True))
+        elif not self.reclaiming and (wanted := space.ballast(self.pool.ballast_blocks)) > self.pool.ballast_blocks:
+            self.pool.add_ballast(wanted)

@@ -1,0 +1,151 @@
+"""What happens when a pool runs short of space. Pure. All sizes count pool blocks.
+
+The steps follow each other as the free space falls:
+
+1. The file system is trimmed.
+2. Unprotected snapshots are removed, if that frees a useful amount.
+3. The file system gets no more new blocks than the pool has above its *reserve*, so clients see ENOSPC.
+4. Overwrites need new blocks too. When they have used half of the reserve, the exports become read-only.
+5. If the pool fills up all the same, it is given up as in a crash. The next primary deletes the *ballast*, a thin
+   device that only occupies space, and so has room to replay the journal.
+
+A pool is never overcommitted, so the second step always suffices unless snapshots are protected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from fs.mount.thin.catalog import PoolState
+from fs.mount.thin.layout import PoolLayout, length, slack_blocks
+
+METADATA_WARNING, METADATA_LOW, METADATA_RESUME, METADATA_REFUSE = 60, 70, 80, 85
+"""These are percentages. A pool whose metadata is full cannot even delete a snapshot."""
+_RESERVE_BYTES_MIN, _RESERVE_BYTES_MAX, _BALLAST_BYTES_MAX = 32 << 20, 32 << 30, 256 << 20
+_METADATA_BLOCK_BYTES = 4096
+
+Groups = Mapping[frozenset[int], int]
+"""For each set of thin devices, the number of blocks that these and no others have. The live one is in no set.
+
+Writes and new snapshots never lower such a number, so an old count is still a lower bound."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sharing:
+    devices: tuple[int, ...]
+    """The snapshots that existed when the blocks were counted, the oldest first."""
+    data: Groups
+    metadata: Groups
+
+
+def frees(groups: Groups, removed: Collection[int], listed: Collection[int]) -> int:
+    """Returns what removing these snapshots would free. Those that are no longer `listed` are gone already."""
+    present, gone = frozenset(listed), frozenset(removed)
+    return sum(count for group, count in groups.items() if (left := group & present) and left <= gone)
+
+
+def cheapest(groups: Groups, candidates: Sequence[int], listed: Collection[int], wanted: int) -> Sequence[int]:
+    """Returns the oldest candidates that free so much together, without those that are not needed for it."""
+    ends = (end for end in range(len(candidates) + 1) if frees(groups, candidates[:end], listed) >= wanted)
+    chosen = list(candidates[: next(ends, 0)])
+    for device in tuple(chosen):
+        if frees(groups, fewer := [other for other in chosen if other != device], listed) >= wanted:
+            chosen = fewer
+    return chosen
+
+
+def before_largest_change(groups: Groups, listed: Sequence[int]) -> int | None:
+    """Returns the snapshot after which the most data was overwritten or deleted."""
+    lost = dict.fromkeys(listed, 0)
+    for group, count in groups.items():
+        if owners := [device for device in listed if device in group]:
+            lost[owners[-1]] += count
+    return max(lost, key=lost.__getitem__, default=None)
+
+
+def reserve_blocks(layout: PoolLayout) -> int:
+    least, most = (size // layout.block_bytes for size in (_RESERVE_BYTES_MIN, _RESERVE_BYTES_MAX))
+    return min(max(layout.blocks // 32, least), most, layout.blocks // 8)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Space:
+    layout: PoolLayout
+    state: PoolState
+    held: int
+    """The blocks that only snapshots have."""
+    listed: tuple[int, ...] = ()
+    unprotected: tuple[int, ...] = ()
+    sharing: Sharing | None = None
+    root_blocks: int = 0
+    """The file system keeps so much of its free space from users other than root."""
+
+    @property
+    def protects(self) -> bool:
+        return len(self.unprotected) < len(self.listed)
+
+    @property
+    def reserve(self) -> int:
+        """It is smaller while the snapshots have little, or a full file system alone would count as a shortage."""
+        slack = slack_blocks(self.layout.blocks, self.layout.block_bytes)
+        return min(reserve_blocks(self.layout), self.held + slack // 2)
+
+    @property
+    def shortfall(self) -> int:
+        """Unprotected snapshots must go before any user sees ENOSPC."""
+        return self.reserve + self.root_blocks * self.protects - self.state.free_blocks
+
+    @property
+    def is_low(self) -> bool:
+        return self.is_urgent or self.shortfall > 0 or self.state.metadata_percent >= METADATA_LOW
+
+    @property
+    def is_urgent(self) -> bool:
+        return self.must_refuse(refusing=False, reclaiming=False)
+
+    def must_refuse(self, *, refusing: bool, reclaiming: bool) -> bool:
+        """Applies if no snapshot can be removed. A read-only export also refuses to reclaim a file that is open for
+        writing, and its locks, so the limit is lower during a grace period."""
+        quarters = 1 if reclaiming else 3 if refusing else 2
+        metadata = METADATA_REFUSE + 5 if reclaiming else METADATA_RESUME if refusing else METADATA_REFUSE
+        few_blocks = self.state.free_blocks < self.reserve * quarters // 4
+        return self.state.is_full or few_blocks or self.state.metadata_percent >= metadata
+
+    @property
+    def is_counted(self) -> bool:
+        """Returns whether no write can have changed what the unprotected snapshots would free. That is so if a
+        protected one, which has all of their blocks that the file system still uses, was counted after them."""
+        counted = self.sharing.devices if self.sharing else ()
+        newer = self.listed[self.listed.index(self.unprotected[-1]) + 1 :] if self.unprotected else ()
+        return not self.unprotected or any(device in counted for device in newer)
+
+    def victims(self, *, counted: bool) -> Sequence[int]:
+        """Less than the shortfall is worth removing only if a current count shows that there is no more."""
+        if self.sharing is None:
+            return ()
+        needs = []
+        if self.shortfall > 0 or self.state.is_full:
+            needs.append((self.sharing.data, max(self.shortfall, self.reserve // 4), self.reserve // 16))
+        if self.state.metadata_percent >= METADATA_LOW:
+            percent = length(self.layout.metadata) * self.layout.block_bytes // _METADATA_BLOCK_BYTES // 100
+            needs.append((self.sharing.metadata, percent * 2, percent // 4))
+        for groups, wanted, useful in needs:
+            if (most := frees(groups, self.unprotected, self.listed)) < wanted:
+                wanted = most * 3 // 4 if counted and most >= useful else 0
+            if wanted:
+                return cheapest(groups, self.unprotected, self.listed, wanted)
+        return ()
+
+    @property
+    def room(self) -> int | None:
+        """Returns how many new blocks the file system may get, or None if there is no limit."""
+        if not self.protects:
+            return None
+        removable = frees(self.sharing.data, self.unprotected, self.listed) if self.sharing else 0
+        return self.state.free_blocks + removable - reserve_blocks(self.layout)
+
+    def ballast(self, present: int) -> int:
+        """Returns how large it should be."""
+        most = min(reserve_blocks(self.layout) // 4, _BALLAST_BYTES_MAX // self.layout.block_bytes)
+        return 0 if not self.protects else max(present, 0 if self.is_urgent else min(most, self.state.free_blocks // 4))

@@ -1,0 +1,234 @@
+"""Nothing that a client does destroys a protected snapshot. The tests judge by the files that a client reads."""
+
+import json
+import re
+
+import pytest
+
+from hwlab.checker.gather import kernel_failure
+from hwlab.cluster.faults import inject
+from hwlab.cluster.setup import serve, wait_until
+from tests.lab.labs import served_lab, server
+from tests.lab.test_local_disks import assert_legs_equal, volume
+from tests.lab.test_sick_disks import DEFAULT_KERNEL, write_topology
+from tests.lab.test_snapshot_drills import USER, names, snapshot
+
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
+MIB = 1 << 20
+SUMS = 'echo 3 >/proc/sys/vm/drop_caches; cd "/mnt/v1/$1" && find data -type f -exec md5sum {} + | sort -k 2'
+
+
+@pytest.fixture(
+    scope="module",
+    params=[("6.1", "ext4"), ("6.12", "xfs"), (DEFAULT_KERNEL, "ext4")],
+    ids=lambda chosen: "linux{}_{}".format(*chosen),
+)
+def booted(request, tmp_path_factory):
+    kernel, fstype = request.param
+    lines = [f"hosts.{node}.disks_mb = [{400 if fstype == 'xfs' else 256}]" for node in ("n1", "n2")]
+    topology = write_topology(
+        tmp_path_factory.mktemp("lab"), "localsnap", *lines, f'volume.fs = "{fstype}"', kernel=kernel
+    )
+    with served_lab(f"keep{kernel.replace('.', '')}", topology) as made:
+        wait_until(lambda: names(made), "the first scheduled snapshot", every_s=1)
+        assert volume(made)["protect_days"] == 7
+        snapshot(made, "schedule v1 none")
+        yield made
+        assert not any(kernel_failure(host.console()) for host in made.hosts.values())
+
+
+@pytest.fixture
+def lab(booted):
+    """The volume is empty, and has no snapshot."""
+    serve(booted, print)
+    snapshot(booted, "protect v1 --days 7")
+    for name in names(booted):
+        snapshot(booted, f"remove v1 {name} --force")
+    await_writable(booted)
+    client(booted, "rm -rf /mnt/v1/*; install -d -o 1000 /mnt/v1/data")
+    return booted
+
+
+def client(lab, script, *arguments, **options):
+    return lab.hosts["c1"].sh(script, *arguments, timeout_s=300, **options)
+
+
+def await_writable(lab):
+    probe = "dd if=/dev/zero of=/mnt/v1/probe bs=64k count=1 conv=fsync && rm /mnt/v1/probe && echo written"
+    wait_until(lambda: client(lab, probe, check=False) == "written", "writes to work again", 90, 1)
+
+
+def size_mib(lab):
+    """What a user other than root can store in the empty volume."""
+    wait_until(lambda: not volume(lab)["snapshots"]["protected"], "the status to be current", every_s=1)
+    return int(client(lab, "df -m --output=avail /mnt/v1 | tail -n 1"))
+
+
+def write(lab, paths, mib, options="conv=notrunc,fsync"):
+    """Returns the errors. Each MiB is different."""
+    block = 'yes "$RANDOM $RANDOM $file" | dd of=$file iflag=fullblock bs=1M status=none'
+    script = f"cd /mnt/v1/data; for file in {paths}; do {block} count={mib} {options} 2>&1; done; true"
+    return client(lab, f'{USER} bash -c "$1"', script)
+
+
+def create(lab):
+    name = snapshot(lab, "create v1 --keep 64").split()[1]
+    wait_until(lambda: name in client(lab, "ls /mnt/v1/.snapshots"), "the snapshot to appear", every_s=1)
+    return name
+
+
+def rows(lab):
+    return {row["name"]: row for row in json.loads(snapshot(lab, "list v1 --json"))}
+
+
+def sums(lab, name=""):
+    wait_until(lambda: name in client(lab, "ls /mnt/v1/.snapshots"), "the snapshot to appear", 90, 1)
+    return client(lab, SUMS, name and f".snapshots/{name}")
+
+
+def await_status(lab, pattern):
+    shown = []
+
+    def found():
+        shown.append(lab.hosts["n3"].sh("hactl status 2>&1", check=False, timeout_s=60))
+        return re.search(pattern, shown[-1])
+
+    try:
+        wait_until(found, f"the status to say {pattern}", 120, every_s=1)
+    finally:
+        print(shown[-1])
+    assert "Nothing is wrong" not in shown[-1]
+    return re.search(pattern, shown[-1])
+
+
+def follow_the_status(lab):
+    """Runs the commands that the status suggests for getting the old files back, and a check while they have stopped
+    the volume."""
+    stop, restore, start = await_status(lab, r"return to it with `(.*?)`, `(.*?)` and `(.*?)`").groups()
+    node = server(lab)
+    client(lab, "umount /mnt/v1")
+    node.sh(stop, timeout_s=120)
+    assert "is clean" in node.sh("hactl volume check v1", timeout_s=300)
+    node.sh(f"echo y | {restore} && {start}", timeout_s=300)
+    serve(lab, print)
+
+
+def test_a_client_overwrites_a_well_filled_volume_three_times_with_a_failover_in_between(lab):
+    mib = size_mib(lab) * 8 // 100
+    assert write(lab, "{0..9}", mib) == ""
+    first, before = create(lab), sums(lab)
+    assert write(lab, "0", 1) == ""
+    second, changed, epoch = create(lab), sums(lab), volume(lab)["epoch"]
+    for attempt in range(3):
+        assert "Read-only file system" in write(lab, "{0..9}", mib)
+        assert volume(lab)["epoch"] == epoch
+        await_status(lab, "it is read-only, because its protected snapshots")
+        assert (sums(lab, first), sums(lab, second)) == (before, changed)
+        if attempt == 0:
+            inject("kill", server(lab))
+            serve(lab, print)
+        elif attempt == 1:
+            lab.hosts["n3"].sh("hactl volume move v1", timeout_s=120)
+        epoch = volume(lab)["epoch"]
+    follow_the_status(lab)
+    assert sums(lab) == changed
+    lab.hosts["n3"].sh(await_status(lab, r"`(hactl volume snapshot remove v1 \w+)`")[1], timeout_s=120)
+    await_writable(lab)
+    assert (sums(lab, first), sums(lab, second)) == (before, changed)
+
+
+@pytest.mark.parametrize("days", [7, 0])
+def test_copying_a_directory_back_does_not_remove_its_snapshot(lab, days):
+    size = size_mib(lab)
+    snapshot(lab, f"protect v1 --days {days}")
+    client(lab, f"{USER} mkdir /mnt/v1/data/lost")
+    assert write(lab, "lost/{0..9}", size * 45 // 1000) + write(lab, "other", size * 35 // 100) == ""
+    name, before = create(lab), sums(lab)
+    client(lab, "rm -r /mnt/v1/data/lost")
+    errors = client(lab, f"! {USER} cp -a /mnt/v1/.snapshots/{name}/data/lost /mnt/v1/data/ 2>&1")
+    print(errors)
+    assert "No space left" in errors and "Input/output" not in errors
+    assert sums(lab, name) == before
+    follow_the_status(lab)
+    assert sums(lab) == before
+
+
+def test_a_volume_that_a_client_has_filled_can_be_emptied_also_after_a_failover(lab):
+    size = size_mib(lab)
+    assert write(lab, "old", size // 3) == ""
+    name, before = create(lab), sums(lab)
+    client(lab, "rm /mnt/v1/data/old")
+    fill = "! dd if=/dev/zero of=/mnt/v1/$1 bs=1M count=$2 conv=fsync 2>&1"
+    assert "No space left" in client(lab, fill, "new", str(size))
+    await_status(lab, "it is full, because its protected snapshots")
+    inject("kill", server(lab))
+    assert "No space left" in client(lab, fill, "more", str(size))
+    client(lab, "rm -f /mnt/v1/new /mnt/v1/more")
+    wait_until(lambda: write(lab, "again", size // 4) == "", "the space to return", every_s=1)
+    serve(lab, print)
+    assert sums(lab, name) == before
+
+
+def test_a_pool_that_fills_up_despite_read_only_exports_keeps_its_snapshots_and_synced_writes(lab):
+    """A program on the primary does not use the exports."""
+    size = size_mib(lab)
+    assert write(lab, "large", size * 7 // 10) == ""
+    name, before, primary = create(lab), sums(lab), server(lab)
+    client(lab, "echo acknowledged | dd of=/mnt/v1/synced conv=fsync")
+    wait_until(lambda: volume(lab)["snapshots"]["used_bytes"] and "ballast" in notes(primary), "the ballast", every_s=1)
+    overwrite = f"dd if=/dev/zero of=/srv/v1/export/data/large bs=1M count={size * 7 // 10} conv=notrunc oflag=sync"
+    primary.sh(f"! {overwrite}", timeout_s=300)
+    await_status(lab, "it is read-only, because its protected snapshots")
+    serve(lab, print)
+    assert (sums(lab, name), client(lab, "cat /mnt/v1/synced")) == (before, "acknowledged")
+    follow_the_status(lab)
+    assert sums(lab) == before
+
+
+def notes(primary):
+    """Returns the names of the fields that are set in the newest notes of the pool."""
+    script = (
+        'dd if="/dev/hactl/$1-data" bs=16k skip=2 count=1 iflag=direct status=none | grep -ao \'{"catalog_offset.*}\''
+    )
+    found = json.loads(primary.sh(script, json.loads(primary.sh("hactl volume show v1 --json"))["uuid"]))
+    return " ".join(name for name, value in found.items() if value)
+
+
+def test_only_a_snapshot_that_frees_space_is_removed_and_the_list_says_how_much(lab):
+    size = size_mib(lab)
+    snapshot(lab, "protect v1 --days 0")
+    assert write(lab, "kept", 2) == ""
+    older = [create(lab) for _ in range(3)]
+    assert write(lab, "large", size * 6 // 10) == ""
+    newest, epoch = create(lab), volume(lab)["epoch"]
+    assert write(lab, "large", 20) == ""
+    listed = rows(lab)
+    assert listed[newest]["frees_bytes"] // MIB in (20, 21) and all(
+        listed[name]["frees_bytes"] < 2 * MIB for name in older
+    )
+    assert write(lab, "large", size * 6 // 10) == ""
+    assert (names(lab), volume(lab)["epoch"]) == (older, epoch)
+    await_status(lab, "snapshots were removed for lack of space")
+    assert "snapshot protect v1 --days 7" in lab.hosts["n3"].sh("hactl doctor", check=False, timeout_s=180)
+
+
+def test_held_and_young_snapshots_outlast_commands_and_restoring_the_newest_can_be_repeated(lab):
+    made = [create(lab) for _ in range(4)]
+    snapshot(lab, f"hold v1 {made[0]}")
+    lab.hosts["n3"].sh("hactl volume move v1", timeout_s=120)
+    assert "is removed" not in snapshot(lab, "create v1")
+    assert made[1] in snapshot(lab, "create v1 --keep 1 --plan") and len(names(lab)) == 5
+    lock = f"/run/hactl/v1/snapshot-readers/{made[2]}"
+    script = f"mkdir -p $(dirname {lock}); flock -s {lock} hactl volume snapshot create v1 --keep 1"
+    newest = server(lab).sh(script, timeout_s=120).splitlines()[-1].split()[1]
+    assert names(lab) == [made[0], made[2], newest]
+    assert "is held" in lab.hosts["n3"].sh(f"! hactl volume snapshot remove v1 {made[0]} 2>&1")
+    client(lab, "touch /mnt/v1/unfinished && umount /mnt/v1")
+    node = server(lab)
+    for _ in range(2):
+        node.sh("hactl volume stop v1 && hactl volume snapshot restore v1 newest --yes", timeout_s=180)
+        node.sh("hactl volume start v1", timeout_s=120)
+        server(lab).sh("test ! -e /srv/v1/export/unfinished")
+    serve(lab, print)
+    assert [row["discarded"] for row in rows(lab).values()] == [False, False, False, True, True]
+    assert_legs_equal(lab)
