@@ -175,7 +175,7 @@ def test_a_pool_that_fills_up_despite_read_only_exports_keeps_its_snapshots_and_
     assert write(lab, "large", size * 7 // 10) == ""
     name, before, primary = create(lab), sums(lab), server(lab)
     client(lab, "echo acknowledged | dd of=/mnt/v1/synced conv=fsync")
-    wait_until(lambda: volume(lab)["snapshots"]["used_bytes"] and "ballast" in notes(primary), "the ballast", every_s=1)
+    wait_until(lambda: notes(lab)["ballast_blocks"], "the ballast", every_s=1)
     overwrite = f"dd if=/dev/zero of=/srv/v1/export/data/large bs=1M count={size * 7 // 10} conv=notrunc oflag=sync"
     primary.sh(f"! {overwrite}", timeout_s=300)
     await_status(lab, "it is read-only, because its protected snapshots")
@@ -185,13 +185,9 @@ def test_a_pool_that_fills_up_despite_read_only_exports_keeps_its_snapshots_and_
     assert sums(lab) == before
 
 
-def notes(primary):
-    """Returns the names of the fields that are set in the newest notes of the pool."""
-    script = (
-        'dd if="/dev/hactl/$1-data" bs=16k skip=2 count=1 iflag=direct status=none | grep -ao \'{"catalog_offset.*}\''
-    )
-    found = json.loads(primary.sh(script, json.loads(primary.sh("hactl volume show v1 --json"))["uuid"]))
-    return " ".join(name for name, value in found.items() if value)
+def notes(lab):
+    script = 'dd if="/dev/hactl/$1-data" bs=16k skip=2 count=1 iflag=direct status=none | grep -ao "$2" | head -n 1'
+    return json.loads(server(lab).sh(script, volume(lab)["uuid"], '{"catalog_offset.*"damaged":[a-z]*}'))
 
 
 def test_only_a_snapshot_that_frees_space_is_removed_and_the_list_says_how_much(lab):
@@ -218,7 +214,7 @@ def test_held_and_young_snapshots_outlast_commands_and_restoring_the_newest_can_
     lab.hosts["n3"].sh("hactl volume move v1", timeout_s=120)
     assert "is removed" not in snapshot(lab, "create v1")
     assert made[1] in snapshot(lab, "create v1 --keep 1 --plan") and len(names(lab)) == 5
-    lock = f"/run/hactl/v1/snapshot-readers/{made[2]}"
+    lock = f"/run/hactl/nfs/v1/snapshot-readers/{made[2]}"
     script = f"mkdir -p $(dirname {lock}); flock -s {lock} hactl volume snapshot create v1 --keep 1"
     newest = server(lab).sh(script, timeout_s=120).splitlines()[-1].split()[1]
     assert names(lab) == [made[0], made[2], newest]

@@ -33,6 +33,8 @@ GUARDS: dict[str, SpaceGuard] = {}
 _CHECK_EVERY_S = 86400
 _COUNT_EVERY_S, _COUNT_SHARE = 5.0, 10
 """Counts are repeated no sooner than this, and take at most one part in so many of the time."""
+_FULL_S, _FULL_UNEXPLAINED_S = 1.0, 30.0
+"""A pool is given up after it has been full for this long. Without protected snapshots, that means leaked blocks."""
 _GIVE_UP_S = 3.0
 """A failed pool keeps its waiting writes for this long, so that the volume's gate closes before clients get errors."""
 _EXT4_ROOT_SHARE = 20
@@ -58,7 +60,9 @@ class SpaceGuard:
         """When the last complete trim began."""
         self.error = ""
         """Why the last attempt to remove a snapshot has failed."""
-        self._low_s = self._failed_s = math.inf
+        self._severity, self._low_s = 0, -math.inf
+        """A trim and a count must begin after this moment, at which the shortage last got worse."""
+        self._full_s = self._failed_s = math.inf
         """Since when the pool has been so."""
         self._sharing: Sharing | None = None
         self._counted_s = self._count_again_s = -math.inf
@@ -95,7 +99,7 @@ class SpaceGuard:
 
     @property
     def wants_trim(self) -> bool:
-        return self.trimmed_s < self._low_s < math.inf
+        return bool(self._severity) and self.trimmed_s < self._low_s
 
     def look(self, *, commit: bool = False) -> Space | None:
         """Returns None while a device is being reloaded. Any thread may call it."""
@@ -108,6 +112,7 @@ class SpaceGuard:
             layout=catalog.layout,
             state=state,
             held=self.space.held if own is None else max(0, state.used_blocks - own - pool.ballast_blocks),
+            live=catalog.live,
             listed=tuple(catalog.devices.values()),
             unprotected=tuple(device for name, device in catalog.devices.items() if pool.protections.get(name) == ()),
             sharing=self._sharing,
@@ -132,41 +137,48 @@ class SpaceGuard:
             space = self.look(commit=True)
         if space is None or pool.failed:
             return
-        if pool.ballast_blocks and not space.ballast(pool.ballast_blocks):
+        severity = space.is_low + space.is_urgent + space.state.is_full
+        if severity > self._severity:
+            self._low_s = now_s
+        self._severity, self._full_s = severity, min(self._full_s, now_s) if space.state.is_full else math.inf
+        if pool.ballast_blocks and not space.protects:
             self._delete(pool.drop_ballast)
         elif space.is_low:
-            self._low_s = min(self._low_s, now_s)
-            self._relieve(space)
+            self._relieve(space, now_s)
         else:
-            self._low_s = math.inf
             self._refuse(False)
             self._read_if_due(space)
 
-    def _relieve(self, space: Space) -> None:
+    def _relieve(self, space: Space, now_s: float) -> None:
         counted = space.is_counted or self._counted_s >= self._low_s
         victims = space.unprotected[:1] if self._uncountable and counted else space.victims(counted=counted)
-        if space.state.metadata_snapshot is not None and (victims or (counted and space.is_urgent)):
-            self.pool.metadata.cancel()  # It may be all that keeps blocks from being free.
-            if not space.state.is_full:
-                self._refuse_if_needed(space, not victims)
-        elif victims and (space.is_urgent or not self.wants_trim):
-            self._low_s = time.monotonic()
-            self._delete(partial(self.pool.evict, victims))
+        if space.state.metadata_snapshot is not None and (victims or (counted and space.state.is_full)):
+            self.pool.metadata.cancel()  # It keeps blocks from becoming free.
+        elif victims:
+            if space.is_urgent or self.refusing or not self.wants_trim:
+                self._delete(partial(self.pool.evict, victims))
+                self._low_s = time.monotonic()
         elif not counted:
             self._read(self._count)
         else:
-            self._refuse_if_needed(space, not victims)
-            if space.state.is_full:
+            self._refuse_if_needed(space)
+            if now_s - self._full_s >= (_FULL_S if self.refusing else _FULL_UNEXPLAINED_S):
                 _log.error("volume=%s its snapshot pool is full, and no snapshot may go", self.pool.devices.volume)
                 self.pool.failed = True
-            elif not space.is_urgent:
+            elif not space.is_counted and now_s >= self._count_again_s:
+                self._low_s = now_s
+            elif not space.state.is_full:
                 self._read_if_due(space)
-            elif not space.is_counted and time.monotonic() >= self._count_again_s:
-                self._low_s = time.monotonic()
 
-    def _refuse_if_needed(self, space: Space, is_last_resort: bool) -> None:
-        needed = space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming)
-        self._refuse(needed and (self.refusing or (is_last_resort and (space.protects or space.state.is_full))))
+    def _refuse_if_needed(self, space: Space) -> None:
+        """No snapshot can be removed."""
+        is_blocked = space.protects or bool(self.error)
+        self._refuse(is_blocked and space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming))
+
+    def _refuse_if_certain(self, space: Space) -> None:
+        """Other threads than the evictor decide only what needs no count."""
+        if space.is_counted and not space.victims(counted=True):
+            self._refuse_if_needed(space)
 
     def _refuse(self, refuse: bool) -> None:
         if refuse != self.refusing:
@@ -257,7 +269,7 @@ class SpaceGuard:
         with suppress(OSError):
             if (space := self.look()) and space.protects:
                 self._limit()
-                self._refuse_if_needed(space, space.is_counted and not space.victims(counted=True))
+                self._refuse_if_certain(space)
 
     def _limit(self) -> int:
         """Gives the file system its allowance. Returns the pool blocks that its cached writes may need."""
@@ -281,7 +293,7 @@ class SpaceGuard:
             and not self.refusing
         ):
             with self.pool.devices.frozen():
-                if (space := self.look()) and space.is_counted:
-                    self._refuse_if_needed(space, not space.victims(counted=True))
+                if space := self.look():
+                    self._refuse_if_certain(space)
         elif not self.reclaiming and (wanted := space.ballast(self.pool.ballast_blocks)) > self.pool.ballast_blocks:
             self.pool.add_ballast(wanted)

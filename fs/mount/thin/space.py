@@ -75,6 +75,7 @@ class Space:
     state: PoolState
     held: int
     """The blocks that only snapshots have."""
+    live: int = 0
     listed: tuple[int, ...] = ()
     unprotected: tuple[int, ...] = ()
     sharing: Sharing | None = None
@@ -115,10 +116,11 @@ class Space:
     @property
     def is_counted(self) -> bool:
         """Returns whether no write can have changed what the unprotected snapshots would free. That is so if a
-        protected one, which has all of their blocks that the file system still uses, was counted after them."""
+        protected one, which has all of their blocks that the file system still uses, was counted after them. A
+        snapshot from before a restore has a lower number than the live device, and may lack such blocks."""
         counted = self.sharing.devices if self.sharing else ()
         newer = self.listed[self.listed.index(self.unprotected[-1]) + 1 :] if self.unprotected else ()
-        return not self.unprotected or any(device in counted for device in newer)
+        return not self.unprotected or any(device in counted and device > self.live for device in newer)
 
     def victims(self, *, counted: bool) -> Sequence[int]:
         """Less than the shortfall is worth removing only if a current count shows that there is no more."""
@@ -146,6 +148,6 @@ class Space:
         return self.state.free_blocks + removable - reserve_blocks(self.layout)
 
     def ballast(self, present: int) -> int:
-        """Returns how large it should be."""
+        """Returns how large it should be. It cannot shrink."""
         most = min(reserve_blocks(self.layout) // 4, _BALLAST_BYTES_MAX // self.layout.block_bytes)
         return 0 if not self.protects else max(present, 0 if self.is_urgent else min(most, self.state.free_blocks // 4))

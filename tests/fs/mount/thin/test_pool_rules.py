@@ -9,6 +9,7 @@ from fs.mount.snapshots import name_at
 from fs.mount.thin.catalog import REMOVE, RESTORE, Catalog, PoolState, ThinSnapshot
 from fs.mount.thin.layout import BLOCKS_MAX, Conversion, PoolLayout, length, slack_blocks, whole_blocks
 from fs.mount.thin.schedule import DEFAULT, SnapshotSchedule
+from fs.mount.thin.space import Space
 
 BLOCK, HOUR, NEW_YEAR = 64 << 10, 3600, 1798761600
 CATALOG = Catalog(layout=PoolLayout.new(1 << 30), fstype="ext4", snapshots=(ThinSnapshot(name_at(NEW_YEAR), 1),))
@@ -117,4 +118,4 @@ def test_a_malformed_catalog_is_refused(old, new):
 )
 def test_the_state_of_a_pool(status, works, low):
     state = PoolState.parse(f"thin-pool {status}")
-    assert (state.works, state.is_low(CATALOG.layout)) == (works, low)
+    assert (state.works, works and Space(layout=CATALOG.layout, state=state, held=9000).is_low) == (works, low)

@@ -1,0 +1,64 @@
+"""The count of shared blocks, against a count of every block. The lab compares it with thin_ls on a real pool."""
+
+import itertools
+import random
+from collections import Counter
+
+import pytest
+
+from fs.mount.thin import _sharing
+from fs.mount.thin._readers import Readers
+from fs.mount.thin._sharing import Node
+
+
+def store(nodes, entries, fanout):
+    """Returns the root. Equal nodes are stored once, and a leaf ends at certain keys, so trees share leaves."""
+    is_leaf = True
+    while True:
+        runs = [list(run) for _, run in itertools.groupby(entries, key=lambda entry: entry[0] // fanout)] or [[]]
+        made = (Node(is_leaf, tuple(key for key, _ in run), tuple(value for _, value in run)) for run in runs)
+        entries = [(node.keys[0] if node.keys else 0, nodes.setdefault(node, len(nodes))) for node in made]
+        if len(entries) == 1:
+            return entries[0][1]
+        is_leaf, fanout = False, fanout * 4
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_each_block_is_counted_for_exactly_its_snapshots(seed, monkeypatch):
+    draw, numbers = random.Random(seed), itertools.count()
+    monkeypatch.setattr(_sharing, "_WINDOW", draw.choice((3, 16, 1000)))
+    live, devices, nodes = {}, {}, {}
+    for device in range(1, 7):
+        live |= {draw.randrange(300): next(numbers) for _ in range(draw.choice((0, 1, 150)))}
+        live = {key: block for key, block in live.items() if draw.random() > 0.05}
+        devices[device] = live
+        live = dict(draw.choice(list(devices.values())) if draw.random() < 0.2 else live)  # That is a restore.
+    order, devices[0] = list(range(7)), live
+    roots = [(device, store(nodes, sorted(devices[device].items()), draw.choice((5, 5, 5, 7)))) for device in order]
+    top = store(nodes, roots, 2)
+    data, _ = _sharing.count(list(nodes).__getitem__, top, order)
+    old = {block for mapping in devices.values() for block in mapping.values()} - set(live.values())
+    assert data == Counter(sum(1 << n for n in order if block in devices[n].values()) for block in old)
+
+
+def test_a_block_that_is_no_node_is_refused():
+    with pytest.raises(ValueError, match="not a node"):
+        _sharing.parse(bytes(4096), 7)
+
+
+def test_only_new_reads_of_a_snapshot_count(tmp_path):
+    def show(*entries):
+        lines = (
+            f"{path}\tclient@10.0.0.1\t51\n\tfh_stale: 0\n\tio_read: {read}\n\tio_write: 3\n\n"
+            for path, read in entries
+        )
+        (tmp_path / "nfsd/export_stats").write_text("# Version 1.1\n" + "".join(lines))
+        return readers.read_by_clients()
+
+    readers, views = Readers(tmp_path), "/srv/v1/export/.snapshots"
+    assert readers.read_by_clients() == set()
+    (tmp_path / "nfsd").mkdir()
+    idle, read = (f"{views}/20270101T000000Z", 0), f"{views}/20270102T000000Z/in\\040ner"
+    assert show(idle, ("/srv/v1/export", 5), (read, 7)) == {"20270102T000000Z"}
+    assert show(idle, ("/srv/v1/export", 9), (read, 7)) == set()
+    assert show(idle, (read, 8)) == {"20270102T000000Z"}
