@@ -16,6 +16,7 @@ from fs.adoption.layout import DataLayout
 from fs.kernel import record
 from fs.mount.mirror.model import Bitmap
 from fs.mount.thin.catalog import Catalog
+from fs.mount.thin.protection import Notes
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of
@@ -72,6 +73,17 @@ def test_the_catalog_of_a_snapshot_layer_is_found_and_its_order_is_understood():
     read = label.decode((STORED / "0.4.0/label-f11.bin").read_bytes())
     assert catalog.pending(read.snapshot_orders) == [(3, "restore", "20270101T000000Z")]
     assert table_of(read.clients, read.exports).quotas == {"/home": 500 << 30}
+
+
+def test_a_volume_of_0_4_has_no_protection_and_keeps_its_label_format():
+    read = label.decode((STORED / "0.4.0/label-f11.bin").read_bytes())
+    assert (read.protect_days, read.format) == (label.UNPROTECTED, 11)
+
+
+def test_the_notes_of_a_snapshot_layer_open():
+    notes = Notes.decode((STORED / "0.5.0/snapshot-notes.json").read_bytes())
+    assert (notes.holds, notes.read_unix_s, notes.discarded) == ({5: ("admin", "offsite")}, {5: 1798761600}, (3,))
+    assert (notes.catalog_offset, notes.ballast_blocks, notes.damaged) == (65536, 128, False)
 
 
 def test_the_exports_in_a_label_keep_their_meaning():

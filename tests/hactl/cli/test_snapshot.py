@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -66,8 +67,55 @@ def test_a_removal_can_be_repeated_but_a_mistyped_name_is_refused(answers, name,
 
 def test_a_removal_from_a_stopped_volume_reads_the_label_again_after_the_listing(answers, monkeypatch):
     answers["status"] = {"ok": True, "result": {**STATE, "volumes": [{**STATE["volumes"][0], "state": "stopped"}]}}
-    outdated, current = Mock(list_snapshots=lambda: [SimpleNamespace(**ROWS[0])]), Mock()
+    outdated, current = Mock(list_snapshots=lambda: [SimpleNamespace(**ROWS[0], holds=())]), Mock()
     outdated.luns.label.thin = False
     monkeypatch.setattr("hactl.cli.volume.snapshots.commands.find_stopped", Mock(side_effect=[outdated, current]))
     assert run("volume", "snapshot", "remove", "v1", ROWS[0]["name"]).exit_code == 0
     current.remove_snapshot.assert_called_once_with(ROWS[0]["name"])
+
+
+@pytest.fixture
+def layered(answers):
+    """Five scheduled snapshots of one day and five manual ones, all young. The first of each kind is held."""
+    rows = [
+        {**ROWS[1], "name": f"202601{day}T0{hour}0000Z", "scheduled": day == 10, "protected": ["age"]}
+        | ({} if hour else {"holds": ["admin"], "protected": ["held", "age"]})
+        for day in (10, 11)
+        for hour in range(5)
+    ]
+    volume = {**STATE["volumes"][0], "snapshot_schedule": "hourly=24"}
+    answers["status"] = {"ok": True, "result": {**STATE, "volumes": [volume]}}
+    answers["snapshot"] = {"ok": True, "result": {"name": "new", "snapshots": rows}}
+
+
+@pytest.mark.parametrize(
+    ("words", "doomed"),
+    [
+        ("create v1", []),
+        ("create v1 --keep 3", ["20260111T010000Z", "20260111T020000Z"]),
+        ("schedule v1 hourly=3", ["20260110T010000Z", "20260110T020000Z"]),
+        ("schedule v1 none", []),
+    ],
+)
+def test_a_plan_names_the_snapshots_that_would_go_and_a_terminal_is_asked(layered, monkeypatch, words, doomed):
+    assert re.findall(r"\d{8}T\d{6}Z", run("volume", "snapshot", *words.split(), "--plan").output) == doomed
+    if doomed:
+        monkeypatch.setattr("hactl.cli.volume.snapshots.requests._is_terminal", lambda: True)
+        monkeypatch.setattr("click.confirm", lambda _: False)
+        result = run("volume", "snapshot", *words.split())
+        assert result.exit_code == 1 and doomed[0] in result.output and "nothing was changed" in result.output
+
+
+@pytest.mark.parametrize(
+    ("words", "exit_code", "said"),
+    [
+        ("hold v1 20260110T000000Z", 0, "has the hold admin"),
+        ("hold v1 20260110T010000Z --tag $(x)", 2, "a tag begins"),
+        ("release v1 20250110T000000Z", 1, "there is no snapshot"),
+        ("remove v1 20260110T000000Z", 1, "is held (admin)"),
+        ("protect v1 --days -1", 2, "not in the range"),
+    ],
+)
+def test_holds_and_protection_refuse_bad_input(layered, words, exit_code, said):
+    result = run("volume", "snapshot", *words.split())
+    assert result.exit_code == exit_code and said in result.output

@@ -430,6 +430,7 @@ def test_a_comparison_succeeds_only_if_it_found_the_legs_identical(daemon, reply
 def test_a_plan_says_in_its_json_whether_anything_would_change(daemon, words, would_change):
     nodes = [{**node, "label_format": 11} for node in STATE["nodes"]]
     answer(daemon, {**STATE, "nodes": nodes, "volumes": [{**VOLUME, "snapshot_schedule": "hourly=3"}]})
+    daemon["snapshot"] = {"ok": True, "result": {"snapshots": []}}
     result = json.loads(run(*words.split(), "--plan", "--json").stdout)
     assert (result["changed"], result["would_change"]) == (False, would_change)
 

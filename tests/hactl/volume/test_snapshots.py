@@ -29,7 +29,7 @@ class Node:
         self.noted: list[bool] = []
         own = SimpleNamespace(
             flush=lambda: setattr(self.volume, "served", served_after_flush),
-            make=lambda name, keep: self.made.append((name, keep)) or (name, (OLD,)),
+            make=lambda name, keep, spare: self.made.append((name, keep)) or (name, (OLD,)),
             remove=self.remove,
             mounted=lambda: OLD,
             look=lambda: self.group,
@@ -105,7 +105,8 @@ def test_a_volume_that_begins_to_leave_does_not_wait_for_one() -> None:
 
 def test_they_are_listed_with_the_one_that_is_mounted() -> None:
     row = {"name": OLD, "size_bytes": 20, "used_percent": None, "mounted": True}
-    assert Node().do("list") == {"snapshots": [row]}
+    [listed] = Node().do("list")["snapshots"]
+    assert row.items() <= listed.items() and not listed["protected"]
 
 
 def test_what_cannot_be_done_is_an_error_that_says_so() -> None:

@@ -56,7 +56,11 @@ def removal(cause: str, names: Sequence[str]) -> tuple[str, ...]:
 
 def asks(*, yes: bool) -> bool:
     """Scripts for earlier releases expect no question, so only a person at a terminal gets one."""
-    return not yes and sys.stdin.isatty() and sys.stderr.isatty() and sys.stdout.isatty()
+    return not yes and _is_terminal()
+
+
+def _is_terminal() -> bool:
+    return sys.stdin.isatty() and sys.stdout.isatty()
 
 
 def agree_to(removals: Sequence[str], *, yes: bool) -> None:
