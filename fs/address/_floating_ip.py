@@ -43,6 +43,7 @@ from fs.peers import NfsClient, Seen, TcpPeer, waves
 __all__ = [
     "FloatingAddress",
     "Namespace",
+    "PeerFile",
     "address_fault",
     "host_interfaces",
     "probe_tcp_path",

@@ -31,8 +31,7 @@ from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.upkeep import chores
-from hactl.volume.upkeep.snapshot_views import show_snapshots
-from hactl.volume.upkeep.snapshots import measure, trim
+from hactl.volume.upkeep.snapshots import measure, publish, trim
 from hactl.volume.upkeep.step import step, thin_snapshots
 
 _log = logging.getLogger(__name__)
@@ -221,7 +220,7 @@ async def _thin_snapshot(volume: LocalVolume, request: messages.SnapshotRequest)
     result = await step(volume, lambda service: _on_snapshots(request, service.file_system.snapshots, new))
     if own and request.verb in ("create", "remove"):
         with suppress(RequestRefused, FsError, OSError):  # The change is durable, and the upkeep tries this again.
-            await show_snapshots(volume, own)
+            await publish(volume, own)
     return result
 
 

@@ -65,7 +65,10 @@ _ALONE = ("flock", "/run/soak-snapshots")
 KEEP_SNAPSHOTTING = ("systemd-run", "--collect", *_ALONE, "sh", "-c", "; ".join([_CREATE] * 3))
 """Snapshots are taken and removed while the faults of a round begin."""
 _MOUNTED = "findmnt -rno SOURCE,TARGET | grep ' /run/.*/snapshots/' | cut -d ' ' -f 1"
-CHECK_SNAPSHOTS = ("sh", "-ec", f"{_CREATE}; for device in $({_MOUNTED}); do e2fsck -fn $device; done")
+_OLDER = "hactl volume snapshot list {volume} | grep -o '^[0-9TZ]* ' | head -n -4"
+_REMOVE = f"for name in $({_OLDER}); do hactl volume snapshot remove {{volume}} $name; done"
+CHECK_SNAPSHOTS = ("sh", "-ec", f"{_CREATE}; for device in $({_MOUNTED}); do e2fsck -fn $device; done; {_REMOVE}")
+"""The check reads the snapshots, which keeps `--keep` from removing them."""
 ALL_NODES = "nodes"
 TOPOLOGY = "localbus"
 """Of a lab that the soak starts itself."""

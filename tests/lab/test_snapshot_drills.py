@@ -112,16 +112,23 @@ def test_both_servers_lose_power_and_their_caches(lab, contents):
         contents.check()
 
 
-def test_a_client_overwrites_the_whole_volume_three_times(lab, contents):
+def test_without_protection_a_client_overwrites_the_whole_volume_three_times(lab):
+    """Nothing reads the snapshots here, because that would protect them."""
+    serve(lab, print)
+    snapshot(lab, "protect v1 --days 0")
+    for name in names(lab):
+        snapshot(lab, f"remove v1 {name}")
     client, epoch = lab.hosts["c1"], volume(lab)["epoch"]
+    writer = WritingClient(client, direct=True)
     count = int(client.sh("df -m --output=avail /mnt/v1 | tail -n 1")) - 2
     for letter in "abcd":
         fill = f"yes {letter} | dd of=/mnt/v1/large bs=1M count={count} iflag=fullblock conv=notrunc,fsync"
         client.sh(f"{fill} && echo 3 >/proc/sys/vm/drop_caches", timeout_s=300)
         assert client.sh(f"tr -d '{letter}\\n' </mnt/v1/large | wc -c", timeout_s=120) == "0"
-        assert not contents.check(contents.known) or letter == "a"
+        assert not names(lab)
         snapshot(lab, "create v1 --keep 64")
     assert volume(lab)["epoch"] == epoch and volume(lab)["snapshots"]["evicted_unix_s"]
+    assert_all_there(client, writer.end()["acknowledged"])
     client.sh("rm /mnt/v1/large")
 
 

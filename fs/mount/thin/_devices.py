@@ -170,6 +170,11 @@ class PoolDevices:
                 if _dm.first_target(name)[1].startswith("thin "):
                     yield name
 
+    def loaded_snapshots(self) -> dict[str, int]:
+        """Returns the thin device of each, by the part that `path` takes."""
+        parts = (name.removeprefix(self._prefix) for name in _dm.names(f"{self._prefix}snap"))
+        return {part: int(part.removeprefix("snap").partition("-")[0]) for part in parts}
+
     def drop_snapshots(self, device: int | None = None) -> None:
         """Takes one or all of them away from their readers, who get errors."""
         for name in self._snapshots(device):

@@ -87,7 +87,7 @@ class ThinLayer(NoLayer):
         return "" if found else "converted for snapshots"
 
     def _guard(self, pool: ThinPool) -> None:
-        pool.protect_days, pool.users = self._mount.spec.protect_days, Readers(self._run)
+        pool.protect_days, pool.users = self._mount.spec.protect_days, Readers(self._run, self._devices)
         pool.mounted = self._snapshots.mounted
         SpaceGuard(pool, self._served).start()
 

@@ -182,9 +182,9 @@ class ThinPool:
     def update_protections(self, locked: Collection[str] | None = None) -> dict[str, tuple[Reason, ...]]:
         """A read is stored, so that the next primary also protects a snapshot from which a client is copying."""
         with self._lock:
-            now_s, devices = time.time(), self.catalog.devices
-            if self.users and (read := self.users.read_by_clients() & devices.keys()):
-                self.note(lambda notes: notes.reading([devices[name] for name in read], int(now_s)))
+            now_s = time.time()
+            if self.users and (read := self.users.read() & set(self.catalog.devices.values())):
+                self.note(lambda notes: notes.reading(read, int(now_s)))
             if locked is None:
                 locked = self.users.locked() if self.users else ()
             in_use = {*locked, *self._restoring, self.mounted()}
@@ -193,6 +193,11 @@ class ThinPool:
                 for snapshot in self.catalog.snapshots
             }
             return self.protections
+
+    def watch_reads(self) -> None:
+        with self._lock:
+            if self.users:
+                self.users.watch()
 
     def hold(self, name: str, tag: str, *, held: bool) -> None:
         with self._lock:

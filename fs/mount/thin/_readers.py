@@ -4,31 +4,37 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 from collections.abc import Collection, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from fs.kernel._io_stats import bytes_read
 from fs.kernel._libc import Descriptor
+from fs.mount.thin._devices import PoolDevices
 
 LOCKS = "snapshot-readers"
 """A process takes a shared flock(2) on the file with the snapshot's name in this directory, and THEN checks that the
 snapshot is listed."""
-_STATISTICS = re.compile(rb"^(/\S*/(\d{8}T\d{6}Z)(?:/\S*)?\t.*)\n(?:\t.*\n)*?\tio_read: ([1-9]\d*)$", re.MULTILINE)
-"""An entry of nfsd's `export_stats` that belongs to a snapshot. Its first line has the path, the client and its age."""
 
 
 class Readers:
-    def __init__(self, run: Path) -> None:
-        self._locks, self._statistics = run / LOCKS, run / "nfsd/export_stats"
-        self._seen: set[tuple[bytes, bytes, bytes]] = set()
+    def __init__(self, run: Path, devices: PoolDevices) -> None:
+        self._locks, self._devices = run / LOCKS, devices
+        self._watched: dict[str, tuple[int, str, int]] = {}
+        """The thin device, the path and the bytes that were read, by the name that device-mapper has."""
 
-    def read_by_clients(self) -> set[str]:
-        """Returns the snapshots that were read since the previous call."""
-        before = self._seen
-        with suppress(FileNotFoundError):  # The volume has no exports.
-            self._seen = set(_STATISTICS.findall(self._statistics.read_bytes()))
-        return {name.decode() for _, name, _ in self._seen - before}
+    def watch(self) -> None:
+        """Later reads are no longer those with which hactld has mounted the snapshots."""
+        for name, device in self._devices.loaded_snapshots().items():
+            if name not in self._watched and (path := self._devices.path(name)):
+                self._watched[name] = device, path, bytes_read(path)
+
+    def read(self) -> set[int]:
+        """Returns the thin devices that were read since the previous call. The statistics of nfsd would not do, because
+        they leave out server-side copies, which `cp` makes."""
+        before, loaded = self._watched, self._devices.loaded_snapshots() if self._watched else {}
+        self._watched = {name: (*seen[:2], bytes_read(seen[1])) for name, seen in before.items() if name in loaded}
+        return {device for name, (device, _, count) in self._watched.items() if count > before[name][2]}
 
     def locked(self) -> set[str]:
         with self.excluded(os.listdir(self._locks) if self._locks.exists() else ()) as names:

@@ -49,6 +49,10 @@ class ThinSnapshots(MountedSnapshots):
         self._pool.update_protections()
         return self._guard.refusing
 
+    def watch_reads(self) -> None:
+        """Must be called when the snapshots have been mounted and shown."""
+        self._pool.watch_reads()
+
     def is_measured(self, since_s: float) -> bool:
         """Returns whether `listed` knows what each snapshot would have freed at that monotonic time."""
         return self._guard.has_counted_since(since_s)

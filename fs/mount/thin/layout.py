@@ -13,8 +13,9 @@ Extent = tuple[int, int]
 """The first block, and the number of blocks."""
 
 BLOCK_BYTES_MIN = 64 << 10
-NEW_BLOCKS_MAX, BLOCKS_MAX = 1 << 26, 1 << 28
-"""The metadata has a fixed maximum, so a pool can grow to at least four times its first size, but not without limit."""
+NEW_BLOCKS_MAX, BLOCKS_MAX = 1 << 24, 1 << 28
+"""The metadata has a fixed maximum, and a snapshot that differs everywhere takes about 20 bytes of it for each block. A
+new pool has so few blocks that the default schedule fits. It can grow, but not without limit."""
 _RESERVE_BYTES_MIN, _METADATA_BYTES_MAX = 4 << 20, 15 << 30
 _PIECES_MAX = 256
 """The catalog has room for so many pieces of metadata, and for the data between them."""

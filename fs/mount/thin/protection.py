@@ -27,7 +27,7 @@ class Reason(StrEnum):
     IN_USE = "in-use"
     """A process on the primary, such as a backup, uses it."""
     READ = "read"
-    """A client has read it recently."""
+    """It has been read recently."""
     AGE = "age"
 
 

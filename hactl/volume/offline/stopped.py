@@ -18,6 +18,7 @@ from fencing.devices._partitions import extend_data, partition, wipe
 from fencing.errors import some
 from fencing.label import ADOPTED, COPIES, MIRROR, Label
 from fencing.mirror import members
+from fs.address._floating_ip import PeerFile
 from fs.mount._file_system import Assembly, Checker, checked_layer, prepare_host, read_pool
 from fs.mount.durability import mount_options
 from fs.mount.snapshots import Snapshot
@@ -34,7 +35,7 @@ from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
 from hactl.volume.settings import changed_label, with_settings
 from hactl.volume.storage.adopted import mapping_of
-from hactl.volume.storage.interface import stack_on
+from hactl.volume.storage.interface import room_on, stack_on
 from hactl.volume.storage.sets import LunSet
 
 
@@ -129,6 +130,13 @@ class StoppedVolume:
         self.require_usable()
         with self._owned() as (label, handle), self._file_system(label, handle) as (device, _):
             return read_pool(self.name, device)
+
+    def last_clients(self) -> list[str]:
+        """Returns the addresses that were connected when the volume stopped. It needs no reservation."""
+        label, devices = self.luns.label, self.luns.labelled
+        current = devices.keys() & members.having(label, members.COMPLETE) if label.stack == MIRROR else devices
+        room = room_on(devices[wwid] for wwid in current)
+        return sorted({peer.host for peer in PeerFile(room, nfs3="3" in label.nfs_versions).load().peers})
 
     def relabel(self, change: Callable[[Label], Label]) -> None:
         self.require_usable()

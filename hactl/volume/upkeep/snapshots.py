@@ -25,14 +25,19 @@ async def tend_snapshots(volume: LocalVolume) -> None:
     if (own := await thin_snapshots(volume)) is None:
         return
     await _pause_services(volume, await step(volume, lambda _: own.follow(volume.label.protect_days)))
-    await show_snapshots(volume, own)
-    volume.pool = await step(volume, lambda _: own.usage())
+    await publish(volume, own)
     is_due = await step(volume, lambda _: own.is_due(schedule, now_s()))
     if is_due or await step(volume, lambda _: own.needs_trim()):
         await trim(volume, own)
     if is_due:
         await step(volume, lambda _: own.make_scheduled(schedule, now_s()))
-        await show_snapshots(volume, own)
+        await publish(volume, own)
+
+
+async def publish(volume: LocalVolume, own: ThinSnapshots) -> None:
+    await show_snapshots(volume, own)
+    await step(volume, lambda _: own.watch_reads())
+    volume.pool = await step(volume, lambda _: own.usage())
 
 
 async def _pause_services(volume: LocalVolume, refusing: bool) -> None:

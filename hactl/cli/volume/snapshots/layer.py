@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from fencing.errors import some
 from fencing.label import SINCE, UNPROTECTED, Label
 from fs.mount.snapshots import name_at
 from fs.mount.thin import schedule
@@ -18,7 +19,7 @@ from fs.mount.thin.protection import may_expire
 from fs.mount.thin.schedule import SnapshotSchedule
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
-from hactl.cli.options import VOLUME, config_option, confirm, yes_option
+from hactl.cli.options import VOLUME, config_option, confirm, warn, yes_option
 from hactl.cli.volume.change import (
     NO_STALL,
     READ_BACK_S,
@@ -138,6 +139,8 @@ def snapshot_restore(volume: str, name: str, yes: bool, planning: bool, config: 
         "its present contents become a new snapshot, and the other snapshots stay",
         "all clients must mount the volume again",
     )
+    if clients := stopped.last_clients():
+        warn(f"{some(clients)} had the volume mounted when it stopped; unmount it there before the start (`umount -f`)")
     Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
     confirm(f"Undo all changes of volume {volume} since snapshot {name}?", yes=yes)
     order(volume, config, RESTORE, name)

@@ -59,6 +59,12 @@ def test_a_conversion_keeps_every_block_and_writes_only_unused_ones(seed):
     assert_sound(plan.layout.grown(30 * size), 30 * size, len(unused))
 
 
+@pytest.mark.parametrize("tib", [1.1, 2, 4, 16, 100])
+def test_the_metadata_of_a_large_new_pool_holds_the_default_schedule_of_a_disk_image(tib):
+    layout = PoolLayout.new(int(tib * 2**40))
+    assert 38 * 20 * layout.volume_blocks * 0.8 < length(layout.metadata) * layout.block_bytes * 0.7
+
+
 def test_a_block_counts_as_unused_only_in_its_whole_length():
     assert whole_blocks([(BLOCK + 1, BLOCK), (2 * BLOCK + 1, 2 * BLOCK - 2), (5 * BLOCK, 9)], BLOCK) == [(2, 1)]
     with pytest.raises(ValueError, match="fragmented"):

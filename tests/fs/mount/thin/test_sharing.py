@@ -7,7 +7,6 @@ from collections import Counter
 import pytest
 
 from fs.mount.thin import _sharing
-from fs.mount.thin._readers import Readers
 from fs.mount.thin._sharing import Node
 
 
@@ -44,21 +43,3 @@ def test_each_block_is_counted_for_exactly_its_snapshots(seed, monkeypatch):
 def test_a_block_that_is_no_node_is_refused():
     with pytest.raises(ValueError, match="not a node"):
         _sharing.parse(bytes(4096), 7)
-
-
-def test_only_new_reads_of_a_snapshot_count(tmp_path):
-    def show(*entries):
-        lines = (
-            f"{path}\tclient@10.0.0.1\t51\n\tfh_stale: 0\n\tio_read: {read}\n\tio_write: 3\n\n"
-            for path, read in entries
-        )
-        (tmp_path / "nfsd/export_stats").write_text("# Version 1.1\n" + "".join(lines))
-        return readers.read_by_clients()
-
-    readers, views = Readers(tmp_path), "/srv/v1/export/.snapshots"
-    assert readers.read_by_clients() == set()
-    (tmp_path / "nfsd").mkdir()
-    idle, read = (f"{views}/20270101T000000Z", 0), f"{views}/20270102T000000Z/in\\040ner"
-    assert show(idle, ("/srv/v1/export", 5), (read, 7)) == {"20270102T000000Z"}
-    assert show(idle, ("/srv/v1/export", 9), (read, 7)) == set()
-    assert show(idle, (read, 8)) == {"20270102T000000Z"}
