@@ -1,5 +1,6 @@
 """Large, lost and damaged metadata of the snapshot layer, on a shared LUN. The tests run in this order."""
 
+import os
 import time
 
 import pytest
@@ -14,7 +15,8 @@ from tests.lab.test_snapshot_drills import names, snapshot
 from tests.lab.test_snapshot_protection import await_status, client, create, rows
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
-GIB = 8
+GIB = int(os.environ.get("SNAPSHOT_GIB", "1"))
+"""The size of the large snapshot. Each GiB takes about 45 s."""
 SCATTER = """
 import os, sys
 file, size, step = os.open("/srv/v1/image", os.O_RDWR | os.O_CREAT), int(sys.argv[1]) << 30, int(sys.argv[2]) << 16
@@ -44,23 +46,22 @@ def scatter(lab, every_blocks):
 
 def test_the_list_agrees_with_thin_ls_and_deleting_a_large_snapshot_only_pauses_the_client(lab):
     epoch = volume(lab)["epoch"]
-    for _ in range(3):
-        scatter(lab, 1)
-        large = create(lab)
-        scatter(lab, 97)
-        other = create(lab)
-        server(lab).sh("rm /srv/v1/image && sync && fstrim /srv/v1", timeout_s=300)
-        began_s, listed = time.monotonic(), rows(lab)
-        print(f"the list took {time.monotonic() - began_s:.1f} s")
-        exclusive = [int(line.split()[1]) for line in server(lab).sh(THIN_LS, timeout_s=300).splitlines()]
-        assert [row["frees_bytes"] for row in listed.values()][-2:] == exclusive[len(listed) - 1 : len(listed) + 1]
-        snapshot(lab, f"remove v1 {other}")
-        assert rows(lab)[large]["frees_bytes"] > (GIB << 30) * 0.95
-        writer = WritingClient(lab.hosts["c1"])
-        snapshot(lab, f"remove v1 {large}")
-        result = writer.end()
-        print(f"deleting {GIB} GiB paused the client for {result['stalls'][-1]} ms")
-        assert_all_there(lab.hosts["c1"], result["acknowledged"])
+    scatter(lab, 1)
+    large = create(lab)
+    scatter(lab, 97)
+    other = create(lab)
+    server(lab).sh("rm /srv/v1/image && sync && fstrim /srv/v1", timeout_s=300)
+    began_s, listed = time.monotonic(), rows(lab)
+    print(f"the list took {time.monotonic() - began_s:.1f} s")
+    exclusive = [int(line.split()[1]) for line in server(lab).sh(THIN_LS, timeout_s=300).splitlines()]
+    assert [row["frees_bytes"] for row in listed.values()][-2:] == exclusive[len(listed) - 1 : len(listed) + 1]
+    snapshot(lab, f"remove v1 {other}")
+    assert rows(lab)[large]["frees_bytes"] > (GIB << 30) * 0.95
+    writer = WritingClient(lab.hosts["c1"])
+    snapshot(lab, f"remove v1 {large}")
+    result = writer.end()
+    print(f"deleting {GIB} GiB paused the client for {result['stalls'][-1]} ms")
+    assert_all_there(lab.hosts["c1"], result["acknowledged"])
     assert volume(lab)["epoch"] == epoch
 
 

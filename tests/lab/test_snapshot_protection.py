@@ -15,6 +15,7 @@ from tests.lab.test_snapshot_drills import USER, names, snapshot
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 MIB = 1 << 20
+SERVICE = b"[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=hactl-volume@v1.target\n"
 SUMS = 'echo 3 >/proc/sys/vm/drop_caches; cd "/mnt/v1/$1" && find data -type f -exec md5sum {} + | sort -k 2'
 
 
@@ -176,13 +177,27 @@ def test_a_pool_that_fills_up_despite_read_only_exports_keeps_its_snapshots_and_
     name, before, primary = create(lab), sums(lab), server(lab)
     client(lab, "echo acknowledged | dd of=/mnt/v1/synced conv=fsync")
     wait_until(lambda: notes(lab)["ballast_blocks"], "the ballast", every_s=1)
+    for node in ("n1", "n2"):
+        lab.hosts[node].command.put({"/etc/systemd/system/writer.service": SERVICE})
+        lab.hosts[node].sh("systemctl add-wants hactl-volume@v1.target writer.service", timeout_s=60)
     overwrite = f"dd if=/dev/zero of=/srv/v1/export/data/large bs=1M count={size * 7 // 10} conv=notrunc oflag=sync"
     primary.sh(f"! {overwrite}", timeout_s=300)
     await_status(lab, "it is read-only, because its protected snapshots")
     serve(lab, print)
     assert (sums(lab, name), client(lab, "cat /mnt/v1/synced")) == (before, "acknowledged")
+    await_service(lab, "inactive")
     follow_the_status(lab)
     assert sums(lab) == before
+    snapshot(lab, f"remove v1 {names(lab)[-1]}")
+    await_service(lab, "active")
+    for node in ("n1", "n2"):
+        lab.hosts[node].sh("systemctl disable --now writer.service", timeout_s=60)
+
+
+def await_service(lab, state):
+    wait_until(
+        lambda: server(lab).sh("systemctl is-active writer", check=False) == state, f"an {state} service", every_s=1
+    )
 
 
 def notes(lab):

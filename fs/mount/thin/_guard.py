@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 POLL_S = 0.25
 GUARDS: dict[str, SpaceGuard] = {}
 """The guards of the active pools, by their storage."""
-_CHECK_EVERY_S = 86400
+_CHECK_EVERY_S, _PROTECTIONS_S = 86400, 2.0
 _COUNT_EVERY_S, _COUNT_SHARE = 5.0, 10
 """Counts are repeated no sooner than this, and take at most one part in so many of the time."""
 _FULL_S, _FULL_UNEXPLAINED_S = 1.0, 30.0
@@ -106,7 +106,8 @@ class SpaceGuard:
         pool, catalog = self.pool, self.pool.catalog
         if (state := pool.devices.state(commit=commit)) is None:
             return None
-        pool.failed |= not state.works
+        if not state.works:
+            pool.failed = True
         own = pool.devices.volume_blocks(catalog.layout)  # It is unknown during a freeze, which may need space.
         self.space = Space(
             layout=catalog.layout,
@@ -131,7 +132,7 @@ class SpaceGuard:
         self._delete(pool.delete_unlisted)
         space = self.look()
         if space and space.is_low:  # A commit alone may free enough blocks.
-            if space.is_urgent or now_s - self._protections_s > _COUNT_EVERY_S:
+            if now_s - self._protections_s > _PROTECTIONS_S:
                 self._protections_s = now_s
                 pool.update_protections()
             space = self.look(commit=True)
@@ -164,6 +165,8 @@ class SpaceGuard:
             self._refuse_if_needed(space)
             if now_s - self._full_s >= (_FULL_S if self.refusing else _FULL_UNEXPLAINED_S):
                 _log.error("volume=%s its snapshot pool is full, and no snapshot may go", self.pool.devices.volume)
+                if not self.refusing:
+                    self.pool.note(lambda notes: replace(notes, damaged=True))
                 self.pool.failed = True
             elif not space.is_counted and now_s >= self._count_again_s:
                 self._low_s = now_s
@@ -172,7 +175,7 @@ class SpaceGuard:
 
     def _refuse_if_needed(self, space: Space) -> None:
         """No snapshot can be removed."""
-        is_blocked = space.protects or bool(self.error)
+        is_blocked = space.protects or bool(self.error) or self.pool.notes.damaged
         self._refuse(is_blocked and space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming))
 
     def _refuse_if_certain(self, space: Space) -> None:
@@ -258,7 +261,7 @@ class SpaceGuard:
     def _check(self) -> None:
         try:
             self.pool.metadata.check()
-            damaged = False
+            damaged = self.pool.notes.damaged and self.space.is_urgent  # This check does not see leaked blocks.
         except ReaderFailed:
             damaged = True
         self.pool.note(lambda notes: replace(notes, checked_unix_s=int(time.time()), damaged=damaged))
@@ -267,7 +270,7 @@ class SpaceGuard:
     def limit_now(self) -> None:
         """A failure must not keep the volume from being served, and the threads try again."""
         with suppress(OSError):
-            if (space := self.look()) and space.protects:
+            if space := self.look():  # An earlier hactld may have left a limit.
                 self._limit()
                 self._refuse_if_certain(space)
 

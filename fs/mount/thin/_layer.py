@@ -154,5 +154,7 @@ class ThinLayer(NoLayer):
         """The link goes first, because its target's number is reused."""
         self._link.unlink(missing_ok=True)
         if guard := GUARDS.get(self._devices.storage):
+            if force:  # The end of a reader of the metadata would commit the pool.
+                self._devices.fail_writes()
             guard.stop()
         self._devices.remove(force=force or guard is None)

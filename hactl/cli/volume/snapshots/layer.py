@@ -5,6 +5,7 @@ A command for a stopped volume only writes the label. The next primary does the 
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -34,6 +35,7 @@ from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days, refuse_ol
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.snapshots.requests import agree_to, listing, removal
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped
+from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.volumes import RescanDisks
@@ -93,8 +95,10 @@ def snapshot_schedule(volume: str, periods: tuple[str, ...], yes: bool, planning
     state, before = look(volume)
     if (before.snapshot_schedule or "") == wanted:
         unchanged(f"volume {volume} already has this schedule")
-    known = before.snapshot_schedule is not None and (before.is_served or is_stopped(before))
-    rows = [row for row in (listing(volume, config) if known and wanted else ()) if row.scheduled]
+    rows = []
+    if wanted and before.snapshot_schedule is not None and (before.is_served or is_stopped(before)):
+        with nullcontext() if before.snapshots else suppress(HaError):  # The conversion may have failed.
+            rows = [row for row in listing(volume, config) if row.scheduled]
     expired = SnapshotSchedule.parse(wanted).expired([*(row.name for row in rows), name_at(time.time())])
     doomed = [row.name for row in rows if row.name in expired and may_expire(row.protected)]
     steps = (f"the snapshot schedule becomes {wanted or 'none'}", *removal("the next scheduled snapshot", doomed))

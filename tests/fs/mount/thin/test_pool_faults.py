@@ -211,6 +211,17 @@ def test_a_snapshot_that_cannot_be_deleted_is_reported_and_does_not_hold_writes_
     assert guard.refusing and "checksum" in guard.error
 
 
+def test_leaked_blocks_end_with_a_report_and_refused_writes(disk, monkeypatch):
+    monkeypatch.setattr(_guard, "_FULL_UNEXPLAINED_S", 0)
+    pool, guard = disk.take()
+    disk.thin["leaked"] = tuple(range(-26, 0))
+    guard.keep_room()
+    assert pool.failed
+    pool, guard = disk.take()
+    disk.thin["leaked"] = tuple(range(-25, 0))
+    assert not disk.overwrite(guard, [0]) and guard.refusing and pool.notes.damaged
+
+
 def test_the_next_primary_of_a_full_pool_deletes_the_ballast_before_the_journal_is_replayed(disk):
     pool, _ = disk.take()
     pool.add_ballast(PART_BLOCKS)
