@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import struct
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,8 +30,9 @@ class Allowance(NamedTuple):
     """What `df` shows."""
 
 
-def limit(path: Path, device: str, fstype: str, room_bytes: int | None) -> Allowance | None:
-    """Returns None if the device is not mounted there. It may wait while the file system is frozen."""
+def limit(path: Path, device: str, fstype: str, withheld: Callable[[int], int]) -> Allowance | None:
+    """`withheld` takes the unused bytes. Returns None if the device is not mounted there. It may wait while
+    the file system is frozen."""
     if os.stat(path).st_dev != os.stat(device).st_rdev:
         return None
     found, setting = os.statvfs(path), Path(f"/sys/fs/ext4/{kernel_name(device)}/reserved_clusters")
@@ -39,7 +41,7 @@ def limit(path: Path, device: str, fstype: str, room_bytes: int | None) -> Allow
         own, unused = min(found.f_blocks // 20, 8192), found.f_bfree + taken
     else:
         present, own, unused = int(setting.read_text()), min(found.f_blocks // 50, 4096), found.f_bfree
-    wanted = own if room_bytes is None else max(own, unused - max(0, room_bytes) // found.f_frsize)
+    wanted = max(own, min(unused, withheld(unused * found.f_frsize) // found.f_frsize))
     if wanted != present and fstype == "xfs":
         ioctl(path, _XFS_SET_RESBLKS, _XFS_RESBLKS.pack(wanted, 0))
     elif wanted != present:

@@ -281,8 +281,11 @@ class SpaceGuard:
             return 0
         size = space.layout.block_bytes
         pending = _allowance.unwritten_bytes(device) // size if space.protects else 0
-        room = None if space.room is None else (space.room - pending) * size
-        self.allowance = _allowance.limit(self.served.path, device, self.pool.catalog.fstype, room) or Allowance()
+
+        def withheld(unused_bytes: int) -> int:
+            return space.withheld(unused_bytes // size, pending, self.pool.ballast_blocks) * size
+
+        self.allowance = _allowance.limit(self.served.path, device, self.pool.catalog.fstype, withheld) or Allowance()
         return pending
 
     def _limit_writers(self) -> None:

@@ -139,13 +139,17 @@ class Space:
                 return cheapest(groups, self.unprotected, self.listed, wanted)
         return ()
 
-    @property
-    def room(self) -> int | None:
-        """Returns how many new blocks the file system may get, or None if there is no limit."""
+    def withheld(self, unused: int, pending: int, ballast: int) -> int:
+        """Returns how many of its `unused` blocks the file system must not hand out.
+
+        It is at least what the snapshots keep, because the file system may have handed out blocks that are neither
+        written nor `pending` in the cache. XFS does so for every growing file."""
         if not self.protects:
-            return None
+            return 0
         removable = frees(self.sharing.data, self.unprotected, self.listed) if self.sharing else 0
-        return self.state.free_blocks + removable - reserve_blocks(self.layout)
+        kept = self.held + ballast - slack_blocks(self.layout.blocks, self.layout.block_bytes)
+        lacking = max(unused + pending - self.state.free_blocks, kept) - removable + reserve_blocks(self.layout)
+        return max(0, lacking)
 
     def ballast(self, present: int) -> int:
         """Returns how large it should be. It cannot shrink."""
