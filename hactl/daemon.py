@@ -31,6 +31,7 @@ if __name__ == "__main__":
 from fencing.devices._disk import RawDisk
 from fs.address._floating_ip import watch_links
 from fs.mount._file_system import own_io, udev_pauses
+from hactl.api.drivers.backups import START_EVERY_S, BackupDriver
 from hactl.api.drivers.commands import RelayedCommands
 from hactl.api.drivers.luns import ChangeDriver
 from hactl.api.drivers.reboots import RebootDriver
@@ -254,6 +255,7 @@ class Hactld:
             clients=Clients(volumes=node.volumes.seen),
             errands=Errands(config=self._paths.config),
             commands=RelayedCommands(config=self._paths.config),
+            backups=BackupDriver(node=node, systemctl=systemctl),
             preflights=PreflightRelay(
                 me=config.me,
                 argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
@@ -398,6 +400,7 @@ class Hactld:
             repeat("checking the helper programs", node.helper_check.check, CHECK_HELPERS_S),
             repeat("checking the disk paths", paths.count, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
+            repeat("starting backups", self.router.backups.start_due, START_EVERY_S),
             self._run_configured_work(),
         ]
         if self._witness.luns:
@@ -424,6 +427,7 @@ class Hactld:
             await self.node.dirty.wait()
             self.node.dirty.clear()
             began_s = now_s()
+            self.router.backups.end_departed()
             self.node.react()
             if self.node.volumes.node.turns.busy and (took_s := now_s() - began_s):
                 await asyncio.sleep(min(took_s * REACT_REST_FACTOR, BEAT_S))

@@ -16,6 +16,7 @@ from fencing.port import Lun
 from hactl import __version__
 from hactl.api import aliases
 from hactl.api.directives import end_orders, maintenance_status
+from hactl.api.drivers.backups import backup_of
 from hactl.api.drivers.reboots import reboot_progress
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
 from hactl.api.recent_log import RecentLog
@@ -36,6 +37,7 @@ from hactl.config.review import misspelled_volumes
 from hactl.config.storage_orders import settings_of, storage_of
 from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
+from hactl.protocol.backups import KINDS, GetBackupSettings, ManageBackup, SetBackup
 from hactl.protocol.codec import RootRequest, convert
 from hactl.protocol.disks import ClaimDisk, DiskRow, GetDisks
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
@@ -81,8 +83,11 @@ from hactl.volume.local import LocalVolume
 KEYS_S = 5.0
 """How long the disks of one volume may take to show their keys."""
 WATCH_S = 1.0
-_NOT_IN_HISTORY = (RunTrial, ManageSnapshots, WriteStop, ClaimDisk, CheckLuns, EndOrders, RelayCommand)
-_NOT_SHOWN = ("released", "by", "after", "removed", "cause", "before", "hosts", "then_move")
+_NOT_IN_HISTORY = (
+    *(RunTrial, ManageSnapshots, WriteStop, ClaimDisk, CheckLuns, EndOrders, RelayCommand),
+    *(GetBackupSettings, ManageBackup),
+)
+_NOT_SHOWN = ("released", "by", "after", "removed", "cause", "before", "hosts", "then_move", "private")
 
 
 def command_text(request: RootRequest[object]) -> str:
@@ -93,6 +98,8 @@ def command_text(request: RootRequest[object]) -> str:
     shown = {name: value for name, value in args.items() if name not in _NOT_SHOWN and value != "{}"}
     if isinstance(request, SetSettings):  # The options of a fence agent are not for every reader of the history.
         shown["settings"] = ",".join(request.settings)
+    if isinstance(request, SetBackup) and not request.private:
+        args["after"] = "remove-backup"
     if "change" in shown:
         for name, value in json.loads(shown.pop("change")).items():
             shown[name] = ",".join(map(str, value)) if isinstance(value, list) else str(value or "")
@@ -149,6 +156,9 @@ class Handlers:
             WriteStop: self.router.write_stop,
             ProbeAddress: self.router.probe_address,
             ManageSnapshots: self.router.manage_snapshots,
+            SetBackup: self.router.backups.store,
+            GetBackupSettings: self.router.backups.settings,
+            ManageBackup: self.router.manage_backup,
         }
         recorded = [kind for kind in verbs if issubclass(kind, RootRequest) and kind not in _NOT_IN_HISTORY]
         return {**verbs, **{kind: partial(self._recorded, verbs[kind]) for kind in recorded}}
@@ -294,7 +304,8 @@ class Handlers:
     async def rescan(self, request: RescanDisks) -> None:
         disks = released_disks(request, self.node.facts()) if request.released else []
         self.router.rescan(request.removed, request.volume)
-        await end_orders(self.node, *disks, storage_of(request.removed), settings_of(request.removed))
+        backups = [backup_of(request.removed, kind) for kind in KINDS]
+        await end_orders(self.node, *disks, *backups, storage_of(request.removed), settings_of(request.removed))
 
     async def end_orders(self, request: EndOrders) -> None:
         """A removal keeps the stop, so that a disk which returns with its label is not served unasked."""

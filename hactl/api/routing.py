@@ -17,12 +17,14 @@ from functools import partial
 from typing import TypeVar, get_args
 
 from hactl.api import directives
+from hactl.api.drivers.backups import BackupDriver
 from hactl.api.drivers.commands import RelayedCommands
 from hactl.api.errands import Errands
 from hactl.cluster import placement
 from hactl.cluster.explain import explain
 from hactl.cluster.messages import (
     AddressProbe,
+    BackupRequest,
     ClientsRequest,
     ClosedSessionsQuery,
     CommandQuery,
@@ -39,6 +41,7 @@ from hactl.cluster.placement.disk_orders import require_storage_orders
 from hactl.cluster.requests import Messenger
 from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
+from hactl.protocol.backups import BackupRun, ManageBackup
 from hactl.protocol.changes import LunEdit, VolumeChange
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, convert, decode
 from hactl.protocol.disks import ClaimDisk, ClaimedDisk
@@ -99,6 +102,7 @@ class Router:
     errands: Errands
     commands: RelayedCommands
     preflights: PreflightRelay
+    backups: BackupDriver
 
     # -- requests of commands on this node ---------------------------------------------------------------------------
 
@@ -191,6 +195,10 @@ class Router:
         message = convert(SnapshotRequest, request, ident=_new_ident())
         return request.parse_reply(await self.messenger.request(request.node, message, SNAPSHOT_S))
 
+    async def manage_backup(self, request: ManageBackup) -> BackupRun:
+        message = convert(BackupRequest, request, ident=_new_ident(), of=request.kind)
+        return request.parse_reply(await self.messenger.request(self._configured(request.node), message, CHANGE_S))
+
     async def ask_for_clients(
         self, request: GetClients | EvictClient, volume: VolumeStatus | None
     ) -> tuple[VolumeClient, ...]:
@@ -246,6 +254,8 @@ class Router:
                 return await check_luns(self.node.volumes.served(message.volume).changes, message.edit)
             case SnapshotRequest():
                 return await admin.snapshot(self.node.volumes.served(message.volume), message)
+            case BackupRequest():
+                return await self.backups.carry_out(message)
             case ClientsRequest():
                 return await self.clients.carry_out(self.node.volumes.served(message.volume), message)
             case AddressProbe():

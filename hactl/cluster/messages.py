@@ -596,6 +596,17 @@ class CommandQuery(FromAnyRelease):
     offset: int
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupRequest(FromAnyRelease):
+    """Carries `ManageBackup`, whose `kind` is `of` here. Older releases drop it."""
+
+    ident: str
+    volume: str
+    of: str
+    action: str
+    after: str
+
+
 NodeRequest = (
     LeaderRequest
     | PreflightRequest
@@ -608,6 +619,7 @@ NodeRequest = (
     | ClosedSessionsQuery
     | LunsQuery
     | CommandQuery
+    | BackupRequest
 )
 """Carried out once, however often it comes with the same `ident`."""
 

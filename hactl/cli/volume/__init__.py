@@ -1,6 +1,7 @@
 """`hactl volume` and its commands."""
 
 from hactl.cli.client import CommandGroup
+from hactl.cli.hosts.backup import backup
 from hactl.cli.volume import (
     adopt,
     change,
@@ -48,5 +49,6 @@ volume = CommandGroup(
         recover.volume_recover,
         recover.volume_force,
         snapshot,
+        backup,
     ],
 )

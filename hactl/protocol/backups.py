@@ -1,0 +1,56 @@
+"""Requests about the backups of volumes. They may carry secrets, so only root may send any of them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from hactl.protocol.codec import Payload, RootRequest
+from hactl.protocol.nodes import DirectiveIssued
+
+RESTIC, OFFSITE = KINDS = ("restic", "offsite")
+UNITS = {RESTIC: "hactl-backup", OFFSITE: "hactl-offsite"}
+SHOW, START, FORGET = "show", "start", "forget"
+BACKUP_SUBJECT = "backup "
+"""The subjects of the directives with backup settings begin so."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetBackup(RootRequest[DirectiveIssued]):
+    """`private` is an encoded `BackupSettings`. Without it, the request removes the settings."""
+
+    VERB = "set-backup"
+    volume: str
+    kind: str
+    private: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetBackupSettings(RootRequest[Mapping[str, str]]):
+    """Returns the encoded `BackupSettings` of each kind that has any."""
+
+    VERB = "backup-settings"
+    volume: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupRun(Payload):
+    """The latest run on one node since it booted. `ident` is empty if there was none."""
+
+    ident: str = ""
+    running: bool = False
+    error: str = ""
+    warning: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ManageBackup(RootRequest[BackupRun]):
+    """`node` is the primary. START begins a run if the latest one is still `after`. FORGET ends a run, and deletes the
+    record of the last success."""
+
+    VERB = "backup"
+    node: str
+    volume: str
+    kind: str
+    action: str = SHOW
+    after: str = ""
