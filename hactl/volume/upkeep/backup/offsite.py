@@ -24,7 +24,8 @@ from hactl.volume.upkeep.backup.programs import BackupPrograms, ProgramFailed
 from hactl.volume.upkeep.backup.settings import SshHost
 
 HOLD = "offsite"
-_RSYNC = ("rsync", "-aHAX", "--numeric-ids", "--sparse", "--delete", "--one-file-system", "--modify-window=-1")
+_RSYNC = ("rsync", "-aHAX", "--numeric-ids", "--one-file-system", "--modify-window=-1")
+_TREE = ("--sparse", "--delete")
 _ENTER = """\
 fail() {{ echo "$1" >&2; exit 1; }}
 accepts={accepts}
@@ -80,12 +81,20 @@ class SecondSite:
         argv = [*self.programs.ssh(self._host), "--", self._host.login + self._host.name, self._command(script, turn)]
         return self.programs.run(argv, given=given, capture=True)
 
-    def _rsync(self, files: Path, below: str, *options: str) -> None:
+    def _rsync(self, files: Path, below: str, *options: str, given: bytes = b"") -> bytes:
         host = self._host
         remote = self._command(f'cd {below}; exec rsync "$@"')
         ways = "--rsh", " ".join(self.programs.ssh(host)), "--rsync-path", remote
         target = f"{host.login}[{host.name}]:." if ":" in host.name else f"{host.login}{host.name}:."
-        self.programs.run([*_RSYNC, "--exclude=/.hactl-*", *options, *ways, "--", f"{files}/", target])
+        argv = [*_RSYNC, "--exclude=/.hactl-*", *options, *ways, "--", f"{files}/", target]
+        return self.programs.run(argv, given=given, capture=True)
+
+    def _read_back(self, files: Path, below: str) -> None:
+        """Compares the names, sizes and hard links. rsync has been seen to omit files and to exit with 0."""
+        changes = self._rsync(files, below, *_TREE, "--dry-run", "--size-only", "--itemize-changes")
+        for line in changes.decode(errors="replace").splitlines():
+            if line.startswith(("<", "c", "h", "*")):
+                raise HaError(f"the copy differs from the snapshot after rsync: {self.programs.log(line)}")
 
     def _separate_links(self, files: Path, below: str) -> bool:
         """Deletes all names of each file that stands for several files of the snapshot. Returns whether it did."""
@@ -118,7 +127,11 @@ class VolumeSite(SecondSite):
         self._protect_newest(release=False)  # The run before may have ended before its hold, or was of release 0.4.0.
         self._run("cat >.hactl-exports", given=self.exports)
         self._separate_links(files, ".")
-        self._rsync(files, ".", "--checksum", "--inplace")
+        self._rsync(files, ".", *_TREE, "--checksum", "--inplace")
+        # With both --sparse and --inplace, rsync 3.2.7 can leave old data where a file now has zeros.
+        if changed := self._run("find . -xdev -path './.hactl-*' -prune -o -type f -cnewer .hactl-exports -print0"):
+            self._rsync(files, ".", "--checksum", "--inplace", "--from0", "--files-from=-", given=changed)
+        self._read_back(files, ".")
         # The snapshot lacks the file that accepts copies, so nothing overwrites a restored one.
         hide = "mv $accepts .hactl-complete; trap 'mv .hactl-complete $accepts' EXIT"
         self._run(f"{hide}; {self._hactl('create', '--keep', str(self.programs.settings.target_keep))}")
@@ -165,12 +178,14 @@ class DirectorySite(SecondSite):
         # An interrupted run has left links into complete copies, whose attributes rsync would change.
         prepare = f"mkdir -p {work}; find {work} ! -type d -links +1 -print0 >.hactl-linked"
         prepare += f"; xargs -0r rm -- <.hactl-linked; rm .hactl-linked; cat >{work}/.hactl-exports"
-        latest = self._run(f"{prepare}; [ ! -d latest ] || readlink latest", given=self.exports).decode().strip()
-        if is_name(latest):
-            self._keep_holes(files, latest)
-        self._rsync(files, work, "--checksum", "--partial", *[f"--link-dest=../{latest}"] * is_name(latest))
+        # Debian's rsync 3.2.7 cannot read the files of a --link-dest that is a relative path, and may not report that.
+        latest = os.fsdecode(self._run(f"{prepare}; [ ! -d latest ] || realpath latest", given=self.exports))[:-1]
+        if has_earlier := is_name(Path(latest).name):
+            self._keep_holes(files, Path(latest).name)
+        self._rsync(files, work, *_TREE, "--checksum", "--partial", *[f"--link-dest={latest}"] * has_earlier)
         if self._separate_links(files, work):
-            self._rsync(files, work)
+            self._rsync(files, work, *_TREE)
+        self._read_back(files, work)
         publish = f"mv -T {work} {name}; ln -sfT {name} .hactl-latest; mv -T .hactl-latest latest"
         self._run(f"sync -f .; {publish}; sync -f .")
 
@@ -181,7 +196,7 @@ class DirectorySite(SecondSite):
         for name in filter(None, self._run(rf"find {latest} -type f -size +1M -printf '%P\0'").split(b"\0")):
             found = _status(files, name)
             if found and found.st_blocks * 512 < found.st_size and found.st_ctime > since_unix_s:
-                changed.append(name)
+                changed.append(b"./" + name)  # rsync skips a name that begins with # or ;.
         if changed:
             copy = f"rsync --sparse --force --from0 --files-from=- {latest}/ {self._WORK}/"
             self._run(copy, given=b"\0".join(changed))
