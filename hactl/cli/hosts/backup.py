@@ -274,7 +274,7 @@ def backup_remove(volume: str, kind: str) -> None:
 @click.argument("volume", type=VOLUME)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def backup_restic(volume: str, arguments: tuple[str, ...]) -> None:
-    """Run restic on this node with the repository and the secrets of a volume.
+    """Run restic here with the repository and secrets of a volume.
 
     The exit code is that of restic.
 
