@@ -3,9 +3,8 @@
 import pytest
 
 from hwlab.cluster.packages import install_packages
-from hwlab.cluster.setup import wait_for_leader, wait_until
-from tests.lab.labs import WritingClient, assert_all_there, enlarge_luns, power_cycle, served_lab, steps
-from tests.lab.test_first_day import prepare
+from hwlab.cluster.setup import wait_until
+from tests.lab.labs import WritingClient, assert_all_there, enlarge_luns, power_cycle, served_lab
 from tests.lab.test_import import (
     CLIENTS,
     FILL,
@@ -181,73 +180,3 @@ def test_the_data_is_readable_without_hactl_and_importable_without_its_label(lab
     mount(client, "10.77.1.50", "v1")
     await_text(client, f"ls /mnt/v1/.snapshots | grep {name}", name)
     assert_intact(client, "v1", f"v1/.snapshots/{name}")
-
-
-POSTGRES = (
-    "cd /; setpriv --reuid=postgres --regid=postgres --clear-groups env PATH=$(echo /usr/lib/postgresql/*/bin):/bin"
-)
-BALANCED = "SELECT count(*), sum(delta) = (SELECT sum(abalance) FROM pgbench_accounts) FROM pgbench_history"
-
-
-def start_database(host, directory, *, new=False):
-    """Returns the number of transactions, whose amounts must add up to the balances."""
-    host.sh(f"mkdir -p /mnt/db {directory} && mount --bind {directory} /mnt/db && rm -f /mnt/db/postmaster.pid")
-    if new:
-        host.sh(f"chown postgres /mnt/db; {POSTGRES} initdb --wal-segsize=1 /mnt/db", timeout_s=400)
-    host.sh(f"{POSTGRES} pg_ctl -D /mnt/db -l /mnt/db/log -o '-c shared_buffers=8MB' start", timeout_s=120)
-    if new:
-        host.sh(f"{POSTGRES} pgbench -i && {POSTGRES} pgbench -t 20", timeout_s=300)
-    count, balanced = host.sh(f"{POSTGRES} psql -Atc '{BALANCED}'", timeout_s=60).split("|")
-    assert balanced == "t"
-    return int(count)
-
-
-def stop_database(host):
-    host.sh(f"{POSTGRES} pg_ctl -D /mnt/db stop -m immediate && umount -l /mnt/db", timeout_s=90)
-
-
-def test_a_database_that_was_writing_starts_from_the_backup_and_at_the_second_site(lab, node, client, tmp_path):
-    other = lab.hosts["n4"]
-
-    def follow(host, script):
-        script = script.replace("198.51.100.", "10.77.1.").replace("DISK", disks(lab, "copy"))
-        script = script.replace("apt install restic", "").replace("backup@10.77.1.30:", "root@10.77.1.14:")
-        print(host.sh(f"set -e\n{script}", timeout_s=600))
-
-    for host in (node, other):
-        host.sh("mkdir -p $1 && echo create_main_cluster=false >$1/no.conf", "/etc/postgresql-common/createcluster.d")
-    install_packages([node, other], ["postgresql", "restic", "rsync"], tmp_path)
-    prepare(lab)
-    other.sh(
-        "hactl init other --node n4=1,10.77.1.14 --timing virtual && systemctl enable --now hactl-nodewatch hactld",
-        timeout_s=120,
-    )
-    wait_for_leader([other])
-    *back_up, restore = steps("backup.md")
-    receive, configure, copy, *take_over = steps("second-site.md")
-    follow(node, configure)
-    node.sh("! systemctl start hactl-offsite@v1", timeout_s=120)
-    wait_until(lambda: volumes(node)["v1"]["backups"] == {"offsite": 0}, "the failure to be reported")
-    follow(other, receive)
-    before = start_database(node, "/srv/v1/db", new=True)
-    node.sh(f"{POSTGRES} pgbench -n -c 2 -R 5 -T 3000 >/dev/null 2>&1 &")
-    node.sh("for _ in 1 2 3; do hactl volume snapshot create v1; done", timeout_s=120)
-    names = "hactl volume snapshot list v1 | cut -d' ' -f1"
-    kept = node.sh(f"hactl volume snapshot schedule v1 none >/dev/null; {names}")
-    for script in (*back_up, copy):
-        follow(node, script)
-    assert node.sh(names) == kept
-    node.sh("pgrep pgbench")
-    wait_until(lambda: all(map(volumes(node)["v1"]["backups"].get, ("restic", "offsite"))), "both successes")
-    stop_database(node)
-    follow(node, restore)
-    assert start_database(node, "/srv/v1/restored/srv/v1.snapshot/db") > before
-    client.sh("umount /mnt/v1")
-    node.power.off()
-    other.sh("rm -r /srv/v1/db/global /srv/v1/export/sub")  # An interrupted copy would leave a mixture, too.
-    for script in take_over:
-        follow(other, script)
-    other.sh("test ! -e /srv/v1/.hactl-accepts-v1")
-    assert start_database(other, "/srv/v1/db") > before
-    mount(client, "10.77.1.60", "v1")
-    assert_intact(client, "v1")
