@@ -16,7 +16,7 @@ import json
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from hactl.errors import HaError
@@ -87,8 +87,9 @@ class Directive(FromAnyRelease):
     network: str = ""
     leg: bool = False
     """These four describe a local disk (`local_disks.py`). `host` is the number of its node."""
-    details: str = ""
-    """The JSON of an order that has a class of its own (`storage_orders.py`, `reboot_order.py`)."""
+    details: str = field(default="", repr=False)
+    """The JSON of an order that has a class of its own (`storage_orders.py`, `reboot_order.py`), or the settings of a
+    backup with their secrets."""
 
     @property
     def serial(self) -> tuple[int, int]:
@@ -151,7 +152,7 @@ class Directives:
     async def reserve(self) -> None:
         """Allocates room for a few dozen directives, so that they can be stored on a full disk."""
         with suppress(HaError, OSError):  # The check of the state directory reports it.
-            await self._files.result(lambda: _reserved_file.reserve(self._path, "{}"))
+            await self._files.result(lambda: _reserved_file.reserve(self._path, "{}", mode=0o600))
 
     async def store(self) -> None:
         """Waits until there is something to store, and stores it. Raises HaError or OSError. The directives apply even
@@ -161,6 +162,6 @@ class Directives:
             await self._unstored.wait()
         known = self.known
         text = json.dumps({subject: _without_defaults(directive) for subject, directive in known.items()})
-        await self._files.result(lambda: _reserved_file.write(self._path, text))
+        await self._files.result(lambda: _reserved_file.write(self._path, text, mode=0o600))
         self._stored = known
         self._changed()

@@ -29,6 +29,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def write(path: Path, text: str, *, mode: int = 0o644) -> None:
     """The text is on stable storage when this returns. Its readers must accept trailing blanks."""
     with _locked_spare(path, mode) as spare:
+        os.fchmod(spare, mode)  # An earlier release may have created it with another mode.
         _overwrite(spare, path, text)
         _publish(path)
     with contextlib.suppress(OSError):  # This write has succeeded. The next one reports the lack of space.

@@ -8,12 +8,10 @@ from typing import Any
 
 import pytest
 
-from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import status, wait_until
 from hwlab.machines.protocols import Host, Lab
-from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import WritingClient, history, power_cycle, served_lab, steps
+from tests.lab.labs import WritingClient, history, power_cycle, served_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
@@ -83,25 +81,6 @@ def test_a_snapshot_has_what_the_volume_had_while_a_client_goes_on_writing(lab: 
     hactl(node, "volume", "snapshot", "unmount", "v1")
     wait_until(lambda: status([node])["volumes"][0]["snapshot_age_s"] is not None, "the age of the newest snapshot", 20)
     print(hactl(node, "volume", "show", "v1"))
-
-
-def test_a_backup_has_every_file_as_it_was(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """As docs/recipes/backup.md tells to make it, but for the other host: each node has a repository of its own."""
-    node, nodes = server(lab), lab.with_role(HostRole.NODE)
-    install_packages(nodes, ["restic"], tmp_path_factory.mktemp("debs"))
-    prepare, begin, try_it, _ = steps("backup.md")
-    prepare = prepare.replace("apt install restic", "").replace("sftp:backup@10.77.1.30:/backup/v1", "/var/restic")
-    in_parallel(lambda each: each.sh(prepare + begin, timeout_s=120), nodes)
-    lab.hosts["c1"].sh("mkdir /mnt/v1/tree && cp -r /etc/systemd /etc/ssh /mnt/v1/tree && sync")
-    writer, before = WritingClient(lab.hosts["c1"]), len(listed(node))
-    for each in nodes:
-        each.sh("systemctl start hactl-snapshot@v1", timeout_s=60)
-    assert len(listed(node)) == before + 1, "only the server makes one"
-    print(node.sh(f"set -e\n{try_it}", timeout_s=120))
-    writer.end()
-    node.sh("cd /root && set -a && . /etc/hactl/backup/v1 && restic restore latest --target back")
-    assert node.sh(f"diff --recursive --no-dereference /root/back{MOUNTED}/export/tree /srv/v1/export/tree") == ""
-    assert not node.sh(f"ls -d {MOUNTED}", check=False)
 
 
 def test_a_backup_that_does_not_stop_is_killed_and_the_volume_moves(lab: Lab) -> None:

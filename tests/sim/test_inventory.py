@@ -244,6 +244,7 @@ def test_a_new_volume_is_served_under_the_name_of_one_that_was_stopped_and_remov
     alone.unit.blocks.clear()
     alone.call(alone.n1, RescanDisks(removed="uuid-v1"))
     alone.until(lambda: alone.reports(alone.n1) == {})
+    alone.checker._acked.clear()  # A client may read the new volume, which lacks the writes to the erased one.
     seed_label(alone.unit, replace(label, volume_uuid="another", wanted="started"))
     alone.until(lambda: alone.server("v1"))
     assert not alone.has_logged("this node is revoked")

@@ -106,7 +106,7 @@ def replace_leg(host, monkeypatch):
         expected=SimpleNamespace(uuids={}),
         local_disks=SimpleNamespace(known=dict, is_own=None),
     )
-    router = Router(node=n2, messenger=None, clients=None, errands=None, commands=None, preflights=None)
+    router = Router(node=n2, messenger=None, clients=None, errands=None, commands=None, preflights=None, backups=None)
 
     def call(request, timeout_s=0):
         if isinstance(request, ClaimDisk):
