@@ -282,6 +282,8 @@ def _count_networks(address: str) -> int:
 
 def format_of(address: str, clients: Sequence[str], exports: Sequence[str] = ()) -> int:
     """The lowest version whose readers know what these mean."""
+    if any(",snapshots=" in line for line in exports):
+        return 12
     if any(",quota=" in line for line in exports):
         return 11
     if exports or not all(map(_RULE_OF_7.fullmatch, clients)):

@@ -24,7 +24,7 @@ from fs.health.faults import ServiceCheck
 from fs.kernel._background import BackgroundThread
 from fs.kernel._host_settings import HOST
 from fs.model import GateMessages, GraceStatus, Interface, Mounted, VolumeSpec
-from fs.mount._file_system import FileSystem
+from fs.mount._file_system import FileSystem, ThinSnapshots
 from fs.nfs._server import RUN, NfsServer
 
 __all__ = ["SpaceWatch", "VolumeService"]
@@ -40,7 +40,8 @@ class VolumeService:
         self.namespace = Namespace(spec.name, spec.first_name, spec.link, spec.scope, spec.parents)
         self.address = FloatingAddress(spec, self.namespace, self._background)
         self.file_system = FileSystem(spec, RUN / spec.name)
-        self.nfs = NfsServer(spec, self.file_system, self._background)
+        self._thin = snapshots if isinstance(snapshots := self.file_system.snapshots, ThinSnapshots) else None
+        self.nfs = NfsServer(spec, self.file_system, self._background, self._thin)
         self.file_system.layer.on_refusal(self.nfs.exports.refuse_writes)
         self.units = Units(spec.name)
         self.legacy_records = LegacyImport(self.file_system, self.nfs, self.address)
@@ -175,11 +176,11 @@ class VolumeService:
             self.file_system.thaw()
 
     def stop_units(self, within_s: float) -> str:
-        """Ends the administrator's services and the readers of a snapshot. Returns what was done, or ""."""
+        """Ends the administrator's services and the local readers of a snapshot. Returns what was done, or ""."""
         until_s = time.monotonic() + within_s
         stopped = self.units.stop(within_s)
-        self.nfs.exports.show_snapshots(hide=True)
-        released = self.file_system.snapshots.release(max(0.0, until_s - time.monotonic()))
+        release = self._thin.release_unused if self._thin else self.file_system.snapshots.release
+        released = release(max(0.0, until_s - time.monotonic()))
         return "; ".join(filter(None, (stopped, released)))
 
     def finish_requests(self, within_s: float) -> None:

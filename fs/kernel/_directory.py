@@ -33,8 +33,8 @@ def ensure_directory(parent: int, name: str, owner: tuple[int, int]) -> None:
 
 
 @contextlib.contextmanager
-def open_below(top: Path, path: str, *, directory: bool = True) -> Iterator[int]:
-    """Follows no symbolic link, and enters no other file system."""
+def open_below(top: Path, path: str, *, directory: bool = True, crossing: bool = False) -> Iterator[int]:
+    """Follows no symbolic link, and enters another file system only with `crossing`."""
     flags, names = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, [name for name in path.split("/") if name]
     with Descriptor(os.open(top, flags | os.O_DIRECTORY)) as reached:
         device = os.fstat(reached).st_dev
@@ -42,6 +42,6 @@ def open_below(top: Path, path: str, *, directory: bool = True) -> Iterator[int]
             kind = os.O_DIRECTORY if directory or number < len(names) else 0
             with Descriptor(os.open(name, flags | kind, dir_fd=reached)) as inner:
                 os.dup2(inner, reached, inheritable=False)
-            if os.fstat(reached).st_dev != device:
+            if not crossing and os.fstat(reached).st_dev != device:
                 raise OSError(errno.EXDEV, "another file system is mounted there", path)
         yield reached

@@ -16,6 +16,7 @@ MNT_DETACH, MNT_EXPIRE, UMOUNT_NOFOLLOW = 2, 4, 8
 IMMUTABLE, PROJECT_INHERIT = 0x8, 0x200
 _GET_ATTRIBUTES, _SET_ATTRIBUTES, _ATTRIBUTES = 0x801C581F, 0x401C5820, struct.Struct("=I8sI12s")
 """These are from ioctl_xfs_fsgetxattr(2), which ext4 has too."""
+_GET_VERSION = 0x80007601 | struct.calcsize("l") << 16
 _WAIT_BEFORE_WRITE_WAIT_AFTER = 7
 _FSOPEN, _FSCONFIG, _PIDFD_GETFD = 430, 431, 438  # These system calls have the same numbers on all architectures.
 _FSOPEN_CLOEXEC = 1
@@ -143,6 +144,11 @@ def disconnect(connection: socket.socket) -> None:
 def ioctl_in_place(fd: int, request: int, buffer: bytearray) -> None:
     """With a buffer of more than 1 KiB, `fcntl.ioctl` keeps the GIL, so a call that waits would stop all threads."""
     _check(min(_libc.ioctl(fd, ctypes.c_ulong(request), ctypes.byref(ctypes.c_char.from_buffer(buffer))), 0))
+
+
+def file_identity(file: int) -> tuple[int, bytes]:
+    """Returns the inode's number and generation. A later file can get the same number, but has another generation."""
+    return os.fstat(file).st_ino, fcntl.ioctl(file, _GET_VERSION, bytes(8))
 
 
 def project_of(file: int) -> int:

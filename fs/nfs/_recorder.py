@@ -30,11 +30,13 @@ _BUSY_S = 1.0
 _DEAF_S = 0.2
 """Without dnotify: how often it looks whether nfsd has stopped. One that starts waits for a second."""
 EXPORT_OPTION = "--export="
+VIEWS_OPTION = "--export-with-views="
+"""It replaces the other option, so that a release that shows snapshots in another way starts its own recorder."""
 
 
 def main() -> None:
     arguments = sys.argv[1:]
-    export = arguments.pop().removeprefix(EXPORT_OPTION) if arguments[-1].startswith(EXPORT_OPTION) else ""
+    option = arguments.pop() if arguments[-1].startswith((EXPORT_OPTION, VIEWS_OPTION)) else ""
     pipefs, offset, size, *partitions = arguments
     record = Record(Room(tuple(partitions), int(offset), int(size)))
     if not sys.stdin.readline():
@@ -45,7 +47,7 @@ def main() -> None:
     for partition in partitions:
         keep_writable(partition, _warn)
     run = os.path.dirname(pipefs)
-    nfsd = KernelNfsd(run, export)
+    nfsd = KernelNfsd(run, option.partition("=")[2], has_views=option.startswith(VIEWS_OPTION))
     keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)
     folder = Folder(run, f"{pipefs}/nfsd")
     while True:
@@ -101,7 +103,7 @@ def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd) -> None:
     while True:
         if not keeper.unwritten:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-        folder.wait(keeper.wait_s(), pipe, *nfsd.channels)
+        folder.wait(min(keeper.wait_s(), nfsd.wait_s()), pipe, *nfsd.channels)
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         try:
             questions = list(iter(lambda: os.read(pipe, recorded.BYTES_MAX), b""))

@@ -21,7 +21,7 @@ from fs.nfs.clients import Client
 from fs.nfs.exports import _exportd, identities
 from fs.nfs.exports._identities import IdentityResponder
 from fs.nfs.exports._tree import ExportTree
-from fs.nfs.exports._views import SnapshotViews
+from fs.nfs.exports._views import SnapshotSource, SnapshotViews
 from fs.nfs.load import renewals
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._requests import Requests
@@ -45,7 +45,9 @@ def require_security(volume: str, rules: Collection[str]) -> None:
 
 
 class NfsServer:
-    def __init__(self, spec: VolumeSpec, files: Exportable, background: BackgroundThread) -> None:
+    def __init__(
+        self, spec: VolumeSpec, files: Exportable, background: BackgroundThread, snapshots: SnapshotSource | None
+    ) -> None:
         name, run = spec.name, RUN / spec.name
         self._spec, self._files = spec, files
         self.nfsd = Nfsd(spec)
@@ -53,9 +55,10 @@ class NfsServer:
         self.governor = Governor(self.nfsd, files.io_done)
         table, tree = table_of(spec.clients, spec.exports), ExportTree(name, files, run)
         self.names = Resolver(name, background)
-        views = SnapshotViews(files.export, run, files.snapshot_mounts) if spec.pool_uuid else None
-        self.exports = _exportd.ExportResponder(name, background, table, tree, self.names, views)
-        self.tracker = Tracker(name, self.nfsd.pipefs, run, split_room(spec.room).clients, str(files.export))
+        self.views = SnapshotViews(name, files.export, run, snapshots, background) if snapshots else None
+        self.exports = _exportd.ExportResponder(name, background, table, tree, self.names, self.views)
+        room = split_room(spec.room).clients
+        self.tracker = Tracker(name, self.nfsd.pipefs, run, room, str(files.export), has_views=bool(snapshots))
         self.clients = ClientRoster(self.nfsd, self.tracker, spec.grace_s)
         self.delegations = Delegations(files)
         self.dormant: frozenset[bytes] = frozenset()

@@ -1,8 +1,8 @@
 """Reads and writes exports in the format of exports(5) (pure).
 
-Each entry of a label's `exports` is one line of that format. hactl adds four options for a whole export: `dir=` is its
-directory on the volume, `pseudo` says that it has none, and `table.Export` explains `inherit` and `quota=`. The label's
-`clients` are the rules of one more export, `/` with `dir=/,fsid=0`.
+Each entry of a label's `exports` is one line of that format. hactl adds five options for a whole export: `dir=` is its
+directory on the volume, `pseudo` says that it has none, and `table.Export` explains `inherit`, `quota=` and
+`snapshots=`. The label's `clients` are the rules of one more export, `/` with `dir=/,fsid=0`.
 """
 
 from __future__ import annotations
@@ -12,16 +12,17 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from posixpath import dirname
 from typing import NamedTuple
 
 from fs.kernel.words import quote, unquote
 from fs.rules.access import IGNORED, Access, ClientKind, Network, as_chosen, chosen, options_of
-from fs.rules.table import ROOT_FSID, Export, ExportTable, ancestry, moved, within
+from fs.rules.table import INSIDE, NOWHERE, ROOT_FSID, Export, ExportTable, ancestry, moved, within
 
 _TOKEN = re.compile(r'[ \t]+|\\\n|#[^\n]*|(?P<end>\n)|(?P<word>(?:"[^"\n]*"|\\(?!\n)|[^ \t\n"\\])+)|(?P<quote>")')
 _RULE = re.compile(r"([^()]*)(?:\(([^()]*)\))?")
-_OF_EXPORT = re.compile(r"(fsid|dir|quota)=.*|inherit|pseudo")
+_OF_EXPORT = re.compile(r"(fsid|dir|quota|snapshots)=.*|inherit|pseudo")
 _PATH_CHARACTERS_MAX, _NAME_BYTES_MAX = 1024, 255
 _ERRORS_SHOWN = 50
 
@@ -103,8 +104,8 @@ class WrittenExport:
         if self.rules.setdefault(rule.client, rule) != rule:
             raise ValueError(f"the client {rule.client} is listed twice with different options")
 
-    def export(self, path: str, directory: str | None, *, inherit: bool = False, quota: int = 0) -> Export:
-        """The arguments count only if the options name no directory or no quota."""
+    def export(self, path: str, directory: str | None, *, inherit: bool = False, old: Export | None = None) -> Export:
+        """The arguments count only where the options say nothing. `old` provides the quota and the snapshots' place."""
         own = self.own or {}
         if "pseudo" in own and ("dir" in own or own.get("fsid") != ROOT_FSID):
             raise ValueError(f"{path}: the option 'pseudo' needs fsid=0, and excludes 'dir'")
@@ -114,7 +115,8 @@ class WrittenExport:
             access=tuple(self.rules.values()),
             fsid=own.get("fsid", ""),
             inherit="inherit" in own or (inherit and "dir" not in own),
-            quota=int(own.get("quota", quota)),
+            quota=int(own.get("quota", old.quota if old else 0)),
+            snapshots=own.get("snapshots", old.snapshots if old else INSIDE),
         )
 
 
@@ -136,6 +138,8 @@ def _own_option(option: str) -> tuple[str, str]:
     name, _, value = option.partition("=")
     if name == "quota":
         return name, str(checked_quota(value))
+    if name == "snapshots":
+        return name, checked_snapshots(unquote(value))
     return name, checked_fsid(value) if name == "fsid" else checked_path(unquote(value)) if name == "dir" else ""
 
 
@@ -147,6 +151,14 @@ def checked_quota(text: str) -> int:
     if found and 0 < (mib := round(float(found[1]) * (1 << 10 * "MGT".index(found[2])))) < 1 << 39:
         return mib << 20
     raise ValueError(f"the quota {text!r:.60} is not a size such as 500M, 20G or 1.5T, or 'none'")
+
+
+def checked_snapshots(text: str) -> str:
+    if text in (INSIDE, NOWHERE):
+        return text
+    if not text.startswith("/"):
+        raise ValueError(f"{text!r:.60} is no place for snapshots; write {INSIDE!r}, {NOWHERE!r} or an absolute path")
+    return checked_path(text)
 
 
 def _size_of(quota: int) -> str:
@@ -257,7 +269,7 @@ def import_file(text: str, mount_point: str | None = None, present: Iterable[Exp
             nested = any(outer in found and within(outer, top) for outer in ancestry(path)[:-1])
             exports.append(written.export(path, moved(path, top, "/") if within(path, top) else None, inherit=nested))
         elif (old := before.at(path)) is not None:
-            exports.append(written.export(path, old.directory, inherit=old.inherit, quota=old.quota))
+            exports.append(written.export(path, old.directory, inherit=old.inherit, old=old))
         else:
             exports.append(written.export(path, before.usual_directory(path)))
     table = ExportTable(exports)
@@ -275,8 +287,9 @@ def doubts(table: ExportTable) -> Iterator[str]:
         for rule in export.access:
             if re.fullmatch(r"[0-9]+(\.[0-9]+){3}-[0-9.]+", rule.client):
                 yield f"{export.path}: {rule.client} is read as a host name; write a network instead of a range"
-        if not within(export.path, table.root):
-            yield f"NFSv4 clients cannot reach {export.path}, because their root is {table.root} (fsid=0)"
+        for path in filter(None, (export.path, export.separate_shelf)):
+            if not within(path, table.root):
+                yield f"NFSv4 clients cannot reach {path}, because their root is {table.root} (fsid=0)"
         for first, later in _hidden_rules(export):
             yield f"{export.path}: the rule for {later.client} never applies, because {first.client} comes first"
         if export.inherit and not table.is_mount(export.path):
@@ -300,6 +313,7 @@ def line_of(export: Export) -> str:
     own = ["pseudo" if export.directory is None else f"dir={_escaped(export.directory)}"]
     own += [f"fsid={export.fsid}"] * bool(export.fsid) + ["inherit"] * export.inherit
     own += [f"quota={_size_of(export.quota)}"] * bool(export.quota)
+    own += [f"snapshots={_escaped(export.snapshots)}"] * (export.snapshots != INSIDE)
     rules = (f"{rule.client}({','.join(rule.spelled_out)})" for rule in export.access)
     return " ".join((_escaped(export.path), f"-{','.join(own)}", *rules))
 
@@ -313,6 +327,11 @@ def rules_by_size(clients: Iterable[str]) -> tuple[Access, ...]:
 
 def table_of(clients: Sequence[str], entries: Sequence[str]) -> ExportTable:
     """From the two fields of a label. Raises ValueError if they are invalid."""
+    return _table_of(tuple(clients), tuple(entries))
+
+
+@lru_cache(maxsize=256)  # A failover needs the table many times, and parsing 300 exports takes 20 ms.
+def _table_of(clients: tuple[str, ...], entries: tuple[str, ...]) -> ExportTable:
     root = [Export(path="/", directory="/", fsid=ROOT_FSID, access=rules_by_size(clients))] if clients else []
     found = _read("\n".join(entries))[0] if entries else {}
     return ExportTable([*root, *(written.export(path, path) for path, written in found.items())])
@@ -333,7 +352,9 @@ def fields_of(table: ExportTable, clients: Sequence[str] = ()) -> tuple[tuple[st
 
 
 def _as_clients(root: Export) -> tuple[str, ...]:
-    if (root.directory, root.fsid, root.quota) != ("/", ROOT_FSID, 0) or any(_hidden_rules(root)):
+    if (root.directory, root.fsid, root.quota, root.snapshots) != ("/", ROOT_FSID, 0, INSIDE) or any(
+        _hidden_rules(root)
+    ):
         return ()
     with suppress(ValueError):
         clients = tuple(chosen(as_chosen(rule.stored)) for rule in root.access)

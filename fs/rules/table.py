@@ -21,6 +21,8 @@ from fs.rules.access import Access, ClientKind
 ClientAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 Facts = Callable[[str], Collection[str]]
 ROOT_FSID = "0"
+SHELF_NAME = ".snapshots"
+INSIDE, NOWHERE = "inside", "none"
 PROJECTS = range(0x6000_0000, 0x7000_0000)
 """The project IDs that hactl uses for the quotas of exports."""
 
@@ -74,6 +76,18 @@ class Export:
     """A client of the enclosing export stays in it when it enters this directory, as on a plain kernel server."""
     quota: int = 0
     """The most bytes that its directory may hold, or 0."""
+    snapshots: str = INSIDE
+    """Where clients find its snapshots: INSIDE it, NOWHERE, or at a separate path."""
+
+    @property
+    def separate_shelf(self) -> str | None:
+        return self.snapshots if self.snapshots.startswith("/") else None
+
+    @property
+    def shelf(self) -> str | None:
+        """The path of the directory that lists its snapshots."""
+        inside = self.snapshots == INSIDE and self.directory is not None
+        return join(self.path, SHELF_NAME) if inside else self.separate_shelf
 
     @property
     def ranked(self) -> list[Access]:
@@ -104,13 +118,16 @@ def _may_differ(inner: Sequence[Access], outer: Sequence[Access]) -> bool:
 
 
 class ExportTable:
-    """Clients see a tree of *nodes*: the exported paths, and the directories that lead to them."""
+    """Clients see a tree of *nodes*: the exported paths, and the directories that lead to them or to their shelves."""
 
     def __init__(self, exports: Iterable[Export]) -> None:
         """Raises ValueError if two exports cannot be told apart."""
         self.exports = tuple(exports)
         self._by_path = {export.path: export for export in self.exports}
-        self.nodes = tuple(dict.fromkeys(node for export in self.exports for node in ancestry(export.path)))
+        self.shelves = {shelf: export for export in self.exports if (shelf := export.shelf)}
+        self.separate_shelves = {shelf: export for shelf, export in self.shelves.items() if export.separate_shelf}
+        ends = (*self._by_path, *map(dirname, self.separate_shelves))
+        self.nodes = tuple(dict.fromkeys(node for end in ends for node in ancestry(end)))
         self.root = next((export.path for export in self.exports if export.fsid == ROOT_FSID), "/")
         """The node that NFSv4 clients know as `/`."""
         self.access = tuple(rule for export in self.exports for rule in export.access)
@@ -135,6 +152,20 @@ class ExportTable:
             if other != export.path:
                 same = f"fsid={export.fsid}" if numbered else f"the directory {export.directory}"
                 raise ValueError(f"the exports {other} and {export.path} both have {same}; give one another fsid")
+            self._check_shelf(export)
+
+    def _check_shelf(self, export: Export) -> None:
+        if export.directory is None and export.snapshots != INSIDE:
+            raise ValueError(f"{export.path} has no directory, so it has no snapshots")
+        if (shelf := export.separate_shelf) is None:
+            return
+        refusal = f"the snapshots of {export.path} cannot be at {shelf}"
+        if within(shelf, export.path):
+            raise ValueError(f"{refusal}, which is inside that export; choose a path outside it, or {NOWHERE!r}")
+        if SHELF_NAME in shelf.split("/"):
+            raise ValueError(f"{refusal}, because the name {SHELF_NAME} is reserved")
+        if shelf in self.nodes or self.shelves[shelf] is not export:
+            raise ValueError(f"{refusal}, because another export or its snapshots are at or below that path")
 
     @property
     def plain(self) -> bool:
@@ -154,6 +185,8 @@ class ExportTable:
 
     def directory_of(self, path: str) -> str | None:
         """The directory of the volume that clients see at `path`. None if no export contains it."""
+        if (export := self.at(path)) and export.directory:
+            return export.directory
         export = next(self.around(path), None)
         return moved(path, export.path, export.directory) if export and export.directory else None
 
@@ -194,8 +227,9 @@ class ExportTable:
         return None
 
     def leads_to_export(self, node: str, address: ClientAddress, facts: Facts) -> bool:
-        """Whether an export at or below the node admits the client. Rules without names are tried first."""
-        rules = [rule for export in self.exports if node == "/" or within(export.path, node) for rule in export.access]
+        """Whether an export or a shelf at or below the node admits the client. Rules without names are tried first."""
+        places = (*self._by_path.items(), *self.separate_shelves.items())
+        rules = [rule for path, export in places if node == "/" or within(path, node) for rule in export.access]
         rules.sort(key=lambda rule: (rule.network is None and rule.kind is not ClientKind.ANYONE, rule.kind))
         return any(_matches(rule, address, facts) for rule in rules)
 

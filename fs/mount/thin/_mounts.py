@@ -4,16 +4,26 @@ from __future__ import annotations
 
 import errno
 import os
+import threading
 import time
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
+from typing import TypeVar
 
 from fs.errors import NotPossible, Tolerated
 from fs.kernel import _device, _libc, mountinfo
 from fs.model import VolumeSpec
+from fs.mount import _dm
 from fs.mount._quotas import STEP_S
 from fs.mount._snapshots import Snapshots
 from fs.mount.thin._pool import ACTIVE, ThinPool
 from fs.stack import Stack
+
+T = TypeVar("T")
+_RELEASING_THREADS = 16
+"""The kernel sleeps while it removes a mount or a device, and these waits can overlap."""
 
 
 class MountedSnapshots(Snapshots):
@@ -25,6 +35,9 @@ class MountedSnapshots(Snapshots):
         """Why the volume has not been converted, if it has no pool."""
         self._home = run / "snapshots"
         self._unmountable: dict[str, str] = {}
+        self._mounting = threading.RLock()
+        self._still_open: list[str] = []
+        """The devices that `release_unused` had to leave."""
 
     @property
     def has_pool(self) -> bool:
@@ -45,28 +58,43 @@ class MountedSnapshots(Snapshots):
         listed = self._pool.catalog.devices if self.has_pool else {}
         return {name: self._home / name for name in self._mounts() if name in listed}
 
+    def names(self) -> tuple[str, ...]:
+        """Returns the snapshots that clients may read, the oldest first. Any thread."""
+        pool = ACTIVE.get(self._stack.device)
+        return tuple(name for name in (pool.catalog.devices if pool else ()) if name not in self._unmountable)
+
+    @contextmanager
+    def opened(self, name: str) -> Iterator[Path | None]:
+        """Yields the mount point of a snapshot, which stays mounted meanwhile, or None if it cannot be. Any thread."""
+        with self._mounting:
+            try:
+                self._mount_inside(name)
+            except OSError as error:
+                self._unmountable[name] = f"snapshot {name} cannot be mounted ({error.strerror}); see the kernel log"
+            yield None if name in self._unmountable else self._home / name
+
     def mount_all(self) -> bool:
         """Returns whether all are mounted. The newest ones come first."""
         names, mounts, until_s = self._pool.catalog.devices, self._mounts(), time.monotonic() + STEP_S
         for name in mounts.keys() - names.keys() - {self.mounted()}:
-            self._detach(name)
+            with self._mounting:
+                self._detach(name)
         missing = [name for name in names if name not in mounts and name not in self._unmountable]
         while missing and time.monotonic() < until_s:
-            try:
-                self._mount_inside(name := missing.pop())
-            except OSError as error:
-                self._unmountable[name] = f"snapshot {name} cannot be mounted ({error.strerror}); see the kernel log"
+            with self.opened(missing.pop()):
+                pass
         return not missing
 
     def _mount_inside(self, name: str) -> None:
-        if name not in self._mounts():
+        if not os.path.ismount(self._home / name):
             self._home.mkdir(mode=0o700, parents=True, exist_ok=True)
             (self._home / name).mkdir(exist_ok=True)
             self._mount_device(self._pool.device_of(name), self._home / name)
 
     def _mount_at_path(self, name: str) -> None:
-        self._mount_inside(name)
-        _libc.mount(str(self._home / name), str(self.path), "none", _libc.MS_BIND)
+        with self._mounting:
+            self._mount_inside(name)
+            _libc.mount(str(self._home / name), str(self.path), "none", _libc.MS_BIND)
 
     def _device(self, name: str) -> str:
         return self._mounts()[name].source
@@ -75,16 +103,46 @@ class MountedSnapshots(Snapshots):
         found = mountinfo.at(_device.mounts(), str(self.path))
         return next((name for name, mount in self._mounts().items() if found and mount.device == found.device), "")
 
+    def release_unused(self, within_s: float) -> str:
+        """Does as much of `release` as it can while clients are served, so that they do not wait for that later."""
+        ended = super().release(within_s)
+        with self._mounting:
+            mounts = self._mounts()
+            devices = [_libc.try_read_text(f"/sys/dev/block/{each.device}/dm/name").strip() for each in mounts.values()]
+            _in_parallel(self._detach, mounts)
+            self._still_open = _remove_unused(filter(None, devices))
+        return ended
+
     def release(self, within_s: float) -> str:
         ended = super().release(within_s)
-        for name in os.listdir(self._home) if self._home.exists() else ():
-            self._detach(name)
-        if self.has_pool:
-            self._pool.devices.drop_snapshots()
-        self._unmountable = {}
+        with self._mounting:
+            for name in os.listdir(self._home) if self._home.exists() else ():
+                self._detach(name)
+            _remove_unused(self._still_open)
+            if self.has_pool:
+                self._pool.devices.drop_snapshots()
+            self._unmountable, self._still_open = {}, []
         return ended
 
     def _detach(self, name: str) -> None:
         with Tolerated(errno.EINVAL):  # Nothing is mounted there.
             _libc.umount(str(self._home / name), _libc.MNT_DETACH)
         (self._home / name).rmdir()
+
+
+def _remove_unused(devices: Iterable[str]) -> list[str]:
+    """Returns the devices that are still open."""
+
+    def remove(device: str) -> str | None:
+        with Tolerated(errno.EBUSY):
+            with Tolerated(errno.ENXIO):
+                _dm.remove(device)
+            return None
+        return device
+
+    return list(filter(None, _in_parallel(remove, devices)))
+
+
+def _in_parallel(call: Callable[[str], T], items: Iterable[str]) -> list[T]:
+    with ThreadPoolExecutor(_RELEASING_THREADS, "release") as threads:
+        return list(threads.map(call, items))

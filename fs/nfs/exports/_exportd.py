@@ -17,7 +17,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
 from io import FileIO
-from posixpath import normpath
+from posixpath import basename, dirname, join, normpath
 from typing import NamedTuple
 
 from fs.kernel._background import BackgroundThread
@@ -106,10 +106,10 @@ class ExportResponder:
         may have ended in the middle of a change."""
         if self._channels:
             return
-        self._served = self._build(self.table)
-        self._tree.hand_over(_flush_handles if running else None)
         if self.table.has_names or self._views:
             self._open_caches()
+        self._served = self._build(self.table, running=running)
+        self._tree.hand_over(_flush_handles if running else None)
         if self.table.has_names:
             self._background.soon(self._look_up_hosts)
         for cache in channel.CACHES:
@@ -122,30 +122,36 @@ class ExportResponder:
             flush(channel.CACHES)
         for cache, fd in self._channels.items():
             self._background.watch(fd, partial(self._serve, cache, fd))
+        if self._views:
+            self._views.serve()
 
     def change(self, table: ExportTable) -> None:
         """Returns when the kernel uses the new table, or will when nfsd starts."""
         if not self._channels:
             self._served = ServedExports(table=table, nodes={})
             return
-        old, new = self._served, self._build(table, renew=True)
+        old, new = self._served, self._build(table, running=True, renew=True)
         # File handles lead into the old tree until the recorder has switched.
         same = {node for node in new.nodes.values() if old.table.directory_of(node) == table.directory_of(node)}
         earlier = {path: node for node, path in _paths(old).items() if node in same and path not in new.nodes}
         self._open_caches()
         switched: Future[None] = Future()
         self._background.soon(partial(self._switch, replace(new, nodes={**earlier, **new.nodes}), switched))
-        switched.result()
-        self._tree.hand_over(_flush_handles)
+        try:
+            switched.result()
+            self._tree.hand_over(_flush_handles)
+        finally:
+            if self._views:
+                self._views.serve(old.table)
 
-    def _build(self, table: ExportTable, *, renew: bool = False) -> ServedExports:
+    def _build(self, table: ExportTable, *, running: bool, renew: bool = False) -> ServedExports:
         served = self._tree.build(table, renew=renew)
-        return self._views.open(served) if self._views else served
+        return self._views.open(served, self._flush, running=running) if self._views else served
 
-    def show_snapshots(self, *, hide: bool = False) -> None:
-        """Entries of the caches would keep a removed snapshot mounted."""
-        if self._views and self._channels and self._views.show(hide=hide):
-            flush(["nfsd.fh", "nfsd.export"])
+    def _flush(self, *names: str) -> None:
+        """May be called by any thread."""
+        if (caches := self._caches) is not None:
+            flush(names, f"/proc/self/fd/{caches}")
 
     def locate(self, path: str, address: str) -> Future[Located | None]:
         """Admits a client to a directory at or below an export, for a MOUNT request. May be called by any thread."""
@@ -154,6 +160,9 @@ class ExportResponder:
 
         def ask(facts: Facts) -> CacheReply:
             paths = _paths(self._served)
+            if wanted in self.table.separate_shelves and dirname(wanted) in paths:
+                shelf = join(paths[dirname(wanted)], basename(wanted))
+                return channel.export_reply(name, shelf, self._offered(), facts)
             around = (paths.get(export.path, "") for export in self.table.around(wanted))
             replies = (channel.export_reply(name, each, self._offered(), facts) for each in around)
             return next((reply for reply in replies if reply.rule), CacheReply((name, wanted)))
@@ -164,7 +173,7 @@ class ExportResponder:
                 if reply.rule is not None and self._channels:
                     self._write("auth.unix.ip", CacheReply(("nfsd", address), (name,)).line(expiry))
                     self._write("nfsd.export", reply.line(expiry))
-                    node = self._served.nodes[reply.key[1]]
+                    node = self._served.nodes.get(reply.key[1], wanted)
                     below = tuple(filter(None, wanted.removeprefix(node).split("/")))
                     below += (".",) * (bool(below) and path.endswith(("/", "/.")))  # It must be a directory.
                     result = Located(name, node, reply.key[1], below, reply.rule)
@@ -176,6 +185,8 @@ class ExportResponder:
 
     def close(self) -> None:
         """Entries stay in force. May be called by any thread."""
+        if self._views:
+            self._views.close()
         channels, self._channels = self._channels, {}
         caches, self._caches = self._caches, None
         if channels:
@@ -185,8 +196,6 @@ class ExportResponder:
             os.close(fd)
         if caches is not None:
             os.close(caches)
-        if self._views:
-            self._views.close()
 
     def withdraw(self) -> None:
         """After nfsd has stopped, releases all that keeps the file system busy."""
@@ -222,8 +231,7 @@ class ExportResponder:
 
     def _flush_replies(self) -> None:
         self._names.unwatch()
-        if (caches := self._caches) is not None:
-            flush(channel.CACHES, f"/proc/self/fd/{caches}")
+        self._flush(*channel.CACHES)
 
     def _serve(self, cache: str, fd: int) -> None:
         try:
@@ -250,6 +258,10 @@ class ExportResponder:
             return names.fact(subject)
 
         reply = ask(facts)
+        if self._views and (node := self._served.nodes.get(reply.key[1])) and (shelves := self._views.prepare(node)):
+            again = partial(self._decide, ask, finish, first=first)
+            shelves.add_done_callback(lambda _: self._background.soon(again))
+            return
         if not subjects:
             finish(reply, channel.NEVER)
             return

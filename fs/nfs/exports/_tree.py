@@ -28,7 +28,7 @@ from fs.model import Exportable
 from fs.nfs.exports.channel import ServedExports, handle_key
 from fs.nfs.tracking._kernel import NEXT_PATHS, PATHS
 from fs.rules.access import new_owner
-from fs.rules.table import ExportTable, ancestry, moved
+from fs.rules.table import INSIDE, ExportTable, ancestry, moved
 
 FLAGS = _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -67,6 +67,19 @@ class ExportTree:
                 except OSError as error:
                     what = f"{export.path} cannot be exported: {_explain(error)}"
                     raise NotPossible(self._volume, what, "choose another directory. Nothing was changed") from error
+        for shelf in table.separate_shelves.keys() - present.separate_shelves.keys():
+            if (place := table.directory_of(shelf)) is not None and (why := self._occupant(place)):
+                what = f"snapshots cannot be shown at {shelf}: {why}"
+                raise NotPossible(self._volume, what, "choose another path. Nothing was changed")
+
+    def _occupant(self, directory: str) -> str | None:
+        try:
+            with self._opened(str(self._mount.export), directory) as found:
+                return "that directory is not empty" if os.listdir(by_descriptor(found)) else None
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            return _explain(error)
 
     def build(self, table: ExportTable, *, renew: bool = False) -> ServedExports:
         """Uses the present tree if it is complete and has this layout, and with `renew`, if no directory was replaced
@@ -77,7 +90,8 @@ class ExportTree:
             return ServedExports(table=table, nodes={str(self._mount.export): "/"})
         served = ServedExports(table=table, nodes={}, uuid=self._mount.uuid())
         layout = [(node, table.directory_of(node), table.is_mount(node), served.identity(node)) for node in table.nodes]
-        digest = hashlib.sha256(repr(layout).encode()).hexdigest()[:12]
+        shelves = [(export.path, export.snapshots) for export in table.exports if export.snapshots != INSIDE]
+        digest = hashlib.sha256(repr([*layout, *shelves]).encode()).hexdigest()[:12]
         self._exists = True
         self._trees.mkdir(mode=0o700, exist_ok=True)
         paths = self._published()

@@ -1,180 +1,267 @@
-"""Shows the snapshots of each export in its directory `.snapshots`.
+"""Mounts views (`views.py`) when clients need them, and unmounts those that they no longer use.
 
-That directory is a tmpfs, with a bind mount of the export's directory for each snapshot. It exists before nfsd starts,
-or clients would cache the empty directory below it. Each mount is a *view* of one node of the export table, with that
-node's rules. A nested export that is a mount in the live tree is one here too, so its rules also protect its old files.
+Mounting every view would take the product of exports and snapshots. A failover mounts none, and an empty shelf only
+before the first client enters the export around it. nfsd asks the recorder about each file handle whose identity it
+does not know, and the request waits until this module has answered (`tracking/_view_paths.py`):
+
+- The handle of a view needs only that view. A client that was reading one therefore continues right after a failover.
+- The handle of a shelf needs all of its views. They are mounted one at a time, so that other requests come in between.
+
+All answers are withdrawn regularly. A view for which no client has asked again by the next time is unmounted.
 """
 
 from __future__ import annotations
 
 import errno
+import logging
 import os
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from posixpath import basename, dirname, join
+from typing import Protocol
 
-from fs.errors import Tolerated
-from fs.kernel import _libc
-from fs.kernel._atomic_file import write_atomic
-from fs.kernel._directory import open_below
-from fs.kernel.words import quote
-from fs.nfs.exports._tree import FLAGS, OF_ONE_EXPORT, bind, by_descriptor
-from fs.nfs.exports.channel import ServedExports, SnapshotView, handle_key
-from fs.nfs.tracking._kernel import VIEW_PATHS
-from fs.rules.table import ExportTable, moved, within
+from fs.errors import FsError, Tolerated
+from fs.kernel._background import BackgroundThread
+from fs.nfs.exports import views
+from fs.nfs.exports._shelf import Part, Shelf, detach, remove_place
+from fs.nfs.exports.channel import ServedExports
+from fs.nfs.exports.views import SnapshotView
+from fs.nfs.tracking._view_paths import ViewPaths
+from fs.rules.table import SHELF_NAME, ExportTable, moved
 
-DIRECTORY = ".snapshots"
-_ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EIO)
-"""The directory did not exist at that time, or the snapshot has just been removed."""
+_log = logging.getLogger(__name__)
+
+IDLE_S, CROWDED_IDLE_S = 600.0, 10.0
+CROWD = 300
+"""With more views than this, idle ones go sooner. Every mount slows down all programs that read the list of mounts."""
+_SHELVES_AT_ONCE = 30
 
 
-class _Shelf(NamedTuple):
-    """The tmpfs of one export."""
-
-    path: str
-    descriptor: int
+class SnapshotSource(Protocol):
+    def names(self) -> tuple[str, ...]: ...
+    def opened(self, name: str) -> AbstractContextManager[Path | None]: ...
 
 
 class SnapshotViews:
-    """Worker thread only. `export` is the volume's directory for clients. `mounts` locates its snapshots."""
+    """The worker thread calls the methods, unless they say otherwise. A thread of its own mounts the views."""
 
-    def __init__(self, export: Path, run: Path, mounts: Callable[[], Mapping[str, Path]]) -> None:
-        self._mounts = mounts
-        self.views: dict[str, SnapshotView] = {}
-        """By local path. Any thread may read it."""
-        self.trouble = ""
-        self._export, self._file = export, run / VIEW_PATHS
+    def __init__(
+        self, volume: str, export: Path, run: Path, snapshots: SnapshotSource, background: BackgroundThread
+    ) -> None:
+        """`export` is the volume's directory for clients."""
+        self._volume, self._export, self._draft = volume, export, run / "view"
+        self._snapshots, self._background, self._answers = snapshots, background, ViewPaths(str(run))
+        self._thread, self._lock = ThreadPoolExecutor(1, f"views-{volume}"), threading.Lock()
+        self._pipe: int | None = None
+        self._serving = False
+        self._flush: Callable[..., None] = lambda *caches: None
         self._table = ExportTable(())
-        self._shelves: dict[str, _Shelf] = {}
         self._paths: dict[str, str] = {}
-        self._keys: dict[str, str] = {}
-        self._shown: dict[str, Path] = {}
+        """The local path of each node."""
+        self._nodes: dict[str, list[str]] = {}
+        self._shelf_paths: dict[str, str] = {}
+        self._shelves: dict[str, Shelf] = {}
+        self._postponed: dict[str, list[str]] = {}
+        """The owners of the shelves that were not tried yet, by the mount around those. Any thread may read it."""
+        self._lacking: dict[str, str] = {}
+        """Why the shelves of these exports could not be mounted. Any thread may read it."""
+        self._known: dict[str, dict[str, SnapshotView]] = {}
+        """The views of each snapshot by their identities, as far as they were needed."""
+        self._examined: dict[str, set[str]] = defaultdict(set)
+        """The snapshots that each shelf was asked for since the answers were withdrawn."""
+        self._listed: set[str] = set()
+        """The owners of the shelves that clients have been let into since then. These must stay complete."""
+        self._refused: set[str] = set()
+        self._withdrawn_s = 0.0
 
-    def open(self, served: ServedExports) -> ServedExports:
-        """Follows a new tree, or adopts what an earlier hactld has mounted."""
-        self.close()
-        self._table, self._keys = served.table, {}
-        if not served.table.plain or not served.table.exports:
-            _detach(str(self._export / DIRECTORY))
-        exports = ((path, node, served.table.at(node)) for path, node in served.nodes.items())
-        self._paths = {node: path for path, node, export in exports if export and export.directory is not None}
-        self._mount_shelves()
-        self._publish()
-        self.show()
-        self._forget_others()
-        return replace(served, views=self.views)
+    @property
+    def trouble(self) -> str:
+        """May be read by any thread."""
+        return next(iter(self._lacking.copy().values()), "")
 
-    def _mount_shelves(self) -> bool:
-        """Returns whether an export has got one."""
-        before, trouble = len(self._shelves), ""
-        for node in sorted(self._paths.keys() - self._shelves.keys()):
-            try:
-                self._shelves[node] = shelf = _mount_shelf(self._paths[node])
-            except OSError as error:
-                if error.errno not in (*OF_ONE_EXPORT, errno.ENOTEMPTY):
-                    raise
-                trouble = f"clients of {node} see no {DIRECTORY} ({error.strerror}); it appears when that is fixed"
-            else:
-                self._register(shelf.path, SnapshotView.of(node, node), None)
-        self.trouble = trouble
-        return len(self._shelves) > before
+    def open(self, served: ServedExports, flush: Callable[..., None], *, running: bool) -> ServedExports:
+        """Follows a new tree, or adopts what an earlier hactld has mounted. Requests for views wait until `serve`.
 
-    def show(self, *, hide: bool = False) -> bool:
-        """Returns whether the kernel's caches must be flushed."""
-        snapshots = {} if hide else self._mounts()
-        if is_late := not hide and self._mount_shelves():  # The recorder may have refused its handles permanently.
-            self._shown = {}
-            self._publish()
-        for name in snapshots.keys() - self._shown.keys():
-            for node, shelf in self._shelves.items():
-                self._add(node, shelf, name, snapshots[name] / self._export.name)
-            self._shown[name] = snapshots[name]
-        self._shown = dict(snapshots)
-        gone = [(s, name) for s in self._shelves.values() for name in os.listdir(s.descriptor) if name not in snapshots]
-        for shelf, name in gone:
-            _detach(f"{by_descriptor(shelf.descriptor)}/{name}")
-            os.rmdir(name, dir_fd=shelf.descriptor)
-            self._keys = {key: path for key, path in self._keys.items() if not within(path, f"{shelf.path}/{name}")}
-        if gone:
-            self._publish()
-            self._forget_others()
-        return is_late or bool(gone)
+        `flush` empties the named caches of nfsd, and any thread may call it. Unless nfsd is `running`, it must ask
+        about each mount of a tree, so the shelves can wait for `prepare`."""
+        self._serving = False
+        with self._lock:
+            self._mount_postponed(*self._postponed)  # Clients can still enter the old tree.
+            self._close_shelves()
+            self._table, self._flush = served.table, flush
+            self._paths = {node: path for path, node in served.nodes.items()}
+            self._shelf_paths = {export.path: path for path, export in served.table.shelves.items()}
+            self._nodes = views.nodes_on_shelves(served.table)
+            self._lacking = {owner: why for owner, why in self._lacking.items() if running and owner in self._nodes}
+            for owner, path in self._shelf_paths.items():
+                self._postponed.setdefault(views.mount_around(self._table, dirname(path)), []).append(owner)
+            if running or self._table.plain:
+                self._mount_postponed(*self._postponed)
+            self._withdraw()
+        return replace(served, has_shelf=lambda owner: owner not in self._lacking)
 
-    def _add(self, node: str, shelf: _Shelf, name: str, root: Path) -> None:
-        """The mounts are put together elsewhere, so that no client sees a nested export without its rules."""
-        table, draft = self._table, self._file.with_name("view")
-        draft.mkdir(exist_ok=True)
-        _detach(str(draft))
-        nested = (inner for inner in table.nodes if inner != node and within(inner, node) and table.is_mount(inner))
-        try:
-            for inner in (node, *nested):
-                with ExitStack() as opened:
-                    try:
-                        source = opened.enter_context(open_below(root, table.directory_of(inner) or "/"))
-                        place = opened.enter_context(open_below(draft, moved(inner, node, "/")))
-                    except OSError as error:
-                        if error.errno not in _ABSENT:
-                            raise
-                        if inner == node or error.errno == errno.EIO:
-                            return
-                        continue
-                    bind(source, place, moved(inner, node, str(draft)))
-                    view = SnapshotView.of(inner, f"{node}\0{name}\0{inner}")
-                    self._register(moved(inner, node, f"{shelf.path}/{name}"), view, os.fstat(source).st_ino)
-            self._publish()
-            with suppress(FileExistsError):
-                os.mkdir(name, 0, dir_fd=shelf.descriptor)
-            if os.stat(name, dir_fd=shelf.descriptor).st_dev == os.fstat(shelf.descriptor).st_dev:
-                _libc.mount(
-                    str(draft), f"{by_descriptor(shelf.descriptor)}/{name}", "none", _libc.MS_BIND | _libc.MS_REC
-                )
-                os.utime(shelf.descriptor)  # Clients must look the name up again.
-        finally:
-            _detach(str(draft))
+    def serve(self, *earlier: ExportTable) -> None:
+        """Must be called when nfsd uses the tree that was opened, and the trees of `earlier` tables are gone."""
+        if not (self._table.plain and self._table.shelves):
+            detach(str(self._export / SHELF_NAME))
+        for directory in views.abandoned_places(self._table, earlier):
+            remove_place(self._export, directory)
+        self._serving = True
+        if self._pipe is None:
+            self._pipe = self._answers.listen()
+            self._background.watch(self._pipe, partial(self._receive, self._pipe))
 
-    def _register(self, path: str, view: SnapshotView, inode: int | None) -> None:
-        self.views[path] = view
-        self._keys[handle_key(view.identity, inode)] = path
+    def prepare(self, node: str) -> Future[None] | None:
+        """Returns what must finish before a client may enter the node, or None. May be called by any thread."""
 
-    def _forget_others(self) -> None:
-        for path in self.views.keys() - self._keys.values():
-            del self.views[path]
+        def mount() -> None:
+            with self._lock:
+                self._mount_postponed(around)
 
-    def _publish(self) -> None:
-        write_atomic(self._file, "".join(f"{key} {quote(path)}\n" for key, path in self._keys.items()), stable=False)
+        around = views.mount_around(self._table, node)
+        return self._thread.submit(mount) if around in self._postponed else None
+
+    def refresh(self) -> Future[None]:
+        """Follows the list of snapshots. It must be called regularly, by any thread."""
+        return self._thread.submit(self._run, self._refresh)
 
     def close(self) -> None:
-        """The mounts stay."""
-        shelves, self._shelves, self._shown, self._paths = self._shelves, {}, {}, {}
-        for shelf in shelves.values():
-            os.close(shelf.descriptor)
+        """The mounts and the answers stay. May be called by any thread."""
+        self._serving, pipe, self._pipe = False, self._pipe, None
+        if pipe is not None:
+            self._background.unwatch(pipe)
+            os.close(pipe)
+        with self._lock:
+            self._close_shelves()
 
     def remove(self) -> None:
         """The mounts in a tree go with that tree."""
         self.close()
-        self.views.clear()
-        self._file.unlink(missing_ok=True)
+        self._answers.withdraw_all()
         with Tolerated(errno.EIO):  # The forced unmount detaches it from a file system that has shut down.
-            _detach(str(self._export / DIRECTORY))
+            detach(str(self._export / SHELF_NAME))
 
+    def _close_shelves(self) -> None:
+        shelves, self._shelves, self._known, self._postponed = self._shelves, {}, {}, {}
+        for shelf in shelves.values():
+            shelf.close()
 
-def _mount_shelf(export: str) -> _Shelf:
-    flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
-    with _libc.Descriptor(os.open(export, flags)) as parent:
-        if not os.access(DIRECTORY, os.F_OK, dir_fd=parent, follow_symlinks=False):
-            os.mkdir(DIRECTORY, 0o555, dir_fd=parent)
-        with _libc.Descriptor(os.open(DIRECTORY, flags, dir_fd=parent)) as place:
-            if os.fstat(place).st_dev == os.fstat(parent).st_dev:
-                if os.listdir(place):
-                    raise OSError(errno.ENOTEMPTY, "a directory of that name contains other files")
-                _libc.mount("hactl", by_descriptor(place), "tmpfs", FLAGS, "mode=0555,size=4k")
-        shelf = os.open(DIRECTORY, flags, dir_fd=parent)
-    _libc.mount("none", by_descriptor(shelf), "none", _libc.MS_PRIVATE)
-    return _Shelf(f"{export}/{DIRECTORY}", shelf)
+    def _mount_postponed(self, *mounts: str) -> None:
+        for around in self._postponed.keys() & mounts:
+            self._mount_shelves(self._postponed[around])
+            del self._postponed[around]
 
+    def _mount_shelves(self, owners: Iterable[str]) -> None:
+        for owner in owners:
+            path = self._shelf_paths[owner]
+            try:
+                if owner not in self._paths or dirname(path) not in self._paths:
+                    raise OSError(errno.ENOENT, "a directory is missing")
+                self._shelves[owner] = Shelf(join(self._paths[dirname(path)], basename(path)))
+                self._lacking.pop(owner, None)
+            except OSError as error:
+                name = path if path in self._table.separate_shelves else SHELF_NAME
+                lack = f"clients of {owner} see no {name} ({error.strerror})"
+                self._lacking[owner] = f"{lack}; it appears when that is fixed"
 
-def _detach(path: str) -> None:
-    with Tolerated(errno.EINVAL, errno.ENOENT):  # Nothing is mounted there.
-        _libc.umount(path, _libc.MNT_DETACH | _libc.UMOUNT_NOFOLLOW)
+    def _withdraw(self) -> None:
+        """Afterwards nfsd must ask again for every shelf and view."""
+        self._answers.withdraw_all()
+        self._flush("nfsd.fh")
+        self._examined, self._listed, self._withdrawn_s = defaultdict(set), set(), time.monotonic()
+
+    def _receive(self, pipe: int) -> None:
+        for identity in set(self._answers.questions(pipe)):
+            self._thread.submit(self._answer, identity)
+
+    # -- the views' thread ---------------------------------------------------------------------------------------------
+
+    def _run(self, work: Callable[[], None]) -> None:
+        with self._lock:
+            if self._serving:
+                work()
+
+    def _answer(self, identity: str) -> None:
+        """After an error the request keeps waiting, and the recorder asks again."""
+        try:
+            self._run(partial(self._advance, identity))
+        except (OSError, FsError) as error:
+            _log.warning("volume=%s cannot show a snapshot to a client: %s", self._volume, error)
+
+    def _advance(self, identity: str) -> None:
+        names, path = self._snapshots.names(), None
+        if view := self._find(identity, names):
+            self._mount_postponed(views.mount_around(self._table, dirname(self._shelf_paths[view.owner])))
+        if view and (shelf := self._shelves.get(view.owner)):
+            if view.snapshot:
+                self._examine(view.owner, view.snapshot)
+                place = moved(view.node, view.owner, join(shelf.path, view.snapshot))
+                path = place if view.snapshot in shelf.attached and os.path.isdir(place) else None
+            elif lacking := set(names) - self._examined[view.owner]:
+                self._examine(view.owner, max(lacking))
+                self._thread.submit(self._answer, identity)
+                return
+            else:
+                self._listed.add(view.owner)
+                path = shelf.path
+        if path is None:
+            self._refused.add(identity)
+        self._answers.answer(identity, path)
+
+    def _find(self, identity: str, names: tuple[str, ...]) -> SnapshotView | None:
+        for name in ("", *reversed(names)):
+            if name not in self._known:
+                self._known[name] = views.by_identity(self._nodes, name)
+            if view := self._known[name].get(identity):
+                return view
+        return None
+
+    def _examine(self, owner: str, name: str) -> None:
+        """Gives the shelf its view of a snapshot, if it is to have one."""
+        if name in self._examined[owner]:
+            return
+        parts = [
+            Part(moved(node, owner, "/"), self._table.directory_of(node) or "/", self._paths.get(node))
+            for node in self._nodes[owner]
+        ]
+        with self._snapshots.opened(name) as root:
+            if root is None:
+                self._shelves[owner].discard(name)
+            else:
+                self._shelves[owner].attach(name, root / self._export.name, parts, self._draft)
+        self._examined[owner].add(name)
+
+    def _refresh(self) -> None:
+        names = set(self._snapshots.names())
+        self._mount_shelves(lacking := list(self._lacking))
+        is_late = len(self._lacking) < len(lacking)
+        self._mount_postponed(*list(self._postponed)[:_SHELVES_AT_ONCE])
+        self._answers.withdraw(self._refused)
+        self._refused = set()
+        self._known = {name: known for name, known in self._known.items() if not name or name in names}
+        for examined in self._examined.values():
+            examined &= names
+        gone = [(shelf, name) for shelf in self._shelves.values() for name in shelf.entries - names]
+        for shelf, name in gone:
+            shelf.discard(name)
+        if gone or is_late:  # The entries would keep a removed snapshot mounted, or refuse a late shelf.
+            self._flush("nfsd.fh", "nfsd.export")
+        for owner in self._listed:
+            for name in sorted(names):
+                self._examine(owner, name)
+        self._unmount_idle()
+
+    def _unmount_idle(self) -> None:
+        count = sum(len(shelf.attached) * len(self._nodes[owner]) for owner, shelf in self._shelves.items())
+        if count and time.monotonic() >= self._withdrawn_s + (IDLE_S if count <= CROWD else CROWDED_IDLE_S):
+            for owner, shelf in self._shelves.items():
+                for name in shelf.attached - self._examined[owner]:
+                    shelf.detach(name)
+            self._withdraw()

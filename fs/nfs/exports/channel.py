@@ -16,13 +16,15 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from posixpath import basename, dirname, join
 from typing import NamedTuple
 
 from fs.kernel.words import quote, split
+from fs.nfs.exports.views import SnapshotView
 from fs.rules.access import FLAGS, FLAVORS, INSECURE, READ_ONLY, Access
-from fs.rules.table import ExportTable, Facts, client_address, fsid_number
+from fs.rules.table import ExportTable, Facts, ancestry, client_address, fsid_number
 
 # When entries expire, in seconds since 1970. A change of the exports flushes the caches, and a request while hactld is
 # restarted would make a client wait.
@@ -35,17 +37,6 @@ _NOHIDE, _NO_SUBTREE_CHECK, _FSID, _V4ROOT = 0x0200, 0x0400, 0x2000, 0x10000
 _FSID_NUM, _FSID_UUID16, _FSID_UUID16_INUM = 1, 6, 7
 
 
-class SnapshotView(NamedTuple):
-    """A snapshot has the UUID and the inode numbers of the live file system, so file handles need another identity."""
-
-    node: str
-    identity: bytes
-
-    @classmethod
-    def of(cls, node: str, name: str) -> SnapshotView:
-        return cls(node, hashlib.sha256(f"hactl snapshot {name}".encode()).digest()[:16])
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServedExports:
     """A table, and where the kernel finds it on this node."""
@@ -55,14 +46,25 @@ class ServedExports:
     """The node of the table at each local path. A node's present path comes after any earlier one."""
     uuid: bytes = b""
     """That of the volume's file system."""
-    views: Mapping[str, SnapshotView] = field(default_factory=dict)
-    """The mounts below `.snapshots`, by local path."""
+    has_shelf: Callable[[str], bool] = lambda export: False
+    """Whether the shelf that the table gives to this export is mounted."""
     read_only: bool = False
     """All writes are refused, whatever the rules allow."""
 
     @property
     def flags(self) -> int:
         return FLAGS[READ_ONLY] if self.read_only else 0
+
+    def view_at(self, path: str) -> SnapshotView | None:
+        """Returns the shelf or the view that belongs at this local path."""
+        if path in self.nodes or not path.startswith("/") or "//" in path:
+            return None
+        for place in ancestry(path)[1:]:
+            parent = self.nodes.get(dirname(place))
+            if parent and place not in self.nodes and (owner := self.table.shelves.get(join(parent, basename(place)))):
+                view = SnapshotView.below_shelf(owner.path, path.removeprefix(place))
+                return view if self.has_shelf(owner.path) else None
+        return None
 
     def identity(self, node: str) -> int | bytes:
         """Returns the number or the UUID by which file handles name the node. It is the same on every host."""
@@ -145,7 +147,7 @@ def export_reply(name: str, path: str, served: ServedExports, facts: Facts) -> C
     """A client may pass a directory that is not exported to it, if that leads to one which is. NFSEXP_V4ROOT makes nfsd
     hide everything else there."""
     address, node, table = client_address(name.removeprefix(_DOMAIN)), served.nodes.get(path), served.table
-    if address is not None and (view := served.views.get(path)):
+    if address is not None and (view := served.view_at(path)):
         own = table.at(view.node)
         if rule := (own and own.rule_for(address, facts)) or table.enclosing_rule(view.node, address, facts):
             words = _export_words(rule, view.identity, _NOHIDE | FLAGS[READ_ONLY])

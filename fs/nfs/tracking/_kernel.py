@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
 import time
 from collections.abc import Collection
 from contextlib import suppress
 
 from fs.errors import Tolerated
+from fs.nfs.tracking._view_paths import REFUSED, ViewPaths, identity_in
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_info
 
 ALLOWED, IDLE_CLIENTS = "dormancy-allowed", "idle-clients"
@@ -19,28 +21,33 @@ _ADMITTING_S = 1.0
 PATHS, NEXT_PATHS = "export-paths", "export-paths.next"
 """Lines of `TYPE FSID PATH` for the cache `nfsd.fh`. hactld writes the second file, and the recorder renames it to the
 first. Without any line, there is one export with fsid=0."""
-VIEW_PATHS = "snapshot-paths"
-"""Further such lines, for the mounts below `.snapshots`. They are read whenever a client names an unknown one."""
 _CACHE = "/proc/thread-self/net/rpc/nfsd.fh"
 _ROOT = b"1 \\x00000000"
 _NEVER, _EXPIRED = b"2147483647", b"1"
 """Expiry times, in seconds since 1970."""
 _RETRY_S = 3
+_VIEW_POLL_S, _ASK_AGAIN_S = 0.01, 0.25
+_VIEW_WITHIN_S = 60.0
+"""A request that waits for a view occupies an nfsd thread, so it is refused if hactld does not answer for this long."""
 _LINE_BYTES = 8192
 _GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _LEFT = (errno.ENOENT, errno.ENXIO)
 
 
 class KernelNfsd:
-    def __init__(self, run: str, export: str) -> None:
+    def __init__(self, run: str, export: str, *, has_views: bool = False) -> None:
         """`export` is the path of a single export, quoted for the kernel. It is empty if the hactld of an older release
         started this process during an upgrade. That hactld answers `nfsd.fh` itself, so there are no barriers."""
         self._run = run
         self._export = export.encode()
         self._known: dict[str, ClientInfo] = {}
         self.channels = [os.open(f"{_CACHE}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)] if export else []
-        self._opened: dict[bytes, set[bytes]] = {}
-        """The file system ids for which each domain may have a valid entry. Together they are its barrier."""
+        self._opened: dict[bytes, dict[bytes, bytes]] = {}
+        """The file system ids, with their paths, for which each domain may have a valid entry. They are its barrier."""
+        self._views = ViewPaths(run) if has_views else None
+        self._waiting: dict[bytes, float] = {}
+        """The requests for views that hactld has yet to mount, and when each is given up."""
+        self._ask_again_s = 0.0
         self._paths = self._read_paths()
 
     def take_paths(self) -> None:
@@ -51,14 +58,20 @@ class KernelNfsd:
             self._paths = self._read_paths()
 
     def _read_paths(self) -> dict[bytes, bytes]:
-        self._views = self._read_rows(VIEW_PATHS)
-        return (self._read_rows(PATHS) or {_ROOT: self._export}) | self._views
-
-    def _read_rows(self, name: str) -> dict[bytes, bytes]:
         rows = []
-        with suppress(FileNotFoundError), open(f"{self._run}/{name}", "rb") as file:
+        with suppress(FileNotFoundError), open(f"{self._run}/{PATHS}", "rb") as file:
             rows = [line.rpartition(b" ") for line in file.read().splitlines()]
-        return {key: path for key, _, path in rows}
+        return {key: path for key, _, path in rows} or {_ROOT: self._export}
+
+    def _path(self, key: bytes) -> bytes | None:
+        """Returns None if the key may be that of a view, and hactld has not decided yet."""
+        if key in self._paths or self._views is None or (identity := identity_in(key)) is None:
+            return self._paths.get(key, REFUSED)
+        return self._views.read(identity)
+
+    def wait_s(self) -> float:
+        """After that time, `requests` is to be called even if the channel is silent."""
+        return _VIEW_POLL_S if self._waiting else math.inf
 
     def now_s(self) -> float:
         return time.monotonic()
@@ -109,29 +122,59 @@ class KernelNfsd:
             domain, _, key = request.strip().partition(b" ")
             if key not in self._paths:
                 self._paths = self._read_paths()
-            if key in self._paths and not domain.startswith(b"gss/"):
-                found.append(request)
-            elif self._views:  # It may be a snapshot that this node has yet to mount.
-                self._write(domain, key, b"%d" % (time.time() + _RETRY_S))
-            else:
+            if domain.startswith(b"gss/") or not (key in self._paths or (self._views and identity_in(key))):
                 self._write(domain, key, _NEVER)
+            else:
+                found.append(request)
+        return found + self._decided()
+
+    def _decided(self) -> list[bytes]:
+        """Returns the waiting requests whose path is known by now, and asks hactld for the other ones."""
+        now_s, found, wanted = self.now_s(), [], set()
+        for request, until_s in list(self._waiting.items()):
+            domain, _, key = request.strip().partition(b" ")
+            if self._path(key) is not None:
+                del self._waiting[request]
+                found.append(request)
+            elif now_s > until_s:
+                del self._waiting[request]
+                self._refuse_briefly(domain, key)
+            elif identity := identity_in(key):
+                wanted.add(identity)
+        if self._views and wanted and now_s >= self._ask_again_s:
+            self._views.ask(wanted)
+            self._ask_again_s = now_s + _ASK_AGAIN_S
         return found
 
     def open_barrier(self, request: bytes) -> None:
         """The export may have been removed since the request was read, or a client may have renamed its directory."""
         domain, _, key = request.strip().partition(b" ")
-        if key in self._paths and self._write(domain, key, _NEVER, self._paths[key]):
-            self._opened.setdefault(domain, set()).add(key)
+        if (path := self._path(key)) is None:
+            # The request shows that its entry is not valid. Closing the barrier must not answer it.
+            self._opened.get(domain, {}).pop(key, None)
+            self._waiting.setdefault(request, self.now_s() + _VIEW_WITHIN_S)
+            self._ask_again_s = 0.0
+        elif path != REFUSED and self._write(domain, key, _NEVER, path):
+            self._opened.setdefault(domain, {})[key] = path
         else:
-            self._write(domain, key, b"%d" % (time.time() + _RETRY_S))
+            self._refuse_briefly(domain, key)
+
+    def _refuse_briefly(self, domain: bytes, key: bytes) -> None:
+        self._write(domain, key, b"%d" % (time.time() + _RETRY_S))
 
     def close_barrier(self, domain: bytes) -> bool:
         """Each entry names the path, because a request that races with this write gets its content."""
-        opened = self._opened.pop(domain, ())
-        left = {key for key in opened if not self._write(domain, key, _EXPIRED, self._paths.get(key, b""))}
+        opened = self._opened.pop(domain, {})
+        left = {key: path for key, path in opened.items() if not self._expire(domain, key, path)}
         if left:
             self._opened[domain] = left
         return not left
+
+    def _expire(self, domain: bytes, key: bytes, path: bytes) -> bool:
+        if key in self._paths:
+            return self._write(domain, key, _EXPIRED, self._paths[key])
+        paths = (path, b"") if self._views else (b"",)  # A view may have been unmounted since.
+        return any(self._write(domain, key, _EXPIRED, each) for each in paths)
 
     def close_all_barriers(self) -> None:
         self._opened = {}

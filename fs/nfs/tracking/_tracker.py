@@ -43,13 +43,16 @@ class Tracker:
 
     name = _recorder.NAME
 
-    def __init__(self, volume: str, pipefs: Path, run: Path, room: Room, export: str = "") -> None:
+    def __init__(
+        self, volume: str, pipefs: Path, run: Path, room: Room, export: str = "", *, has_views: bool = False
+    ) -> None:
         """`export` is the exported path, whose barriers the process keeps."""
         self.volume = volume
         self.pipefs = pipefs
         self.log = run / f"{self.name}.log"
         self._run, self._admitting = run, f"{run}/{ADMITTING}"
-        self._options = (f"{_recorder.EXPORT_OPTION}{quote(export)}",) if export else ()
+        option = _recorder.VIEWS_OPTION if has_views else _recorder.EXPORT_OPTION
+        self._options = (f"{option}{quote(export)}",) if export else ()
         self._record = Record(room)
         place = (str(room.offset), str(room.size), *room.partitions)
         self.standby = PreloadedProgram(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
@@ -122,7 +125,7 @@ class Tracker:
                 os.kill(pid, signal.SIGCONT)
 
     def outdated(self) -> bool:
-        """Whether the running process was started by an older release, and so does not answer `nfsd.fh`."""
+        """Whether the running process was started by an older release, and so does not answer all of `nfsd.fh`."""
         pid = self.pid()
         return pid is not None and not self._is_ours(pid, *self._options)
 

@@ -78,11 +78,10 @@ class MountService:
             )
 
     async def exports(self, question: ListExports) -> list[tuple[str, list[str]]]:
-        return [
-            (export.path, [access.client for access in export.access])
-            for export in self._exports.table.exports
-            if export.directory is not None
-        ]
+        table = self._exports.table
+        paths = {export.path: export for export in table.exports if export.directory is not None}
+        paths |= table.separate_shelves
+        return [(path, [access.client for access in export.access]) for path, export in paths.items()]
 
     def close(self, *, wait: bool) -> None:
         """With `wait`, no lookup keeps the file system busy afterwards."""

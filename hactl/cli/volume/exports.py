@@ -12,7 +12,7 @@ import click
 from fencing.label import SINCE, format_of
 from fs.rules import syntax
 from fs.rules.access import Access, chosen
-from fs.rules.table import Export, ExportTable
+from fs.rules.table import INSIDE, Export, ExportTable
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
@@ -46,6 +46,7 @@ class ExportRow:
     fsid: str | None
     inherit: bool
     quota_bytes: int | None
+    snapshots: str
     clients: tuple[ExportedTo, ...]
     line: str
 
@@ -62,6 +63,7 @@ class ExportOptions(ChangeOptions):
     directory: str | None
     fsid: str | None
     quota: str | None
+    snapshots: str | None
 
 
 @click.group(cls=CommandGroup)
@@ -91,6 +93,11 @@ def _describing(command: F) -> F:
             "--quota",
             metavar="SIZE",
             help="Size limit, such as 500G, or none. On ext4, an unsquashed root can exceed it.",
+        ),
+        click.option(
+            "--snapshots",
+            metavar="PLACE",
+            help="Where clients find snapshots: inside (in .snapshots, the default), none, or a separate path.",
         ),
     )
     for parameter in reversed(parameters):
@@ -125,6 +132,7 @@ def _row(volume: str, one: Export) -> ExportRow:
         fsid=one.fsid or None,
         inherit=one.inherit,
         quota_bytes=one.quota or None,
+        snapshots=one.snapshots,
         clients=tuple(ExportedTo(client=rule.client, options=rule.spelled_out) for rule in one.access),
         line=syntax.line_of(one),
     )
@@ -167,7 +175,7 @@ def export_set(volume: str, path: str, **options: Unpack[ExportOptions]) -> None
 
     Example: hactl export set v1 /home '192.0.2.0/24(ro)'
     """
-    values = options["directory"], options["fsid"], options["quota"]
+    values = options["directory"], options["fsid"], options["quota"], options["snapshots"]
     if not (options["words"] or options["clients"]) and all(value is None for value in values):
         fail("no change was given; see `hactl export set --help`", Exit.USAGE)
 
@@ -188,13 +196,14 @@ def _edited(old: Export, options: ExportOptions) -> Export:
         raise ValueError("default options need a client after them")
     for rule in syntax.rules_by_size(map(chosen, options["clients"])):
         written.add(rule)
-    new = written.export(old.path, old.directory, inherit=old.inherit and not written.rules, quota=old.quota)
+    new = written.export(old.path, old.directory, inherit=old.inherit and not written.rules, old=old)
     return replace(
         new,
         access=new.access or old.access,
         directory=new.directory if directory is None else syntax.checked_path(f"/{directory}"),
         fsid=(new.fsid or old.fsid) if fsid is None else fsid and syntax.checked_fsid(fsid),
         quota=new.quota if options["quota"] is None else syntax.checked_quota(options["quota"]),
+        snapshots=new.snapshots if options["snapshots"] is None else syntax.checked_snapshots(options["snapshots"]),
     )
 
 
@@ -314,9 +323,14 @@ def _change_once(
     steps = tuple(_differences(old, new)) or (same,)
     _warn(_without(syntax.doubts(new), syntax.doubts(old)))
     _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old, new, each))
+    if before.snapshot_schedule is None and new.separate_shelves.keys() - old.separate_shelves.keys():
+        _warn([f"volume {name} has no snapshots to show before `hactl volume snapshot enable {name}`"])
     label_format = format_of(before.address, clients, exports)
+    behind = [node.name for node in state.nodes if not node.votes_only and 0 < node.label_format < label_format]
+    if behind and _places_snapshots(new) and not _places_snapshots(old):
+        why = f"the option 'snapshots' needs a newer release on {', '.join(behind)}"
+        fail(f"{why}; see `hactl upgrade --check`. Nothing was changed", Exit.REFUSED)
     if is_stopped(before):
-        behind = [node.name for node in state.nodes if not node.votes_only and 0 < node.label_format < label_format]
         if behind:
             _warn([f"{', '.join(behind)} cannot serve the volume before an upgrade"])
         Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
@@ -330,6 +344,10 @@ def _change_once(
         unchanged(same)
     _await_change(before)
     click.echo("\n".join(steps))
+
+
+def _places_snapshots(table: ExportTable) -> bool:
+    return any(each.snapshots != INSIDE for each in table.exports)
 
 
 def _differences(old: ExportTable, new: ExportTable) -> Iterable[str]:

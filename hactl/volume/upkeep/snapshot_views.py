@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from fs.mount._file_system import ThinSnapshots
 from hactl.volume.local import LocalVolume
 from hactl.volume.upkeep.step import step
@@ -12,6 +14,6 @@ async def show_snapshots(volume: LocalVolume, own: ThinSnapshots) -> None:
     done = False
     while not done:
         done = await step(volume, lambda _: own.mount_all())
-        if volume.served:
-            await volume.runtime.executor.on_service(lambda service: service.nfs.exports.show_snapshots())
+    if views := await step(volume, lambda service: service.nfs.views):
+        await asyncio.wrap_future(views.refresh())
     volume.pool = await step(volume, lambda _: own.usage())

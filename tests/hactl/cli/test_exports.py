@@ -135,3 +135,18 @@ def test_clients_must_mount_again_when_a_nested_export_stops_sharing_the_enclosi
     assert "clients must mount /a again" in export("remove", "v1", "/", "--plan")
     assert "clients must mount /a again" in export("set", "v1", "/a", "10.1.2.0/24(ro)")
     assert "again" not in export("set", "v1", "/a", "10.1.2.0/24(rw)")
+
+
+def test_the_place_of_snapshots_needs_every_node_upgraded_and_stays_until_it_is_changed(primary: Primary) -> None:
+    primary.formats = [12, 12, 11]
+    primary.show(before := primary.label)
+    refused = run("export", "add", "v1", "/a", "*", "--snapshots", "/old", "--force")
+    assert refused.exit_code == 1 and "needs a newer release on n3" in refused.output and primary.label == before
+    primary.formats = [12, 12, 12]
+    primary.show(before)
+    assert "has no snapshots to show" in export("add", "v1", "/a", "*", "--snapshots", "/old/")
+    export("set", "v1", "/a", "host")
+    assert [row["snapshots"] for row in json.loads(export("list", "--json"))] == ["inside", "/old"]
+    assert primary.label.format == 12 and run("export", "set", "v1", "/a", "--snapshots", "off").exit_code == 2
+    export("set", "v1", "/a", "--snapshots", "inside")
+    assert primary.label.format == 8

@@ -28,6 +28,7 @@ from fs.nfs.v3.wire.portmap import MOUNT, NSM, PORTMAP
 from fs.nfs.v3.wire.questions import FindCookie, InvalidQuestion, MonitorHost, MountPath
 from fs.nfs.v3.wire.rpc import RpcCall, numbers, text
 from fs.rules.access import Credential
+from fs.rules.table import Export, ExportTable
 
 ADDRESS = "10.77.1.50"
 NAMES = {"hactl-rpc", "hactl-mountd"}
@@ -63,7 +64,7 @@ def nfs3(own_network, spec, tmp_path, monkeypatch):
     room = Room((str(tmp_path / "sda1"),), 0, 1920 << 10)
     MonitorRecord(room).replace(Monitored(7))
     server = SimpleNamespace(run=tmp_path, control=tmp_path, release_nlm_locks=lambda address: None)
-    exports = SimpleNamespace(table=SimpleNamespace(exports=[SimpleNamespace(path="/a", directory="/a", access=())]))
+    exports = SimpleNamespace(table=ExportTable([Export(path="/a", directory="/a", access=())]))
     background = BackgroundThread("v1")
     nfs3 = Nfs3(replace(spec, room=room, versions=("3",)), server, exports, background, None)
     try:

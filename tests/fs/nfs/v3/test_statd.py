@@ -33,6 +33,7 @@ from fs.nfs.v3.wire._transport import RpcServer, bind, start_task
 from fs.nfs.v3.wire.portmap import MOUNT, NFS, NLM, NSM, PORTMAP, PortMapper
 from fs.nfs.v3.wire.rpc import RpcCall, RpcCaller, RpcProgram, numbers, text
 from fs.rules.access import Access, Credential
+from fs.rules.syntax import table_of
 
 KERNEL = RpcCaller("127.0.0.1", 700, "127.0.0.1", "tcp")
 CLIENT = RpcCaller("192.0.2.7", 700, "192.0.2.50", "udp")
@@ -107,11 +108,8 @@ def mount_service(tmp_path, *, insecure=False):
         future.set_result(Located("d", path, path, (), access) if address == CLIENT.host else None)
         return future
 
-    exports = [
-        SimpleNamespace(path="/srv", directory=None, access=()),
-        SimpleNamespace(path="/srv/a", directory="/a", access=[SimpleNamespace(client="192.0.2.0/24")]),
-    ]
-    responder = SimpleNamespace(locate=locate, table=SimpleNamespace(exports=exports))
+    table = table_of((), ["/srv -pseudo,fsid=0 *", "/srv/a -dir=/a,snapshots=/srv/old 192.0.2.0/24"])
+    responder = SimpleNamespace(locate=locate, table=table)
     return MountProtocol(SameProcess(MountService("v1", responder, None, tmp_path).answerers))
 
 
@@ -155,7 +153,8 @@ def test_mount_lists_the_exports_and_refuses_strangers_and_unprivileged_ports(tm
     assert asyncio.run(ask(program, mount, CLIENT._replace(host="192.0.2.8"))) == numbers(0, 13)
     assert asyncio.run(ask(program, mount, unprivileged)) == numbers(0, 13)
     assert asyncio.run(ask(mount_service(tmp_path, insecure=True).program, mount, unprivileged)) == granted
-    listed = numbers(0, 1) + text("/srv/a") + numbers(1) + text("192.0.2.0/24") + numbers(0, 0)
+    rows = (numbers(1) + text(path) + numbers(1) + text("192.0.2.0/24") + numbers(0) for path in ("/srv/a", "/srv/old"))
+    listed = numbers(0) + b"".join(rows) + numbers(0)
     assert asyncio.run(ask(program, RpcCall(MOUNT, 3, 5), CLIENT)) == listed
 
 

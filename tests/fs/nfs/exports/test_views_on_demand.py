@@ -1,0 +1,188 @@
+"""The recorder and hactld together, from a request of the cache `nfsd.fh` to its reply. Only the mounts are fakes."""
+
+import os
+import socket
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from fs.kernel._background import BackgroundThread
+from fs.nfs.exports import _views
+from fs.nfs.exports._views import SnapshotViews
+from fs.nfs.exports.channel import ServedExports, handle_key
+from fs.nfs.exports.views import SnapshotView
+from fs.nfs.tracking import _kernel
+from fs.nfs.tracking._kernel import KernelNfsd
+from fs.rules.syntax import table_of
+
+CLIENT = b"client@10.0.0.1"
+NAMES = tuple(f"202612{day:02}T000000Z" for day in range(1, 31))
+
+
+class FakeShelf:
+    def __init__(self, path):
+        self.path, self.entries, self.attached = path, set(), set()
+
+    def attach(self, name, *_):
+        os.makedirs(f"{self.path}/{name}", exist_ok=True)
+        self.entries.add(name)
+        self.attached.add(name)
+
+    def detach(self, name):
+        self.attached.discard(name)
+
+    def discard(self, name):
+        self.detach(name)
+        self.entries.discard(name)
+
+    def close(self):
+        pass
+
+
+class Server:
+    """It has 300 exports, and is the source of their snapshots."""
+
+    def __init__(self, run, monkeypatch):
+        self.run, self.listed, self.failure, self.shelves, self.flushed = run, NAMES, None, {}, []
+        self.background = BackgroundThread("v1")
+        monkeypatch.setattr(_views, "Shelf", lambda path: self.shelves.setdefault(path, FakeShelf(path)))
+        monkeypatch.setattr(_views, "detach", lambda path: None)
+        monkeypatch.setattr(_kernel, "_CACHE", str(run))
+        (run / "channel").touch()
+        self.recorder = KernelNfsd(str(run), "/srv/v1/export", has_views=True)
+        self.kernel, self._end = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        os.dup2(self._end.fileno(), self.recorder.channels[0])
+        monkeypatch.setattr(_kernel, "os", type("os", (), {**vars(os), "read": staticmethod(self._read)}))
+        self.views = SnapshotViews("v1", run / "export", run, self, self.background)
+        table = table_of((), [f"/e{number} *" for number in range(300)])
+        served = ServedExports(table=table, nodes={f"{run}{node}": node for node in table.nodes})
+        self.views.open(served, lambda *caches: self.flushed.extend(caches), running=False)
+
+    @staticmethod
+    def _read(fd, size):
+        """The kernel's channel returns nothing when it is empty."""
+        try:
+            return os.read(fd, size)
+        except BlockingIOError:
+            return b""
+
+    def names(self):
+        return self.listed
+
+    @contextmanager
+    def opened(self, name):
+        if failure := self.failure:
+            self.failure = None
+            raise failure
+        yield Path(name)
+
+    def ask(self, owner, name=""):
+        key = handle_key(SnapshotView(owner, name, owner).identity, 12 if name else None)
+        self.kernel.send(b"%s %s\n" % (CLIENT, key.encode()))
+
+    def round(self):
+        """Runs the recorder once. Returns the path in its reply, which is empty in a refusal, or None without one."""
+        for request in self.recorder.requests():
+            self.recorder.open_barrier(request)
+        reply = self._read(self.kernel.fileno(), 4096)
+        return b"".join(reply.split()[4:]).decode().removeprefix(str(self.run)) if reply else None
+
+    def reply(self):
+        until_s = time.monotonic() + 30
+        while (path := self.round()) is None:
+            assert time.monotonic() < until_s
+            time.sleep(self.recorder.wait_s())
+        return path
+
+    def mounted(self):
+        return {(path.split("/")[-2], name) for path, shelf in self.shelves.items() for name in shelf.attached}
+
+
+@pytest.fixture
+def unserved(tmp_path, monkeypatch):
+    made = Server(tmp_path, monkeypatch)
+    yield made
+    made.views.close()
+    made.background.close()
+    os.close(made.recorder.channels[0])
+    made.kernel.close()
+    made._end.close()
+
+
+@pytest.fixture
+def server(unserved):
+    unserved.views.serve()
+    return unserved
+
+
+def test_the_handle_of_a_view_waits_for_hactld_and_needs_only_that_view(unserved):
+    unserved.ask("/e7", NAMES[3])
+    assert [unserved.round() for _ in range(3)] == [None] * 3
+    unserved.views.serve()
+    assert unserved.reply() == f"/e7/.snapshots/{NAMES[3]}"
+    unserved.views.refresh().result()
+    assert unserved.mounted() == {("e7", NAMES[3])}
+
+
+def test_a_start_mounts_a_shelf_only_when_a_client_enters_its_export(server):
+    assert not server.shelves and server.views.prepare("/") is None
+    server.views.prepare("/e7").result()
+    assert list(server.shelves) == [f"{server.run}/e7/.snapshots"] and server.views.prepare("/e7") is None
+    for _ in range(10):
+        server.views.refresh().result()
+    assert len(server.shelves) == 300 and not server.mounted()
+
+
+def test_a_shelf_is_complete_before_a_client_enters_it_and_follows_the_snapshots(server):
+    server.ask("/e7")
+    assert server.reply() == "/e7/.snapshots" and server.mounted() == {("e7", name) for name in NAMES}
+    server.listed = (*NAMES, "20270101T000000Z")
+    server.views.refresh().result()
+    assert server.mounted() == {("e7", name) for name in server.listed} and "nfsd.export" not in server.flushed
+    server.listed = NAMES[1:]
+    server.views.refresh().result()
+    assert server.mounted() == {("e7", name) for name in NAMES[1:]} and "nfsd.export" in server.flushed
+
+
+@pytest.mark.parametrize(("owner", "name"), [("/e7", "20200101T000000Z"), ("/gone", NAMES[0]), ("/gone", "")])
+def test_the_handle_of_a_removed_snapshot_or_export_is_refused(server, owner, name):
+    server.ask(owner, name)
+    assert server.reply() == "" and not server.mounted()
+
+
+def test_a_passing_error_makes_no_handle_stale(server):
+    server.failure = OSError(24, "Too many open files")
+    server.ask("/e7", NAMES[0])
+    assert server.reply() == f"/e7/.snapshots/{NAMES[0]}" and server.failure is None
+
+
+def test_a_request_is_refused_if_hactld_never_answers(unserved, monkeypatch):
+    monkeypatch.setattr(_kernel, "_VIEW_WITHIN_S", 0.05)
+    unserved.ask("/e7", NAMES[0])
+    assert unserved.reply() == ""
+
+
+def test_idle_views_are_unmounted_and_a_view_in_use_stays(server, monkeypatch):
+    monkeypatch.setattr(_views, "IDLE_S", 0)
+    server.ask("/e7")
+    server.reply()
+    server.views.refresh().result()
+    assert len(server.mounted()) == len(NAMES)
+    server.ask("/e7", NAMES[0])
+    server.reply()
+    server.views.refresh().result()
+    assert server.mounted() == {("e7", NAMES[0])}
+    server.ask("/e7")
+    assert server.reply() == "/e7/.snapshots" and len(server.mounted()) == len(NAMES)
+
+
+def test_closing_a_barrier_does_not_refuse_a_request_that_waits_for_its_view(server, monkeypatch):
+    monkeypatch.setattr(_views, "IDLE_S", 0)
+    server.ask("/e7", NAMES[0])
+    server.reply()
+    server.views.refresh().result()
+    server.ask("/e7", NAMES[0])
+    assert server.round() is None and server.recorder.close_barrier(CLIENT)
+    assert server.reply() == f"/e7/.snapshots/{NAMES[0]}"
