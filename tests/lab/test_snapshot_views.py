@@ -155,7 +155,8 @@ def test_an_export_with_its_snapshots_elsewhere_suits_ordinary_programs(lab, nod
     client.sh(f"mkdir /run/data && cd /run/data && {FILES} && cp -a . /mnt/v1/data/", timeout_s=90)
     with mounted(client, "/data") as data:
         assert "Read-only" in client.sh(f"! chown -R 1000 {data} 2>&1", timeout_s=90)
-    assert "not empty" in hactl(node, "export set v1 /data --snapshots /files", fails=True)
+    client.sh("mkdir -p /mnt/v1/occupied/directory")
+    assert "not empty" in hactl(node, "export set v1 /data --snapshots /occupied", fails=True)
     hactl(node, "export set v1 /data --snapshots /history/data")
     hactl(node, "export add v1 /other '10.77.9.9(rw)' --snapshots /history/other")
     name = create(node)
