@@ -10,7 +10,7 @@ from pathlib import Path
 
 from hwlab.bench import headline, local_disks, page, snapshots, takeover, throughput
 from hwlab.bench.measurement import BenchRecord, Measurement
-from hwlab.bench.pauses import cases, copies, many_volumes, peer
+from hwlab.bench.pauses import cases, copies, many_exports, many_volumes, peer
 from hwlab.bench.site import cycles, results
 from hwlab.errors import LabError
 from hwlab.paths import LogFunction
@@ -36,6 +36,7 @@ PARTS = {
     "local": BenchPart(measure=local_disks.measure, table=local_disks.table),
     "copy": BenchPart(measure=copies.measure, table=copies.table),
     "snapshots": BenchPart(measure=snapshots.measure, table=snapshots.table),
+    "views": BenchPart(measure=many_exports.measure, table=many_exports.table),
     "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
     "service-faults": BenchPart(measure=takeover.measure_service_faults, table=takeover.service_faults_table),
     "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),

@@ -26,16 +26,16 @@ LOADS |= {"overwrite": "Synchronous random 4 KiB overwrites per second"}
 def measure(measurement: Measurement) -> None:
     with measurement.new_lab("snapbench") as lab:
         cluster = BenchCluster(lab, measurement)
-        _add(cluster, "thin", "/dev/ubdc", "--snapshots")
+        add_volume(cluster, "thin", "/dev/ubdc", "--snapshots")
         _measure_writes(measurement, cluster, "ext4")
         _measure_pauses(measurement, cluster)
         cluster.serve_only([])
-        _add(cluster, "xfs", "/dev/ubdd", "--fs", "xfs")
-        _add(cluster, "thinxfs", "/dev/ubde", "--fs", "xfs", "--snapshots")
+        add_volume(cluster, "xfs", "/dev/ubdd", "--fs", "xfs")
+        add_volume(cluster, "thinxfs", "/dev/ubde", "--fs", "xfs", "--snapshots")
         _measure_writes(measurement, cluster, "XFS")
 
 
-def _add(cluster: BenchCluster, name: str, device: str, *options: str) -> None:
+def add_volume(cluster: BenchCluster, name: str, device: str, *options: str) -> None:
     *servers, third = cluster.nodes
     legs, network = (f"{node.name}:{device}" for node in servers), str(cluster.lab.topology.networks[SAN])
     cluster.add_volume(name, [], *legs, "--witness", third.name, "--storage-network", network, *options)
@@ -43,7 +43,7 @@ def _add(cluster: BenchCluster, name: str, device: str, *options: str) -> None:
     cluster.hactl("volume", "snapshot", "schedule", name, "none")
 
 
-def _snapshot(cluster: BenchCluster, name: str, keep: int) -> None:
+def take_snapshot(cluster: BenchCluster, name: str, keep: int) -> None:
     cluster.hactl("volume", "snapshot", "create", name, "--keep", str(keep), on=cluster.nodes[-1])
 
 
@@ -51,23 +51,25 @@ def _measure_pauses(measurement: Measurement, cluster: BenchCluster) -> None:
     cluster.serve_only(["thin"])
     with cluster.loaded(["thin"]):
         for _ in range(COUNT):
-            _snapshot(cluster, "thin", COUNT)
+            take_snapshot(cluster, "thin", COUNT)
     for _ in range(measurement.runs):
         for name, move, failover in (("thin", THIN_MOVE, THIN_FAILOVER), ("v1", MOVE, FAILOVER)):
             cluster.serve_only([name])
             with cluster.loaded([name]) as feed:
                 cluster.move(move, name, feed)
                 if name == "thin":
-                    _await_snapshots(cluster)
-                    events.record(measurement, TAKING, events.observe(feed, partial(_snapshot, cluster, name, COUNT)))
+                    await_snapshots(cluster, COUNT)
+                    events.record(
+                        measurement, TAKING, events.observe(feed, partial(take_snapshot, cluster, name, COUNT))
+                    )
             cluster.fail_over(failover, [name])
 
 
-def _await_snapshots(cluster: BenchCluster) -> None:
+def await_snapshots(cluster: BenchCluster, count: int) -> None:
     def mounted() -> bool:
-        return any((volume["snapshots"] or {}).get("count", 0) >= COUNT for volume in cluster.volumes())
+        return any((volume["snapshots"] or {}).get("count", 0) >= count for volume in cluster.volumes())
 
-    wait_until(mounted, f"{COUNT} snapshots", every_s=1)
+    wait_until(mounted, f"{count} snapshots", every_s=1)
 
 
 def _measure_writes(measurement: Measurement, cluster: BenchCluster, fstype: str) -> None:
@@ -81,7 +83,7 @@ def _measure_writes(measurement: Measurement, cluster: BenchCluster, fstype: str
         for pair in range(-1, PAIRS_PER_RUN * measurement.runs):
             for name, point in list(zip(names, points, strict=True))[:: -1 if pair % 2 else 1]:
                 if name == thin:
-                    _snapshot(cluster, name, 1)
+                    take_snapshot(cluster, name, 1)
                 done = cluster.client.command.run(["python3", "-c", throughput.CLIENT, point, *LOADS], timeout_s=120)
                 measurement.log(f"{name}: {done.text}")
                 for load, rate in json.loads(done.stdout).items() if pair >= 0 else ():  # The first turn warms up.
