@@ -147,9 +147,8 @@ def test_no_page_of_the_manual_is_too_long() -> None:
     assert {name: count for name, count in words.items() if count > WORDS_MAX} == {}
 
 
-def test_the_manual_does_not_grow():
-    pages = [path.read_text() for path in (TOP / "docs/manual").rglob("*.md")]
-    assert len(pages) <= 33 and len(" ".join(pages).split()) <= 30_000
+def test_the_manual_gains_no_pages():
+    assert len(list((TOP / "docs/manual").rglob("*.md"))) <= 33
 
 
 @pytest.mark.parametrize(

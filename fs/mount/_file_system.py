@@ -81,9 +81,6 @@ class FileSystem(MountPoint):
     def damaged(self) -> bool:
         return self.layer.has_failed() or super().damaged()
 
-    def snapshot_mounts(self) -> dict[str, Path]:
-        return self.snapshots.mount_points()
-
     def last_backups(self) -> dict[str, int]:
         """Returns the time of each job's last success, which is 0 if it has only failed so far."""
         found = {}

@@ -48,10 +48,6 @@ class Snapshots:
     def listed(self) -> tuple[Snapshot, ...]:
         return self.look().snapshots
 
-    def mount_points(self) -> dict[str, Path]:
-        """Returns the snapshots that clients may read. Any thread."""
-        return {}
-
     def mounted(self) -> str:
         """Which one is, or "": what somebody else mounted there is none of ours."""
         found = mountinfo.at(_device.mounts(), str(self.path))

@@ -108,7 +108,7 @@ def test_damaged_metadata_of_a_snapshot_is_reported_while_the_volume_is_served(l
 DAMAGE = """
 import struct, sys
 from fs.mount.mirror._bitmaps import read_direct, write_direct
-from fs.mount.thin._sharing import parse
+from fs.mount.thin.space._sharing import parse
 top = struct.unpack_from("<Q", read_direct(sys.argv[1], 0, 4096), 320)[0]
 _, devices, roots = parse(read_direct(sys.argv[1], top * 4096, 4096), top)
 newest = max(device for device in devices if device < 1000)

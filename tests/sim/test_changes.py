@@ -80,7 +80,7 @@ def test_a_node_refuses_to_change_a_volume_that_it_does_not_serve(volume):
 @pytest.mark.parametrize("obstacle", [None, "a node that has not reported", "an older release"])
 def test_a_volume_gets_snapshots_only_if_every_node_could_release_it(monkeypatch, obstacle):
     monkeypatch.setattr(NoSnapshots, "flush", lambda self: None, raising=False)
-    monkeypatch.setattr(NoSnapshots, "make", lambda self, name, keep: (name, ()), raising=False)
+    monkeypatch.setattr(NoSnapshots, "make", lambda self, name, keep, spare: (name, ()), raising=False)
     if obstacle == "an older release":
         monkeypatch.setattr("fencing.label.FORMAT", 4)
     with scenario(nodes=3) as cluster:

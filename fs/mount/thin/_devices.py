@@ -27,9 +27,9 @@ from fs.kernel.host_settings import THIN_TIMEOUT
 from fs.kernel.record import BLOCK_BYTES
 from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct, write_direct
-from fs.mount.thin.advice import REPAIR
 from fs.mount.thin.catalog import PoolState
 from fs.mount.thin.layout import Extent, PoolLayout, length
+from fs.mount.thin.space.advice import REPAIR
 
 _PARTS = ("meta", "data", "pool", "volume")
 _SUPERBLOCK = struct.Struct("<4xI24xQ")

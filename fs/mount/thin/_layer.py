@@ -13,11 +13,11 @@ from fs.mount import _udev
 from fs.mount._mount import MountPoint, read_superblock
 from fs.mount.thin._convert import build_pool, reserve_space
 from fs.mount.thin._devices import PoolDevices, prepare_host
-from fs.mount.thin._guard import GUARDS, Served, SpaceGuard
 from fs.mount.thin._pool import ACTIVE, ThinPool, size_bytes
 from fs.mount.thin._readers import Readers
 from fs.mount.thin._snapshots import ThinSnapshots
 from fs.mount.thin.layout import reserved_bytes
+from fs.mount.thin.space._guard import GUARDS, Served, SpaceGuard
 
 _log = logging.getLogger(__name__)
 

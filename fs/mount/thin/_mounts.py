@@ -54,10 +54,6 @@ class MountedSnapshots(Snapshots):
         prefix = f"{self._home}/"
         return {mount.path.removeprefix(prefix): mount for mount in _device.mounts() if mount.path.startswith(prefix)}
 
-    def mount_points(self) -> dict[str, Path]:
-        listed = self._pool.catalog.devices if self.has_pool else {}
-        return {name: self._home / name for name in self._mounts() if name in listed}
-
     def names(self) -> tuple[str, ...]:
         """Returns the snapshots that clients may read, the oldest first. Any thread."""
         pool = ACTIVE.get(self._stack.device)

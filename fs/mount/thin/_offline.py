@@ -10,10 +10,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from fs.mount.thin._devices import PoolDevices, prepare_host
-from fs.mount.thin._guard import SpaceGuard
 from fs.mount.thin._pool import ThinPool
 from fs.mount.thin.catalog import Catalog
 from fs.mount.thin.protection import Notes
+from fs.mount.thin.space._guard import SpaceGuard
 
 
 def read_pool(volume: str, storage: str) -> tuple[Catalog, Notes] | None:

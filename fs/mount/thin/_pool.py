@@ -1,6 +1,6 @@
 """Changes a pool and its catalog together, by the rules of `catalog.py`. Failure raises OSError or FsError.
 
-Nothing here holds the pool's lock while it uses the file system, because the evictor needs that lock (`_guard.py`).
+Nothing here holds the pool's lock while it uses the file system, because the evictor of `space/` needs it.
 """
 
 from __future__ import annotations
@@ -23,9 +23,7 @@ from fs.kernel.record import BLOCK_BYTES, COPIES, Room
 from fs.mount import superblock
 from fs.mount.mirror._bitmaps import read_direct, write_direct
 from fs.mount.thin._devices import PoolDevices
-from fs.mount.thin._metadata import MetadataReader
 from fs.mount.thin._readers import Readers
-from fs.mount.thin.advice import REPAIR
 from fs.mount.thin.catalog import (
     BALLAST,
     CATALOG_BYTES,
@@ -39,6 +37,8 @@ from fs.mount.thin.catalog import (
 )
 from fs.mount.thin.layout import PoolLayout
 from fs.mount.thin.protection import NOTES_BYTES, NOTES_OFFSET, Notes, Reason
+from fs.mount.thin.space._metadata import MetadataReader
+from fs.mount.thin.space.advice import REPAIR
 
 _log = logging.getLogger(__name__)
 
@@ -182,14 +182,14 @@ class ThinPool:
     def update_protections(self, locked: Collection[str] | None = None) -> dict[str, tuple[Reason, ...]]:
         """A read is stored, so that the next primary also protects a snapshot from which a client is copying."""
         with self._lock:
-            now_s = time.time()
-            if self.users and (read := self.users.read() & set(self.catalog.devices.values())):
-                self.note(lambda notes: notes.reading(read, int(now_s)))
+            now_s, (touched, copied) = time.time(), self.users.read() if self.users else (set(), set())
+            self.note(lambda notes: notes.reading(copied & set(self.catalog.devices.values()), int(now_s)))
+            notes = self.notes.reading(touched, int(now_s))
             if locked is None:
                 locked = self.users.locked() if self.users else ()
             in_use = {*locked, *self._restoring, self.mounted()}
             self.protections = {
-                snapshot.name: self.notes.reasons(snapshot, self.protect_days, in_use, now_s)
+                snapshot.name: notes.reasons(snapshot, self.protect_days, in_use, now_s)
                 for snapshot in self.catalog.snapshots
             }
             return self.protections

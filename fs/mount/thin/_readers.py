@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import fcntl
+import math
 import os
+import time
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 from fs.kernel._io_stats import bytes_read
@@ -15,26 +18,42 @@ from fs.mount.thin._devices import PoolDevices
 LOCKS = "snapshot-readers"
 """A process takes a shared flock(2) on the file with the snapshot's name in this directory, and THEN checks that the
 snapshot is listed."""
+_COPY_BYTES, _BEGINNING_S = 1 << 20, 60.0
+"""Smaller reads may only be the listing of a directory. They count for a short time, because a copy begins so too."""
+
+
+@dataclass(slots=True)
+class _Watched:
+    device: int
+    path: str
+    seen_bytes: int
+    reported_bytes: int
+    read_s: float = -math.inf
 
 
 class Readers:
     def __init__(self, run: Path, devices: PoolDevices) -> None:
         self._locks, self._devices = run / LOCKS, devices
-        self._watched: dict[str, tuple[int, str, int]] = {}
-        """The thin device, the path and the bytes that were read, by the name that device-mapper has."""
+        self._watched: dict[str, _Watched] = {}
 
     def watch(self) -> None:
         """Later reads are no longer those with which hactld has mounted the snapshots."""
-        for name, device in self._devices.loaded_snapshots().items():
-            if name not in self._watched and (path := self._devices.path(name)):
-                self._watched[name] = device, path, bytes_read(path)
+        for part, device in self._devices.loaded_snapshots().items():
+            if part not in self._watched and (path := self._devices.path(part)):
+                self._watched[part] = _Watched(device, path, count := bytes_read(path), count)
 
-    def read(self) -> set[int]:
-        """Returns the thin devices that were read since the previous call. The statistics of nfsd would not do, because
-        they leave out server-side copies, which `cp` makes."""
-        before, loaded = self._watched, self._devices.loaded_snapshots() if self._watched else {}
-        self._watched = {name: (*seen[:2], bytes_read(seen[1])) for name, seen in before.items() if name in loaded}
-        return {device for name, (device, _, count) in self._watched.items() if count > before[name][2]}
+    def read(self) -> tuple[set[int], set[int]]:
+        """Returns the thin devices that have been read a moment ago, and those of which much was read since they were
+        last returned. The statistics of nfsd would not do, because they leave out the server-side copies of `cp`."""
+        loaded, now_s, copied = self._devices.loaded_snapshots() if self._watched else {}, time.monotonic(), set()
+        self._watched = {part: watched for part, watched in self._watched.items() if part in loaded}
+        for watched in self._watched.values():
+            if (count := bytes_read(watched.path)) > watched.seen_bytes:
+                watched.seen_bytes, watched.read_s = count, now_s
+            if count >= watched.reported_bytes + _COPY_BYTES:
+                watched.reported_bytes = count
+                copied.add(watched.device)
+        return {watched.device for watched in self._watched.values() if now_s < watched.read_s + _BEGINNING_S}, copied
 
     def locked(self) -> set[str]:
         with self.excluded(os.listdir(self._locks) if self._locks.exists() else ()) as names:

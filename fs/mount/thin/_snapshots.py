@@ -16,12 +16,12 @@ from fs.model import VolumeSpec
 from fs.mount._mount import SRV
 from fs.mount._quotas import STEP_S
 from fs.mount.snapshots import PoolUsage, Snapshot, made_unix_s
-from fs.mount.thin._guard import GUARDS, SpaceGuard
 from fs.mount.thin._mounts import MountedSnapshots
-from fs.mount.thin.advice import REPAIR, Advice
 from fs.mount.thin.protection import TAG, Reason, may_expire
 from fs.mount.thin.schedule import SnapshotSchedule
-from fs.mount.thin.space import METADATA_REFUSE, METADATA_RESUME, frees, reserve_blocks
+from fs.mount.thin.space._guard import GUARDS, SpaceGuard
+from fs.mount.thin.space.advice import REPAIR, Advice
+from fs.mount.thin.space.rules import METADATA_REFUSE, METADATA_RESUME, frees, reserve_blocks
 from fs.stack import Stack
 
 _FITRIM, _TRIM_BYTES = 0xC0185879, 1 << 30

@@ -25,7 +25,7 @@ CATALOG_BYTES = BLOCK_BYTES_MIN
 RESTORE, REMOVE = "restore", "remove"
 _MARKER = re.compile(rb"HACTL-THIN 1 ([0-9]{1,19})\n")
 BALLAST = (1 << 24) - 1
-"""This thin device of `space.py` is always `unlisted`, so a release that does not know it deletes it."""
+"""This thin device of `space/rules.py` is always `unlisted`, so a release that does not know it deletes it."""
 
 
 def marker(layout: PoolLayout) -> bytes:

@@ -16,4 +16,3 @@ async def show_snapshots(volume: LocalVolume, own: ThinSnapshots) -> None:
         done = await step(volume, lambda _: own.mount_all())
     if views := await step(volume, lambda service: service.nfs.views):
         await asyncio.wrap_future(views.refresh())
-    volume.pool = await step(volume, lambda _: own.usage())

@@ -10,11 +10,12 @@ from unittest.mock import Mock
 import pytest
 
 from fs.errors import FsError
-from fs.mount.thin import _guard, _pool
+from fs.mount.thin import _pool
 from fs.mount.thin.catalog import BALLAST, REMOVE, RESTORE, Catalog, PoolState, marker
 from fs.mount.thin.layout import PoolLayout, length
 from fs.mount.thin.protection import NOTES_OFFSET
-from fs.mount.thin.space import Sharing, frees
+from fs.mount.thin.space import _guard
+from fs.mount.thin.space.rules import Sharing, frees
 
 LAYOUT = PoolLayout.new(1 << 30)
 PARTS, PART_BLOCKS = 100, 128

@@ -9,7 +9,7 @@ from fs.mount.snapshots import name_at
 from fs.mount.thin.catalog import REMOVE, RESTORE, Catalog, PoolState, ThinSnapshot
 from fs.mount.thin.layout import BLOCKS_MAX, Conversion, PoolLayout, length, slack_blocks, whole_blocks
 from fs.mount.thin.schedule import DEFAULT, SnapshotSchedule
-from fs.mount.thin.space import Space
+from fs.mount.thin.space.rules import Space
 
 BLOCK, HOUR, NEW_YEAR = 64 << 10, 3600, 1798761600
 CATALOG = Catalog(layout=PoolLayout.new(1 << 30), fstype="ext4", snapshots=(ThinSnapshot(name_at(NEW_YEAR), 1),))

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from fs.mount.thin import _sharing
-from fs.mount.thin._sharing import Node
+from fs.mount.thin.space import _sharing
+from fs.mount.thin.space._sharing import TreeNode
 
 
 def store(nodes, entries, fanout):
@@ -15,7 +15,7 @@ def store(nodes, entries, fanout):
     is_leaf = True
     while True:
         runs = [list(run) for _, run in itertools.groupby(entries, key=lambda entry: entry[0] // fanout)] or [[]]
-        made = (Node(is_leaf, tuple(key for key, _ in run), tuple(value for _, value in run)) for run in runs)
+        made = (TreeNode(is_leaf, tuple(key for key, _ in run), tuple(value for _, value in run)) for run in runs)
         entries = [(node.keys[0] if node.keys else 0, nodes.setdefault(node, len(nodes))) for node in made]
         if len(entries) == 1:
             return entries[0][1]

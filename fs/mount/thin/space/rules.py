@@ -80,7 +80,7 @@ class Space:
     unprotected: tuple[int, ...] = ()
     sharing: Sharing | None = None
     root_blocks: int = 0
-    """The file system keeps so much of its free space from users other than root."""
+    """The file system keeps this number of free blocks from users other than root."""
 
     @property
     def protects(self) -> bool:

@@ -23,21 +23,21 @@ _HEADER = struct.Struct("<4xIQIII4x")
 _WINDOW, _DEPTH_MAX, _LIVE = 1 << 14, 8, 1
 
 
-class Node(NamedTuple):
+class TreeNode(NamedTuple):
     is_leaf: bool
     keys: Sequence[int]
     values: Sequence[int]
 
 
-def parse(block: bytes, place: int) -> Node:
+def parse(block: bytes, place: int) -> TreeNode:
     flags, own, count, capacity, value_bytes = _HEADER.unpack_from(block)
     if own != place or value_bytes != 8 or count > capacity or _HEADER.size + 16 * capacity > _BLOCK_BYTES:
         raise ValueError(f"block {place} is not a node of a mapping tree")
     keys, values = (struct.unpack_from(f"<{count}Q", block, _HEADER.size + skip) for skip in (0, 8 * capacity))
-    return Node(flags == _LEAF, keys, values)
+    return TreeNode(flags == _LEAF, keys, values)
 
 
-def _leaves(node: Callable[[int], Node], root: int) -> Iterator[tuple[int, int]]:
+def _leaves(node: Callable[[int], TreeNode], root: int) -> Iterator[tuple[int, int]]:
     """Yields the lowest key and the place of each leaf. All leaves have the same depth, so only the first is read."""
 
     def below(key: int, place: int, depth: int) -> Iterator[tuple[int, int]]:
@@ -55,7 +55,7 @@ def _leaves(node: Callable[[int], Node], root: int) -> Iterator[tuple[int, int]]
     raise ValueError("a mapping tree is too deep")
 
 
-def count(node: Callable[[int], Node], top: int, devices: Sequence[int]) -> tuple[Counter[int], Counter[int]]:
+def count(node: Callable[[int], TreeNode], top: int, devices: Sequence[int]) -> tuple[Counter[int], Counter[int]]:
     """Returns the numbers of data blocks and of leaves that the first device lacks, by a bit mask of their devices.
 
     Devices share a block only at the same key, so the keys are taken in windows, which bounds the memory."""
@@ -78,7 +78,7 @@ def count(node: Callable[[int], Node], top: int, devices: Sequence[int]) -> tupl
     return data, metadata
 
 
-def _owners(node: Callable[[int], Node], masks: dict[int, int], start: int) -> Iterator[int]:
+def _owners(node: Callable[[int], TreeNode], masks: dict[int, int], start: int) -> Iterator[int]:
     def blocks(leaf: int) -> Sequence[int]:
         _, keys, values = node(leaf)
         return values[bisect_left(keys, start) : bisect_left(keys, start + _WINDOW)]

@@ -1,4 +1,4 @@
-"""Carries out the rules of `space.py` for one active pool.
+"""Carries out the rules of `rules.py` for one active pool.
 
 A write to a full pool waits, and so does every thread that uses the file system. The *evictor* therefore is a thread
 that never does, and no lock that it needs is held while the file system is used. A second thread limits the file
@@ -18,12 +18,12 @@ from functools import partial
 from pathlib import Path
 
 from fs.mount.durability import _threads
-from fs.mount.thin import _allowance
-from fs.mount.thin._allowance import Allowance
-from fs.mount.thin._metadata import ReaderFailed
 from fs.mount.thin._pool import ThinPool
 from fs.mount.thin.catalog import PoolState
-from fs.mount.thin.space import Sharing, Space, reserve_blocks
+from fs.mount.thin.space import _allowance
+from fs.mount.thin.space._allowance import Allowance
+from fs.mount.thin.space._metadata import ReaderFailed
+from fs.mount.thin.space.rules import Sharing, Space, reserve_blocks
 
 _log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ GUARDS: dict[str, SpaceGuard] = {}
 """The guards of the active pools, by their storage."""
 _CHECK_EVERY_S, _PROTECTIONS_S = 86400, 2.0
 _COUNT_EVERY_S, _COUNT_SHARE = 5.0, 10
-"""Counts are repeated no sooner than this, and take at most one part in so many of the time."""
+"""Counts are repeated no sooner than this, and take at most a tenth of the time."""
 _FULL_S, _FULL_UNEXPLAINED_S = 1.0, 30.0
 """A pool is given up after it has been full for this long. Without protected snapshots, that means leaked blocks."""
 _GIVE_UP_S = 3.0

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fs.mount.thin import space
 from fs.mount.thin.catalog import Catalog
 from fs.mount.thin.protection import Notes
-from fs.mount.thin.space import Space, reserve_blocks
+from fs.mount.thin.space import rules
+from fs.mount.thin.space.rules import Space, reserve_blocks
 
 REPAIR = "see docs/manual/snapshots.md#a-damaged-pool"
 
@@ -29,7 +29,7 @@ class Advice:
         if self.notes.damaged:
             return f"the metadata of its snapshot pool is damaged; make a backup now, and {REPAIR}"
         if self.refusing:
-            lacking = "metadata" if self.space.state.metadata_percent >= space.METADATA_RESUME else "space"
+            lacking = "metadata" if self.space.state.metadata_percent >= rules.METADATA_RESUME else "space"
             return f"it is read-only, because its protected snapshots leave no {lacking}; {self._ways_out()}"
         if available is not None and available < reserve_blocks(layout) * layout.block_bytes // 2:
             return f"it is full, because its protected snapshots use the remaining space; {self._ways_out()}"
@@ -42,7 +42,7 @@ class Advice:
             return ""
         if self.available_bytes is not None:
             return f"its snapshots leave only {self.available_bytes >> 20} MiB, and then {then}; {self._ways_out()}"
-        if state.metadata_percent >= space.METADATA_WARNING:
+        if state.metadata_percent >= rules.METADATA_WARNING:
             used = f"its snapshots use {state.metadata_percent} % of the pool's metadata"
             return f"{used}, so {then} soon; keep fewer with `hactl volume snapshot schedule`, or remove some"
         protect = f"`hactl volume snapshot protect {self.volume} --days DAYS` keeps them"
@@ -62,7 +62,7 @@ class Advice:
             remove = f"`hactl volume snapshot remove {volume} {discarded[-1]}`"
             return f"{remove} removes the contents that the restore has replaced; otherwise {room}"
         sharing = self.space.sharing
-        if sharing is None or (before := space.before_largest_change(sharing.data, tuple(names))) is None:
+        if sharing is None or (before := rules.before_largest_change(sharing.data, tuple(names))) is None:
             return room
         name = names[before]
         steps = f"`hactl volume stop {volume}`, `hactl volume snapshot restore {volume} {name}`"

@@ -16,7 +16,7 @@ from typing import IO
 
 from fs.mount.thin._devices import PoolDevices
 from fs.mount.thin.catalog import Catalog, PoolState
-from fs.mount.thin.space import Sharing
+from fs.mount.thin.space.rules import Sharing
 
 
 class ReaderFailed(OSError):
@@ -83,7 +83,7 @@ class MetadataReader:
 
     def count(self, catalog: Catalog) -> Sharing:
         devices: Sequence[int] = (catalog.live, *catalog.devices.values())
-        program = (sys.executable, "-P", "-m", "fs.mount.thin._sharing", self._devices.path("meta"))
+        program = (sys.executable, "-P", "-m", "fs.mount.thin.space._sharing", self._devices.path("meta"))
         with self.reserved() as place, self.output(*program, *map(str, (place, *devices))) as printed:
             text = printed.read()
         data, metadata = (

@@ -1,0 +1,1 @@
+"""Measures the space of a pool, and acts when it runs short."""
