@@ -26,7 +26,7 @@ from hactl.volume.upkeep.backup.programs import BackupPrograms, Interrupted
 from hactl.volume.upkeep.backup.progress import RUN, SRV, UNFINISHED, BackupMarkers, RunRecord
 from hactl.volume.upkeep.backup.restic import ResticRepository
 from hactl.volume.upkeep.backup.settings import BackupSettings
-from hactl.volume.upkeep.backup.source import SnapshotSource, name_this_boot
+from hactl.volume.upkeep.backup.source import BackupSource, name_this_boot
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -56,7 +56,7 @@ def back_up(kind: str, volume: str) -> str:
     if stored:
         os.environ["TZ"] = "UTC"  # restic keeps one backup for each local day, and nodes may differ in their zones.
     keep = settings.classic_keep if served.snapshot_schedule is None else None
-    source = SnapshotSource(node=state.me, volume=volume, classic_keep=keep)
+    source = BackupSource(node=state.me, volume=volume, classic_keep=keep)
     source.remove_own()
     destination = _destination(BackupPrograms.of(settings), kind, volume)
     destination.open()

@@ -28,7 +28,7 @@ _READ_ONLY = _libc.MS_RDONLY | _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYM
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotSource:
+class BackupSource:
     """`classic_keep` is None for a volume with the snapshot layer. The methods raise HaError or OSError."""
 
     node: str

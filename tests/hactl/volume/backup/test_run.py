@@ -90,7 +90,7 @@ def primary(tmp_path, monkeypatch):
 
 
 def snapshots(classic_keep=None):
-    return source.SnapshotSource(node="n1", volume="v1", classic_keep=classic_keep)
+    return source.BackupSource(node="n1", volume="v1", classic_keep=classic_keep)
 
 
 def test_a_later_run_removes_the_snapshot_of_an_interrupted_one_once_it_is_released(primary, tmp_path):
