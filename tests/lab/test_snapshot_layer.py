@@ -74,9 +74,10 @@ def test_a_full_volume_is_served_unconverted_and_an_interrupted_conversion_loses
     assert "is clean" in stopped(node, "v1", "check v1", "set v1 --mount-options prjquota")
     wait_until(lambda: "see no .snapshots" in str(volumes(node)["v1"]["problems"]), "the status to say so", every_s=1)
     client.sh("rm /mnt/v1/.snapshots/other")
-    wait_until(lambda: node.sh("ls /srv/v1/export/.snapshots"), "the snapshots to appear", every_s=1)
+    wait_until(lambda: "see no .snapshots" not in str(volumes(node)["v1"]["problems"]), "the repair", every_s=1)
     client.sh("umount /mnt/v1")
     mount(client, "10.77.1.50", "v1")
+    wait_until(lambda: client.sh("ls /mnt/v1/.snapshots"), "the snapshots to appear", every_s=1)
 
 
 def test_a_restarted_hactld_ends_the_freeze_and_keeps_the_snapshots_visible(node, client):

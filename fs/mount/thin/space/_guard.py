@@ -68,7 +68,7 @@ class SpaceGuard:
         self._counted_s = self._count_again_s = -math.inf
         self._uncountable = self._suspect = False
         self._reading: threading.Thread | None = None
-        self._protections_s = -math.inf
+        self._protections_s, self._free_blocks = -math.inf, 0
 
     def start(self) -> None:
         """Must be called BEFORE the file system is written, because even its journal replay needs new blocks."""
@@ -288,16 +288,24 @@ class SpaceGuard:
         self.allowance = _allowance.limit(self.served.path, device, self.pool.catalog.fstype, withheld) or Allowance()
         return pending
 
+    def _notice_readers(self) -> None:
+        """A copy out of a snapshot protects it. The limit must then apply before the copy has filled the cache."""
+        space, device = self.space, self.pool.devices.path("volume")
+        free = space.state.free_blocks - _allowance.unwritten_bytes(device) // space.layout.block_bytes
+        before, self._free_blocks = self._free_blocks, free
+        if free < min(before, 8 * reserve_blocks(space.layout)):
+            self.pool.update_protections()
+            self.look()
+
     def _limit_writers(self) -> None:
         """If the cached writes may not fit, a freeze stops new ones until it is known what those need."""
+        if self.space.listed and not self.space.protects:
+            self._notice_readers()
         if not (self.space.protects or self.allowance.withheld) or (space := self.look()) is None:
             return
         pending = self._limit()
-        if (
-            pending > space.reserve // 8
-            and space.state.free_blocks - pending < space.reserve // 2
-            and not self.refusing
-        ):
+        may_not_fit = pending > space.reserve // 8 and space.state.free_blocks - pending < space.reserve // 2
+        if may_not_fit and not self.refusing:
             with self.pool.devices.frozen():
                 if space := self.look():
                     self._refuse_if_certain(space)
