@@ -67,7 +67,23 @@ KEEP_SNAPSHOTTING = ("systemd-run", "--collect", *_ALONE, "sh", "-c", "; ".join(
 _MOUNTED = "findmnt -rno SOURCE,TARGET | grep ' /run/.*/snapshots/' | cut -d ' ' -f 1"
 _OLDER = "hactl volume snapshot list {volume} | grep -o '^[0-9TZ]* ' | head -n -4"
 _REMOVE = f"for name in $({_OLDER}); do hactl volume snapshot remove {{volume}} $name; done"
-CHECK_SNAPSHOTS = ("sh", "-ec", f"{_CREATE}; for device in $({_MOUNTED}); do e2fsck -fn $device; done; {_REMOVE}")
+_HOLD = """
+snapshot() ( verb=$1; shift; hactl volume snapshot $verb {volume} "$@" )
+digest() ( snapshot mount $1 >&2; tar -C /srv/{volume}.snapshot --sort=name -c export | cksum; snapshot unmount >&2 )
+if test -s /srv/{volume}/held; then
+    read name sum </srv/{volume}/held
+    found=$(digest $name)
+    test "$found" = "$sum"
+    snapshot release $name
+fi
+name=$(snapshot list | grep -o '^[0-9TZ]* ' | tail -n 1)
+snapshot hold $name
+sum=$(digest $name)
+echo $name $sum >/srv/{volume}/held
+sync /srv/{volume}/held /srv/{volume}
+"""
+"""Each round holds a snapshot, which must outlast the next round's faults and `--keep` with the same contents."""
+CHECK_SNAPSHOTS = ("sh", "-ec", f"{_CREATE}{_HOLD}for device in $({_MOUNTED}); do e2fsck -fn $device; done; {_REMOVE}")
 """The check reads the snapshots, which keeps `--keep` from removing them."""
 ALL_NODES = "nodes"
 TOPOLOGY = "localbus"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -16,7 +15,6 @@ from fs.errors import NotPossible, Tolerated
 from fs.kernel import _device, _libc, mountinfo
 from fs.model import VolumeSpec
 from fs.mount import _dm
-from fs.mount._quotas import STEP_S
 from fs.mount._snapshots import Snapshots
 from fs.mount.thin._pool import ACTIVE, ThinPool
 from fs.stack import Stack
@@ -63,23 +61,28 @@ class MountedSnapshots(Snapshots):
     def opened(self, name: str) -> Iterator[Path | None]:
         """Yields the mount point of a snapshot, which stays mounted meanwhile, or None if it cannot be. Any thread."""
         with self._mounting:
-            try:
-                self._mount_inside(name)
-            except OSError as error:
-                self._unmountable[name] = f"snapshot {name} cannot be mounted ({error.strerror}); see the kernel log"
+            if not os.path.ismount(self._home / name):
+                self._try_to_mount(name)
+                self._pool.watch_reads()  # A client is about to read it, which protects it.
             yield None if name in self._unmountable else self._home / name
 
-    def mount_all(self) -> bool:
-        """Returns whether all are mounted. The newest ones come first."""
-        names, mounts, until_s = self._pool.catalog.devices, self._mounts(), time.monotonic() + STEP_S
+    def _try_to_mount(self, name: str) -> None:
+        try:
+            self._mount_inside(name)
+        except OSError as error:
+            self._unmountable[name] = f"snapshot {name} cannot be mounted ({error.strerror}); see the kernel log"
+
+    def mount_next(self) -> None:
+        """Mounts the newest snapshot that no client has needed yet, and unmounts those that were removed.
+
+        udev forks a worker for each new device. Dozens of them at once would starve a small node after a failover."""
+        names, mounts = self._pool.catalog.devices, self._mounts()
         for name in mounts.keys() - names.keys() - {self.mounted()}:
             with self._mounting:
                 self._detach(name)
-        missing = [name for name in names if name not in mounts and name not in self._unmountable]
-        while missing and time.monotonic() < until_s:
-            with self.opened(missing.pop()):
-                pass
-        return not missing
+        if missing := [name for name in names if name not in mounts and name not in self._unmountable]:
+            with self._mounting:
+                self._try_to_mount(missing[-1])
 
     def _mount_inside(self, name: str) -> None:
         if not os.path.ismount(self._home / name):

@@ -10,7 +10,6 @@ from fs.mount._file_system import ThinSnapshots
 from fs.mount.thin.schedule import SnapshotSchedule
 from hactl.volume.local import LocalVolume
 from hactl.volume.steps.departure import UNITS_S
-from hactl.volume.upkeep.snapshot_views import show_snapshots
 from hactl.volume.upkeep.step import step, thin_snapshots
 
 MEASURE_S, _POLL_S = 20.0, 0.1
@@ -35,7 +34,10 @@ async def tend_snapshots(volume: LocalVolume) -> None:
 
 
 async def publish(volume: LocalVolume, own: ThinSnapshots) -> None:
-    await show_snapshots(volume, own)
+    """Afterwards clients see exactly the listed snapshots."""
+    await step(volume, lambda _: own.mount_next())
+    if views := await step(volume, lambda service: service.nfs.views):
+        await asyncio.wrap_future(views.refresh())
     await step(volume, lambda _: own.watch_reads())
     volume.pool = await step(volume, lambda _: own.usage())
 
