@@ -145,6 +145,10 @@ def test_a_full_volume_gets_its_backup(lab):
     hactl(node, "volume backup run v1 restic")
     assert size in hactl(node, "volume backup restic v1 ls -l latest /srv/v1.snapshot/export/filler")
     node.sh("rm /srv/v1/export/filler")
+    began = time.monotonic()
+    wait_until(lambda: volumes(node)["v1"]["snapshots"]["free_bytes"] > int(size) * 0.9, "the trim", 60, 0.5)
+    wait_until(lambda: int(node.sh("df --output=avail -B1 /srv/v1 | tail -n 1")) > int(size) * 0.8, "df", 60, 0.5)
+    print(f"the space was back after {time.monotonic() - began:.1f} s")
 
 
 def test_a_volume_that_refuses_writes_gets_both_copies(lab):
