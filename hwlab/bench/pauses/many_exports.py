@@ -7,7 +7,7 @@ from hwlab.bench.pauses import events
 from hwlab.bench.pauses.cluster import BenchCluster
 
 EXPORTS, SNAPSHOTS = 300, 37
-ONE, MANY, BROWSED = "one export", f"{EXPORTS} exports", f"{EXPORTS} exports, after a client has listed snapshots"
+ONE, MANY, STARTED = "one export", f"{EXPORTS} exports", f"{EXPORTS} exports, directly after the volume's start"
 COMMAND_MS = "command, ms"
 
 
@@ -33,7 +33,7 @@ def prepare(cluster: BenchCluster) -> None:
 
 
 def move_each(cluster: BenchCluster, measurement: Measurement) -> None:
-    for name, rows in (("one", [ONE]), ("many", [MANY, BROWSED])):
+    for name, rows in (("one", [ONE]), ("many", [STARTED, MANY])):
         cluster.serve_only([name])
         with (
             events.mounted(cluster.client, [cluster.addresses[name]]) as [point],
@@ -41,8 +41,9 @@ def move_each(cluster: BenchCluster, measurement: Measurement) -> None:
         ):
             for row in rows:
                 snapshots.await_snapshots(cluster, SNAPSHOTS)
-                if row == BROWSED:
-                    cluster.client.sh('test "$(ls "$1" | wc -l)" = "$2"', f"{point}/e1/.snapshots", str(SNAPSHOTS))
+                if row != STARTED:  # A listing mounts all snapshots, as the primary would within a few minutes.
+                    cluster.client.sh('test "$(ls "$1" | wc -l)" = "$2"', f"{point}/e0/.snapshots", str(SNAPSHOTS))
+                    cluster.gather([name]).sh("udevadm settle", timeout_s=120)
                 cluster.move(row, name, feed)
                 if not measurement.details[-1]["problems"]:
                     measurement.add(row, COMMAND_MS, measurement.details[-1]["command_ms"])
@@ -50,7 +51,7 @@ def move_each(cluster: BenchCluster, measurement: Measurement) -> None:
 
 def table(record: BenchRecord) -> list[str]:
     lines = ["| Volume | Pause, ms | Ratio | Command, ms | Ratio | Valid runs |", "|---|---|---|---|---|---|"]
-    for row in (row for row in (ONE, MANY, BROWSED) if row in record.attempts):
+    for row in (row for row in (ONE, MANY, STARTED) if row in record.attempts):
         cells = [f"{row[0].upper()}{row[1:]}"]
         for ours, base in ((record.of(row), record.of(ONE)), (record.of(row, COMMAND_MS), record.of(ONE, COMMAND_MS))):
             cells += spread(ours), "-" if row == ONE else ratio(ours, base)
