@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from hactl.protocol import older_daemons
 from hactl.protocol.codec import DaemonRequest, Payload
+from hactl.protocol.problems import Problem
 
 ON_STANDBY = "on standby"
 """The reason that is shown for a node on standby. Decisions use `MemberStatus.standby`."""
@@ -316,6 +317,8 @@ class ClusterStatus(Payload):
     volumes: tuple[VolumeStatus, ...]
     missing_volumes: tuple[MissingVolume, ...] = ()
     problems: tuple[str, ...]
+    problem_details: tuple[Problem, ...] | None = None
+    """All problems of the cluster, its nodes and its volumes. Releases up to 0.4.1 send only their sentences."""
     maintenance: MaintenanceStatus | None = None
     exercise: ExerciseStatus | None = None
     witness: WitnessStatus | None = None

@@ -1,0 +1,54 @@
+"""The one form of a problem. The status, its JSON, the metrics and the notifications all show these objects."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from hactl.protocol.codec import Payload
+
+
+class Severity(StrEnum):
+    """The values of `Problem.severity`. That field is a string, because a newer release may add values."""
+
+    CRITICAL = "critical"
+    """Clients or their data are affected."""
+    WARNING = "warning"
+    """Clients are served, but redundancy is reduced, or something needs attention soon."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Problem(Payload):
+    code: str
+    severity: str
+    volume: str | None = None
+    nodes: tuple[str, ...] = ()
+    """These two are its subject. A problem of the whole cluster has neither."""
+    text: str
+    """The sentence, without its subject. It may contain names that clients have chosen."""
+    step: str
+    runbook: str
+    """A path below docs/."""
+    since_unix_s: int | None = None
+    """When the reporting hactld first saw it."""
+    fails_check: bool = True
+    """`hactl status --check` fails because of it, also without `--warnings`."""
+    planned: bool = False
+    """It follows from an administrator's order, such as a drain, a planned move or a rolling reboot."""
+    local: bool = False
+    """Only the reporting node knows of it."""
+
+    @property
+    def identity(self) -> tuple[str, str | None, tuple[str, ...]]:
+        """It stays the same while the problem lasts, although the text may change. Several problems may share it."""
+        return self.code, self.volume, self.nodes
+
+    @property
+    def subject(self) -> str:
+        if self.volume:
+            return f"volume {self.volume}"
+        return f"node {', '.join(self.nodes)}" if self.nodes else ""
+
+    @property
+    def sentence(self) -> str:
+        return f"{self.subject}: {self.text}" if self.subject else self.text
