@@ -98,6 +98,7 @@ CHECK_AGENTS_S = 600.0
 EXCHANGE_S = 2.0
 STORE_EVERY_S = 0.2
 COUNT_PATHS_S = 10.0
+PROBLEMS_S = 10.0
 SWITCH_INTERVAL_S = 0.1
 """Each thread that waits for the interpreter lock wakes up this often. With Python's 5 ms, the threads of many volumes
 use a slow CPU up once they all wait, and then keep each other waiting. Every system call passes the lock on sooner."""
@@ -400,6 +401,7 @@ class Hactld:
             repeat("checking the helper programs", node.helper_check.check, CHECK_HELPERS_S),
             repeat("checking the disk paths", paths.count, COUNT_PATHS_S),
             repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
+            repeat("looking for problems", self.handlers.note_problems, PROBLEMS_S),
             repeat("starting backups", self.router.backups.start_due, START_EVERY_S),
             self._run_configured_work(),
         ]

@@ -30,7 +30,7 @@ PURE_HACTL = (
     "volume/health/reach", "volume/storage/sets",
     "storage_checks/keys", "volume/offline/rules", "volume/offline/import_rules", "volume/settings",
     "storage_checks/local_disks/paths", "volume/storage/mirror/deadline", "volume/storage/mirror/retries",
-    "volume/state_machine", "volume/storage/erasure/rules", "api/storage_status", "volume/changes/next_step",
+    "volume/state_machine", "volume/storage/erasure/rules", "api/status", "volume/changes/next_step",
     "config/storage_orders", "volume/storage/mirror/leg_choice", "config/editable", "cluster/config_changes/progress",
 )  # fmt: skip
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from deploy.reference import alerts, commands, configuration, exit_codes, json_fields, metrics
+from deploy.reference import alerts, commands, configuration, exit_codes, json_fields, metrics, problems
 from deploy.reference.text import TOP
 
 FILES = {
@@ -17,6 +17,7 @@ FILES = {
     "docs/reference/exit-codes.md": exit_codes.page,
     "docs/reference/json.md": json_fields.page,
     "docs/reference/metrics.md": metrics.page,
+    "docs/reference/problems.md": problems.page,
 }
 
 

@@ -22,7 +22,8 @@ HACTL = {
     "DEGRADED": "A check found a problem.",
 }
 SPECIAL = (
-    ("status --check", Exit.DEGRADED, "The cluster has a problem."),
+    ("status --check", Exit.DEGRADED, "The status lists something as wrong."),
+    ("status --warnings", Exit.DEGRADED, "The status lists something as wrong, or has a warning."),
     ("doctor", Exit.DEGRADED, "There is an error or a warning. Notes do not count."),
     ("check", Exit.DEGRADED, "The disk failed a check."),
     ("preflight", Exit.DEGRADED, "The storage does not meet a requirement."),
@@ -38,6 +39,8 @@ SPECIAL = (
     ("upgrade", Exit.UNKNOWN, "The upgrade stopped. Repeat the command to continue."),
     ("events", Exit.REFUSED, "The cursor is no longer in the history."),
 )
+PLUGIN = """With `nagios`, the code is 0 if nothing is wrong, 1 for warnings, 2 for a critical problem, and 3 if
+`hactld` does not answer. With `checkmk`, that number begins the output, and the code is 0."""
 HWLAB = {
     "OK": "The command succeeded. A drill is valid: every rule held in every run.",
     "FAILED": "The command failed. A drill is invalid: a rule was broken.",
@@ -69,6 +72,8 @@ def page() -> str:
         _codes(Exit, HACTL),
         "For some commands, a code has a more specific meaning:",
         table(["Command", "Code", "Meaning"], special),
+        "## hactl status --plugin",
+        wrap(PLUGIN),
         "## hactl lock",
         "`hactl lock` and `hactl-clerk lock` return the exit code of the command that they run, or one of these:",
         table(["Code", "Meaning"], locking),

@@ -42,11 +42,14 @@ LABELS = {
     "action": "What hactl [does with a sick leg](../manual/sick-disks.md#sick-disks).",
     "cause": f"""For takeovers: {_one_of(CAUSES)}. For faults and repairs, a cause from the
         [health checks](../manual/monitoring.md#health-checks): {_one_of([*ServiceFault, DELAYED])}.""",
+    "code": "The code of a [problem](problems.md).",
     "device": "The device of a local disk on its host, or the WWID of a LUN.",
     "direction": "`read` or `write`.",
     "host": "The node of a local disk, or empty.",
     "kind": "The kind of exercise: `reads` or `swaps`. For a backup: `restic` or `offsite`.",
     "node": "The name of a node.",
+    "nodes": "The nodes that a problem concerns, separated by commas, or empty.",
+    "severity": "`critical` or `warning`.",
     "operation": f"""For the probe, the operation on its file: {_one_of(OPERATIONS)}. For a node, an NFSv4 operation:
         {_one_of(statistics.OPERATIONS)}.""",
     "process": "`hactld`, `hactl-nodewatch` or `hactl-metrics`.",

@@ -49,6 +49,8 @@ class PoolUsage:
     protected: int = 0
     metadata_percent: int | None = None
     refuses_writes: bool = False
+    is_exhausted: bool = False
+    """Writes fail, because protected snapshots use the remaining space."""
     warning: str = ""
     """Says that the space will soon run out, and what to do."""
 

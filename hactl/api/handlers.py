@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import AsyncIterator
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import get_args
 
@@ -23,8 +23,10 @@ from hactl.api.recent_log import RecentLog
 from hactl.api.routing import FOR_LEADER, Router
 from hactl.api.server import Streams, Verb, Verbs
 from hactl.api.status import cluster_status
+from hactl.api.status.disks import change_progress, disk_rows
+from hactl.api.status.problems.cluster import unusable_devices
+from hactl.api.status.problems.summary import Onsets
 from hactl.api.stopping import stop_state
-from hactl.api.storage_status.disks import change_progress, disk_rows
 from hactl.cluster.config_changes import progress
 from hactl.cluster.history.counts import TakeoverCounts
 from hactl.cluster.history.events import subscribe
@@ -39,9 +41,7 @@ from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
 from hactl.protocol.backups import KINDS, GetBackupSettings, ManageBackup, SetBackup
 from hactl.protocol.codec import RootRequest, convert
-from hactl.protocol.disks import ClaimDisk, DiskRow, GetDisks
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
-from hactl.protocol.luns import ChangeProgress, ChangeStorage, CheckLuns, EndOrders, GetChange
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
 from hactl.protocol.nodes import (
     DrainNode,
@@ -58,8 +58,12 @@ from hactl.protocol.nodes import (
     StopNode,
 )
 from hactl.protocol.placement import Explain, PlacementRequest
+from hactl.protocol.problems import catalogue as kinds
+from hactl.protocol.problems.catalogue import ProblemKind, Symptom
 from hactl.protocol.rolling import GetReboot, RebootHosts, RebootProgress
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
+from hactl.protocol.storage.disks import ClaimDisk, DiskRow, GetDisks
+from hactl.protocol.storage.luns import ChangeProgress, ChangeStorage, CheckLuns, EndOrders, GetChange
 from hactl.protocol.volumes import (
     EvictClient,
     GetClients,
@@ -119,6 +123,7 @@ class Handlers:
     exerciser: Exerciser | None
     takeovers: TakeoverCounts
     recent_log: RecentLog
+    onsets: Onsets = field(default_factory=Onsets)
 
     def verbs(self) -> Verbs:
         verbs: Verbs = {
@@ -197,31 +202,37 @@ class Handlers:
             view_is_current=node.freshness.view_is_current(facts.now_ms),
             catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
             missing=unreported(node.expected.starting | node.expected.uuids, facts),
+            maintenance=maintenance_status(node, facts),
+            witness=self.witness.show(view.witness) if view.witness else None,
+            devices=node.volumes.node.devices,
         )
         exercise = self.exerciser.show() if self.exerciser is not None else None
-        witness = self.witness.show(view.witness) if view.witness else None
-        maintenance = maintenance_status(node, facts)
-        state = replace(state, maintenance=maintenance, exercise=exercise, witness=witness)
-        if step := reboot_progress(state, facts).step:
-            state = replace(state, problems=(*state.problems, f"a reboot or shutdown was ordered: {step}"))
-        return aliases.of_status(state)
+        details = self.onsets.dated(state.problem_details or (), facts.now_unix_ms // 1000)
+        return aliases.of_status(replace(state, exercise=exercise, problem_details=details))
 
-    def _problems(self, facts: ClusterFacts) -> list[str]:
-        """Those of this node and of the whole cluster; volumes and nodes have their own."""
-        node = self.node
-        view = node.view
-        unusable = sorted(node.volumes.unusable.items())
+    async def note_problems(self) -> None:
+        """Lets a problem get its time although nobody asks for the status. Starting volumes need the CPU more."""
+        if not self.node.volumes.node.turns.busy:
+            self.state()
+
+    def _problems(self, facts: ClusterFacts) -> list[Symptom]:
+        """Returns what only this node knows."""
+        node, view = self.node, self.node.view
+        sources: list[tuple[ProblemKind, Iterable[str]]] = [
+            (kinds.CONFIG_WRONG, [node.changes.removed, node.changes.trouble]),
+            (kinds.CONFIG_WRONG, misspelled_volumes(node.config.cluster)),
+            (kinds.STATE_DIRECTORY_FULL, [node.state_check.low]),
+            (kinds.NODE_CONFLICT, view.conflict),
+            (kinds.TASK_FAILING, node.background.problems()),
+            (kinds.EXERCISE_FAILED, self.exerciser.problems() if self.exerciser is not None else ()),
+            (kinds.NODE_WITHOUT_STATE, without_state(view)),
+            (kinds.WATCHDOG_FAILING, [f"watchdog of {view.me}: {view.watchdog}"] if view.watchdog else ()),
+            (kinds.QUORUM_WITNESS_LOST, self.witness.problems(view.witness)),
+        ]
         return [
-            *[why if why.startswith(f"{device}:") else f"{device}: {why}" for device, why in unusable],
-            *[text for text in (node.changes.removed, node.changes.trouble, node.state_check.low) if text],
+            *unusable_devices(node.volumes.unusable, node.volumes.node.devices, facts),
             *progress.problems(view, node.config.cluster, facts),
-            *misspelled_volumes(node.config.cluster),
-            *view.conflict,
-            *node.background.problems(),
-            *(self.exerciser.problems() if self.exerciser is not None else []),
-            *without_state(view),
-            *([f"watchdog of {view.me}: {view.watchdog}"] if view.watchdog else []),
-            *self.witness.problems(view.witness),
+            *(Symptom(kind, text) for kind, texts in sources for text in texts if text),
         ]
 
     async def status(self, request: GetStatus) -> ClusterStatus:

@@ -57,6 +57,12 @@ def _cluster(status: ClusterStatus) -> Iterator[Metric]:
     yield one("hactl_quorum", "1 if this node has quorum", status.quorum)
     yield one("hactl_leader", "1 if this node is the leader", status.leader == status.me)
     yield one("hactl_problems", "Number of cluster-wide problems in `hactl status`", len(status.problems))
+    began = {
+        (each.code, each.severity, each.volume or "", ",".join(each.nodes)): each.since_unix_s or 0
+        for each in status.problem_details or ()
+    }
+    text = "When each present problem or warning of `hactl status` began, in Unix time"
+    yield gauges("hactl_problem_since_seconds", text, ["code", "severity", "volume", "nodes"], began.items())
     yield one("hactl_maintenance", "1 if maintenance mode is on", status.maintenance is not None)
     if status.spare_votes is not None:
         text = "Number of votes beyond a majority that a failover could get; negative if there is no majority"

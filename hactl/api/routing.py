@@ -44,12 +44,12 @@ from hactl.node import Node
 from hactl.protocol.backups import BackupRun, ManageBackup
 from hactl.protocol.changes import LunEdit, VolumeChange
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, convert, decode
-from hactl.protocol.disks import ClaimDisk, ClaimedDisk
-from hactl.protocol.luns import ChangeStorage, CheckedLuns, CheckLuns
 from hactl.protocol.nodes import ConfigRequest, DirectiveIssued, DirectiveRequest, RunTrial
 from hactl.protocol.placement import ConfirmOff, Explain, Explanation, PlacementReply, PlacementRequest
 from hactl.protocol.rolling import RebootHosts
 from hactl.protocol.status import VolumeStatus
+from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk
+from hactl.protocol.storage.luns import ChangeStorage, CheckedLuns, CheckLuns
 from hactl.protocol.volumes import (
     RECORD_STOP_S,
     CommandOutput,

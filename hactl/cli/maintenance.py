@@ -9,12 +9,11 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import NODE, confirm, timeout_option, whole_seconds, yes_option
-from hactl.cli.show import problems
 from hactl.protocol.client import call
 from hactl.protocol.nodes import DrainNode, ResumeNode, SetDrained, SetMaintenance
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.placement import ConfirmOff
-from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding, VolumeStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding, VolumeStatus, maintenance_problem
 
 OTHERS_S = 2.0
 """A drain is refused when no other node becomes ready within this time."""
@@ -140,7 +139,7 @@ def maintenance_on(for_s: int | None) -> None:
     if not call(SetMaintenance(on=True, for_s=for_s or 0)).changed:
         unchanged("maintenance mode is already on")
     mode = call(GetStatus()).maintenance
-    click.echo(problems.maintenance(mode) if mode else "maintenance mode was on, and has already ended")
+    click.echo(maintenance_problem(mode) if mode else "maintenance mode was on, and has already ended")
 
 
 @maintenance.command("off")

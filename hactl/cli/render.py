@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import click
 
 from hactl.cli.client import harmless
-from hactl.cli.show.problems import explained, is_unreachable
+from hactl.cli.show.problems import line, problems_of
 from hactl.cli.show.problems import wrong as wrong
 from hactl.protocol.codec import encode
 from hactl.protocol.status import ON_STANDBY, UNREACHABLE, VolumeState
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from hactl.protocol.history import ClusterEvent, HistoryEntry
     from hactl.protocol.nodes import NodeDetail
     from hactl.protocol.placement import Explanation, Succession
+    from hactl.protocol.problems import Problem
     from hactl.protocol.status import (
         ClusterStatus,
         LogLine,
@@ -53,14 +54,18 @@ def plain(value: object) -> str:
     return "-" if value in (None, "") else str(value)
 
 
-def status(state: ClusterStatus, devices: Mapping[str, str] | None = None, *, verbose: bool = False) -> str:
+def status(state: ClusterStatus, *, verbose: bool = False) -> str:
     """The whole cluster; what is wrong comes last, where the eye stays."""
-    lines = wrong(state) if verbose else explained(state, devices or {})
     term = f" (term {state.term})" if verbose else ""
     watchdog = f" (watchdog {'off' if state.watchdog is None else 'on'})" if verbose else ""
     risks = [harmless(f"volume {row.name}: {_risk(row)}", keep="") for row in state.volumes if row.risk]
-    pools = ((volume.name, volume.snapshots) for volume in state.volumes)
-    warnings = [f"volume {name}: {pool.warning}" for name, pool in pools if pool and pool.warning]
+    found = problems_of(state)
+    sections = {
+        "Accepted risks:": risks,
+        "Warnings:": [_problem(problem, verbose=verbose) for problem in found if not problem.fails_check],
+        "Wrong:": [_problem(problem, verbose=verbose) for problem in found if problem.fails_check],
+        "Reports:": [harmless(text, keep="") for text in wrong(state)] if verbose else [],
+    }
     parts = [
         f"cluster {state.cluster}   leader {plain(state.leader)}{term}   "
         f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me}{watchdog}",
@@ -70,12 +75,16 @@ def status(state: ClusterStatus, devices: Mapping[str, str] | None = None, *, ve
         *[f"volume {volume.name}: {snapshot_summary(volume)}" for volume in state.volumes if volume.snapshots],
         nodes(state, brief=not verbose),
         *([witness(state.witness)] if state.witness else []),
-        *(["\n  ".join(["Accepted risks:", *risks])] if risks else []),
-        *(["\n  ".join(["Warnings:", *(harmless(line, keep="") for line in warnings)])] if warnings else []),
-        *(["\n  ".join(["Wrong:", *(harmless(line, keep="") for line in lines)])] if lines else []),
-        *([] if lines or warnings else ["Nothing is wrong."]),
+        *("\n  ".join([heading, *lines]) for heading, lines in sections.items() if lines),
+        *([] if found else ["Nothing is wrong."]),
     ]
     return "\n\n".join(parts)
+
+
+def _problem(problem: Problem, *, verbose: bool) -> str:
+    since = f" since {utc(problem.since_unix_s)}" if problem.since_unix_s else ""
+    details = f"\n    {problem.code}, {problem.severity}{since}; see docs/{problem.runbook}"
+    return line(problem) + (harmless(details) if verbose else "")
 
 
 def _mirrored(state: ClusterStatus) -> list[VolumeStatus]:
@@ -152,7 +161,7 @@ def nodes(state: ClusterStatus, details: bool = False, *, brief: bool = False) -
     shown = []
     for row in state.nodes:
         cells = encode(row) | {"node": row.name, "links": " ".join(row.links), "ready": _ready(row, state)}
-        if is_unreachable(row):
+        if not row.reachable:
             cells |= {"daemon": "unknown", "state": UNREACHABLE if brief else row.state}
         shown.append(cells)
     columns = "node state daemon ready" if brief else "node number state daemon ready"

@@ -15,6 +15,8 @@ from hactl.cluster.messages import Report, VolumeReport
 from hactl.config.directives import Directive
 from hactl.config.orders import Orders
 from hactl.protocol.phases import VolumePhase
+from hactl.protocol.problems import catalogue as kinds
+from hactl.protocol.problems.catalogue import Symptom
 from hactl.protocol.status import ON_STANDBY, UNREACHABLE
 from nodewatch.ipc.view import NodeView
 
@@ -350,24 +352,35 @@ def hears_nothing(node: NodeView) -> bool:
 
 def node_reasons(node: MemberFacts) -> list[str]:
     """Why this node could not take a volume now; empty when it could take all of them."""
+    return [symptom.sentence for symptom in node_symptoms(node)]
+
+
+def node_symptoms(node: MemberFacts, drained: bool = False) -> list[Symptom]:
+    """`drained` means that the cluster has stored an order to drain the node."""
     if not node.alive:
-        return [UNREACHABLE]
-    reasons = []
+        return [Symptom(kinds.NODE_UNREACHABLE, UNREACHABLE)]
+    found, report = [], node.report
     if node.revoked:
-        reasons.append("revoked: its node lease is not renewed until it has released its volumes")
+        text = "revoked: its node lease is not renewed until it has released its volumes"
+        found.append(Symptom(kinds.NODE_JOINING, text))
     if node.daemon != "ok":
-        reasons.append(f"its hactld is {node.daemon}; see `journalctl -u hactld` there")
-    if node.report is None:
-        return [*reasons, "its hactld has not reported yet"]
-    if node.report.standby:
-        reasons.append(ON_STANDBY)
-    if node.report.unfit:
-        reasons.append(node.report.unfit)
-    if node.report.scanning:
-        reasons.append("its hactld has not read all its disks yet")
-    for volume, report in sorted(node.report.volumes.items()):
+        found.append(Symptom(kinds.DAEMON_DOWN, f"its hactld is {node.daemon}", "see `journalctl -u hactld` there"))
+    if report is None:
+        return [*found, Symptom(kinds.NODE_JOINING, "its hactld has not reported yet")]
+    if report.standby and drained:
+        found.append(Symptom(kinds.NODE_DRAINED, "drained", listed=ON_STANDBY))
+    elif report.standby:
+        kind = kinds.NODE_JOINING if report.without_state else kinds.NODE_DRAINED
+        step = "if this lasts, run `hactl node resume` there"
+        found.append(Symptom(kind, "drained locally, or still joining", step, listed=ON_STANDBY))
+    if report.unfit:
+        found.append(Symptom(kinds.NODE_UNFIT, report.unfit))
+    if report.scanning:
+        found.append(Symptom(kinds.NODE_JOINING, "its hactld has not read all its disks yet"))
+    for volume, each in sorted(report.volumes.items()):
         # A node cannot take a volume back until it has left it, although it is not revoked for that (P5).
-        unready = not (report.may_serve if report.holding else report.ready) and report.wanted == "started"
-        if unready and (report.why or not node.report.unfit):
-            reasons.append(f"{volume}: {report.why or 'not ready'}")
-    return reasons
+        unready = not (each.may_serve if each.holding else each.ready) and each.wanted == "started"
+        if unready and (each.why or not report.unfit):
+            kind, text = kinds.VOLUME_MOVING if each.holding else kinds.NODE_NOT_READY, each.why or "not ready"
+            found.append(Symptom(kind, text, volume=volume, listed=f"{volume}: {text}"))
+    return found

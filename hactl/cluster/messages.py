@@ -243,6 +243,9 @@ class VolumeReport(PlacementReport):
     """None: it does not serve the volume, or has the release before this one."""
     degraded: str = ""
     """Which paths or disks of a mirror are lost; it is served all the same."""
+    causes: dict[str, str] | None = None
+    """The parts of `degraded` and of a served volume's `why` that no other field describes, and what else only this
+    node knows, each by its code in `catalogue.py`. It is None from releases up to 0.4.1."""
     mirror: dict[str, str] = field(default_factory=dict)
     """The state of each LUN of a mirror with a witness; only the owner knows."""
     copy: CopyProgress | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from enum import StrEnum
 
 from hactl.protocol import older_daemons
@@ -69,6 +70,7 @@ class MemberStatus(Payload):
     ready: bool
     reasons: tuple[str, ...]
     """Why the node is not ready."""
+    reachable: bool = True
     evidence: str = ""
     links: tuple[str, ...] = ()
     config_version: int = 0
@@ -205,6 +207,8 @@ class VolumeStatus(Payload):
     devices: Mapping[str, str]
     change: LunChangeStatus | None = None
     phases: Mapping[str, str]
+    awaits_reports: bool = False
+    """The volume seems down, but a node whose report is missing may serve it."""
     problems: tuple[str, ...]
 
     modernize = staticmethod(older_daemons.volume_status)
@@ -212,11 +216,6 @@ class VolumeStatus(Payload):
     @property
     def is_served(self) -> bool:
         return self.state in (VolumeState.SERVING, VolumeState.RECLAIMING)
-
-    @property
-    def awaits_reports(self) -> bool:
-        """The volume seems down, but a node whose report is missing may serve it."""
-        return any(problem.startswith(MAY_BE_SERVED) for problem in self.problems)
 
     def is_meant_for(self, node: str) -> bool:
         """A node that has only the mirror witness of local disks does not see the volume, and never serves it."""
@@ -346,6 +345,11 @@ class WatchedStatus(ClusterStatus):
 def clones_problem(client: str) -> str:
     """`client` is a name with its addresses."""
     return f"several hosts use the NFS client identity of {client}, and destroy each other's open files and locks"
+
+
+def maintenance_problem(mode: MaintenanceStatus) -> str:
+    until = "until `hactl maintenance off`" if mode.left_s is None else f"for {timedelta(seconds=mode.left_s)} more"
+    return f"maintenance mode is on {until}, so no volume fails over (set by {mode.by})"
 
 
 def votes_problem(state: ClusterStatus) -> str | None:

@@ -28,9 +28,12 @@ from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.protocol.codec import convert
 from hactl.protocol.metrics import VolumeCondition
+from hactl.protocol.problems import catalogue as kinds
+from hactl.protocol.problems.catalogue import ProblemKind
 from hactl.volume import state_machine
 from hactl.volume.changes.interface import LunChanges
 from hactl.volume.health.monitor import HealthMonitor
+from hactl.volume.health.space import shortage
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
@@ -119,12 +122,15 @@ class LocalVolume:
     """Which of its disks are not seen; "" = none."""
     services: str = ""
     """Which of the administrator's services on it failed, or why that is unknown; "" = none."""
+    snapshot_trouble: str = ""
     services_paused: bool = False
     """They were stopped because its snapshots leave no space."""
     snapshot_unix_s: int = 0
     """When its newest snapshot was made; 0 = there is none."""
     pool: PoolUsage | None = None
     backups: dict[str, int] = field(default_factory=dict)
+    failed_backups: dict[str, str] = field(default_factory=dict)
+    """What has gone wrong with each backup job since its last success."""
     chores: set[str] = field(default_factory=set)
     failed_chores: dict[str, str] = field(default_factory=dict)
     """These two have the running and the failed work of `upkeep/chores.py`."""
@@ -181,11 +187,32 @@ class LocalVolume:
         states, well = self.storage.disk.states(), (MemberState.COMPLETE, MemberState.WITNESS)
         return [f"{wwid} of its mirror is {state}" for wwid, state in states.items() if state not in well]
 
+    def _outdated_disks(self) -> str:
+        """Describes a mirror without a mirror witness."""
+        in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
+        return f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
+
     def _degraded(self, legs: MirrorReport | None) -> str:
         """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
-        in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
-        mirror = f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
-        return "; ".join(filter(None, (self.paths.trouble, mirror, *self.lacking, legs.difference if legs else "")))
+        parts = self.paths.trouble, self._outdated_disks(), *self.lacking, legs.difference if legs else ""
+        return "; ".join(filter(None, parts))
+
+    def _troubles(self, failure: str) -> dict[ProblemKind, str]:
+        """Returns what is wrong with the served volume. An empty text means that nothing is."""
+        of_pool = kinds.VOLUME_FULL if self.pool and self.pool.is_exhausted else kinds.SNAPSHOTS_IMPAIRED
+        impaired = "; ".join(filter(None, (failure, self.services, *self.failed_chores.values())))
+        return {
+            kinds.SERVICE_IMPAIRED: impaired,
+            of_pool: self.snapshot_trouble,
+            kinds.FILE_SYSTEM_ERRORS: self._recorded_errors(),
+        }
+
+    def _warnings(self) -> dict[ProblemKind, str]:
+        """Returns what `why` omits, because releases up to 0.4.1 did not report it."""
+        is_explained = self.pool is not None and self.pool.is_exhausted
+        found = shortage(self.usage) if self.usage and not is_explained else {}
+        failed = (f"its {job} backup {what}" for job, what in sorted(self.failed_backups.items()))
+        return found | {kinds.BACKUP_FAILED: "; ".join(failed)}
 
     def key_and_epoch(self) -> tuple[int, int]:
         """Of this node's handle; without one, 0 and the label's epoch."""
@@ -199,14 +226,16 @@ class LocalVolume:
         unready = why = self.gone or self.unready()
         if machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED) or (not why and machine.failed != ORDER_NONE):
             why = machine.failure
-        if machine.phase in SERVED:
-            why = why or self.services or self._recorded_errors() or "; ".join(self.failed_chores.values())
+        troubles = self._troubles(why) if self.served else {}
+        why = "; ".join(filter(None, troubles.values())) or why
         health, legs = self.monitor.health, self.storage.disk.mirror_report()
         fault, explanation = self._fault()
         if fault and not (fault == DELAYED and why):
             why = explanation
-        if not why and machine.phase in SERVED and self.runtime.just_resumed:
-            why = "it has only just resumed after an interruption"
+        if not why and self.served and self.runtime.just_resumed:
+            why = troubles[kinds.VOLUME_MOVING] = "it has only just resumed after an interruption"
+        causes = {kinds.PATH_LOST: self.paths.trouble, kinds.MIRROR_DEGRADED: self._outdated_disks()}
+        causes |= (self._warnings() if self.served else {}) | {kind: text for kind, text in troubles.items() if text}
         return convert(
             VolumeReport,
             label,
@@ -240,6 +269,7 @@ class LocalVolume:
             sealed=self.runtime.executor.timeline.sealed,
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
             degraded=self._degraded(legs),
+            causes={kind.code: text for kind, text in causes.items() if text},
             mirror=self.storage.disk.states(),
             legs=legs,
             members=self._members(),

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from fencing.testing.fake import FakeLabels
-from hactl.cli.show.problems import explained, wrong
+from hactl.cli.show.problems import wrong
 
 if TYPE_CHECKING:
     from hactl.protocol.status import ClusterStatus
@@ -42,10 +42,10 @@ def complaints(host: Host) -> list[str] | None:
     status = status_on(host)
     if status is None:
         return None
-    lines, shown = wrong(status), explained(status, {})
+    lines, shown = wrong(status), [problem for problem in status.problem_details or () if problem.fails_check]
     assert bool(shown) == bool(lines), (lines, shown)
-    for subject in (f"volume {volume.name}:" for volume in status.volumes if volume.problems):
-        assert any(line.startswith(subject) for line in shown), (lines, shown)
+    assert {volume.name for volume in status.volumes if volume.problems} <= {each.volume for each in shown}, lines
+    assert all(each.step and each.since_unix_s is not None and each.code != "reported" for each in shown), shown
     return lines
 
 

@@ -7,7 +7,7 @@ import pytest
 from fencing.mirror import members
 from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
-from hactl.api.storage_status import disks
+from hactl.api.status import disks
 from hactl.config.storage_orders import pending_orders
 from hactl.volume.storage.mirror.keeper import PULSE_S
 

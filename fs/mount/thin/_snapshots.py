@@ -89,7 +89,8 @@ class ThinSnapshots(MountedSnapshots):
             protected=len(space.listed) - len(space.unprotected),
             metadata_percent=space.state.metadata_percent,
             refuses_writes=self._guard.refusing,
-            warning=self._advice().warning(time.time()),
+            is_exhausted=self._advice().is_exhausted,
+            warning=self._advice().warning(),
         )
 
     def _advice(self) -> Advice:

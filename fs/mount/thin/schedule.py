@@ -27,6 +27,7 @@ _PERIODS: dict[str, Callable[[int], int]] = {
     "weekly": lambda unix_s: (unix_s // 86400 + 3) // 7,
     "monthly": _month,
 }
+_LENGTHS_S = {"minutely": 60, "hourly": 3600, "daily": 86400, "weekly": 7 * 86400, "monthly": 31 * 86400}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +53,11 @@ class SnapshotSchedule:
     @property
     def stored(self) -> str:
         return ",".join(f"{period}={count}" for period, count in self.counts.items())
+
+    @property
+    def interval_s(self) -> int | None:
+        """Returns the longest time between two snapshots, or None if there is no schedule."""
+        return min((_LENGTHS_S[period] for period in self.counts), default=None)
 
     def is_due(self, last_unix_s: int, now_unix_s: int) -> bool:
         last = last_unix_s if last_unix_s < now_unix_s + _SKEW_S else 0

@@ -23,6 +23,8 @@ from hactl.volume.upkeep.step import step
 
 START_EVERY_S = 10.0
 RETRY_S, RETRY_MAX_S = 60.0, 3600.0
+FIRST_RUN_S = 2 * 86400
+"""A job that has not had its first success after this time is reported, even if a run is in progress."""
 TIMERS = Path("/etc/systemd/system/timers.target.wants")
 
 
@@ -35,6 +37,8 @@ class BackupAttempts:
     """The runs that this node has started under one `cause`, which is the volume's epoch and the settings' serial."""
 
     cause: object
+    earlier_run: str = ""
+    """The run that had ended before. A move may have interrupted it, which is not a failure."""
     wait_s: float = 0.0
     active_s: float = 0.0
     """When a run was last started, or was seen running."""
@@ -110,7 +114,9 @@ class BackupDriver:
         for name, volume in self.node.volumes.seen.items():
             for kind in KINDS if volume.runtime.machine.phase is VolumePhase.SERVING else ():
                 directive = self.node.directives[backup_of(volume.label.volume_uuid, kind)]
-                if (directive.on or kind in volume.backups) and (name, kind) not in self._looking:
+                if not (directive.on or kind in volume.backups):
+                    volume.failed_backups.pop(kind, None)
+                elif (name, kind) not in self._looking:
                     self._looking.add((name, kind))
                     self.node.background.start(self._look(name, volume, kind, directive))
 
@@ -123,14 +129,22 @@ class BackupDriver:
 
     async def _start_if_due(self, name: str, volume: LocalVolume, kind: str, directive: Directive) -> None:
         cause, clock = (volume.epoch, directive.serial), self.node.clock
-        attempts = self._attempts.get((name, kind))
+        attempts, run = self._attempts.get((name, kind)), RunRecord(name, kind).read()
         if attempts is None or attempts.cause != cause:
-            attempts = self._attempts[name, kind] = BackupAttempts(cause)
-        if RunRecord(name, kind).read().running:
-            attempts.active_s = clock.monotonic_s()
-            return
+            attempts = self._attempts[name, kind] = BackupAttempts(cause, "" if run.running else run.ident)
+            volume.failed_backups.pop(kind, None)
         settings = BackupSettings.decode(directive.details) if directive.on else None
-        if not await step(volume, lambda _: _is_due(name, kind, settings, int(clock.unix_ms()) // 1000)):
+        now_unix_s = int(clock.unix_ms()) // 1000
+        is_overdue = now_unix_s - settings.since_unix_s > FIRST_RUN_S if settings else not run.running
+        if run.error and run.ident != attempts.earlier_run:
+            volume.failed_backups[kind] = "has failed"
+        elif is_overdue and volume.backups.get(kind) == 0:
+            volume.failed_backups.setdefault(kind, "has never succeeded")
+        elif not run.running:
+            volume.failed_backups.pop(kind, None)
+        if run.running:
+            attempts.active_s = clock.monotonic_s()
+        elif not await step(volume, lambda _: _is_due(name, kind, settings, now_unix_s)):
             attempts.wait_s = 0.0
         elif clock.monotonic_s() >= attempts.active_s + attempts.wait_s and not RunRecord(name, kind).read().running:
             attempts.active_s = clock.monotonic_s()

@@ -14,9 +14,9 @@ from hactl.cli.disks.orders import follow, order_the_rest
 from hactl.cli.disks.paths import require_paths
 from hactl.cli.options import confirm, json_option, yes_option
 from hactl.protocol.client import call
-from hactl.protocol.disks import ClaimDisk, GetDisks
 from hactl.protocol.nodes import ShareDisk
 from hactl.protocol.status import GetStatus
+from hactl.protocol.storage.disks import ClaimDisk, GetDisks
 
 
 @click.group(cls=CommandGroup)

@@ -21,9 +21,9 @@ from hactl.cli.options import DiskName, say
 from hactl.config.local_disks import PORT
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
-from hactl.protocol.disks import ClaimDisk, ClaimedDisk, GetDisks
 from hactl.protocol.nodes import ShareDisk
 from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding, VolumeStatus
+from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, GetDisks
 
 CLAIM_S = 70.0
 APPEAR_S = 60.0

@@ -15,9 +15,9 @@ from hactl.cli.options import say
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import LunEdit
 from hactl.protocol.client import call
-from hactl.protocol.disks import ClaimDisk, ClaimedDisk, GetDisks
-from hactl.protocol.luns import ChangeStorage, CheckedLuns, CheckLuns, GetChange
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
+from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, GetDisks
+from hactl.protocol.storage.luns import ChangeStorage, CheckedLuns, CheckLuns, GetChange
 from hactl.volume.offline.disks import wwid_or_name
 
 CHECK_S = 30.0

@@ -12,8 +12,8 @@ from hactl.cli.disks import local
 from hactl.cli.disks.local import NodeDisk
 from hactl.cli.disks.orders import WantedChange, checked_luns
 from hactl.protocol.client import call
-from hactl.protocol.disks import GetDisks
 from hactl.protocol.nodes import ShareDisk
+from hactl.protocol.storage.disks import GetDisks
 
 
 def reuses_disk(change: WantedChange, new: NodeDisk, agree: Callable[[str], None]) -> bool:

@@ -28,8 +28,8 @@ from hactl.doctor.reach import (
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks, worst_first
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
-from hactl.protocol.disks import GetDisks
 from hactl.protocol.status import GetStatus, MemberStatus, NodeStanding, VolumeStatus
+from hactl.protocol.storage.disks import GetDisks
 from hactl.storage_checks.relay import (
     BLOCKERS_COMMAND,
     FACTS_COMMAND,

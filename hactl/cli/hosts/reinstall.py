@@ -15,8 +15,8 @@ from hactl.cli.options import NODE, config_option, say
 from hactl.config.files import for_node
 from hactl.config.settings import Paths, read_cluster, read_text
 from hactl.protocol.client import call
-from hactl.protocol.disks import GetDisks
 from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding
+from hactl.protocol.storage.disks import GetDisks
 from nodewatch.config.cluster import BUILTIN
 
 package_option = click.option(

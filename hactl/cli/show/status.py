@@ -3,43 +3,49 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
+from typing import NoReturn
 
 import click
 
 from hactl.cli import render
-from hactl.cli.client import Exit, fail
+from hactl.cli.client import Exit, fail, harmless
 from hactl.cli.options import json_option
-from hactl.cli.show.problems import WWID
+from hactl.cli.show import problems
 from hactl.errors import CommandFailed, HaError
 from hactl.protocol.client import call, stream
-from hactl.protocol.disks import GetDisks
-from hactl.protocol.status import ClusterStatus, GetStatus, WatchStatus
-
-SYS_BLOCK = Path("/sys/block")
-NAMES_S = 1.0
+from hactl.protocol.status import GetStatus, WatchStatus
 
 
 @click.command()
 @json_option
-@click.option("--check", "checking", is_flag=True, help="Exit with code 5 if there is a problem.")
-@click.option("--verbose", "-v", is_flag=True, help="Also show epochs, reservation keys, WWIDs and fencing.")
-def status(json_wanted: bool, checking: bool, verbose: bool) -> None:
+@click.option("--check", "checking", is_flag=True, help="Exit with code 5 if anything is listed as wrong.")
+@click.option("--warnings", is_flag=True, help="Like --check, but also fail for the listed warnings.")
+@click.option(
+    "--plugin",
+    type=click.Choice(["nagios", "checkmk"]),
+    help="Use the output and exit codes of a plug-in for Nagios or Icinga, or of a local check for Checkmk.",
+)
+@click.option("--verbose", "-v", is_flag=True, help="Also show epochs, reservation keys, WWIDs, fencing and runbooks.")
+def status(json_wanted: bool, checking: bool, warnings: bool, plugin: str | None, verbose: bool) -> None:
     """Show the volumes, the nodes and any problems.
 
     PRIMARY is the node that serves a volume, and NEXT is the node to which it would fail over.
 
     Example: hactl status --check
     """
+    if plugin and (json_wanted or checking or warnings):
+        fail("--plugin has its own output and exit codes, so leave out --json, --check and --warnings", Exit.USAGE)
+    if plugin:
+        _report_as_plugin(plugin)
     try:
         state = call(GetStatus())
     except CommandFailed as error:
         if error.code == Exit.UNREACHABLE and (remedy := _lost_addresses()):
             fail(remedy, Exit.UNREACHABLE)
         raise
-    text = "" if json_wanted else render.status(state, {} if verbose else _devices(state), verbose=verbose)
+    text = "" if json_wanted else render.status(state, verbose=verbose)
     render.show(state, text, json_wanted)
-    if checking and render.wrong(state):
+    if (checking or warnings) and problems.fails_check(state, warnings=warnings):
         raise SystemExit(int(Exit.DEGRADED))
 
 
@@ -52,25 +58,16 @@ def watch(json_wanted: bool) -> None:
             if not json_wanted:
                 click.clear()
             events = "\n".join(render.event(entry) for entry in state.events)
-            render.show(
-                state, "" if json_wanted else f"{render.status(state, _devices(state))}\n\n{events}", json_wanted
-            )
+            render.show(state, "" if json_wanted else f"{render.status(state)}\n\n{events}", json_wanted)
 
 
-def _devices(state: ClusterStatus) -> dict[str, str]:
-    """Returns the names for `problems.explained`. It reads no disk, because disks may hang."""
-    found: dict[str, str] = {}
-    if any(map(WWID.search, render.wrong(state))):
-        for path in sorted([*SYS_BLOCK.glob("*/device/wwid"), *SYS_BLOCK.glob("*/wwid")]):
-            with suppress(OSError):
-                device = path.relative_to(SYS_BLOCK).parts[0]
-                found.setdefault(path.read_text(errors="replace").strip(), f"{state.me}:/dev/{device}")
-        hosts = {wwid: host for volume in state.volumes for wwid, host in volume.hosts.items()}
-        found |= hosts | {found[wwid].rpartition(":")[2]: host for wwid, host in hosts.items() if wwid in found}
-        with suppress(HaError):
-            for row in call(GetDisks(), NAMES_S):
-                found[row.wwid] = ":".join(filter(None, (row.node, row.device))) or row.wwid
-    return found
+def _report_as_plugin(monitor: str) -> NoReturn:
+    try:
+        result, lines = problems.plugin_result(call(GetStatus()))
+    except HaError as error:
+        result, lines = problems.PluginState.UNKNOWN, [harmless(str(error), keep="")]
+    click.echo((problems.for_nagios if monitor == "nagios" else problems.for_checkmk)(result, lines))
+    raise SystemExit(result.value if monitor == "nagios" else 0)
 
 
 def _lost_addresses() -> str | None:

@@ -34,9 +34,9 @@ from hactl.cli.options import (
 from hactl.config.settings import load
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
-from hactl.protocol.disks import ClaimDisk
 from hactl.protocol.history import GetHistory
 from hactl.protocol.status import ClusterStatus, GetStatus, Wanted
+from hactl.protocol.storage.disks import ClaimDisk
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings

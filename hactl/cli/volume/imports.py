@@ -37,9 +37,9 @@ from hactl.config.settings import Config, load
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
-from hactl.protocol.disks import ClaimDisk
-from hactl.protocol.luns import EndOrders
 from hactl.protocol.status import ClusterStatus, GetStatus
+from hactl.protocol.storage.disks import ClaimDisk
+from hactl.protocol.storage.luns import EndOrders
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings

@@ -27,8 +27,8 @@ from hactl.errors import HaError, RefusalCode, RequestRefused
 from hactl.protocol.changes import CancelChange, Cancelled, Grow, Grown
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
-from hactl.protocol.luns import GetChange
 from hactl.protocol.status import ClusterStatus, VolumeStatus
+from hactl.protocol.storage.luns import GetChange
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.volume.offline.disks import wwid_or_name
 from hactl.volume.offline.rules import may_be_served

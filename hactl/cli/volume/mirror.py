@@ -20,7 +20,7 @@ from hactl.cli.volume.plan import Plan, agree_with_move, plan_option
 from hactl.protocol.changes import Compared, CompareLegs, TuneMirror
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
-from hactl.protocol.luns import GetChange
+from hactl.protocol.storage.luns import GetChange
 from hactl.volume.offline.disks import label_on, wwid_or_name
 
 

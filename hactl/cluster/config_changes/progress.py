@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import NewLinksReport
+from hactl.protocol.problems import catalogue as kinds
+from hactl.protocol.problems.catalogue import Symptom
 from hactl.protocol.status import ConfigProgress
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.links import links_of
@@ -79,7 +81,7 @@ def progress(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> ConfigP
     )
 
 
-def problems(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> list[str]:
+def problems(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> list[Symptom]:
     """For `hactl status`: a change in progress, and nodes with another configuration."""
     state = progress(view, cluster, facts)
     lines = []
@@ -93,13 +95,15 @@ def problems(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> list[st
         away = [name for name, version in state.versions.items() if version != state.version]
         what = "cluster key" if len(cluster.keys) > 1 else "timing"
         lines.append(f"the {what} is being changed: waiting for {', '.join(away) or 'the next step'}")
-    lines += [
+    differing = [
         f"{name} has version {state.versions[name]} of the configuration, not {state.version}: if this persists, copy "
         "hactl.toml and cluster.key to it, and restart hactl-nodewatch there"
         for name in state.behind
     ]
-    return lines + [
+    differing += [
         f"node {name} has a different hactl.toml: make the files identical, and restart hactl-nodewatch there"
         for name in view.config_mismatch
         if not 0 < state.versions[name] < state.version
     ]
+    changing = (Symptom(kinds.CONFIG_CHANGING, text) for text in lines)
+    return [*changing, *(Symptom(kinds.CONFIG_WRONG, text) for text in differing)]

@@ -417,15 +417,13 @@ class Executor:
         if status := await self.on_service(self._record_clients):
             self._reclaim.count(status, self._now_s())
 
-    async def inspect(self) -> tuple[str, int, Usage | None, dict[str, int]]:
-        """Of a volume that is served: what is wrong with its services or snapshots, when the newest snapshot was made,
-        how full it is, and when it was backed up."""
+    async def inspect(self) -> tuple[str, int, str, Usage | None, dict[str, int]]:
+        """Of a volume that is served: what is wrong with its services, when the newest snapshot was made, what is wrong
+        with its snapshots, how full it is, and when it was backed up."""
 
-        def look(service: VolumeService) -> tuple[str, int, Usage | None, dict[str, int]]:
-            failed = service.trouble()
-            snapshot_unix_s, full = self.within(MAKE_WITHIN_S, service.file_system.snapshots.watch)
-            trouble = "; ".join(filter(None, (failed, full)))
-            return trouble, snapshot_unix_s, service.file_system.usage(), service.file_system.last_backups()
+        def look(service: VolumeService) -> tuple[str, int, str, Usage | None, dict[str, int]]:
+            failed, files = service.trouble(), service.file_system
+            return failed, *self.within(MAKE_WITHIN_S, files.snapshots.watch), files.usage(), files.last_backups()
 
         return await self.on_long(look)
 

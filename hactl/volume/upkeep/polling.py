@@ -61,7 +61,8 @@ async def _tend(volume: LocalVolume) -> None:
     with suppress(Exception):
         await executor.tend_clients()
     if not executor.busy:
-        volume.services, volume.snapshot_unix_s, volume.usage, volume.backups = await executor.inspect()
+        found = await executor.inspect()
+        volume.services, volume.snapshot_unix_s, volume.snapshot_trouble, volume.usage, volume.backups = found
         volume.replay = volume.replay.add(volume.usage.replay_ms if volume.usage else None)
         start_chores(volume)
     volume.node.background.start(_continue_lun_change(volume))

@@ -10,6 +10,7 @@ from hactl.api.drivers import backups
 from hactl.api.drivers.backups import START_EVERY_S, BackupDriver, backup_of
 from hactl.background import Background
 from hactl.config.directives import Directive
+from hactl.protocol.backups import BackupRun
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.upkeep.backup import progress
 from hactl.volume.upkeep.backup.progress import UNFINISHED, BackupMarkers, RunRecord
@@ -27,6 +28,7 @@ class Primary:
         self.volume = SimpleNamespace(
             runtime=SimpleNamespace(machine=self.machine), label=SimpleNamespace(volume_uuid="u"), epoch=1, backups={}
         )
+        self.volume.failed_backups = {}
         self.node = SimpleNamespace(
             volumes=SimpleNamespace(seen={"v1": self.volume}),
             directives=defaultdict(Directive),
@@ -108,3 +110,26 @@ def test_runs_end_when_the_volume_leaves_but_not_while_its_disk_is_in_doubt(prim
         primary.machine.phase = phase
         primary.driver.end_departed()
     assert ended == [(VolumePhase.LEAVING, "restic"), (VolumePhase.LEAVING, "offsite")]
+
+
+def test_a_failure_is_reported_through_the_retries_until_a_run_succeeds(primary, monkeypatch):
+    last = [BackupRun(ident="before", error="the volume has left this node")]
+    monkeypatch.setattr(RunRecord, "read", lambda record: last[0])
+    primary.set(since_unix_s=MIDNIGHT_S)
+    seen = []
+    for run in (last[0], BackupRun(ident="1", error="no repository"), BackupRun(ident="2", running=True), BackupRun()):
+        last[0] = run
+        primary.run(10)
+        seen.append(dict(primary.volume.failed_backups))
+    assert seen == [{}, {"restic": "has failed"}, {"restic": "has failed"}, {}]
+
+
+def test_a_first_run_that_never_ends_is_reported(primary, monkeypatch):
+    monkeypatch.setattr(RunRecord, "read", lambda record: BackupRun(ident="1", running=True))
+    primary.set(since_unix_s=MIDNIGHT_S)
+    primary.volume.backups = {"restic": 0}
+    primary.run(10)
+    assert primary.volume.failed_backups == {}
+    primary.now_s += 3 * DAY_S
+    primary.run(10)
+    assert primary.volume.failed_backups == {"restic": "has never succeeded"}

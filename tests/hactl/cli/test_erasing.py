@@ -20,8 +20,8 @@ from hactl.config.local_disks import WWID_PREFIX
 from hactl.config.settings import load
 from hactl.protocol.changes import LunLayout
 from hactl.protocol.codec import convert
-from hactl.protocol.disks import ClaimDisk, ClaimedDisk, GetDisks
-from hactl.protocol.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
+from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, GetDisks
+from hactl.protocol.storage.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
 from hactl.volume.offline import disks
 from hactl.volume.storage.erasure import _overlap
 from hactl.volume.storage.local_disks import _backing

@@ -10,7 +10,7 @@ from hactl.cli.disks import local
 from hactl.cli.volume import create
 from hactl.config.local_disks import WWID_PREFIX
 from hactl.errors import CommandFailed, HaError, NoAnswer, RequestRefused
-from hactl.protocol.disks import ClaimDisk, ClaimedDisk, DiskRow, GetDisks
+from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, DiskRow, GetDisks
 from hactl.volume.offline import disks
 from tests.hactl.cli.examples import STATE, run
 

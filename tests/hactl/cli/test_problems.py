@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from hactl.cli import render
-from hactl.cli.show import problems, status
 from hactl.protocol.codec import encode
 from tests.hactl.api.examples import typed_status
 from tests.hactl.cli.examples import run
@@ -67,76 +66,58 @@ def test_many_exceptions_are_counted():
     assert ready_column(state) == ["except for 4 volumes"] * 3
 
 
-def on_local_disks(*texts, members=SERVED, **fields):
-    state = typed_status(**members)
-    hosts = {"naa.a1": "n1", "naa.b2": "n2", "naa.c3": "n3"}
-    return replace(state, volumes=(replace(state.volumes[0], hosts=hosts, problems=texts, **fields),))
+def checked(daemon, state, *options):
+    daemon["status"] = {"ok": True, "result": state if isinstance(state, dict) else encode(state)}
+    done = run("status", *options)
+    return done.exit_code, done.output
 
 
-def test_a_server_without_power_is_one_problem_of_the_node_and_one_of_the_volume():
-    texts = (
-        "no other node could take it now",
-        "its data is only on n1",
-        "n1: naa.b2 of its mirror is stale, unreachable",
+def with_cause(code, text="it is so"):
+    return typed_status(**SERVED | {"n1": node(volume("serving", causes={code: text}))})
+
+
+def test_a_new_kind_fails_the_plain_check_only_if_clients_are_affected(daemon):
+    for code, plain in (("volume-almost-full", 0), ("backup-failed", 0), ("volume-full", 5)):
+        exit_code, output = checked(daemon, with_cause(code), "--check")
+        assert exit_code == plain and "volume v1: it is so; next: " in output and "Nothing is wrong" not in output
+        assert checked(daemon, with_cause(code), "--warnings")[0] == 5
+    assert checked(daemon, typed_status(**SERVED), "--warnings")[0] == 0
+
+
+def test_the_verbose_status_has_the_code_the_runbook_and_the_reports(daemon):
+    output = checked(daemon, typed_status(**SERVED | {"n3": gone()}), "--verbose")[1]
+    assert "node-unreachable, warning; see docs/runbooks/HactlNodeOverdue.md" in output
+    assert output.endswith("Reports:\n  node n3: unreachable\n")
+
+
+def test_the_sentences_of_an_older_hactld_become_generic_problems(daemon):
+    older = encode(typed_status(n1=node(), n2=node(), n3=gone()))
+    del older["problem_details"]
+    for row in older["nodes"]:
+        del row["reachable"]
+    exit_code, output = checked(daemon, older, "--check")
+    assert exit_code == 5 and "volume v1: no node serves it; next: " in output and "n3    unreachable" in output
+    assert checked(daemon, older, "--plugin", "nagios")[0] == 2
+
+
+def test_nagios_gets_its_exit_codes_and_no_performance_data_from_a_name(daemon):
+    assert checked(daemon, typed_status(**SERVED), "--plugin", "nagios") == (
+        0,
+        "HACTL OK - nothing is wrong; 1 of 1 volumes are served\n",
     )
-    state = on_local_disks(*texts, members=SERVED | {"n2": gone()})
-    state = replace(state, problems=("local disk naa.b2: on n1, the login failed",))
-    of_node, of_volume = problems.explained(state, {})
-    assert of_node.startswith("node n2: unreachable; next: switch it on")
-    assert of_volume == "volume v1: no other node could take it now, and its data is only on n1; next: bring n2 back"
-    assert "n2    unreachable  unknown  no\n" in render.status(state)
-    for word in ("EPOCH", "KEY", "term", "watchdog", "naa."):
-        assert word not in render.status(state) and word in render.status(state, verbose=True)
+    exit_code, output = checked(daemon, with_cause("backup-failed", "a|b=1\nc"), "--plugin", "nagios")
+    assert exit_code == 1 and output.startswith("HACTL WARNING - volume v1: a/b=1") and output.count("\n") == 2
+    exit_code, output = checked(daemon, typed_status(n1=node(), n2=node(), n3=gone()), "--plugin", "nagios")
+    assert exit_code == 2 and output.startswith("HACTL CRITICAL - volume v1: no node serves it (and 1 more)\n")
 
 
-def test_the_state_of_a_disk_is_kept_if_no_other_line_explains_it():
-    state = on_local_disks("n1: naa.b2 of its mirror is blank; naa.c3 of its mirror is witness, unreachable")
-    assert [line.partition("; next: ")[0] for line in problems.explained(state, {"naa.b2": "n2:/dev/sdb"})] == [
-        "volume v1: n1: leg n2:/dev/sdb is blank",
-        "volume v1: n1: the mirror witness on n3 does not answer",
-    ]
+def test_checkmk_gets_one_line(daemon):
+    exit_code, output = checked(daemon, with_cause("volume-full", "a\n0 other - fine"), "--plugin", "checkmk")
+    assert exit_code == 0 and output.startswith("2 hactl - volume v1: a") and output.count("\n") == 1
 
 
-def test_a_remedy_ends_its_problem_and_a_command_keeps_its_wwid():
-    remedy = "if it does not return automatically, run `hactl volume recover v1 --leg naa.a1` on n1"
-    members = SERVED | {"n2": node(volume(ready=False, why="v1: leg naa.b2 is old"))}
-    state = on_local_disks("no node serves it", "n2: v1: leg n2 is old", remedy, members=members, state="down")
-    assert problems.explained(state, {}) == [f"volume v1: no node serves it; n2: leg n2 is old; next: {remedy}"]
-
-
-def test_no_recovery_is_advised_while_a_report_is_missing():
-    state = typed_status(n1=node(UNREADY), n2=replace(node(), report=None), n3=node(UNREADY))
-    of_node, of_volume = problems.explained(state, {})
-    assert of_node.startswith("node n2: ")
-    assert of_volume.startswith("volume v1: it may be served") and of_volume.endswith("next: wait a few seconds")
-
-
-def test_the_command_names_local_disks_by_their_hosts_and_luns_by_their_devices(daemon, tmp_path, monkeypatch):
-    for device, wwid in (("sdx", "naa.b2"), ("sdy", "naa.ff")):
-        (tmp_path / device / "device").mkdir(parents=True)
-        (tmp_path / device / "device/wwid").write_text(f"{wwid}\n")
-    monkeypatch.setattr(status, "SYS_BLOCK", tmp_path)
-    state = on_local_disks("naa.b2 and naa.ff are slow")
-    daemon["status"] = {"ok": True, "result": encode(state)}
-    assert f"v1: n2 and {state.me}:/dev/sdy are slow; next: " in run("status").output
-    row = {"wwid": "naa.b2", "node": "n2", "device": "/dev/vdb", "kind": "leg", "address": "", "problems": []}
-    daemon["disks"] = {"ok": True, "result": [row | {"network": None, "volume": "v1"}]}
-    assert "v1: n2:/dev/vdb and " in run("status").output
-    assert "naa.b2 and naa.ff are slow" in run("status", "--json").output
-    errors = ("/dev/sdx: read label: no such device", "/dev/sdy: read label: no such device")
-    state = replace(on_local_disks("naa.b2 is gone", members=SERVED | {"n2": gone()}), problems=errors)
-    daemon["status"] = {"ok": True, "result": encode(state)}
-    assert [error in run("status").output for error in errors] == [False, True], "n2's loss explains the first"
-
-
-def test_the_advice_to_mirror_a_volume_does_not_end_an_unrelated_problem():
-    remedy = "to mirror it, run `hactl volume add-leg v1 NODE:DEVICE --witness NODE`"
-    state = on_local_disks("n1: its file system is frozen", f"{problems.ONE_COPY} n1", remedy, fault="frozen")
-    one_copy, frozen = problems.explained(state, {})
-    assert one_copy.endswith(remedy) and "fsfreeze --unfreeze" in frozen
-
-
-def test_a_node_that_was_fenced_is_not_simply_to_be_switched_on():
-    state = typed_status(**SERVED | {"n3": gone()})
-    state = replace(state, nodes=tuple(replace(row, excluded=row.name == "n3") for row in state.nodes))
-    assert "why it was fenced" in problems.explained(state, {})[0]
+def test_a_plug_in_without_an_answer_reports_an_unknown_state(daemon):
+    daemon["status"] = {"ok": False, "kind": "HaError", "error": "no answer"}
+    nagios, checkmk = (run("status", "--plugin", monitor) for monitor in ("nagios", "checkmk"))
+    assert (nagios.exit_code, nagios.output) == (3, "HACTL UNKNOWN - no answer\n")
+    assert (checkmk.exit_code, checkmk.output) == (0, "3 hactl - no answer\n")

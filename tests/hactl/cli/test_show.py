@@ -142,6 +142,8 @@ def test_an_accepted_risk_is_shown_and_is_no_problem(daemon: dict[str, Any], old
     shown = status(**{**SERVED, "n1": node(volume("serving", risk="abort"))})
     said = "its storage fails requirements (abort); for the risk, see docs/manual/checks.md"
     shown["volumes"][0]["problems"] += [said] * older
+    if older:
+        del shown["problem_details"], shown["volumes"][0]["awaits_reports"]
     daemon["status"] = {"ok": True, "result": shown}
     done = run("status", "--check")
     assert done.exit_code == 0

@@ -221,7 +221,7 @@ def test_nodes_that_cannot_read_the_new_label_are_no_backups(
 
 
 DOWN = {"state": "down", "server": None, "ready": [], "problems": []}
-UNREPORTED = {**DOWN, "problems": ["it may be served, because n1 lacks current reports of other nodes"]}
+UNREPORTED = {**DOWN, "awaits_reports": True, "problems": ["it may be served, because n1 lacks current reports"]}
 
 
 @pytest.mark.parametrize(("first", "reads_disks"), [(UNREPORTED, False), (DOWN, True)])

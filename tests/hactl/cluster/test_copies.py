@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from fs.mount.mirror.model import CopyProgress
-from hactl.api.status import _volume
-from hactl.api.storage_status.disks import disk_rows
+from hactl.api.status import volume_status
+from hactl.api.status.disks import disk_rows
 from hactl.cluster import placement
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.messages import ComparisonReport, LegTrouble, MirrorReport, Report
@@ -35,7 +35,7 @@ def cluster(a="complete", b="complete", *, silent="", served=True, copy=None, **
 
 
 def status(seen):
-    return _volume("v1", seen, placement.begin(seen.term, seen))
+    return volume_status("v1", seen, placement.begin(seen.term, seen))[0]
 
 
 @pytest.mark.parametrize(

@@ -322,13 +322,13 @@ def test_the_problems_name_what_is_under_way_and_who_is_behind(sim: ShippedSimul
     host = sim.hosts[1]
     assert host.watch is not None
     view = host.watch.view(host.clock())
-    assert changes.problems(view, host.cluster, sim.facts)[0].startswith(
+    assert changes.problems(view, host.cluster, sim.facts)[0].text.startswith(
         "the configuration is being changed: add n4 (number 4)"
     )
     old = replace(view.nodes["n2"], config_version=1)
     late = replace(view, config=replace(view.config, version=3, accepted=None), nodes={"n2": old})
     (line,) = changes.problems(late, host.cluster, sim.facts)
-    assert "n2 has version 1" in line
+    assert "n2 has version 1" in line.text
 
 
 def test_the_timing_changes_in_two_steps_and_back_while_the_volume_is_served(sim):

@@ -12,7 +12,7 @@ from fs.health import _space
 from hactl.cli.disks import local, paths
 from hactl.config.local_disks import LocalDisk
 from hactl.errors import CommandFailed, RequestRefused
-from hactl.protocol.disks import ClaimDisk, ClaimedDisk, GetDisks
+from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, GetDisks
 from hactl.storage_checks.local_disks import _devices, watch
 from hactl.storage_checks.local_disks.watch import CLOSE_PORT, OPEN_PORT, TEST_PATHS, LocalDiskWatch
 from hactl.volume.storage.local_disks.plan import target_of

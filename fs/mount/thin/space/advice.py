@@ -23,19 +23,23 @@ class Advice:
     refusing: bool
     available_bytes: int | None
 
+    @property
+    def is_exhausted(self) -> bool:
+        layout, left = self.space.layout, self.available_bytes
+        return self.refusing or (left is not None and left < reserve_blocks(layout) * layout.block_bytes // 2)
+
     def problem(self) -> str:
         """Describes what affects clients or their data now."""
-        layout, available = self.space.layout, self.available_bytes
         if self.notes.damaged:
             return f"the metadata of its snapshot pool is damaged; make a backup now, and {REPAIR}"
         if self.refusing:
             lacking = "metadata" if self.space.state.metadata_percent >= rules.METADATA_RESUME else "space"
             return f"it is read-only, because its protected snapshots leave no {lacking}; {self._ways_out()}"
-        if available is not None and available < reserve_blocks(layout) * layout.block_bytes // 2:
+        if self.is_exhausted:
             return f"it is full, because its protected snapshots use the remaining space; {self._ways_out()}"
         return ""
 
-    def warning(self, unix_s: float) -> str:
+    def warning(self) -> str:
         layout, state = self.space.layout, self.space.state
         then = "writes will fail" if self.space.protects else "snapshots will be removed"
         if self.problem():
@@ -46,8 +50,6 @@ class Advice:
             used = f"its snapshots use {state.metadata_percent} % of the pool's metadata"
             return f"{used}, so {then} soon; keep fewer with `hactl volume snapshot schedule`, or remove some"
         protect = f"`hactl volume snapshot protect {self.volume} --days DAYS` keeps them"
-        if 0 <= unix_s - self.catalog.evicted_unix_s < 86400:
-            return f"snapshots were removed for lack of space in the last 24 hours; {protect}"
         holds_much = self.space.held > reserve_blocks(layout) // 4
         if not self.space.protects and holds_much and state.free_blocks < layout.volume_blocks // 8:
             return f"{then} after another {state.free_blocks * layout.block_bytes >> 20} MiB of writes; {protect}"

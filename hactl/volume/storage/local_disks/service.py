@@ -24,7 +24,7 @@ from hactl.config.directives import Directives
 from hactl.config.local_disks import PORT, LocalDisk, local_disks, withdrawn
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.disks import ClaimedDisk
+from hactl.protocol.storage.disks import ClaimedDisk
 from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.local_disks import _initiator, _target, plan
 from hactl.volume.storage.local_disks._backing import Backing, DiskNotFound, geometry, label_wwid

@@ -10,7 +10,7 @@ from hactl.cluster.messages import DiskClaim
 from hactl.config.local_disks import is_well_formed
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.codec import convert
-from hactl.protocol.disks import ClaimDisk
+from hactl.protocol.storage.disks import ClaimDisk
 from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.local_disks import _backing
 from hactl.volume.storage.local_disks._backing import Backing

@@ -1,1 +1,0 @@
-"""The parts of the status that describe the storage of volumes."""

@@ -1,0 +1,1 @@
+"""The requests and replies about local disks, and about changes of LUNs."""

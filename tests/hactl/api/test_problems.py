@@ -1,0 +1,164 @@
+"""Each problem has a code, a subject, a time, a next step and a runbook."""
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fs.model import Usage
+from hactl.api.status.problems.summary import Onsets
+from hactl.cluster.messages import PoolReport
+from hactl.config.directives import Directive, drain_of
+from hactl.config.orders import orders_in_force
+from hactl.protocol.problems.catalogue import CATALOGUE
+from hactl.volume.health.space import shortage
+from tests.hactl.api.examples import typed_status
+from tests.hactl.cluster.examples import SERVED, gone, node, volume
+from tests.hactl.cluster.test_copies import DIRECTIVES, A, B, W
+
+TOP = Path(__file__).parents[3]
+DAY_S, NOW_S = 86400, 100
+NOT_PROBLEMS = {
+    "HactlProbeFailing": "Only a probe on a client can see it, and no node does.",
+    "HactlTakeover": "It is an event in the history, and has already ended.",
+}
+NUMBERS = {"n1": 1, "n2": 2, "n3": 3}
+
+
+@pytest.mark.parametrize("kind", CATALOGUE.values(), ids=CATALOGUE)
+def test_every_kind_has_a_next_step_and_a_runbook(kind):
+    step = kind.step.format(volume="v1", node="n1")
+    assert len(re.sub(r"(if this lasts,|run|see|and|on n1|`hactl doctor`)", "", step).split()) >= 2
+    page, _, anchor = kind.runbook.partition("#")
+    headings = re.findall(r"^#+ (.*)", (TOP / "docs" / page).read_text(), re.MULTILINE)
+    assert not anchor or anchor in [heading.lower().replace(" ", "-") for heading in headings]
+    assert not (kind.advisory and kind.severity == "critical")
+
+
+def test_every_alert_has_a_problem_or_a_reason():
+    alerts = set(re.findall(r"alert: (\w+)", (TOP / "deploy/prometheus/hactl.rules.yml").read_text()))
+    assert alerts - {kind.page for kind in CATALOGUE.values()} == NOT_PROBLEMS.keys()
+
+
+def test_every_kind_is_used():
+    source = "".join(path.read_text() for path in (TOP / "hactl").rglob("*.py"))
+    assert [name for name in re.findall(r"^(\w+) = ProblemKind\(", source, re.M) if f"kinds.{name}" not in source] == []
+
+
+def found(state):
+    return [(each.code, each.sentence, each.step) for each in state.problem_details]
+
+
+def mirrored(states, others=(), directives=(), **fields):
+    """n1 serves a mirror on the local disks of n1 and n2, with its witness on n3."""
+    mirror = dict(zip((A, B, W), states, strict=True))
+    members = {wwid: state.partition(",")[0] for wwid, state in mirror.items()}
+    degraded = "; ".join(f"{wwid} is {state}" for wwid, state in mirror.items() if state not in ("complete", "witness"))
+    served = volume("serving", device="d", mirror=mirror, members=members, degraded=degraded, **{"causes": {}} | fields)
+    nodes = {"n1": node(served), "n2": node(volume(device="d")), "n3": node()}
+    nodes["n3"] = replace(nodes["n3"], report=replace(nodes["n3"].report, volumes={}))
+    return typed_status(orders=orders_in_force(DIRECTIVES | dict(directives), NUMBERS, 0), **nodes | dict(others))
+
+
+def test_a_server_without_power_is_one_problem_of_the_node_and_one_of_the_volume():
+    state = mirrored(("complete", "stale, unreachable", "witness"), {"n2": gone()})
+    assert found(state) == [
+        ("node-unreachable", "node n2: unreachable", CATALOGUE["node-unreachable"].step),
+        ("single-copy", "volume v1: no other node could take it now, and its data is only on n1", "bring n2 back"),
+    ]
+    assert not any(each.planned for each in state.problem_details)
+
+
+def test_the_absence_of_a_drained_node_is_planned_but_the_failure_of_another_is_not():
+    drained = {drain_of(2): Directive(on=True)}
+    state = mirrored(("complete", "stale, unreachable", "witness"), {"n2": gone()}, drained)
+    assert [each.planned for each in state.problem_details] == [True, True]
+    state = mirrored(("complete", "complete", "witness, unreachable"), {"n3": gone()}, drained)
+    assert [(each.code, each.planned) for each in state.problem_details] == [
+        ("node-unreachable", False),
+        ("mirror-degraded", False),
+    ]
+    assert found(state)[1][1:] == ("volume v1: the mirror witness on n3 does not answer", "bring n3 back")
+
+
+def test_what_an_older_primary_says_about_its_disks_is_one_generic_problem():
+    state = mirrored(("complete", "complete", "witness, unreachable"), causes=None)
+    assert [each[:2] for each in found(state)] == [("reported", "volume v1: n1: n3 is witness, unreachable")]
+
+
+def test_the_code_of_a_newer_primary_becomes_a_generic_problem():
+    state = mirrored(("complete", "complete", "witness"), causes={"unheard-of": "it is so"})
+    assert [each[:2] for each in found(state)] == [("reported", "volume v1: n1: it is so")]
+
+
+def test_an_outage_absorbs_its_only_cause_and_gets_its_remedy():
+    unready = node(volume(ready=False, why="v1: its label is unreadable", device="d"))
+    assert found(typed_status(n1=unready, n2=unready, n3=gone()))[1] == (
+        "volume-down",
+        "volume v1: no node serves it; n1, n2: its label is unreadable",
+        "if it does not return automatically, run `hactl volume recover v1` on n1",
+    )
+
+
+def test_no_recovery_is_advised_while_a_report_is_missing():
+    unready = node(volume(ready=False, why="no disk", device="d"))
+    of_node, of_volume = found(typed_status(n1=unready, n2=replace(node(), report=None), n3=unready))
+    assert of_node[0] == "node-joining" and of_volume[0] == "volume-unknown" and "recover" not in of_volume[2]
+
+
+def test_a_fault_has_its_own_step():
+    state = typed_status(**SERVED | {"n1": node(volume("serving", fault="frozen", why="it is frozen"))})
+    [(code, _, step)] = found(state)
+    assert code == "volume-unusable" and step.endswith("`fsfreeze --unfreeze /srv/v1` on n1")
+
+
+def test_a_node_that_was_fenced_is_not_simply_to_be_switched_on():
+    orders = replace(orders_in_force({}, NUMBERS, 0), fenced=frozenset({"n3"}))
+    [(code, _, step)] = found(typed_status(orders=orders, **SERVED | {"n3": gone()}))
+    assert code == "node-fenced" and "why it was fenced" in step
+
+
+POOL = PoolReport(count=1, used_bytes=0, free_bytes=0, evicted_unix_s=None)
+
+
+@pytest.mark.parametrize(
+    ("fields", "codes"),
+    [
+        ({"backups": {"restic": NOW_S - 30 * DAY_S, "offsite": NOW_S - DAY_S}}, ["backup-old"]),
+        ({"backups": {"restic": 0}}, ["backup-old"]),
+        ({"backups": {"restic": 0}, "causes": {}}, []),
+        ({"pool": replace(POOL, evicted_unix_s=NOW_S - 10)}, ["snapshots-evicted"]),
+        ({"pool": replace(POOL, evicted_unix_s=NOW_S - DAY_S, warning="soon")}, ["snapshot-space-low"]),
+        ({"snapshot_unix_s": NOW_S - 3 * DAY_S}, ["snapshot-old"]),
+        ({"snapshot_unix_s": NOW_S - 3 * DAY_S, "snapshot_schedule": "hourly=2,weekly=1"}, ["snapshot-old"]),
+        ({"snapshot_unix_s": NOW_S - 3 * DAY_S, "snapshot_schedule": "weekly=1"}, []),
+        ({"snapshot_unix_s": NOW_S - 3 * DAY_S, "snapshot_schedule": ""}, []),
+    ],
+)
+def test_old_backups_and_snapshots_are_warnings_that_leave_the_released_sentences_alone(fields, codes):
+    state = typed_status(**SERVED | {"n1": node(volume("serving", **fields))})
+    assert [each.code for each in state.problem_details if not each.fails_check] == codes
+    assert state.volumes[0].problems == ()
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "files_free", "codes"),
+    [
+        (1 << 30, 1000, []),
+        (400 << 20, 1000, ["volume-almost-full"]),
+        (1 << 30, 999, ["volume-almost-full"]),
+        (1 << 20, 1000, ["volume-full"]),
+        (1 << 30, 0, ["volume-full"]),
+    ],
+)
+def test_a_volume_is_full_of_data_or_of_inodes(free_bytes, files_free, codes):
+    usage = Usage(size_bytes=10 << 30, free_bytes=free_bytes, files_free=files_free, errors=0, mirror=(0, 0))
+    assert [kind.code for kind in shortage(usage)] == codes
+
+
+def test_a_problem_keeps_its_time_while_its_text_changes_but_not_after_it_has_ended():
+    onsets, (problem,) = Onsets(), typed_status(**SERVED | {"n3": gone()}).problem_details
+    lists = ([problem], [replace(problem, text="otherwise")], [], [problem])
+    times = [[each.since_unix_s for each in onsets.dated(now, 10 + at)] for at, now in enumerate(lists)]
+    assert times == [[10], [10], [], [13]]
