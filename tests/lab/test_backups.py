@@ -142,6 +142,8 @@ def test_a_full_volume_gets_its_backup(lab):
     node = primary(lab)
     node.sh("! dd if=/dev/zero of=/srv/v1/export/filler bs=64k conv=fsync; df /srv/v1", timeout_s=200)
     size = node.sh("stat -c %s /srv/v1/export/filler")
+    wait_until(lambda: "volume-full" in lab.hosts["n3"].sh("hactl status --json"), "the status to say so", 30, 1)
+    assert "it is full" in lab.hosts["n3"].sh("! hactl status --check")
     hactl(node, "volume backup run v1 restic")
     assert size in hactl(node, "volume backup restic v1 ls -l latest /srv/v1.snapshot/export/filler")
     node.sh("rm /srv/v1/export/filler")

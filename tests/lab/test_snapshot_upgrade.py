@@ -3,7 +3,7 @@
 import pytest
 
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import serve, wait_until
+from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.image.package import ensure_previous
 from tests.lab.labs import fresh_lab, server
 from tests.lab.test_local_disks import volume
@@ -17,6 +17,22 @@ def move(lab):
     wait_until(lambda: volume(lab)["ready"] and not volume(lab)["problems"], "a ready backup node", 180, 1)
     lab.hosts["n3"].sh("hactl volume move v1", timeout_s=120)
     assert server(lab).name != before
+
+
+def assert_status_is_right(lab, asked, older):
+    """Both releases must notice the loss of the third host and its return, whichever of them is the primary."""
+
+    def codes():
+        return {each["code"] for each in status([asked])["problem_details"]}
+
+    wait_until(lambda: not codes(), "no problem", 120, 1)
+    older.sh("hactl status --check")
+    lab.hosts["n3"].power.off()
+    wanted = {"node-unreachable", "reported" if server(lab) is older else "mirror-degraded"}
+    wait_until(lambda: codes() == wanted, f"the problems {wanted}", 60, 1)
+    print(asked.sh("! hactl status --check"), older.sh("! hactl status --check"))
+    lab.hosts["n3"].power.on()
+    wait_until(lambda: not codes(), "the return of n3", 180, 1)
 
 
 def test_both_releases_serve_the_pool_until_a_snapshot_is_held():
@@ -33,8 +49,10 @@ def test_both_releases_serve_the_pool_until_a_snapshot_is_held():
         contents.add()
         hold = f"hactl volume snapshot hold v1 {names(lab)[0]}"
         assert "older release" in newer.sh(f"! {hold} 2>&1", timeout_s=60)
+        assert_status_is_right(lab, asked=newer, older=older)
         move(lab)
         contents.add()
+        assert_status_is_right(lab, asked=newer, older=older)
         for node in (lab.hosts["n3"], older):
             inject("this-release", node)
         wait_until(lambda: "metadata_percent" in (volume(lab)["snapshots"] or ()), "the new hactld", 180, 1)

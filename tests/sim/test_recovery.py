@@ -7,7 +7,7 @@ import pytest
 from fencing.mirror import members
 from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
-from hactl.api.status import disks
+from hactl.api.status.problems import mirror
 from hactl.config.storage_orders import pending_orders
 from hactl.volume.storage.mirror.keeper import PULSE_S
 
@@ -84,7 +84,7 @@ def test_the_status_leads_out_of_a_leg_that_was_changed_while_it_was_away(leg):
 
 
 def test_a_missing_remedy_is_caught(monkeypatch):
-    monkeypatch.setattr(disks, "_missing_disks", lambda *_: ())
+    monkeypatch.setattr(mirror, "_missing_disks", lambda *_: ())
     with pytest.raises(AssertionError, match="no way out"):
         for seed in range(20):
             run_seed(seed)
