@@ -50,6 +50,8 @@ LAYER_BYTES = 9 * MIB
 """The snapshot layer takes this much of a small volume."""
 SMALL_BYTES = 64 << 30
 """Up to here mkfs.ext4 writes all metadata itself, and leaves nothing to the first mount, which may be a takeover."""
+_ROOT_PERCENT_MAX, _ROOT_BYTES_MAX = 0.5, 64 << 20
+"""ext4 keeps this much for root, so that hactl can still create its own few files on a volume that users have filled."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -411,7 +413,10 @@ def _make_file_system(
 
 def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None], shown: str = "") -> None:
     kind = FILE_SYSTEMS[new.fstype]
-    options = kind.small if size_bytes(data) <= SMALL_BYTES else kind.options
+    size = size_bytes(data)
+    options = kind.small if size <= SMALL_BYTES else kind.options
+    if new.fstype == "ext4":
+        options += ("-m", f"{min(_ROOT_PERCENT_MAX, 100 * _ROOT_BYTES_MAX / size):.8f}")
     if new.fstype == "ext4" and any(option.endswith("quota") for option in new.mount_options):
         options += ("-O", "quota,project")
     if new.fstype == "xfs" and new.thin:  # XFS would pad each write of its log to a block of the pool.

@@ -99,6 +99,8 @@ class SuperBlock:
     """The quota features of ext4, or the quotas that XFS counts, as its mount options."""
     uuid: bytes = b""
     size_bytes: int = 0
+    root_bytes: int = 0
+    """ext4 keeps this much free space from users other than root."""
     thin: bool = False
     """It lies in the snapshot layer, to which `size_bytes` then applies."""
     self_contained: bool = True
@@ -138,7 +140,10 @@ def parse(head: bytes) -> SuperBlock | None:
         return None
     high, low = struct.unpack_from("<II", head, 1024 + 328)  # the end of s_jnl_blocks
     blocks, log_block, journal_inode, blocks_high = struct.unpack_from("<4xI16xI196xI108xI", head, 1024)
-    blocks |= blocks_high << 32 if incompat & _EXT_64BIT else 0
+    root_blocks, root_blocks_high = struct.unpack_from("<8xI328xI", head, 1024)
+    if incompat & _EXT_64BIT:
+        blocks, root_blocks = blocks | blocks_high << 32, root_blocks | root_blocks_high << 32
+    block_bits = 10 + min(log_block, 16)
     return SuperBlock(
         fstype="ext4",
         dirty=bool(incompat & _EXT_NEEDS_RECOVERY),
@@ -148,7 +153,8 @@ def parse(head: bytes) -> SuperBlock | None:
         orphans=bool(struct.unpack_from("<I", head, 1024 + 232)[0] or ro_compat & _EXT_ORPHAN_PRESENT),
         quotas=frozenset(name for name, bit in _EXT_QUOTAS.items() if ro_compat & bit),
         uuid=head[1024 + 104 : 1024 + 120],
-        size_bytes=blocks << (10 + min(log_block, 16)),
+        size_bytes=blocks << block_bits,
+        root_bytes=root_blocks << block_bits,
         self_contained=bool(journal_inode),
         stored_options=_stored_options(head),
     )

@@ -11,6 +11,7 @@ from fs.errors import FsError, NotPossible
 from fs.model import Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem
 from fs.mount._mount import MountPoint
+from fs.mount.thin.space._allowance import limit
 
 
 def test_unknown_file_system_is_refused_before_anything_is_touched(spec: VolumeSpec, tmp_path: Path) -> None:
@@ -110,3 +111,16 @@ def test_unsafe_options_of_the_superblock_are_overridden_or_else_reported(
         point.unmount(force=False)
     assert {"barrier", mode} <= set(options) and not point.risk
     assert ["UNSAFE with data=writeback" in note for note in notes] == [mode == "data=writeback"] * 2
+
+
+@pytest.mark.parametrize("percent", [0, 5])
+def test_the_space_guard_learns_what_ext4_reserves_for_root(spec, loop_device, tmp_path, monkeypatch, percent):
+    subprocess.run(["tune2fs", "-m", str(percent), loop_device], check=True, capture_output=True)
+    monkeypatch.setattr("fs.mount._mount.SRV", tmp_path / "srv")
+    point = MountPoint(replace(spec, device=loop_device), tmp_path)
+    point.mount()
+    try:
+        found = limit(point.path, loop_device, "ext4", lambda unused: unused)
+    finally:
+        point.unmount(force=False)
+    assert (found.available, found.for_root) == (0, pytest.approx((16 << 20) * percent / 100, abs=4096))

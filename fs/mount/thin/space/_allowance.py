@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from fs.kernel._device import device_number, ioctl, kernel_name
 from fs.kernel._libc import try_read_text
+from fs.mount._mount import read_superblock
 
 _XFS_SET_RESBLKS, _XFS_GET_RESBLKS, _XFS_RESBLKS = 0xC0105872, 0x80105873, struct.Struct("=QQ")
 
@@ -28,6 +29,8 @@ class Allowance(NamedTuple):
     withheld: int = 0
     available: int = 0
     """What `df` shows."""
+    for_root: int = 0
+    """What the file system keeps from other users. It depends on the volume's age, and tune2fs can change it."""
 
 
 def limit(path: Path, device: str, fstype: str, withheld: Callable[[int], int]) -> Allowance | None:
@@ -47,7 +50,9 @@ def limit(path: Path, device: str, fstype: str, withheld: Callable[[int], int]) 
     elif wanted != present:
         setting.write_text(str(wanted))
     blocks = found.f_blocks, unused, wanted - own, os.statvfs(path).f_bavail
-    return Allowance(*(count * found.f_frsize for count in blocks))
+    superblock = read_superblock(device) if fstype == "ext4" else None  # The mount keeps it in the cache.
+    for_root = superblock.root_bytes if superblock else 0
+    return Allowance(*(count * found.f_frsize for count in blocks))._replace(for_root=for_root)
 
 
 def unwritten_bytes(device: str) -> int:

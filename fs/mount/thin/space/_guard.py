@@ -37,7 +37,6 @@ _FULL_S, _FULL_UNEXPLAINED_S = 1.0, 30.0
 """A pool is given up after it has been full for this long. Without protected snapshots, that means leaked blocks."""
 _GIVE_UP_S = 3.0
 """A failed pool keeps its waiting writes for this long, so that the volume's gate closes before clients get errors."""
-_EXT4_ROOT_SHARE = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +116,7 @@ class SpaceGuard:
             listed=tuple(catalog.devices.values()),
             unprotected=tuple(device for name, device in catalog.devices.items() if pool.protections.get(name) == ()),
             sharing=self._sharing,
-            root_blocks=catalog.layout.volume_blocks // _EXT4_ROOT_SHARE if catalog.fstype == "ext4" else 0,
+            root_blocks=self.allowance.for_root // catalog.layout.block_bytes,
         )
         return self.space
 

@@ -1,0 +1,27 @@
+"""What a new file system is like. It is made in a sparse file."""
+
+import os
+
+import pytest
+
+from fencing import _format
+from fencing.label import VolumeSettings
+from fs.mount._mount import read_superblock
+
+MIB = 1 << 20
+
+
+def made(tmp_path, monkeypatch, size):
+    disk = tmp_path / "disk"
+    disk.touch()
+    os.truncate(disk, size)
+    monkeypatch.setattr(_format, "size_bytes", os.path.getsize)
+    monkeypatch.setattr(_format, "SMALL_BYTES", 0)
+    new = VolumeSettings(volume="v1", cluster_name="demo", fstype="ext4", lease_s=10, grace_s=10)
+    _format._mkfs(new, str(disk), print)
+    return read_superblock(str(disk))
+
+
+@pytest.mark.parametrize(("size", "reserved"), [(200 * MIB, MIB), (16_000 * MIB, 64 * MIB)])
+def test_ext4_reserves_little_for_root(tmp_path, monkeypatch, size, reserved):
+    assert made(tmp_path, monkeypatch, size).root_bytes == pytest.approx(reserved, abs=4096)
