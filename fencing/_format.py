@@ -51,7 +51,7 @@ LAYER_BYTES = 9 * MIB
 SMALL_BYTES = 64 << 30
 """Up to here mkfs.ext4 writes all metadata itself, and leaves nothing to the first mount, which may be a takeover."""
 _ROOT_PERCENT_MAX, _ROOT_BYTES_MAX = 0.5, 64 << 20
-"""ext4 keeps this much for root, so that hactl can still create its own few files on a volume that users have filled."""
+"""ext4 keeps this much for root, so that hactl can still create its own files on a volume that users have filled."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -417,12 +417,21 @@ def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None], shown: str
     options = kind.small if size <= SMALL_BYTES else kind.options
     if new.fstype == "ext4":
         options += ("-m", f"{min(_ROOT_PERCENT_MAX, 100 * _ROOT_BYTES_MAX / size):.8f}")
-    if new.fstype == "ext4" and any(option.endswith("quota") for option in new.mount_options):
-        options += ("-O", "quota,project")
+        if any(option.endswith("quota") for option in new.mount_options) or _kernel_has_quotas():
+            options += ("-O", "quota,project", "-I", "256")  # ext4 can get them later only while it is unmounted.
     if new.fstype == "xfs" and new.thin:  # XFS would pad each write of its log to a block of the pool.
         options += ("-d", "noalign")
     run_tool([f"mkfs.{new.fstype}", *options, "-L", new.volume[: kind.label_chars_max], data])
     say(f"created the {new.fstype} file system on {shown or data}")
+
+
+def _kernel_has_quotas() -> bool:
+    """Without this module, the kernel refuses to mount an ext4 that has the quota feature."""
+    try:
+        run_tool(["modprobe", "quota_v2"])
+    except OSError:
+        return False
+    return True
 
 
 def _start(handle: Handle, label: Label) -> None:

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
+from fs.errors import FsError
 from fs.kernel._io_stats import enable_io_stats, io_done, own_io
-from fs.kernel._tools import run
+from fs.kernel._tools import load_modules, run
 from fs.model import Mounted, VolumeSpec
 from fs.mount import superblock
 from fs.mount._assemble import Assembly, md_superblock
 from fs.mount._check import Checker
-from fs.mount._mount import MountPoint
+from fs.mount._mount import MountPoint, read_superblock
 from fs.mount._quotas import ExportQuotas
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.mount._udev import udev_pauses
+from fs.mount.durability import mount_options
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._device import MirrorDevice
 from fs.mount.mirror._new_legs import both_legs
@@ -37,6 +40,13 @@ BACKUP_JOBS = ("restic", "offsite")
 """`deploy/bin/backup` touches a file for each of them after a success."""
 
 
+@cache
+def _load_quota_module() -> None:
+    """Saves the first mount that time. A volume without the quota feature does not need the module."""
+    with suppress(FsError):
+        load_modules("", ["quota_v2"])
+
+
 class FileSystem(MountPoint):
     """A mount point together with the stack of devices below it, and their snapshots."""
 
@@ -56,6 +66,8 @@ class FileSystem(MountPoint):
         self.layer.prepare()
         self._assembly.prepare()
         self._journal.stand_by()
+        if self.spec.fstype == "ext4":
+            _load_quota_module()
         with suppress(FileExistsError):  # The root disk may be full by the time of a failover.
             self.path.mkdir(parents=True)
 
@@ -77,6 +89,11 @@ class FileSystem(MountPoint):
         mounted = self.mount(expect_clean=expect_clean)
         self.layer.limit_writes()
         return "; ".join(filter(None, (*notes, mounted)))
+
+    def counts_projects(self) -> bool:
+        """Returns whether limits of projects can be switched on while it is mounted."""
+        found = read_superblock(self.spec.device) if self.spec.fstype == "ext4" else None
+        return found is not None and mount_options.features("ext4", ("prjquota",)) <= found.quotas
 
     def damaged(self) -> bool:
         return self.layer.has_failed() or super().damaged()

@@ -22,8 +22,8 @@ from fs.rules.table import PROJECTS, project_for
 
 STEP_S = 0.3
 """Long work returns after this time, so that a planned move need not wait for all of it."""
-_SET_QUOTA, _NEXT_QUOTA = 0x80000802, 0x80000902
-"""QCMD(Q_SETQUOTA or Q_GETNEXTQUOTA, PRJQUOTA) of quotactl(2)."""
+_QUOTA_ON, _SET_QUOTA, _NEXT_QUOTA = 0x80000202, 0x80000802, 0x80000902
+"""QCMD(Q_QUOTAON, Q_SETQUOTA or Q_GETNEXTQUOTA, PRJQUOTA) of quotactl(2)."""
 _QUOTA = struct.Struct("=Q16xQ32xII")
 """The hard limits of KiB and of inodes, the valid fields, and the project."""
 _ALL_LIMITS = 5
@@ -54,6 +54,9 @@ class ExportQuotas:
         return done
 
     def _apply(self, wanted: Mapping[str, int]) -> Iterator[None]:
+        if wanted:  # The volume may have been mounted before its label got the option `prjquota`.
+            with Tolerated(errno.EEXIST):
+                _libc.quotactl(_QUOTA_ON, self._device, 0, bytes(1))
         limits = dict(self._limits())
         for project in limits.keys() - map(project_for, wanted):
             self._set_limit(project, 0)

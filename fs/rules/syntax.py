@@ -17,7 +17,7 @@ from posixpath import dirname
 from typing import NamedTuple
 
 from fs.kernel.words import quote, unquote
-from fs.rules.access import IGNORED, Access, ClientKind, Network, as_chosen, chosen, options_of
+from fs.rules.access import IGNORED, ROOT_SQUASH, Access, ClientKind, Network, as_chosen, chosen, options_of
 from fs.rules.table import INSIDE, NOWHERE, ROOT_FSID, Export, ExportTable, ancestry, moved, within
 
 _TOKEN = re.compile(r'[ \t]+|\\\n|#[^\n]*|(?P<end>\n)|(?P<word>(?:"[^"\n]*"|\\(?!\n)|[^ \t\n"\\])+)|(?P<quote>")')
@@ -287,6 +287,8 @@ def doubts(table: ExportTable) -> Iterator[str]:
         for rule in export.access:
             if re.fullmatch(r"[0-9]+(\.[0-9]+){3}-[0-9.]+", rule.client):
                 yield f"{export.path}: {rule.client} is read as a host name; write a network instead of a range"
+        if export.quota and any(ROOT_SQUASH not in rule.options for rule in export.access):
+            yield f"{export.path}: on ext4, root on a client with no_root_squash can exceed the quota, unlike on XFS"
         for path in filter(None, (export.path, export.separate_shelf)):
             if not within(path, table.root):
                 yield f"NFSv4 clients cannot reach {path}, because their root is {table.root} (fsid=0)"

@@ -29,7 +29,7 @@ from hactl import __version__
 from hactl.config.installation import WheelInstallation
 from hactl.config.settings import Paths, read_cluster
 from hactl.doctor import packages
-from hactl.doctor.rules import MOVE_MODULES, PARSER_ID, DiskFacts, HostFacts
+from hactl.doctor.rules import OPTIONAL_MODULES, PARSER_ID, DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetNodes
@@ -55,7 +55,7 @@ def collect() -> HostFacts:
     return HostFacts(
         version=__version__,
         kernel=os.uname().release,
-        missing_modules=tuple(name for name in (_link_kind(), "nfsd", *MOVE_MODULES) if not _has_module(name)),
+        missing_modules=tuple(name for name in (_link_kind(), "nfsd", *OPTIONAL_MODULES) if not _has_module(name)),
         missing_programs=tuple(_missing_software()),
         networks=_networks(),
         clock=_text("/sys/devices/system/clocksource/clocksource0/current_clocksource"),

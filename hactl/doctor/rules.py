@@ -23,7 +23,10 @@ PARSER_ID = 65533
 """`USER` of fs/nfs/v3/wire/_sandbox.py."""
 STALL_S_MAX = 30
 SLOW_CLOCKS = ("acpi_pm", "hpet", "jiffies", "pit", "refined-jiffies")
-MOVE_MODULES = ("sch_ingress", "cls_bpf", "tcp_diag")
+OPTIONAL_MODULES = {
+    **dict.fromkeys(("sch_ingress", "cls_bpf", "tcp_diag"), "clients can get false errors in planned moves"),
+    "quota_v2": "it cannot mount an ext4 volume that was created on a node with that module",
+}
 """A node serves volumes without these, but cannot finish running requests before a planned move."""
 _INSTALL_MODULE = "install the kernel's full set of modules, or unblock the module in /etc/modprobe.d"
 _RESET_NSM = "set fs.nfs.nsm_use_hostnames to 0, also in /etc/sysctl.d and /etc/modprobe.d"
@@ -195,8 +198,8 @@ def _host(name: str, host: HostFacts) -> Iterator[HostFinding]:
     error, warning = partial(_finding, Weight.ERROR), partial(_finding, Weight.WARNING)
     for module in host.missing_modules:
         says = f"its kernel {host.kernel} has no module {module}"
-        if module in MOVE_MODULES:
-            yield warning("module", [name], f"{says}, so clients can get false errors in planned moves")
+        if module in OPTIONAL_MODULES:
+            yield warning("module", [name], f"{says}, so {OPTIONAL_MODULES[module]}")
         else:
             yield error("module", [name], says)
     for program, to_do in map(packages.remedy, host.missing_programs):

@@ -25,7 +25,7 @@ from hactl.protocol.codec import convert
 from hactl.protocol.volumes import SnapshotRow
 from hactl.volume.changes.interface import OLDER_RELEASE
 from hactl.volume.local import LocalVolume
-from hactl.volume.settings import changed_label, with_settings
+from hactl.volume.settings import changed_label, lacks_project_quotas, with_settings
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
@@ -106,6 +106,10 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings,
 async def _change_exports(volume: LocalVolume, request: changes.ChangeSettings) -> None:
     """The label is written BEFORE the running server changes, so a failover cannot undo what a client has seen."""
     executor, disk = volume.runtime.executor, volume.storage.disk
+    if lacks_project_quotas(volume.label, request) and await executor.on_service(
+        lambda service: service.file_system.counts_projects()
+    ):
+        request = replace(request, mount_options=(*volume.label.mount_options, "prjquota"))
     new = with_settings(volume.label, request)
     await executor.on_service(lambda service: service.allow(rules_of(new.clients, new.exports), ()))
     await executor.on_service(lambda service: service.nfs.exports.check(table_of(new.clients, new.exports)))

@@ -98,7 +98,9 @@ def with_settings(old: S, change: ChangeSettings) -> S:
         what = "another command has changed the exports meanwhile"
         raise RequestRefused(f"{what}. Nothing was changed", RefusalCode.EXPORTS_CHANGED)
     rules = (table := _checked_exports(old, new)).access
-    require_project_quotas(new.volume, table, new.mount_options)
+    if table.quotas and not mount_options.enforces_projects(new.mount_options):
+        command = f"hactl volume set {new.volume} --mount-options {','.join((*new.mount_options, 'prjquota'))}"
+        raise RequestRefused(f"the quota of an export needs `{command}`. Nothing was changed")
     if change.snapshot_schedule and checked_schedule(change.snapshot_schedule) and not new.thin:
         raise RequestRefused(f"a schedule needs `hactl volume snapshot enable {new.volume}` first. Nothing was changed")
     if problem := mount_options.problem(new.fstype, change.mount_options or ()):
@@ -118,10 +120,11 @@ def checked_schedule(text: str) -> str:
         raise InvalidSetting(f"{error}. Nothing was changed") from error
 
 
-def require_project_quotas(volume: str, table: ExportTable, options: tuple[str, ...]) -> None:
-    if table.quotas and not mount_options.enforces_projects(options):
-        command = f"hactl volume set {volume} --mount-options {','.join((*options, 'prjquota'))}"
-        raise RequestRefused(f"the quota of an export needs `{command}`. Nothing was changed")
+def lacks_project_quotas(old: S, change: ChangeSettings) -> bool:
+    """Returns whether the change gives an export a quota that the mount options would not enforce."""
+    given: dict[str, Any] = change.settings()
+    new = replace(old, **given)
+    return bool(_checked_exports(old, new).quotas) and not mount_options.enforces_projects(new.mount_options)
 
 
 def dormancy_notes(clients: Collection[str], exports: Collection[str], keep_dormancy: bool) -> Iterator[str]:

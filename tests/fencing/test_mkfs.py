@@ -25,3 +25,12 @@ def made(tmp_path, monkeypatch, size):
 @pytest.mark.parametrize(("size", "reserved"), [(200 * MIB, MIB), (16_000 * MIB, 64 * MIB)])
 def test_ext4_reserves_little_for_root(tmp_path, monkeypatch, size, reserved):
     assert made(tmp_path, monkeypatch, size).root_bytes == pytest.approx(reserved, abs=4096)
+
+
+@pytest.mark.parametrize("has_module", [True, False])
+def test_ext4_counts_quotas_from_the_start_if_the_kernel_can_mount_that(tmp_path, monkeypatch, has_module):
+    run_tool = _format.run_tool
+    monkeypatch.setattr(
+        _format, "run_tool", lambda argv: run_tool([str(has_module).lower()] if argv[0] == "modprobe" else argv)
+    )
+    assert made(tmp_path, monkeypatch, 16 * MIB).quotas == ({"quota", "project"} if has_module else set())

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hwlab.cluster.setup import wait_until_serving
+from hwlab.cluster.setup import wait_until, wait_until_serving
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import fail_over, served_lab, server
 
@@ -24,6 +24,7 @@ chattr -R +P -p 7 projects
 setquota -P 7 0 4M 0 0 /srv/v1
 sync --file-system .
 """
+WITHOUT_QUOTAS = 'tune2fs -O ^quota,^project "$1-part2"'
 USERS = {"home": 1234, "projects": 1235}
 
 
@@ -45,6 +46,12 @@ def test_usage_and_limits_survive_a_move_and_a_failover(fs, stack, tmp_path):
         change = ["hactl", "volume", "set", "v1", "--mount-options"]
         refused = node.command.run([*change, "nobarrier"], check=False)
         assert refused.status and b"'nobarrier' is not supported" in refused.stderr
+        if fs == "ext4":  # It becomes a volume as 0.4.0 created it.
+            node.sh("hactl volume stop v1 && hactl volume check v1", timeout_s=120)  # This node may then write.
+            node.sh(WITHOUT_QUOTAS, lab.disks["v1"].device, timeout_s=120)
+            node.sh("hactl volume start v1", timeout_s=120)
+            wait_until_serving(lab.topology.volume, nodes)
+        assert "--mount-options prjquota" in node.sh("! hactl export set v1 / --quota 1G 2>&1")
         if fs == "ext4":
             assert b"hactl volume stop v1" in node.command.run([*change, "usrquota"], check=False).stderr
             node.sh("hactl volume stop v1")
@@ -57,5 +64,8 @@ def test_usage_and_limits_survive_a_move_and_a_failover(fs, stack, tmp_path):
         fail_over(lab)
         assert "relatime" in server(lab).sh("findmnt --noheadings --output OPTIONS /srv/v1")
         assert not any(fits(client, directory, "second", 2) for directory in USERS)
+        node.sh("hactl export add v1 /limited 10.77.1.0/24 --quota 8M", timeout_s=60)
+        size = "df -m --output=size /mnt/v1/limited | tail -n 1"
+        wait_until(lambda: client.sh(size, check=False).strip() == "8", "the client to see the export's limit", 60, 1)
         if stack:
             server(lab).sh("hactl volume snapshot create v1 && hactl volume snapshot mount v1", timeout_s=120)

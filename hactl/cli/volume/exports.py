@@ -24,7 +24,7 @@ from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
-from hactl.volume.settings import InvalidSetting, exports_digest, require_project_quotas
+from hactl.volume.settings import InvalidSetting, exports_digest
 
 F = TypeVar("F", bound=Callable[..., None])
 FILE_BYTES_MAX = 1 << 20
@@ -314,7 +314,6 @@ def _change_once(
         new = syntax.table_of(clients, exports)
     except ValueError as error:
         raise InvalidSetting(f"{error}. Nothing was changed") from error
-    require_project_quotas(name, new, before.mount_options)
     seen = exports_digest(before.clients, before.exports)
     change = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=seen)
     is_same, same = exports_digest(clients, exports) == seen, f"the exports of volume {name} stay as they are"

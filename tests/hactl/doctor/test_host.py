@@ -62,5 +62,5 @@ def test_the_facts_name_missing_modules_and_send_a_newer_fact_only_as_a_fault(tm
     for part in ("_read_disks", "_unheard", "_queueing"):
         monkeypatch.setattr(_host, part, tuple)
     sent = json.loads(_host.encode(_host.collect()))
-    assert sent["missing_modules"] == ["sch_ingress", "cls_bpf", "tcp_diag"]
+    assert sent["missing_modules"] == ["sch_ingress", "cls_bpf", "tcp_diag", "quota_v2"]
     assert sent.get("nsm_use_hostnames") is (True if value == "1" else None)

@@ -116,3 +116,8 @@ def test_a_quota_survives_the_label_and_an_import_that_does_not_name_it(text, mi
 def test_a_wrong_quota_is_refused(text):
     with pytest.raises(ValueError, match="is not a size"):
         syntax.checked_quota(text)
+
+
+@pytest.mark.parametrize(("options", "warned"), [("quota=1G", 0), ("quota=1G,no_root_squash", 1)])
+def test_a_quota_that_root_can_exceed_causes_a_warning(options, warned):
+    assert sum("exceed the quota" in line for line in syntax.import_file(f"/a h(rw,{options})").warnings) == warned
