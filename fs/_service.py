@@ -19,6 +19,7 @@ from fs.address._floating_ip import FloatingAddress, Namespace
 from fs.adoption._legacy_import import LegacyImport
 from fs.errors import FsError
 from fs.health._inspector import Inspector
+from fs.health._local_users import end_local_users
 from fs.health._space import SpaceWatch
 from fs.health.faults import ServiceCheck
 from fs.kernel._background import BackgroundThread
@@ -176,11 +177,14 @@ class VolumeService:
             self.file_system.thaw()
 
     def stop_units(self, within_s: float) -> str:
-        """Ends the administrator's services and the local readers of a snapshot. Returns what was done, or ""."""
+        """Ends the administrator's services, and then all other local users of the volume and its snapshots. Returns
+        which services and readers of a snapshot were ended, or ""."""
         until_s = time.monotonic() + within_s
         stopped = self.units.stop(within_s)
         release = self._thin.release_unused if self._thin else self.file_system.snapshots.release
         released = release(max(0.0, until_s - time.monotonic()))
+        if self.file_system.mounted() is Mounted.OURS:
+            end_local_users(self.spec.name, self.file_system.path, until_s - time.monotonic())
         return "; ".join(filter(None, (stopped, released)))
 
     def finish_requests(self, within_s: float) -> None:

@@ -244,7 +244,8 @@ def _busy_volumes(blockers: Mapping[str, Blockers | str]) -> Iterator[HostFindin
 def describe_blockers(volume: str, users: Iterable[str]) -> str:
     """Local users choose the names of processes and files, so control characters are escaped."""
     listed = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in ", ".join(users))
-    return f"volume {volume} cannot be unmounted, so a planned move pauses clients for several seconds: {listed}"
+    effect = "ends processes that have a file or directory open, and any other use pauses clients for several seconds"
+    return f"volume {volume} is in use locally; a planned move {effect}: {listed}"
 
 
 def _versions(hosts: Hosts) -> Iterator[HostFinding]:

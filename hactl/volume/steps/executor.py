@@ -20,6 +20,7 @@ from fencing.label import Label
 from fs._service import VolumeService
 from fs._units import Units
 from fs.address._floating_ip import FloatingAddress
+from fs.errors import Busy
 from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import GraceStatus, Usage
 from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
@@ -474,7 +475,13 @@ class Executor:
 
     def _unmount(self, service: VolumeService, *, force: bool) -> bool:
         force = force or service.file_system.damaged()
-        service.file_system.deactivate(force=force)
+        try:
+            service.file_system.deactivate(force=force)
+        except Busy:
+            if force:
+                raise
+            service.stop_units(0)  # A process may have entered the volume while the move was being prepared.
+            service.file_system.deactivate(force=False)
         return force
 
     async def _import_records(self) -> None:

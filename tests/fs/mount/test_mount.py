@@ -1,5 +1,6 @@
 import errno
 import os
+import signal
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -8,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from fs.errors import FsError, NotPossible
+from fs.health._local_users import end_local_users
 from fs.model import Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem
 from fs.mount._mount import MountPoint
@@ -124,3 +126,34 @@ def test_the_space_guard_learns_what_ext4_reserves_for_root(spec, loop_device, t
     finally:
         point.unmount(force=False)
     assert (found.available, found.for_root) == (0, pytest.approx((16 << 20) * percent / 100, abs=4096))
+
+
+def test_only_the_processes_that_use_the_volume_are_ended(spec, loop_device, tmp_path, monkeypatch):
+    monkeypatch.setattr("fs.mount._mount.SRV", tmp_path / "srv")
+    monkeypatch.setattr("fs.health._local_users.TERMINATE_S", 1.0)
+    files = FileSystem(replace(spec, device=loop_device), tmp_path)
+    files.mount()
+    Path(f"{files.path}0").mkdir()
+    scripts = {
+        'cd "$1"': -signal.SIGTERM,
+        'trap "" TERM; exec 3>"$1/file"; rm "$1/file"': -signal.SIGKILL,
+        'cd "$1"0': 0,
+        'exec 3<"$2"': 0,
+        'exec unshare -m sh -c \'umount -l "$0" && cd "$0" && echo && exec cat\' "$1"': 0,
+    }
+    processes = [
+        subprocess.Popen(
+            ["sh", "-ec", f"{script}; echo; exec cat", "sh", files.path, loop_device],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+        for script in scripts
+    ]
+    try:
+        assert all(process.stdout.readline() for process in processes)
+        end_local_users("v1", files.path, 30)
+    finally:
+        for process in processes:
+            process.communicate()
+        files.unmount(force=False)
+    assert [process.returncode for process in processes] == list(scripts.values())

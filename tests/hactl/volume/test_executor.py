@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
+from fs.errors import Busy
 from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.volume.state_machine import RunStep, StepDone, VolumeStep
 from hactl.volume.steps.executor import Executor
@@ -128,3 +129,18 @@ def test_a_health_check_is_repeated_if_new_settings_close_its_service() -> None:
 
     # The repeated check may run before the new service exists, and then has nothing to check.
     assert asyncio.run(play()) in (of_the_new, ServiceCheck())
+
+
+def test_a_process_that_enters_the_volume_just_before_the_unmount_is_ended():
+    service = Mock(**{"file_system.damaged.return_value": False})
+    service.file_system.deactivate.side_effect = [Busy("v1", "it is in use by find", "stop it"), None]
+    executor = Executor(
+        disk=Mock(volume="v1"),
+        make_service=lambda: service,
+        settings=lambda: None,
+        records_apart=lambda: True,
+        gate=Mock(),
+        timeline=Timeline(node="n1", clock=CLOCK),
+    )
+    assert asyncio.run(executor.run(RunStep(step=VolumeStep.UNMOUNT))).settled
+    service.stop_units.assert_called_once_with(0)
