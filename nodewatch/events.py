@@ -335,7 +335,7 @@ class Disarm:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartAnew:
-    """End this process in order, and start another one: this one went back in time with its whole machine."""
+    """End this process in order, and start another one: this one went back in time, or a copy has displaced it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

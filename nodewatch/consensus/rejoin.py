@@ -21,6 +21,11 @@ Rules
   J5  If nobody leads for PATIENCE_MS, those that have state are no majority. It joins in a term beyond all that it
       heard, with its vote spent, and promises to revoke every node that has state.
   Each time stable storage holds all of that before the node grants anything.
+  J6  Peers ignore a process once they have heard a newer one of its node, as from a cloned host. If it hears every
+      node of J2, and none of them has heard that rival for RIVAL_GONE_MS and two guard times, it gives up its state and
+      starts again with a higher generation. It cannot know what the rival granted, so J1 to J5 apply. By J2 it counts
+      only after every node has heard the new process, and from then on they ignore the rival. A running rival is never
+      displaced, so two hosts do not take turns.
 
 Claim. E1, R2, R5 and M3 hold as if w, the node that joined, had never lost anything.
 Proof. Let w' be its process that lost the state. What w' granted was granted before w started, and its acknowledgements
@@ -49,6 +54,7 @@ from typing import NamedTuple
 
 PATIENCE_MS = 5000
 """J5: longer than a node with state needs to claim the witness and lead with it."""
+RIVAL_GONE_MS = 15_000
 
 
 class Heard(NamedTuple):

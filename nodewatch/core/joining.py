@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nodewatch import events as ev
-from nodewatch.consensus.rejoin import OFF, Heard, Joined, Rejoin
+from nodewatch.consensus.rejoin import OFF, RIVAL_GONE_MS, Heard, Joined, Rejoin
 from nodewatch.core import changes, detector, revocation
 from nodewatch.core.peer import Peer
 from nodewatch.core.state import State
@@ -64,7 +64,7 @@ def try_to_join(state: State, rejoin: Rejoin) -> None:
     entry = None if leader is None else leader.my_entry
     vouched = entry is not None and bool(entry.flags & EntryFlag.VOUCHED)
     joined = rejoin.consider(state.now_ms, awaited(state), term=election.term, leader=election.leader, vouched=vouched)
-    if joined is not None:
+    if joined is not None and not state.consensus.rival_generation:
         _join(state, joined)
 
 
@@ -90,8 +90,21 @@ def vouches(state: State, peer: Peer) -> bool:
     )
 
 
+def succeed_rival(state: State) -> None:
+    """J6. The state is given up on stable storage BEFORE the next process starts."""
+    consensus, rival, now = state.consensus, state.admission.rival, state.now_ms
+    if consensus.rival_generation:
+        if not consensus.durable.joined and consensus.durable.generation == consensus.rival_generation:
+            start_anew(state, "a copy of this node has run on another host, and is gone")
+    elif rival and rival.reported_ms == now and now - rival.heard_ms >= max(RIVAL_GONE_MS, 2 * state.guard_ms):
+        sessions = (state.admission.newest(number) for number in awaited(state))
+        if all(session is not None and now - session.beat_ms < state.guard_ms for session in sessions):
+            consensus.rival_generation, consensus.rejoin = rival.generation, Rejoin(now)
+            changes.look_again(state)
+
+
 def start_anew(state: State, why: str) -> None:
     if not state.serving.stopping:
         state.serving.stopping = state.unsettled = True
-        state.log(f"{why}: this machine was restored from a snapshot; hactl-nodewatch restarts", serious=True)
+        state.log(f"{why}; hactl-nodewatch restarts", serious=True)
         state.effects.append(ev.StartAnew())

@@ -85,7 +85,9 @@ def _take_heartbeat(state: State, peer: Peer, admitted: Admitted) -> None:
     _hear(state, peer)
     if news:
         _take_news(state, peer, before, pulses)
-    if not peer.mismatch and peer.my_entry is not None:
+    if peer.my_entry is None:
+        state.admission.note_rival(admitted.body, now)
+    elif not peer.mismatch:
         pulse, ping = pulse_at(pulses, peer.my_place), admitted.kind in (PING, DELTA_PING)
         take_acknowledgement(state, peer, pulse.seq, pulse.held_ms)
         if peer.watched and (ping or pulse.held_ms >= state.probing.suspect_ms or state.probing.reminders):
@@ -98,7 +100,8 @@ def _take_heartbeat(state: State, peer: Peer, admitted: Admitted) -> None:
 def take_acknowledgement(state: State, peer: Peer, seq: int, held_ms: int) -> None:
     """The peer received this node's heartbeat `seq`, and perhaps acknowledges it."""
     if seq > state.sending.beat_seq:
-        joining.start_anew(state, f"{peer.config.name} received a heartbeat of this process that it has not sent yet")
+        evidence = f"{peer.config.name} received a heartbeat of this process that it has not sent yet"
+        joining.start_anew(state, f"{evidence}: this machine was restored from a snapshot")
         return
     assert peer.my_entry is not None
     if peer.config.voter and peer.my_entry.flags & EntryFlag.ACK:

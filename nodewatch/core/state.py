@@ -110,6 +110,8 @@ class ConsensusState:
     """None: this node has state, or will as soon as it is durable."""
     declared_off: set[int] = field(default_factory=set)
     """Nodes that the operator says are off."""
+    rival_generation: int = 0
+    """If it is set, this process is about to end, and the next one must have a higher generation (J6)."""
     arbitration: Arbitration
 
 

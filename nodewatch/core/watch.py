@@ -200,6 +200,7 @@ class NodeWatch:
         match event:
             case ev.Datagram():
                 receiver.receive(state, event)
+                joining.succeed_rival(state)
             case ev.Tick():
                 _take_time(state)
             case ev.GroupChanged():
@@ -402,7 +403,7 @@ def _persist(state: State) -> None:
     """Whatever others may rely on goes to stable storage; `Persisted` says when it is there."""
     consensus, promises = state.consensus, state.revocation.promises.held
     wanted = Stable(
-        generation=state.generation,
+        generation=max(state.generation, consensus.rival_generation),
         joined=consensus.rejoin is None,
         writes=consensus.requested.writes,
         term=consensus.election.term,

@@ -29,6 +29,7 @@ from nodewatch.wire.heartbeat import (
     HEARTBEATS,
     SEGMENT,
     Malformed,
+    Pulse,
     decode_status,
     kind_of,
     number_of,
@@ -41,6 +42,8 @@ _WARN_SOURCES = 64
 CONFLICT_SHOWN_MS = 60_000
 _OWN_ECHO_MS = 5000
 """No network delays a frame of our own previous process for longer."""
+_RIVAL_REPORTS_MS = 10_000
+"""After a longer gap between reports, it is unknown whether the rival was running meanwhile."""
 LOOK_EVERY_MS = 100
 _COPIES_KEPT = 4
 """So many heartbeats a link may be behind the fastest one and still count as working."""
@@ -98,6 +101,15 @@ class _Peer:
         self.pending: Session | None = None
 
 
+class Rival(NamedTuple):
+    """A newer process of this very node, as peers report it. They ignore this process for its sake."""
+
+    generation: int
+    heard_ms: int
+    """No peer is known to have received a heartbeat of it since then."""
+    reported_ms: int
+
+
 class Admitted(NamedTuple):
     number: int
     seq: int
@@ -143,6 +155,7 @@ class Admission:
         """New lines for the log; the reader clears it."""
         self.changing: set[str] = set()
         """The addresses of the last change of links, which a node that is one step away may use."""
+        self.rival: Rival | None = None
         self._looked_ms = now_ms - LOOK_EVERY_MS
         self._screened: tuple[bytes, frames.Header] | None = None
         """The newest datagram that `screen` let pass."""
@@ -304,6 +317,7 @@ class Admission:
         if session is peer.present:
             return Admitted(header.sender, header.seq, body, kind, beat, False)
         if not self._names_me(body, 0, my_seq):
+            self.note_rival(body, now_ms)
             return ""
         peer.present, peer.pending = session, None
         session.since_seq = my_seq
@@ -311,17 +325,36 @@ class Admission:
 
     def _names_me(self, body: bytes, after_seq: int, my_seq: int) -> bool:
         """Does the message say that it heard a heartbeat of this very process, newer than `after_seq`?"""
-        if kind_of(body) not in HEARTBEATS:
-            return False
+        generation, pulse = self._about_me(body)
+        return generation == self._generation and after_seq < pulse.seq <= my_seq
+
+    def _about_me(self, body: bytes) -> tuple[int, Pulse]:
+        """Returns the newest generation of this node that the sender knows, or 0, and its last heartbeat there."""
         if kind_of(body) in DELTAS:
             entry, pulse = delta.about_reader(body)
-            mine = (entry.number, entry.generation) == (self._me.number, self._generation)
-            return mine and after_seq < pulse.seq <= my_seq
-        status, pulses = split_heartbeat(body)
-        for place, entry in enumerate(decode_status(status, pulses).entries):
             if entry.number == self._me.number:
-                return entry.generation == self._generation and after_seq < pulse_at(pulses, place).seq <= my_seq
-        return False
+                return entry.generation, pulse
+        elif kind_of(body) in HEARTBEATS:
+            status, pulses = split_heartbeat(body)
+            for place, entry in enumerate(decode_status(status, pulses).entries):
+                if entry.number == self._me.number:
+                    return entry.generation, pulse_at(pulses, place)
+        return 0, Pulse(0, 0, 0)
+
+    def note_rival(self, body: bytes, now_ms: int) -> None:
+        """Takes an authentic message that does not name this process. Raises Malformed."""
+        generation, pulse = self._about_me(body)
+        if generation <= self._generation:
+            return
+        before = self.rival
+        if before is None or now_ms - before.reported_ms > _RIVAL_REPORTS_MS:
+            before = Rival(generation, now_ms, now_ms)
+        self.rival = Rival(max(generation, before.generation), max(before.heard_ms, now_ms - pulse.held_ms), now_ms)
+        sentence = (
+            f"other nodes ignore this host, because another one has started as {self._me.name}: switch the copy off. "
+            "This host then rejoins as soon as it reaches all nodes, or when you restart hactl-nodewatch"
+        )
+        self._conflict(("rival", self._me.number), sentence, now_ms)
 
     def _old_generation(self, peer: _Peer, header: frames.Header, body: bytes, now_ms: int, my_seq: int) -> str:
         """Late frames of a process that ended are harmless. One that heard us lately has not ended."""
