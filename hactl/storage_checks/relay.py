@@ -46,6 +46,9 @@ LINKS_COMMAND = (sys.executable, "-m", "hactl.doctor._reach")
 JOURNALS = "journals"
 """An action without a session: the node's part of `hactl report`."""
 JOURNALS_COMMAND = (sys.executable, "-m", "hactl.doctor._journal")
+MEASURE_DISK = "measure-disk"
+"""An action without a session: the kernel asks the device behind one of the node's legs for its size."""
+MEASURE_COMMAND = (sys.executable, "-m", "hactl.storage_checks.local_disks._measure")
 
 
 def trial(
@@ -115,6 +118,8 @@ class PreflightRelay:
             return await _host_facts((*LINKS_COMMAND, request.args.get("tests", "[]")), "links")
         if request.act == JOURNALS:
             return await _host_facts((*JOURNALS_COMMAND, request.args.get("since", "0")), "journals")
+        if request.act == MEASURE_DISK:
+            return await _host_facts((*MEASURE_COMMAND, request.wwid))
         if request.act == "keep-result":
             result = PreflightResult.parse(request.args)
             kept = await asyncio.get_running_loop().run_in_executor(None, self.results.keep, result)

@@ -30,6 +30,7 @@ from hactl.protocol.codec import decode
 from hactl.protocol.status import ClusterStatus, VolumeStatus
 from hactl.protocol.storage.luns import GetChange
 from hactl.storage_checks.fitness import refuse_new_risks
+from hactl.storage_checks.relay import FACTS_S, MEASURE_DISK, trial
 from hactl.volume.offline.disks import wwid_or_name
 from hactl.volume.offline.rules import may_be_served
 
@@ -69,12 +70,24 @@ def volume_grow(
     steps = (f"{server} reads the size of the disks, and extends the partitions and the file system",)
     able = backups(state, before, server)
     Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
+    _measure_local_disks(before)
     grown = decode(Grown, set_volume(server, Grow(volume=name, snapshot_percent=snapshot_percent), GROW_S))
     old, new = (f"{size / 2**30:.2f} GiB" for size in (grown.bytes_before, grown.bytes_after))
     same = f"volume {name} still has {new}: its LUNs did not grow, or the new space is reserved for snapshots"
     if grown.bytes_after == grown.bytes_before and snapshot_percent is None:
         unchanged(same)
     click.echo(same if grown.bytes_after == grown.bytes_before else f"volume {name} grew from {old} to {new}")
+
+
+def _measure_local_disks(volume: VolumeStatus) -> None:
+    """The primary sees only the size that each leg's own host knows."""
+    for wwid, node in volume.hosts.items():
+        try:
+            if node in volume.data_on:
+                trial("", node, MEASURE_DISK, wwid, {}, FACTS_S)
+        except HaError as error:
+            rescan = "if it was enlarged, run `echo 1 >/sys/class/block/DEVICE/device/rescan` there"
+            warn(f"{node} did not rescan its disk, perhaps because its hactl is older ({error}); {rescan}")
 
 
 @click.command("replace-lun")

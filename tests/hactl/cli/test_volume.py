@@ -15,7 +15,7 @@ from fs import _units
 from hactl.cli.volume import change as change_commands
 from hactl.cli.volume import recover
 from hactl.cli.volume import stopped as stopped_commands
-from hactl.errors import NoAnswer
+from hactl.errors import NoAnswer, RequestRefused
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
 
@@ -457,3 +457,20 @@ def test_a_rename_lists_the_timers_that_keep_the_old_name(daemon, monkeypatch, t
     run("init", "demo", "--node", f"{os.uname().nodename}=1,192.0.2.11", "--dir", str(tmp_path))
     warned = run("volume", "rename", "v1", "db", "--plan", "--config", str(tmp_path / "hactl.toml")).stderr
     assert "set up hactl-backup@db.timer instead" in warned and "v10" not in warned
+
+
+def test_growing_has_the_host_of_each_leg_rescan_its_disk(daemon, monkeypatch):
+    asked = []
+
+    def trial(session, node, act, wwid, args, timeout_s):
+        asked.append((node, wwid))
+        if node == "n2":
+            raise RequestRefused("this preflight is not running on n2")
+
+    legs = {**VOLUME, "hosts": {"a": "n1", "b": "n2", "w": "n3"}, "data_on": ["n1", "n2"]}
+    daemon["status"] = {"ok": True, "result": {**STATE, "volumes": [legs]}}
+    daemon["set-volume"] = {"ok": True, "result": {"bytes_before": 1 << 30, "bytes_after": 2 << 30}}
+    monkeypatch.setattr("hactl.cli.volume.luns.trial", trial)
+    done = run("volume", "grow", "v1", "--force")
+    assert (done.exit_code, asked) == (0, [("n1", "a"), ("n2", "b")]), done.output
+    assert "n2 did not rescan its disk" in done.output and "/device/rescan" in done.output
