@@ -9,6 +9,8 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, wait_until
 from hactl.cli.options import confirm, say, warn, yes_option
+from hactl.config.installation import host_shuts_down
+from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.rolling import GetReboot, RebootHosts, order, reboot_obstacle
 from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding
@@ -47,14 +49,21 @@ def cluster_reboot(cancel: bool, no_wait: bool, yes: bool) -> None:
     say("hactld continues without this command; `hactl cluster reboot --cancel` stops it")
     if no_wait:
         return
-    ended = wait_until(
-        lambda reboot: reboot.step is None,
-        read=lambda: call(GetReboot()),
-        show=lambda reboot: reboot.step or "",
-        what="the reboot",
-        timeout_s=math.inf,
-        slowly=lambda reboot: True,
-    )
+    try:
+        ended = wait_until(
+            lambda reboot: reboot.step is None,
+            read=lambda: call(GetReboot()),
+            show=lambda reboot: reboot.step or "",
+            what="the reboot",
+            timeout_s=math.inf,
+            slowly=lambda reboot: True,
+        )
+    except HaError:
+        if not host_shuts_down():
+            warn("the order stays in force; repeat the command to follow it")
+            raise
+        click.echo("this host is rebooting now; when it is back, `hactl status` shows whether the order is complete")
+        return
     if not ended.done:
         fail("the order was cancelled or has expired; see `hactl status` and `hactl history`", Exit.REFUSED)
     click.echo("all hosts have rebooted, and every volume has a backup node")
