@@ -231,7 +231,8 @@ def options_of(words: Iterable[str]) -> tuple[str, ...]:
                 else:
                     each.add(word)
         elif name == "sec":
-            current = ["sec=sys" if flavor == "unix" else f"sec={flavor}" for flavor in value.split(":")]
+            flavors = dict.fromkeys(value.split(":"))
+            current = ["sec=sys" if flavor == "unix" else f"sec={flavor}" for flavor in flavors]
             if not set(current) <= FLAVORS.keys():
                 raise ValueError(f"the option {word!r} is not supported; the flavors are sys, krb5, krb5i and krb5p")
             by_flavor |= {flavor: set(chosen) for flavor in current if flavor not in by_flavor}

@@ -25,6 +25,8 @@ _RULE = re.compile(r"([^()]*)(?:\(([^()]*)\))?")
 _OF_EXPORT = re.compile(r"(fsid|dir|quota|snapshots)=.*|inherit|pseudo")
 _PATH_CHARACTERS_MAX, _NAME_BYTES_MAX = 1024, 255
 _ERRORS_SHOWN = 50
+_DEFAULTS_MAX, _DEFAULT_CHARACTERS_MAX = 64, 10_000
+"""Each client of a line reads all default options again. The longest `dir=` and `snapshots=` fit together."""
 
 
 class Imported(NamedTuple):
@@ -57,16 +59,16 @@ class WrittenExport:
     def read(self, words: Iterable[str]) -> None:
         """Takes the words that follow the path. Default options apply to the clients after them."""
         defaults: list[str] = []
-        errors: list[str] = []
+        errors: dict[str, None] = {}
         unused = None
         for word in words:
             unused = word if word.startswith("-") else None
             if unused:
-                defaults += _split_options(word[1:])
+                defaults = _with_defaults(defaults, word)
             elif found := _RULE.fullmatch(word):
-                errors += self._read_rule(found[1] or "*", [*defaults, *_split_options(found[2] or "")])
+                errors |= dict.fromkeys(self._read_rule(found[1] or "*", [*defaults, *_split_options(found[2] or "")]))
             else:
-                errors.append(f"{word!r} is not CLIENT(OPTION,...); the list of options must not contain blanks")
+                errors[f"{word!r} is not CLIENT(OPTION,...); the list of options must not contain blanks"] = None
                 break
         if errors:
             raise InvalidExports(errors)
@@ -118,6 +120,16 @@ class WrittenExport:
             quota=int(own.get("quota", old.quota if old else 0)),
             snapshots=own.get("snapshots", old.snapshots if old else INSIDE),
         )
+
+
+def _with_defaults(defaults: list[str], word: str) -> list[str]:
+    """Only the last of equal options has an effect, unless `sec=` divides them among flavors. Raises ValueError."""
+    found = defaults + _split_options(word[1:])
+    if not any(option.startswith("sec=") for option in found):
+        found = list(dict.fromkeys(reversed(found)))[::-1]
+    if len(found) > _DEFAULTS_MAX or sum(map(len, found)) > _DEFAULT_CHARACTERS_MAX:
+        raise ValueError("the default options are too many or too long; write the options after each client")
+    return found
 
 
 def _split_options(text: str) -> list[str]:

@@ -10,7 +10,20 @@ from typing import Any
 BYTES_MAX = 1 << 20
 DEPTH_MAX = 32
 """Of nested arrays and inline tables, and of the parts of a dotted key."""
-_STRINGS_AND_COMMENTS = re.compile(r""""(?:[^"\\\n]|\\.)*"?|'[^'\n]*'|#[^\n]*""")
+STRUCTURE_MAX = 50_000
+"""Of dots and opening brackets in the whole file. tomllib needs up to 1 KiB for each."""
+_STRINGS_AND_COMMENTS = re.compile(
+    "|".join(
+        (
+            r'"""[^"\\]*(?:(?:\\[\s\S]|"(?!""))[^"\\]*)*(?:"{3,5})?',
+            r"'''[\s\S]*?(?:'{3,5}|\Z)",
+            r'"[^"\\\n]*(?:\\.[^"\\\n]*)*"?',
+            r"'[^'\n]*'?",
+            r"#[^\n]*",
+        )
+    )
+)
+"""The end of each string is optional, so that no attempt fails and is repeated further on."""
 
 
 class BadText(ValueError):
@@ -50,12 +63,13 @@ def tables(text: str) -> dict[str, Any]:
 
 def _refuse_deep(text: str) -> None:
     """tomllib recurses for each bracket, and its time and memory grow with the square of a dotted key's length."""
-    depth = 0
-    for number, line in enumerate(text.split("\n"), start=1):
-        bare = _STRINGS_AND_COMMENTS.sub("", line) if line.count('"') < 2000 else line
+    depth, structure = 0, _STRINGS_AND_COMMENTS.sub(lambda found: "\n" * found[0].count("\n"), text)
+    for number, bare in enumerate(structure.split("\n"), start=1):
         deepest = max(key.count(".") for key in bare.split(","))
         for bracket in re.findall(r"[][{}]", bare):
             depth += 1 if bracket in "[{" else -1
             deepest = max(deepest, depth)
         if deepest > DEPTH_MAX:
             raise BadText(number, f"values are nested more than {DEPTH_MAX} deep", "remove the extra brackets or dots")
+    if sum(map(structure.count, ".[{")) > STRUCTURE_MAX:
+        raise BadText(0, f"it has more than {STRUCTURE_MAX} tables and arrays", "check that this is the right file")
