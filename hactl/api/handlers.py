@@ -44,6 +44,7 @@ from hactl.protocol.codec import RootRequest, convert
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
 from hactl.protocol.nodes import (
+    AddNode,
     DrainNode,
     ForceWitness,
     GetNodes,
@@ -100,7 +101,7 @@ def command_text(request: RootRequest[object]) -> str:
     if isinstance(request, RescanDisks) and not request.after:
         return ""
     shown = {name: value for name, value in args.items() if name not in _NOT_SHOWN and value != "{}"}
-    if isinstance(request, SetSettings):  # The options of a fence agent are not for every reader of the history.
+    if isinstance(request, SetSettings | AddNode) and request.settings:  # An agent's options are not for every reader.
         shown["settings"] = ",".join(request.settings)
     if isinstance(request, SetBackup) and not request.private:
         args["after"] = "remove-backup"

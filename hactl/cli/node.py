@@ -21,6 +21,7 @@ from hactl.cli.hosts.reconfigure import ConfigChanged, change_members
 from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
 from hactl.cli.options import NODE, config_option, confirm, json_option, timeout_option, yes_option
 from hactl.cluster.config_changes.requests import addition
+from hactl.config.editable import as_json
 from hactl.config.files import ConfigFile, changed, for_node
 from hactl.config.settings import Paths, load, read_cluster, read_text
 from hactl.errors import RequestRefused
@@ -94,7 +95,12 @@ def node_start_without(names: tuple[str, ...], yes: bool) -> None:
 
 _timeout = timeout_option(what="until every node has the change")
 _force = click.option("--force", is_flag=True, help="Skip availability checks; safety checks still apply.")
-_number = click.option("--number", required=True, type=click.IntRange(1, 4095), help="Node number; never reuse one.")
+_number = click.option(
+    "--number", type=click.IntRange(1, 4095), help="Node number; never reuse one. Default: the next one."
+)
+_agent = click.option(
+    "--agent", metavar="KEY=VALUE", multiple=True, help="Setting of the new node's fence agent; repeatable."
+)
 _address = click.option(
     "--address", "addresses", multiple=True, required=True, help="Heartbeat address; give one per link, in link order."
 )
@@ -102,8 +108,9 @@ _address = click.option(
 
 @node.command("add")
 @click.argument("name")
-@click.option("--number", type=click.IntRange(1, 4095), help="Node number; never reuse one. Default: the next one.")
+@_number
 @_address
+@_agent
 @click.option("--ssh", is_flag=True, help="Also set up the host over ssh as root, and start its daemons.")
 @reinstall.package_option
 @click.option("--votes-only", is_flag=True, help="The node runs only hactl-nodewatch and never serves a volume.")
@@ -117,6 +124,7 @@ def node_add(
     name: str,
     number: int | None,
     addresses: tuple[str, ...],
+    agent: tuple[str, ...],
     ssh: bool,
     package: Path | None,
     votes_only: bool,
@@ -136,8 +144,8 @@ def node_add(
     """
     if (package and not ssh) or (ssh and (prepare or votes_only or read_cluster(config).engine != BUILTIN)):
         fail("--package needs --ssh, which excludes --prepare, --votes-only and corosync", Exit.USAGE)
-    number = number or load(config).numbers.get(name) or next_number(config)
-    request = AddNode(node=name, number=number, addresses=addresses, votes_only=votes_only, domain=domain, force=force)
+    request = _new_node(config, name, number, addresses, agent)
+    request = replace(request, votes_only=votes_only, domain=domain, force=force)
     if not prepare and _is_member(config, request):
         _show(_as_it_is(f"{name} is already a node"), json_wanted)
         return
@@ -191,6 +199,7 @@ def node_remove(name: str, ssh: bool, force: bool, timeout_s: float, json_wanted
 @click.argument("new")
 @_number
 @_address
+@_agent
 @click.option("--ssh", is_flag=True, help="Also set up NEW, move the local disks of OLD there, and stop OLD.")
 @reinstall.package_option
 @click.option("--disk", "disks", metavar="[VOLUME=]DEVICE", multiple=True, help="Device of NEW for a leg; repeatable.")
@@ -200,8 +209,9 @@ def node_remove(name: str, ssh: bool, force: bool, timeout_s: float, json_wanted
 def node_replace(
     old: str,
     new: str,
-    number: int,
+    number: int | None,
     addresses: tuple[str, ...],
+    agent: tuple[str, ...],
     ssh: bool,
     package: Path | None,
     disks: tuple[str, ...],
@@ -211,18 +221,18 @@ def node_replace(
 ) -> None:
     """Replace a node with a new one.
 
-    NEW needs an unused node number. To keep the cluster as redundant as possible, OLD is removed first if it is down
-    and last if it is running. If OLD is one of seven voters, it is always removed first so that NEW gets its vote.
-    Each of the two steps may take --timeout.
+    To keep the cluster as redundant as possible, OLD is removed first if it is down and last if it is running. If OLD
+    is one of seven voters, it is always removed first so that NEW gets its vote. Each of the two steps may take
+    --timeout.
 
     With --ssh, run the command on a node that stays, and that reaches both hosts by their names as root.
 
-    Example: hactl node replace n2 n4 --number 4 --address 192.0.2.14 --ssh --disk /dev/sdb
+    Example: hactl node replace n2 n4 --address 192.0.2.14 --ssh --disk /dev/sdb
     """
     if (package or disks) and not ssh:
         fail("--package and --disk need --ssh", Exit.USAGE)
     cluster = read_cluster(config)
-    add, remove = AddNode(node=new, number=number, addresses=addresses), RemoveNode(node=old, force=True)
+    add, remove = _new_node(config, new, number, addresses, agent), RemoveNode(node=old, force=True)
     steps: list[ConfigRequest] = [] if _is_member(config, add) and old != new else [add]
     if steps:
         prepared(config, add)
@@ -242,7 +252,7 @@ def node_replace(
     else:
         result = _replace_member(steps, timeout_s)
     seconds = round(time.monotonic() - began, 1)
-    _show(replace(result, what=f"replace {old} by {new} (number {number})", seconds=seconds), json_wanted)
+    _show(replace(result, what=f"replace {old} by {new} (number {add.number})", seconds=seconds), json_wanted)
 
 
 def _replace_member(steps: Sequence[ConfigRequest], timeout_s: float) -> ConfigChanged:
@@ -301,10 +311,23 @@ def key_rotate(timeout_s: float, json_wanted: bool) -> None:
     _show(change_members(RotateKey(), timeout_s), json_wanted, title="replace the cluster key")
 
 
+def _new_node(config: Path, name: str, number: int | None, addresses: tuple[str, ...], agent: Sequence[str]) -> AddNode:
+    """A repeated command gets the number that the node already has."""
+    settings = {}
+    for key, _, value in (map(str.strip, text.partition("=")) for text in agent):
+        if not (key and value):
+            fail("write --agent KEY=VALUE, such as --agent agent=fence_ipmilan", Exit.USAGE)
+        settings[f"fencing.agent.{name}.{key}"] = as_json(f"fencing.agent.{name}.{key}", value)
+    number = number or load(config).numbers.get(name) or next_number(config)
+    return AddNode(node=name, number=number, addresses=addresses, settings=settings or None)
+
+
 def _is_member(config: Path, request: AddNode) -> bool:
     cluster = read_cluster(config)
-    wanted, known = addition(cluster, request).add, cluster.node(request.node)
-    return wanted is not None and known is not None and replace(wanted, voter=known.voter) == known
+    if (known := cluster.node(request.node)) is None:
+        return False
+    wanted = addition(cluster, request).add
+    return wanted is not None and replace(wanted, voter=known.voter) == known
 
 
 def _as_it_is(what: str) -> ConfigChanged:

@@ -21,7 +21,7 @@ EDITABLE = {
     "fencing.agent": _AGENT_KEYS,
     "fencing.client": _AGENT_KEYS,
     "fencing": ("levels", "distrust"),
-    "cluster": ("storage_pause_s",),
+    "cluster": ("storage_pause_s", "floating_ip_link"),
     "node": ("domain",),
     "metrics": ("", "listen"),
     "exercise": ("", *SECTIONS["exercise"]),

@@ -149,7 +149,8 @@ def _edited(text: str, before: ClusterConfig, change: Change) -> str:
         nodes.append(node_table(change.add))
     if change.remove:
         names = [node.number for node in before.nodes]
-        del nodes[names.index(change.remove)]
+        del nodes[(index := names.index(change.remove))]
+        edit_settings(document, {f"fencing.agent.{before.nodes[index].name}": "null"})
     return tomlkit.dumps(document)
 
 

@@ -181,6 +181,8 @@ class AddNode(RootRequest[ConfigChangeBegun]):
     votes_only: bool | None = None
     domain: str = ""
     force: bool | None = None
+    settings: Mapping[str, str] | None = None
+    """Those of the node's fence agent, as in `SetSettings`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -80,7 +80,8 @@ class ChangeRefused(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change(FromAnyRelease):
-    """One step from a configuration to the next: exactly one of the fields after `previous` is given."""
+    """One step from a configuration to the next: exactly one of the fields after `previous` is given. Only `add` may
+    come with `settings`, for the fence agent of the new node."""
 
     version: int
     """Of the configuration that it leads to."""
@@ -104,7 +105,9 @@ class Change(FromAnyRelease):
                 f"the change is from {self.previous} to version {self.version}, but this node has version "
                 f"{config.version}, {config.digest().hex()}"
             )
-        if sum(map(bool, (self.add, self.remove, self.keys, self.timing, self.addresses, self.settings))) != 1:
+        agent = f"fencing.agent.{self.add.name}" if self.add else None
+        settings = [name for name in self.settings if name.rpartition(".")[0] != agent]
+        if sum(map(bool, (self.add, self.remove, self.keys, self.timing, self.addresses, settings))) != 1:
             raise ChangeRefused(
                 "a change must do exactly one thing: add a node, remove a node, or change the cluster keys, the "
                 "timing, the addresses or other settings"
@@ -112,7 +115,7 @@ class Change(FromAnyRelease):
         following = replace(config, version=self.version, previous=self.previous)
         if self.addresses or config.link_change:
             return _next_links(following, self.addresses)
-        if self.settings:
+        if settings:
             return _next_fencing(following, self.settings)
         if self.add is not None:
             return replace(following, nodes=_with(config.nodes, self.add))
@@ -120,7 +123,8 @@ class Change(FromAnyRelease):
             nodes = _without(config.nodes, self.remove)
             if config.witness and len(nodes) < 2:
                 raise ChangeRefused("a cluster with a quorum witness needs at least two nodes")
-            return replace(following, nodes=nodes)
+            agents = tuple(each for each in config.fencing.agents if each.node in [node.name for node in nodes])
+            return replace(following, nodes=nodes, fencing=replace(config.fencing, agents=agents))
         if self.timing:
             return replace(following, timing=_next_timing(config, self.timing))
         _check_keys(config.keys, self.keys)

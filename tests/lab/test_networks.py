@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from hwlab.cluster.setup import status, wait_until, wait_until_serving
+from hwlab.cluster.setup import CONFIG, status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import HERE, WritingClient, locks, power_cycle, server, shared_lab
@@ -74,7 +74,8 @@ def test_a_node_switches_its_kind_of_link_only_without_volumes(lab):
     node, writer = move(lab, "n2"), WritingClient(lab.hosts["c1"])
     assert link(node)["address"] == node.sh("cat /sys/class/net/lan/address").strip()
     [script] = manual("Switch between ipvlan and macvlan")
-    script = script.replace("ipvlan", "macvlan")
+    node.sh("hactl config set cluster.floating_ip_link=macvlan", timeout_s=120)
+    lab.hosts["n1"].sh(f"sed -i '/^floating_ip_link/s/macvlan/ipvlan/' {CONFIG}")
 
     node.sh(script.replace("hactl node drain\n", ""))
     wait_until(lambda: "keeps ipvlan" in node.sh("journalctl --unit hactld"), "the warning")

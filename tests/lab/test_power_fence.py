@@ -82,3 +82,14 @@ def test_an_administrator_confirms_what_no_agent_can(lab):
 
 def leader(nodes):
     return status(nodes)["leader"] or nodes[0].name
+
+
+def test_a_node_comes_and_goes_with_its_agent_while_power_fencing_stays_on(lab: Lab) -> None:
+    serve(lab, print)
+    nodes, add = lab.with_role(HostRole.NODE), "hactl node add n4 --address 10.77.1.14"
+    assert "--agent" in nodes[0].sh(f"! {add} 2>&1")
+    nodes[0].sh(f"{add} --agent agent=fence_ipmilan --agent options='{{ ip = \"127.0.0.1\" }}'", timeout_s=120)
+    assert all('node = "n4"' in node.sh("hactl config show") for node in nodes)
+    nodes[0].sh("hactl node remove n4", timeout_s=120)
+    for shown in (node.sh("hactl config show") for node in nodes):
+        assert '"n4"' not in shown and '"power"' in shown

@@ -28,7 +28,7 @@ LINK, HOST_LINK = "service", "hactl"
 """The names of a volume's links and of the host's links begin with these."""
 _MODES = {"macvlan": ("IFLA_MACVLAN_MODE", "bridge"), "ipvlan": ("IFLA_IPVLAN_MODE", 0)}  # 0 is IPVLAN_MODE_L2.
 _choosing = threading.Lock()
-_chosen: dict[str, str] = {}
+_chosen: list[str] = []
 
 
 @contextlib.contextmanager
@@ -83,11 +83,12 @@ def set_option(name: str, value: int) -> None:
 def choose_kind(wanted: str, namespaces: Iterable[Path]) -> str:
     """Returns the kind of link that this process uses. The first call removes hactl's links of the other kind.
 
-    If one of those carries a floating IP, all of them stay, and the other kind is used until hactld restarts."""
+    If one of those carries a floating IP, all of them stay, and the other kind is used until hactld restarts. The same
+    holds if the setting changes later, because other volumes may be about to use their prepared links."""
     with _choosing:
-        if wanted not in _chosen:
-            _chosen[wanted] = _switch(wanted, namespaces)
-        return _chosen[wanted]
+        if not _chosen:
+            _chosen.append(_switch(wanted, namespaces))
+        return _chosen[0]
 
 
 def _switch(wanted: str, namespaces: Iterable[Path]) -> str:

@@ -33,6 +33,7 @@ from nodewatch.config.text import tables
 from nodewatch.config.timing import LIVE_SETTINGS, BridgeTiming
 from nodewatch.consensus.membership import ChangeRefused
 
+_LINK = "cluster.floating_ip_link"
 ALWAYS_SHOWN = ("cluster", "node", "timing", "network", "fencing")
 
 
@@ -134,9 +135,9 @@ def config_set(assignments: tuple[str, ...], timeout_s: float, config: Path) -> 
     \b
     Keys:
       heartbeat_ms, overdue_ms, lease_ms, daemon_hang_ms, daemon_restart_ms,
-      head_start_ms, cluster.storage_pause_s, metrics.listen, exercise.KEY,
-      node.NODE.domain, fencing.levels, fencing.distrust,
-      fencing.agent.NODE.KEY, fencing.client.ADDRESS.KEY
+      head_start_ms, cluster.storage_pause_s, cluster.floating_ip_link,
+      metrics.listen, exercise.KEY, node.NODE.domain, fencing.levels,
+      fencing.distrust, fencing.agent.NODE.KEY, fencing.client.ADDRESS.KEY
 
     \b
     Examples:
@@ -160,6 +161,8 @@ def config_set(assignments: tuple[str, ...], timeout_s: float, config: Path) -> 
     for request in requests:
         result = change_members(request, timeout_s)
         click.echo(f"{result.what}: done, version {result.version} of the configuration, after {result.seconds:g} s")
+    if _LINK in settings:
+        click.echo("each node switches its links when hactld next starts without volumes, as in `hactl cluster reboot`")
 
 
 def _timing_request(cluster: ClusterConfig, values: Mapping[str, int]) -> Iterator[SetTiming]:
@@ -178,5 +181,6 @@ def _settings_request(config: Path, settings: Mapping[str, str]) -> Iterator[Set
         before, request = read_cluster(config), SetSettings(settings=settings)
         after = changed(read_text(config), edit_of(before, request))[1]
         refuse_mistakes(before, after)
-        if replace(after, version=before.version, previous=before.previous) != before:
+        # Another node may have another kind of link than this one.
+        if _LINK in settings or replace(after, version=before.version, previous=before.previous) != before:
             yield request

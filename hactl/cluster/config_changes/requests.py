@@ -24,10 +24,13 @@ from hactl.protocol.nodes import (
 from nodewatch.config.cluster import ClusterConfig, NodeConfig
 from nodewatch.config.keyring import KEY_BYTES, key_id
 from nodewatch.config.links import checked_addresses
+from nodewatch.config.options import POWER
 from nodewatch.config.quorum import majority
 from nodewatch.config.timing import BridgeTiming
 from nodewatch.consensus.membership import Change
 from nodewatch.ipc.view import View
+
+_FORMAT_OF_0_5 = 12
 
 
 def next_change(cluster: ClusterConfig) -> Change:
@@ -48,6 +51,8 @@ def change_for(files: ConfigFile, request: ConfigRequest, view: View, facts: Clu
             return _new_timing(files, request, view, facts)
         case SetAddresses() | SetSettings():
             _require_all(view, facts, lambda report: report.ordered_luns is not None)
+            if isinstance(request, SetSettings) and "cluster.floating_ip_link" in request.settings:
+                _require_all(view, facts, _edits_like_this_release)
             change = edit_of(files.cluster, request)
             refuse_mistakes(files.cluster, files.next(change))
             return change
@@ -79,10 +84,28 @@ def _require_all(view: View, facts: ClusterFacts, supports: Callable[[Report], b
             raise RequestRefused(f"{name} is unreachable, only votes or runs an older release, so it cannot follow")
 
 
+def _edits_like_this_release(report: Report) -> bool:
+    """0.5.0 is the first release that can set `floating_ip_link`, and add or remove a fence agent with its node."""
+    return report.label_format >= _FORMAT_OF_0_5
+
+
+def _require_agent_edits(cluster: ClusterConfig, facts: ClusterFacts, leaving: str = "") -> None:
+    """An older node would be left behind at the previous version."""
+    for name in (node.name for node in cluster.nodes if not node.votes_only and node.name != leaving):
+        report = facts.nodes[name].report if name in facts.nodes else None
+        if report is None or not _edits_like_this_release(report):
+            raise RequestRefused(
+                f"{name} is unreachable or runs an older release, so it may be unable to change a fence agent with its "
+                "node; see `hactl upgrade --check`. Nothing was changed"
+            )
+
+
 def _addition(files: ConfigFile, request: AddNode, view: View, facts: ClusterFacts) -> Change:
     cluster = files.cluster
     change = addition(cluster, request)
     after = change.applied(cluster)
+    if change.settings:
+        _require_agent_edits(cluster, facts)
     if after.non_voters and not cluster.non_voters:
         older = [name for name, node in facts.nodes.items() if node.report is None or not node.report.deltas]
         if older:
@@ -119,6 +142,8 @@ def _removal(files: ConfigFile, name: str, view: View, facts: ClusterFacts, forc
     if node.state != "alive" and not (node.confirmed and node.safe_in_ms == 0):
         raise RequestRefused(f"{name} is unreachable, and may still serve for a moment; try again", RefusalCode.BUSY)
     cluster = files.cluster
+    if cluster.fencing.agent(name):
+        _require_agent_edits(cluster, facts, leaving=name)
     if name in cluster.non_voters:
         return replace(next_change(cluster), remove=files.config.numbers[name])
     left = len(_alive(view) - cluster.non_voters - {name})
@@ -173,7 +198,12 @@ def addition(cluster: ClusterConfig, request: AddNode) -> Change:
         voter=request.votes_only or not cluster.has_all_voters,
         domain=request.domain,
     )
-    return replace(next_change(cluster), add=new)
+    if not all(isinstance(value, str) for value in (request.settings or {}).values()):
+        raise RequestRefused("each setting of the fence agent must be a string that contains JSON")
+    if POWER in cluster.fencing.levels and not (request.settings or new.votes_only or cluster.node(new.name)):
+        how = "give its settings to `hactl node add` or `replace` with --agent; see docs/manual/nodes.md"
+        raise RequestRefused(f"the fencing level power needs a fence agent for {new.name}: {how}. Nothing was changed")
+    return replace(next_change(cluster), add=new, settings=request.settings or {})
 
 
 def _alive(view: View) -> set[str]:

@@ -279,6 +279,7 @@ def the_kind_changes_only_when_no_volume_is_served(kind: str) -> None:
     with _kinds.visiting(_namespace._RUN_NETNS / "hactl-v2"):
         ip("address flush dev service")
     assert kind_after_restart() == kind
+    assert _kinds.choose_kind(other, ()) == kind, "a change of the setting waits for the next start"
 
 
 def the_rules_of_the_manual_filter_the_volume(kind: str) -> None:

@@ -10,12 +10,14 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from hactl.api.handlers import command_text
 from hactl.cli import maintenance
+from hactl.cli.hosts.reconfigure import ConfigChanged
 from hactl.cli.main import main
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode_refusal, encode
-from hactl.protocol.nodes import RemoveNode
+from hactl.protocol.nodes import AddNode, RemoveNode
 from nodewatch.config.parser import parse_config
 from tests.hactl.api.examples import NODE
 from tests.hactl.cli.examples import CONFIG_STATE, STATE, run
@@ -253,3 +255,17 @@ def test_a_node_that_is_needed_is_not_stopped_for_its_removal(daemon, monkeypatc
     daemon["status"] = {"ok": True, "result": STATE | {"me": "n1", "volumes": [STATE["volumes"][0] | volume]} | state}
     result = run("node", "remove", "n3", "--ssh", *words)
     assert result.exit_code == 1 and reason in result.stderr
+
+
+def test_a_replacement_chooses_the_number_and_brings_the_fence_agent(daemon, config, monkeypatch) -> None:
+    daemon["status"], requests = {"ok": True, "result": STATE}, []
+    done = ConfigChanged(what="", version=2, seconds=0.0, unheard=())
+    monkeypatch.setattr("hactl.cli.node.change_members", lambda request, timeout_s: requests.append(request) or done)
+    config.write_text(config.read_text().replace("[cluster]\n", '[cluster]\nthis = "n1"\n', 1))
+    words = ("node", "replace", "n1", "n4", "--address", "192.0.2.14", "--config", str(config), "--agent")
+    for wrong in ("fence_virsh", "agent=fence_scsi", "colour=red"):
+        assert run(*words, wrong).exit_code == 2 and not requests
+    assert "n4 (number 2)" in run(*words, "agent=fence_virsh").output
+    sent = AddNode.from_args(requests[0].to_args())
+    assert (sent.number, sent.settings) == (2, {"fencing.agent.n4.agent": '"fence_virsh"'})
+    assert "fence_virsh" not in command_text(sent)

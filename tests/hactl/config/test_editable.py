@@ -1,17 +1,21 @@
 """What `config set` and `node set-address` do to hactl.toml, and what they refuse."""
 
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
 
 from hactl.cli.main import main
-from hactl.cluster.config_changes.requests import edit_of, refuse_mistakes
+from hactl.cluster.config_changes.requests import addition, change_for, edit_of, next_change, refuse_mistakes
 from hactl.config.editable import as_json
 from hactl.config.files import changed
-from hactl.errors import ConfigFileError
-from hactl.protocol.nodes import SetAddresses, SetSettings
+from hactl.errors import ConfigFileError, RequestRefused
+from hactl.protocol.nodes import AddNode, RemoveNode, SetAddresses, SetSettings
 from nodewatch.config.parser import parse_config
+from nodewatch.consensus.membership import change_from
+from tests.hactl.cluster.examples import facts, node
 
 TEXT = (Path(__file__).parents[3] / "docs/examples/hactl.toml").read_text()
 NODES = parse_config(TEXT).addresses
@@ -98,3 +102,58 @@ def test_a_link_is_added_in_two_steps_and_the_comments_stay(tmp_path):
 def test_bad_addresses_are_refused(addresses, why):
     with pytest.raises(ConfigFileError, match=why):
         applied(TEXT, SetAddresses(addresses=addresses))
+
+
+def test_the_kind_of_link_is_set_and_removed():
+    text, config = assigned(TEXT, "cluster.floating_ip_link=ipvlan")
+    assert config.floating_ip_link == "ipvlan"
+    assert assigned(text, "cluster.floating_ip_link=")[1].floating_ip_link == "macvlan"
+
+
+def with_power_fencing():
+    agents = (f"fencing.agent.{name}.agent=fence_ipmilan" for name in NODES)
+    return assigned(TEXT, *agents, "fencing.levels=reservation,power")
+
+
+def test_a_fence_agent_comes_and_goes_with_its_node():
+    text, before = with_power_fencing()
+    new = AddNode(node="n9", number=9, addresses=("192.0.2.99",) * before.links)
+    with pytest.raises(RequestRefused, match="--agent"):
+        addition(before, new)
+    change = addition(before, replace(new, settings={"fencing.agent.n9.agent": '"fence_virsh"'}))
+    text, added = changed(text, change_from(change.to_plain()))
+    assert added.digest() == change.applied(before).digest() and added.fencing.agent("n9").agent == "fence_virsh"
+    removed = changed(text, replace(next_change(added), remove=added.node("n2").number))[1]
+    assert [agent.node for agent in removed.fencing.agents] == [node.name for node in removed.nodes]
+    assert removed.fencing.levels == ("reservation", "power") and not removed.node("n2")
+
+
+@pytest.mark.parametrize("name", ["fencing.levels", "fencing.agent.n1.agent"])
+def test_a_new_node_brings_no_other_setting_than_its_own_agent(name):
+    text, before = with_power_fencing()
+    new = AddNode(node="n9", number=9, addresses=("192.0.2.99",), settings={name: "null"})
+    with pytest.raises(ConfigFileError, match="exactly one thing"):
+        changed(text, addition(before, new))
+
+
+@pytest.mark.parametrize(
+    "wanted",
+    [
+        SetSettings(settings={"cluster.floating_ip_link": '"ipvlan"'}),
+        AddNode(node="n9", number=9, addresses=("192.0.2.99",), settings={"fencing.agent.n9.agent": '"fence_virsh"'}),
+        RemoveNode(node="n2", force=True),
+    ],
+)
+def test_a_change_that_an_older_node_could_not_make_is_refused(wanted):
+    text, cluster = with_power_fencing()
+    files = Mock(cluster=cluster, changes={}, next=lambda change: changed(text, change)[1])
+    files.config.numbers = {"n2": 2}
+    view = Mock(me="n1", nodes={name: Mock(state="alive") for name in NODES})
+
+    def change_with(label_format):
+        report = replace(node().report, ordered_luns=(), label_format=label_format)
+        return change_for(files, wanted, view, facts(**{name: replace(node(), report=report) for name in NODES}))
+
+    assert change_with(12).version == cluster.version + 1
+    with pytest.raises(RequestRefused, match="older release"):
+        change_with(11)
