@@ -234,6 +234,8 @@ class VolumeReport(PlacementReport):
     """It is None unless the volume has the snapshot layer."""
     protect_days: int | None = None
     """It is None until it has been set."""
+    label_format: int = 0
+    """The format that a node must know to serve the volume. Releases before 0.5.0 do not report it."""
     pool: PoolReport | None = None
     backups: dict[str, int] | None = None
     """When each backup job last succeeded."""

@@ -190,6 +190,7 @@ class VolumeStatus(Payload):
     snapshot_age_s: int | None = None
     snapshot_schedule: str | None = None
     protect_days: int | None = None
+    label_format: int = 0
     snapshots: PoolStatus | None = None
     backups: Mapping[str, int] = field(default_factory=dict)
     replay_ms: int | None = None

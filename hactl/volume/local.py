@@ -252,6 +252,7 @@ class LocalVolume:
             uuid=label.volume_uuid,
             snapshot_unix_s=self.snapshot_unix_s if machine.phase is VolumePhase.SERVING else 0,
             snapshot_schedule=label.snapshot_schedule if label.thin else None,
+            label_format=label.format,
             protect_days=None if label.protect_days == UNPROTECTED else label.protect_days,
             pool=convert(PoolReport, self.pool) if self.pool and self.served else None,
             backups=self.backups if self.backups and self.served else None,

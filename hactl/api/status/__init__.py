@@ -209,6 +209,7 @@ def volume_status(
         ready=tuple(name for name in fit if name != server),
         wanted=wanted,
         uuid=(report or label).uuid,
+        label_format=max(each.label_format for each in facts.reports_of(volume).values()),
         nfs_versions=label.nfs_versions or DEFAULT_VERSIONS,
         grace_s_max=grace.longest_s(label.grace_s),
         owner=label.owner or None,

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from fencing.label import SINCE, format_of
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
@@ -17,7 +18,7 @@ from hactl.config.settings import Paths
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.rolling import obstacle, order
-from hactl.protocol.status import ClusterStatus, GetStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
 
 
 @click.command()
@@ -42,6 +43,7 @@ def upgrade(package: Path | None, check: bool) -> None:
         _show(state)
         raise click.exceptions.Exit(0)
     here, installed = Remote(os.uname().nodename), False
+    _check_volumes(_label_format_of(package, here), state)
     try:
         version = here.run(shlex.join(["dpkg-deb", "--field", str(package.resolve()), "Version"])).strip()
         _check_downgrade(version, order(state))
@@ -64,6 +66,32 @@ def upgrade(package: Path | None, check: bool) -> None:
     if not installed:
         unchanged(f"{ready}, and already had hactl {version}")
     click.echo(f"{ready}.")
+
+
+def _label_format_of(package: Path, here: Remote) -> int:
+    """Returns the newest format that the package can read. Every release states it in the same line."""
+    unpack = shlex.join(["dpkg-deb", "--fsys-tarfile", str(package.resolve())])
+    found = here.run(f"{unpack} | tar -xO --wildcards '*/fencing/label.py' | sed -n 's/^FORMAT = //p'").strip()
+    if not found.isdecimal():
+        fail(f"{package} is not a package of hactl for servers. Nothing was installed", Exit.USAGE)
+    return int(found)
+
+
+def _needed_format(volume: VolumeStatus) -> int:
+    """The settings stand in for the label if only older releases see it. Local disks came with `interfaces`."""
+    features = {"thin": volume.snapshot_schedule is not None, "interfaces": volume.hosts or volume.interfaces}
+    by_settings = format_of(volume.address, volume.clients, volume.exports)
+    return max(volume.label_format, by_settings, *(SINCE[name] for name, used in features.items() if used))
+
+
+def _check_volumes(label_format: int, state: ClusterStatus) -> None:
+    """The first node would otherwise stop being a backup node, before the command notices it."""
+    if unfit := [volume.name for volume in state.volumes if _needed_format(volume) > label_format]:
+        fail(
+            f"the release in this package cannot serve {', '.join(unfit)} because of features that came later. "
+            "Nothing was installed; see docs/manual/upgrade.md#downgrade",
+            Exit.REFUSED,
+        )
 
 
 def _check_downgrade(version: str, names: list[str]) -> None:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import shutil
+import subprocess
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -98,7 +101,7 @@ def test_a_release_that_cannot_read_the_configuration_is_not_installed(
     daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch, version: str, setting: int, installs: int
 ) -> None:
     daemon["status"] = {"ok": True, "result": encode(WELL)}
-    host = Mock(run=lambda script: version if script.startswith("dpkg-deb") else f"{setting}\n")
+    host = Mock(run=lambda script: version if "Version" in script else "6" if "FORMAT" in script else f"{setting}\n")
     host.look().version = "0.1.0+1"
     monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
     monkeypatch.setattr("hactl.cli.hosts.upgrade.wait", Mock())
@@ -148,10 +151,42 @@ def test_all_nodes_are_upgraded_and_a_drained_one_is_not_resumed(
     """The daemon answers no request but `status`."""
     shown = encode(replace(with_standby("n3"), maintenance=MaintenanceStatus(by="root", left_s=None)))
     daemon["status"] = {"ok": True, "result": shown}
-    host = Mock(run=lambda script: "0.3.0" if script.startswith("dpkg-deb") else json.dumps(shown))
+    host = Mock(run=lambda script: "0.3.0" if "Version" in script else "9" if "FORMAT" in script else json.dumps(shown))
     host.look().version = "0.2.0"
     monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
     monkeypatch.setattr(over_ssh, "READY_S", 0)
     done = run("upgrade", __file__)
     assert (done.exit_code, host.install.call_count) == (0, 3)
     assert done.output.endswith("All nodes are ready or still drained (n3).\n")
+
+
+@pytest.mark.skipif(not shutil.which("dpkg-deb"), reason="it needs dpkg-deb")
+@pytest.mark.parametrize(
+    ("reads", "volume_has", "code"),
+    [
+        (9, {"label_format": 11}, 1),
+        (11, {"label_format": 11}, 0),
+        (9, {"snapshot_schedule": ""}, 1),
+        (8, {"label_format": 6, "hosts": {"a": "n1"}}, 1),
+        (None, {}, 2),
+    ],
+)
+def test_a_package_that_cannot_serve_a_volume_is_not_installed(daemon, monkeypatch, tmp_path, reads, volume_has, code):
+    control = "Package: hactl\nVersion: 0.3.0\nArchitecture: all\nMaintainer: none\nDescription: test\n"
+    module = f"usr/lib/hactl/{'fencing' if reads else 'other'}/label.py"
+    for name, text in (("DEBIAN/control", control), (module, f"MAGIC = 1\nFORMAT = {reads}\n")):
+        (tmp_path / "tree" / name).parent.mkdir(parents=True)
+        (tmp_path / "tree" / name).write_text(text)
+    subprocess.run(["dpkg-deb", "--build", tmp_path / "tree", tmp_path / "a b.deb"], check=True, capture_output=True)
+    state = encode(WELL)
+    daemon["status"] = {"ok": True, "result": {**state, "volumes": [state["volumes"][0] | volume_has]}}
+    host = Mock(run=over_ssh.Remote(os.uname().nodename).run)
+    host.look().version = "0.5.0"
+    monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
+    monkeypatch.setattr("hactl.cli.hosts.upgrade.wait", Mock())
+    done = run("upgrade", str(tmp_path / "a b.deb"))
+    assert (done.exit_code, host.install.called) == (code, not code), done.output
+
+
+def test_the_status_has_the_label_format_although_an_older_node_reports_none():
+    assert state(n1=node(volume()), n2=node(volume(label_format=11))).volumes[0].label_format == 11
