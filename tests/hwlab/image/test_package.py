@@ -14,6 +14,10 @@ def test_versions_are_left_out_of_what_the_package_needs() -> None:
     assert "multipath-tools" not in needed_by_hactl("Depends")
 
 
+def test_the_tutorial_needs_no_recommended_package() -> None:
+    assert {"thin-provisioning-tools", "open-iscsi", "python3-rtslib-fb"} <= set(needed_by_hactl("Depends"))
+
+
 def test_a_change_of_any_source_makes_another_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(package, "PROJECT_DIR", tmp_path)
     monkeypatch.setattr(package, "MODULES_ROOT", tmp_path)
