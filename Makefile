@@ -78,6 +78,7 @@ sim: setup-dev
 	$(PY) -m tests.sim.local_disks $(SEEDS)
 	$(PY) -m tests.sim.recovery $$(($(SEEDS) / 3))
 	$(PY) -m tests.sim.dormancy $(SEEDS)
+	$(PY) -m tests.sim.notifications $(SEEDS)
 
 soak: setup-dev
 	$(PY) -m tests.sim --soak $(HOURS)

@@ -34,6 +34,8 @@ from fs.mount._file_system import own_io, udev_pauses
 from hactl.api.drivers.backups import START_EVERY_S, BackupDriver
 from hactl.api.drivers.commands import RelayedCommands
 from hactl.api.drivers.luns import ChangeDriver
+from hactl.api.drivers.notifications.driver import Notifier
+from hactl.api.drivers.notifications.survey import ProblemSurvey
 from hactl.api.drivers.reboots import RebootDriver
 from hactl.api.errands import Errands, systemctl
 from hactl.api.handlers import Handlers
@@ -244,6 +246,7 @@ class Hactld:
         self.node.local_disks.on_directives()
         self._change_driver.due.set()
         self._reboot_driver.due.set()
+        self.router.notifier.due.set()
 
     def _record_names(self) -> list[str]:
         return [*self.node.volumes.seen, *([RECORD] if self._witness.luns else [])]
@@ -257,6 +260,9 @@ class Hactld:
             errands=Errands(config=self._paths.config),
             commands=RelayedCommands(config=self._paths.config),
             backups=BackupDriver(node=node, systemctl=systemctl),
+            notifier=Notifier(
+                node=node, messenger=messenger, survey=ProblemSurvey(node), state=lambda: self.handlers.state()
+            ),
             preflights=PreflightRelay(
                 me=config.me,
                 argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
@@ -389,6 +395,7 @@ class Hactld:
             node.local_disks.run(),
             self._change_driver.run(),
             self._reboot_driver.run(),
+            self.router.notifier.run(),
             repeat("checking the addresses of local disks", node.local_disks.check_addresses, ADDRESSES_S),
             repeat("testing the storage paths", node.disk_watch.check_paths, CHECK_DISKS_S),
             repeat("checking the devices of local disks", node.disk_watch.check_devices, CHECK_DISKS_S),

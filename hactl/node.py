@@ -97,6 +97,7 @@ class Node:
     _resumed: tuple[int, int] = (0, 0)
     """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
     _lease: bool = False
+    _problems: dict[str, messages.ProblemReport] | None = field(default_factory=dict)
     _stopping: frozenset[str] = frozenset()
     """The nodes whose last report announced a shutdown. Their disks outlast their hactld by a moment."""
     _withheld: frozenset[str] = frozenset()
@@ -331,7 +332,12 @@ class Node:
             ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
             link_test=own_link_test(self.view, self.config.cluster),
             kept_secrets=self.local_disks.kept_secrets,
+            problems=self._problems,
         )
+
+    def share_problems(self, problems: dict[str, messages.ProblemReport] | None) -> None:
+        """The next report includes them."""
+        self._problems = problems
 
     def _can_use(self, wwid: str) -> bool:
         return wwid in self.volumes.node.devices and not self.local_disks.has_outdated_session(wwid)

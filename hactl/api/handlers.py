@@ -58,6 +58,7 @@ from hactl.protocol.nodes import (
     StartWithout,
     StopNode,
 )
+from hactl.protocol.notifications import GetNotifications, SendTestMessages, SetNotifications
 from hactl.protocol.placement import Explain, PlacementRequest
 from hactl.protocol.problems import catalogue as kinds
 from hactl.protocol.problems.catalogue import ProblemKind, Symptom
@@ -90,7 +91,7 @@ KEYS_S = 5.0
 WATCH_S = 1.0
 _NOT_IN_HISTORY = (
     *(RunTrial, ManageSnapshots, WriteStop, ClaimDisk, CheckLuns, EndOrders, RelayCommand),
-    *(GetBackupSettings, ManageBackup),
+    *(GetBackupSettings, ManageBackup, SendTestMessages),
 )
 _NOT_SHOWN = ("released", "by", "after", "removed", "cause", "before", "hosts", "then_move", "private")
 
@@ -105,6 +106,8 @@ def command_text(request: RootRequest[object]) -> str:
         shown["settings"] = ",".join(request.settings)
     if isinstance(request, SetBackup) and not request.private:
         args["after"] = "remove-backup"
+    if isinstance(request, SetNotifications) and not request.private:
+        args["after"] = "remove-notifications"
     if "change" in shown:
         for name, value in json.loads(shown.pop("change")).items():
             shown[name] = ",".join(map(str, value)) if isinstance(value, list) else str(value or "")
@@ -165,6 +168,9 @@ class Handlers:
             SetBackup: self.router.backups.store,
             GetBackupSettings: self.router.backups.settings,
             ManageBackup: self.router.manage_backup,
+            SetNotifications: self.router.notifier.store,
+            GetNotifications: self.router.notifier.show,
+            SendTestMessages: self.router.notifier.test,
         }
         recorded = [kind for kind in verbs if issubclass(kind, RootRequest) and kind not in _NOT_IN_HISTORY]
         return {**verbs, **{kind: partial(self._recorded, verbs[kind]) for kind in recorded}}
@@ -229,6 +235,7 @@ class Handlers:
             (kinds.NODE_WITHOUT_STATE, without_state(view)),
             (kinds.WATCHDOG_FAILING, [f"watchdog of {view.me}: {view.watchdog}"] if view.watchdog else ()),
             (kinds.QUORUM_WITNESS_LOST, self.witness.problems(view.witness)),
+            (kinds.NOTIFICATION_FAILED, self.router.notifier.failures()),
         ]
         return [
             *unusable_devices(node.volumes.unusable, node.volumes.node.devices, facts),

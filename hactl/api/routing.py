@@ -19,6 +19,7 @@ from typing import TypeVar, get_args
 from hactl.api import directives
 from hactl.api.drivers.backups import BackupDriver
 from hactl.api.drivers.commands import RelayedCommands
+from hactl.api.drivers.notifications.driver import Notifier
 from hactl.api.errands import Errands
 from hactl.cluster import placement
 from hactl.cluster.explain import explain
@@ -28,6 +29,7 @@ from hactl.cluster.messages import (
     ClientsRequest,
     ClosedSessionsQuery,
     CommandQuery,
+    DeliveryRequest,
     DiskClaim,
     LeaderRequest,
     LunsQuery,
@@ -103,6 +105,7 @@ class Router:
     commands: RelayedCommands
     preflights: PreflightRelay
     backups: BackupDriver
+    notifier: Notifier
 
     # -- requests of commands on this node ---------------------------------------------------------------------------
 
@@ -256,6 +259,8 @@ class Router:
                 return await admin.snapshot(self.node.volumes.served(message.volume), message)
             case BackupRequest():
                 return await self.backups.carry_out(message)
+            case DeliveryRequest():
+                return await self.notifier.carry_out(message)
             case ClientsRequest():
                 return await self.clients.carry_out(self.node.volumes.served(message.volume), message)
             case AddressProbe():

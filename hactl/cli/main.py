@@ -31,6 +31,7 @@ TASKS = {
         "explain": ("show.explain", "Explain where a volume is and where it would fail over."),
         "history": ("show.history", "List past failovers, node failures, elections and commands."),
         "events": ("show.history", "Print node and volume events for applications."),
+        "notify": ("show.notify", "Send mail or call a webhook when something is wrong."),
         "keys": ("disks.keys", "List and explain the reservation keys on disks."),
         "timing": ("cluster", "Show the best and worst case of each failover phase."),
         "report": ("hosts.report", "Collect the state and journals of all nodes in one archive."),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import re
 from collections.abc import Callable
 from fractions import Fraction
@@ -16,6 +17,8 @@ from hactl.config.notation import duration_s, size_bytes
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus
+
+_SECRET_BYTES_MAX = 16_384
 
 
 class Seconds(click.types.FloatParamType):
@@ -65,6 +68,18 @@ def _percent(text: str) -> Fraction:
     if not re.fullmatch(r"\d{1,3} ?%", text, re.ASCII):
         raise ValueError(f"{text!r} is not a percentage such as 20 or 20%")
     return Fraction(text.rstrip(" %"))
+
+
+def secret_text(path: Path) -> str:
+    """Reads what an editor on any system has saved. An error shows nothing of the contents."""
+    with path.open("rb") as file:
+        content = file.read(_SECRET_BYTES_MAX + 1)
+    if len(content) > _SECRET_BYTES_MAX:
+        fail(f"{path} is larger than {_SECRET_BYTES_MAX >> 10} KiB", Exit.USAGE)
+    try:
+        return content.decode("utf-16" if content[:2] in (codecs.BOM_LE, codecs.BOM_BE) else "utf-8-sig").strip()
+    except UnicodeError:
+        fail(f"{path} is not UTF-8 text", Exit.USAGE)
 
 
 def timeout_option(default_s: float = 60.0, what: str = "for success") -> Callable[[Any], Any]:

@@ -18,6 +18,7 @@ from hactl.config.directives import Directive
 from hactl.protocol.changes import LunEdit, LunLayout
 from hactl.protocol.changes import VolumeChange as VolumeChange
 from hactl.protocol.phases import VolumePhase
+from hactl.protocol.problems import Problem
 from hactl.protocol.status import LEGS_DIFFER
 from hactl.protocol.volumes import SnapshotRow
 from nodewatch.decode import DecodeError, FromAnyRelease, structure
@@ -284,6 +285,11 @@ class NewLinksReport(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ProblemReport(Problem, FromAnyRelease):
+    """A problem as nodes share and store it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Report(FromAnyRelease):
     """All that a node reports of itself. `unfit`: why it could take no volume at all, "" = nothing.
 
@@ -333,6 +339,8 @@ class Report(FromAnyRelease):
     """Its host is about to shut down, and takes its local disks with it."""
     kept_secrets: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
     """The CHAP secrets of its sessions that began under an earlier cluster key and must last, by WWID."""
+    problems: dict[str, ProblemReport] | None = None
+    """The problems that other nodes might not see, while notifications are on. None if it cannot send any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -373,6 +381,8 @@ class Assignment(FromAnyRelease):
     """For how long nobody had served the volume when this was decided, as far as the leader knows: for the history."""
     ordered: bool = False
     """An administrator's order caused it, and not a fault."""
+    after_fault: bool = False
+    """A fault caused it, and not an order or the start of the cluster."""
     unhurried: bool = False
     """`source` may wait for its idle lock holders before it leaves."""
 
@@ -612,6 +622,15 @@ class BackupRequest(FromAnyRelease):
     after: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeliveryRequest(FromAnyRelease):
+    """Asks a node to deliver the JSON of a notification. Older releases drop it."""
+
+    ident: str
+    channel: str
+    notice: str
+
+
 NodeRequest = (
     LeaderRequest
     | PreflightRequest
@@ -625,6 +644,7 @@ NodeRequest = (
     | LunsQuery
     | CommandQuery
     | BackupRequest
+    | DeliveryRequest
 )
 """Carried out once, however often it comes with the same `ident`."""
 

@@ -17,6 +17,7 @@ from hactl.cluster.messages import Assign, Message, Report, Update, UpdateWanted
 from hactl.config.directives import DISK_SUBJECT, VOLUME_SUBJECT
 from hactl.config.storage_orders import SETTINGS_SUBJECT, STORAGE_SUBJECT
 from hactl.protocol.backups import BACKUP_SUBJECT
+from hactl.protocol.notifications import NOTIFY_SUBJECT
 from hactl.protocol.phases import VolumePhase
 from nodewatch.ipc.view import NodeView
 
@@ -54,7 +55,7 @@ def _without_known_orders(report: Report, before: Report) -> Report:
         return report
     known = before.directives
     orders = report.directives.items()
-    numerous = VOLUME_SUBJECT, DISK_SUBJECT, STORAGE_SUBJECT, SETTINGS_SUBJECT, BACKUP_SUBJECT
+    numerous = VOLUME_SUBJECT, DISK_SUBJECT, STORAGE_SUBJECT, SETTINGS_SUBJECT, BACKUP_SUBJECT, NOTIFY_SUBJECT
     new = {key: order for key, order in orders if not key.startswith(numerous) or known.get(key) != order}
     return replace(report, directives=new)
 

@@ -38,6 +38,7 @@ class HistoryEntry(Payload):
     fenced: str = ""
     stall_ms: int | None = None
     no_client_returned: bool = False
+    after_fault: bool = False
     steps: tuple[TimedStep, ...] = ()
     # An entry about a node or a leader has these.
     node: str = ""

@@ -149,6 +149,7 @@ class Timeline:
             unix_ms=round(begun_ms) - (assignment.outage_ms or 0),
             stall_ms=stall_ms,
             no_client_returned=self._nobody_back,
+            after_fault=assignment.after_fault,
             steps=(*_leader_steps(assignment), *own_steps),
         )
 

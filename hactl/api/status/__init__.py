@@ -105,6 +105,7 @@ def cluster_status(
     first = [*cluster.leadership(state, view_is_current=view_is_current)]
     first += (cluster.missing_volume(name, informed=informed) for name in missing)
     last = [*cluster.disks(facts), *cluster.state_directories(state), *cluster.orders(state, facts)]
+    last += cluster.undelivered(facts)
     sentences = (f"volume {f.volume}: {f.sentence}" if f.volume else f.sentence for f in (*first, *problems, *last))
     of_nodes = (replace(each, node=name) for name, found in reasons.items() for each in found)
     summary = Summary(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import time
@@ -16,17 +15,16 @@ import click
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
-from hactl.cli.options import VOLUME, json_option, warn, whole_seconds
+from hactl.cli.options import VOLUME, json_option, secret_text, warn, whole_seconds
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import backups
 from hactl.protocol.backups import KINDS, OFFSITE, RESTIC, BackupRun, GetBackupSettings, ManageBackup, SetBackup
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus, VolumeStatus
 from hactl.volume.upkeep.backup.programs import BackupPrograms
-from hactl.volume.upkeep.backup.settings import KEEP_MAX, BackupSettings, InvalidBackup, has_password, parse_variables
+from hactl.volume.upkeep.backup.settings import KEEP_MAX, BackupSettings, has_password, parse_variables
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-_FILE_BYTES_MAX = 16_384
 _BEGIN_S = 90.0
 
 
@@ -47,18 +45,6 @@ def backup() -> None:
     """Back up a volume with restic, or copy it to a second site."""
 
 
-def _text(path: Path) -> str:
-    """Reads what an editor on any system has saved. An error shows nothing of the contents."""
-    with path.open("rb") as file:
-        content = file.read(_FILE_BYTES_MAX + 1)
-    if len(content) > _FILE_BYTES_MAX:
-        raise InvalidBackup(f"{path} is larger than {_FILE_BYTES_MAX >> 10} KiB")
-    try:
-        return content.decode("utf-16" if content[:2] in (codecs.BOM_LE, codecs.BOM_BE) else "utf-8-sig").strip()
-    except UnicodeError:
-        raise InvalidBackup(f"{path} is not UTF-8 text") from None
-
-
 def _time_of_day(context: click.Context, option: click.Parameter, value: str) -> int:
     if (found := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", value.strip())) is None:
         raise click.BadParameter(f"{value!r} is not a time in UTC from 00:00 to 23:59")
@@ -66,13 +52,13 @@ def _time_of_day(context: click.Context, option: click.Parameter, value: str) ->
 
 
 def _ssh_key(context: click.Context, option: click.Parameter, path: Path | None) -> str:
-    if path and not re.fullmatch(r"-+BEGIN [A-Z ]*PRIVATE KEY-+\s.*PRIVATE KEY-+", text := _text(path), re.DOTALL):
+    if path and not re.fullmatch(r"(?s)-+BEGIN [A-Z ]*PRIVATE KEY-+\s.*PRIVATE KEY-+", text := secret_text(path)):
         raise click.BadParameter(f"{path} is not a private SSH key")
     return "".join(f"{line.strip()}\n" for line in text.splitlines()) if path else ""
 
 
 def _known_hosts(context: click.Context, option: click.Parameter, path: Path | None) -> str:
-    if path and not re.search(r"(?m)^[^#\s]\S*( \S+)? (ssh|ecdsa|sk)-\S+ AAAA", text := _text(path)):
+    if path and not re.search(r"(?m)^[^#\s]\S*( \S+)? (ssh|ecdsa|sk)-\S+ AAAA", text := secret_text(path)):
         raise click.BadParameter(f"{path} has no line of known_hosts; `ssh-keyscan HOST` prints them")
     return "".join(f"{line.strip()}\n" for line in text.splitlines()) if path else ""
 
@@ -124,14 +110,14 @@ def set_restic(
         fail(
             "other users can see arguments; put a URL with a password into --env-file as RESTIC_REPOSITORY", Exit.USAGE
         )
-    given = parse_variables(_text(env_file)) if env_file else {}
+    given = parse_variables(secret_text(env_file)) if env_file else {}
     variables = {name: value for name, value in given.items() if not name.startswith("TARGET_")}
     if password_file:
         variables.pop("RESTIC_PASSWORD_COMMAND", None)
         variables["RESTIC_PASSWORD_FILE"] = str(password_file)
     for name in ("RESTIC_REPOSITORY", "RESTIC_PASSWORD"):
         if path := variables.pop(f"{name}_FILE", None):
-            variables[name] = _text(Path(path))
+            variables[name] = secret_text(Path(path))
     variables |= {name: text for name, text in (("RESTIC_REPOSITORY", repository), ("FORGET", forget)) if text}
     if not re.match(r"/|[a-z0-9]+:|$", variables.get("RESTIC_REPOSITORY", "")):
         fail("the repository must be an absolute path, or begin with its kind, such as sftp: or s3:", Exit.USAGE)

@@ -64,6 +64,8 @@ class Takeover:
     """How long nobody served the volume; None = not known."""
     no_client_returned: bool = False
     """The grace period waited for clients, and ended without any of them."""
+    after_fault: bool = False
+    """It is a failover, and neither a planned move nor a start."""
     steps: tuple[TimedStep, ...] = field(default_factory=tuple)
 
     def as_json(self) -> dict[str, Any]:
@@ -71,8 +73,9 @@ class Takeover:
         body = asdict(self)
         body["from"], body["to"] = body.pop("source"), body.pop("target")
         body["key"] = f"0x{self.key:016x}"
-        if not self.no_client_returned:
-            del body["no_client_returned"]
+        for flag in ("no_client_returned", "after_fault"):
+            if not body[flag]:
+                del body[flag]
         return body
 
 

@@ -125,9 +125,9 @@ CANNOT_VOTE = ProblemKind(
 NOTIFICATION_FAILED = ProblemKind(
     "notification-failed",
     _WARNING,
-    "A mail or a webhook could not be delivered.",
-    "check the mail server or the webhook, and the way to it from {node}",
-    "HactlNodeProblems",
+    "A mail, a webhook or a heartbeat request could not be delivered.",
+    "run `hactl notify test`, and check the server and the way to it from each node",
+    "recipes/notifications.md#undelivered-messages",
     advisory=True,
 )
 REPORTED = ProblemKind(

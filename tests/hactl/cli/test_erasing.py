@@ -106,7 +106,8 @@ def replace_leg(host, monkeypatch):
         expected=SimpleNamespace(uuids={}),
         local_disks=SimpleNamespace(known=dict, is_own=None),
     )
-    router = Router(node=n2, messenger=None, clients=None, errands=None, commands=None, preflights=None, backups=None)
+    unused = ("messenger", "clients", "errands", "commands", "preflights", "backups", "notifier")
+    router = Router(node=n2, **dict.fromkeys(unused))
 
     def call(request, timeout_s=0):
         if isinstance(request, ClaimDisk):

@@ -64,6 +64,14 @@ def state_directories(state: ClusterStatus) -> Iterator[Symptom]:
             yield Symptom(kinds.STATE_DIRECTORY_FULL, f"/var/lib/hactl is full: {what}", node=name, listed="")
 
 
+def undelivered(facts: ClusterFacts) -> Iterator[Symptom]:
+    """Yields the failed notifications of the other nodes."""
+    for name, report in facts.working():
+        for problem in (report.problems or {}).values() if report and name != facts.me else ():
+            if problem.local and problem.code == kinds.NOTIFICATION_FAILED.code:
+                yield Symptom(kinds.NOTIFICATION_FAILED, problem.text, node=name, listed="")
+
+
 def orders(state: ClusterStatus, facts: ClusterFacts) -> Iterator[Symptom]:
     if state.maintenance:
         yield Symptom(kinds.MAINTENANCE, maintenance_problem(state.maintenance), listed="")

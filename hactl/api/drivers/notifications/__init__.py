@@ -1,0 +1,1 @@
+"""Mail, the webhook and the heartbeat URL. `policy.py` decides what is reported, and `driver.py` which node does it."""

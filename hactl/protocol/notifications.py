@@ -1,0 +1,45 @@
+"""Requests about mail, the webhook and the heartbeat URL (docs/recipes/notifications.md)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.nodes import DirectiveIssued
+
+MAIL, WEBHOOK, HEARTBEAT = "mail", "webhook", "heartbeat"
+NOTIFY_SUBJECT = "notify "
+"""The subjects of the directives with the settings and the ledgers begin with this."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetNotifications(RootRequest[DirectiveIssued]):
+    """`private` is an encoded `NotifySettings`. Without it, the request removes the settings."""
+
+    VERB = "set-notifications"
+    private: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChannelRow(Payload):
+    channel: str
+    destination: str
+    """It contains no secrets."""
+
+
+class GetNotifications(DaemonRequest[tuple[ChannelRow, ...]]):
+    VERB = "notifications"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeliveryRow(Payload):
+    node: str
+    channel: str
+    error: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SendTestMessages(RootRequest[tuple[DeliveryRow, ...]]):
+    """Makes every node use every channel once."""
+
+    VERB = "test-notifications"

@@ -1,0 +1,343 @@
+"""`python -m tests.sim.notifications SEEDS`: the shipped notifier on every node of a small model of a cluster.
+
+The model stands in for node watch, the status and the mail server. docs/testing/simulation.md lists what is checked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import random
+import selectors
+from collections import Counter
+from contextvars import ContextVar
+from itertools import count
+from types import SimpleNamespace as Fake
+from unittest.mock import patch
+
+from hactl.api.drivers.notifications import courier
+from hactl.api.drivers.notifications.courier import DELIVERY_S, Delivery
+from hactl.api.drivers.notifications.driver import SETTINGS, Notifier
+from hactl.api.drivers.notifications.settings import NotifySettings
+from hactl.api.drivers.notifications.survey import ProblemSurvey
+from hactl.background import Background
+from hactl.config.directives import Directive, Directives
+from hactl.errors import NoAnswer
+from hactl.protocol.codec import encode
+from hactl.protocol.history import HistoryEntry
+from hactl.protocol.problems import Problem
+
+from .parallel import print_counts
+
+EPOCH_S = 1_800_000_000
+MINUTE_S = 60
+STORM_S, CALM_S = 400, 1500
+MAIL = NotifySettings(recipients=("a@example.org",), since_unix_s={"mail": EPOCH_S})
+_running: ContextVar[Member] = ContextVar("the node whose code runs")
+
+
+class JumpingLoop(asyncio.SelectorEventLoop):
+    """Its clock jumps to the next timer."""
+
+    def __init__(self):
+        self.now_s, loop = 0.0, self
+
+        class Selector(selectors.SelectSelector):
+            def select(self, timeout=None):
+                loop.now_s += timeout
+                return []
+
+        super().__init__(Selector())
+
+    def time(self):
+        return self.now_s
+
+
+def problem(code, volume=None, nodes=(), **more):
+    fields = {"severity": "warning", "text": code, "step": "repair it", "runbook": "README.md", **more}
+    return Problem(code=code, volume=volume, nodes=nodes, **fields)
+
+
+class Member:
+    """One host. Its directives and its history are on its disk, and all else is lost when hactld ends."""
+
+    def __init__(self, model, number, is_old=False):
+        self.model, self.name, self.is_old = model, f"n{number}", is_old
+        self.is_up, self.side, self.mail, self.local = True, 0, "works", {}
+        self.config = Fake(me=self.name, number=number, cluster=Fake(name="sim"))
+        self.clock = Fake(monotonic_s=model.now_s, unix_ms=lambda: (EPOCH_S + model.now_s() + number) * 1000)
+        self.view, self.entries = Fake(term=1), {}
+        self.history = Fake(known=lambda: tuple(self.entries), entry=self.entries.get)
+        self.directives = Directives(Fake(read_text=lambda: "{}"), None)
+        self.directives.learn({SETTINGS: Directive(term=1, on=True, details=model.settings.encode())})
+        self.notifier = None
+
+    def start(self):
+        self.background, self.shared, self.reports = Background(), None if self.is_old else {}, {}
+        messenger = Fake(request=self.request)
+        self.notifier = Notifier(node=self, messenger=messenger, survey=ProblemSurvey(self), state=self.state)
+        if not self.is_old:
+            self.spawn(self.notifier.run())
+
+    def spawn(self, work):
+        token = _running.set(self)
+        self.background.start(work)
+        _running.reset(token)
+
+    def stop(self):
+        if self.notifier:
+            assert not self.background.failing, self.background.failing
+            for task in self.background._tasks:
+                task.cancel()
+        self.notifier = None
+
+    def share_problems(self, problems):
+        self.shared = problems
+
+    def reachable(self):
+        return [other for other in self.model.members if other.is_up and other.side == self.side]
+
+    def facts(self):
+        working = [(other.name, self.reports.get(other.name)) for other in self.reachable() if other.notifier]
+        return Fake(working=lambda: working)
+
+    def has_quorum(self):
+        return 2 * len(self.reachable()) > len(self.model.members)
+
+    def problems(self):
+        reachable, found = self.reachable(), [*self.local.values()]
+        found += self.model.faults.values() if self.has_quorum() else [problem("no-quorum", severity="critical")]
+        for other in self.model.members:
+            if other not in reachable or not other.notifier:
+                found.append(problem("daemon-down" if other in reachable else "node-unreachable", nodes=(other.name,)))
+        return found
+
+    def undelivered(self):
+        failures = self.notifier.failures()
+        return [problem("notification-failed", nodes=(self.name,), text=text, local=True) for text in failures]
+
+    def state(self):
+        quorum, reachable = self.has_quorum(), self.reachable()
+        return Fake(
+            me=self.name,
+            quorum=quorum,
+            leader=reachable[self.model.election % len(reachable)].name if quorum else None,
+            problem_details=[*self.problems(), *self.undelivered()],
+            nodes=self.model.members,
+            volumes=(),
+            missing_volumes=(),
+        )
+
+    async def request(self, name, request, timeout_s):
+        [other] = (member for member in self.model.members if member.name == name)
+        reply = asyncio.get_running_loop().create_future()
+
+        async def answer():
+            reply.set_result(encode(await other.notifier.carry_out(request)))
+
+        if other in self.reachable() and other.notifier:
+            other.spawn(answer())
+        for _ in range(round(timeout_s)):
+            await asyncio.wait([reply], timeout=1)
+            if other not in self.reachable():
+                break
+            if reply.done():
+                return reply.result()
+        raise NoAnswer(f"{name} did not answer")
+
+
+class Model:
+    def __init__(self, nodes=3, old=(), settings=MAIL):
+        self.now_s, self.settings = asyncio.get_running_loop().time, settings
+        self.members = [Member(self, number, number in old) for number in range(1, nodes + 1)]
+        self.faults, self.election, self.failovers = {}, 0, []
+        self.received, self.requests = [], []
+        """The mail, and the requests to URLs, each with its time."""
+        for member in self.members:
+            member.start()
+
+    async def deliver(self, channel, settings, notice):
+        state = _running.get().mail if channel == "mail" else "works"
+        await asyncio.sleep(DELIVERY_S if state == "hangs" else 1)
+        if state != "works":
+            return Delivery(accepted=False, trouble=state)
+        (self.received if channel == "mail" else self.requests).append((self.now_s(), json.loads(notice)))
+        return Delivery(accepted=True)
+
+    def fail_over(self, member):
+        unix_ms = round(member.clock.unix_ms())
+        moved = {"volume": "v1", "from_": "n1", "to": member.name, "stall_ms": 1200, "after_fault": True}
+        entry = HistoryEntry(id=str(unix_ms), kind="takeover", unix_ms=unix_ms, cause="", verdict="serving", **moved)
+        member.entries[entry.id] = entry
+        self.failovers.append(unix_ms)
+
+    async def run(self, seconds, each_second=lambda: None):
+        """Reports, directives and the history travel once a second."""
+        for _ in range(seconds):
+            each_second()
+            running = [member for member in self.members if member.notifier]
+            for sender in running:
+                for receiver in running:
+                    if receiver is not sender and receiver.side == sender.side:
+                        receiver.reports[sender.name] = Fake(problems=sender.shared)
+                        if receiver.directives.known != sender.directives.known:
+                            receiver.directives.learn(sender.directives.known)
+                        receiver.entries.update(sender.entries)
+            await asyncio.sleep(1)
+
+    def kinds(self):
+        return [notice["kind"] for _, notice in self.received]
+
+
+def play(story, **options):
+    """Runs the coroutine `story(model)` in virtual time."""
+
+    async def main():
+        model = Model(**options)
+        with patch.object(courier, "deliver", model.deliver):
+            result = await story(model)
+        for member in model.members:
+            member.stop()
+        return result
+
+    log = logging.getLogger(Notifier.__module__)
+    with patch.object(log, "disabled", True), asyncio.Runner(loop_factory=JumpingLoop) as runner:
+        return runner.run(main())
+
+
+class Storm:
+    """Strikes faults, and notes each problem that a node has had for a minute while it could reach a sender."""
+
+    def __init__(self, model, dice):
+        self.model, self.dice, self.struck = model, dice, Counter()
+        self.kinds = ["problem", "problem", "local", "flap", "failover"]
+        self.kinds += dice.sample(["crash", "restart", "partition", "election", "mail", "mail"], dice.randint(0, 6))
+        self.timers, self.serial, self.busy = [], count(), set()
+        self.since, self.obligations, self.seen_s = {}, [], {}
+
+    def after(self, seconds, action):
+        self.timers.append((self.model.now_s() + seconds, action))
+
+    def hold(self, subject, seconds, begin, end):
+        if subject not in self.busy:
+            self.busy.add(subject)
+            begin()
+            self.after(seconds, lambda: (end(), self.busy.remove(subject)))
+
+    def strike(self):
+        model, dice = self.model, self.dice
+        kind, member = dice.choice(self.kinds), dice.choice(model.members)
+        seconds, code = dice.choice((3, 15, 30, 45, 61, 62, 65, 90, 200)), f"fault-{dice.randrange(4)}"
+        self.struck[kind] += 1
+
+        def fault(where, found, seconds):
+            self.hold(found, seconds, lambda: where.update({found: found}), lambda: where.pop(found))
+
+        def setting(of, name, value, normal):
+            self.hold((of, name), seconds, lambda: setattr(of, name, value), lambda: setattr(of, name, normal))
+
+        match kind:
+            case "problem":
+                fault(model.faults, problem(code, volume=dice.choice(("v1", None))), seconds)
+            case "local":
+                fault(member.local, problem(code, nodes=(member.name,), local=True), seconds)
+            case "flap":
+                period_s, found = dice.choice((6, 20, 50)), problem(f"flap-{next(self.serial)}", volume="v1")
+                for start_s in range(0, 150, period_s):
+                    self.after(start_s, lambda: fault(model.faults, found, period_s // 2))
+            case "failover" if member.notifier and member.has_quorum():
+                model.fail_over(member)
+            case "crash" | "restart":
+
+                def go(is_up):
+                    member.is_up = is_up or kind == "restart"
+                    member.start() if is_up else member.stop()
+
+                self.hold(member, seconds if kind == "crash" else seconds // 10, lambda: go(False), lambda: go(True))
+            case "partition":
+                setting(member, "side", dice.choice((1, 2)), 0)
+            case "election":
+                model.election += 1
+            case "mail":
+                state = dice.choice(("refuses", "hangs"))
+                for each in dice.choice(([member], model.members)):
+                    setting(each, "mail", state, "works")
+
+    def tick(self):
+        now_s = self.model.now_s()
+        if now_s < STORM_S and self.dice.random() < 0.04:
+            self.strike()
+        due, self.timers = [t for t in self.timers if t[0] <= now_s], [t for t in self.timers if t[0] > now_s]
+        for _, action in due:
+            action()
+        since = {}
+        for member in self.model.members:
+            self.seen_s |= {found.identity: now_s for found in member.problems() if member.notifier}
+        for member in self.model.members:
+            able = [each for each in member.reachable() if each.notifier and not each.is_old and each.mail == "works"]
+            for found in member.problems() if member.notifier and not member.is_old and able else ():
+                key = member.notifier.due, found.identity
+                since[key] = self.since.get(key, now_s)
+                if round(now_s - since[key]) == MINUTE_S:
+                    self.obligations.append((found.identity, since[key]))
+        self.since = since
+
+
+def mentions(model, identity):
+    """Returns the time of each message about the problem, with the state that it gave it."""
+    found = ((at_s, each) for at_s, notice in model.received for each in notice["problems"])
+    return [(at_s, each["state"]) for at_s, each in found if _identity(each) == identity]
+
+
+def _identity(plain):
+    return plain["code"], plain["volume"], tuple(plain["nodes"])
+
+
+def check(model, storm):
+    is_smooth = not storm.struck.keys() & {"crash", "restart", "partition", "mail"}
+    for identity, since_s in storm.obligations:
+        told = mentions(model, identity)
+        was_open = [state for at_s, state in told if at_s <= since_s][-1:] in (["new"], ["open"])
+        until_s = since_s + (MINUTE_S if is_smooth else STORM_S + CALM_S)
+        is_told = any(since_s < at_s <= until_s and state != "resolved" for at_s, state in told)
+        assert was_open or is_told, f"{identity} lasted a minute from {since_s:.0f} s, and has only {told}"
+    told_failovers = Counter(each["unix_ms"] for _, notice in model.received for each in notice["failovers"])
+    assert told_failovers.keys() == set(model.failovers), "a failover was not reported"
+    for identity in {_identity(each) for _, notice in model.received for each in notice["problems"]}:
+        states = [state for _, state in mentions(model, identity) if state != "open"]
+        assert states[-1] == "resolved", f"{identity} was not reported as resolved"
+        resolved_s = [at_s for at_s, state in mentions(model, identity) if state == "resolved"]
+        if is_smooth and "election" not in storm.struck:
+            assert all(at_s < storm.seen_s[identity] + 2 for at_s in resolved_s[:-1]), f"{identity} was told again"
+            assert states == ["new", "resolved"] * (len(states) // 2), f"{identity} has duplicates: {states}"
+    assert not any(member.undelivered() for member in model.members)
+
+
+def run_seed(seed):
+    dice = random.Random(f"notifications {seed}")
+    nodes = dice.choice((2, 3, 3, 3, 3, 5))
+
+    async def story(model):
+        storm = Storm(model, dice)
+        await model.run(STORM_S, storm.tick)
+        while storm.timers:
+            await model.run(1, storm.tick)
+        await model.run(MINUTE_S, storm.tick)
+        for _ in range(2 * 86_400 // MINUTE_S):  # A fault that has flapped is resolved after up to a day.
+            ledger = (able := model.members[-1].notifier)._ledger(able._channels["mail"])
+            if not (ledger.open or ledger.owed or len(ledger.failovers) < len(model.failovers)):
+                break
+            await model.run(MINUTE_S)
+        await model.run(10)
+        check(model, storm)
+        return storm.struck + Counter(messages=len(model.received), lasting=len(storm.obligations))
+
+    try:
+        return play(story, nodes=nodes, old=dice.choice(((), (), (), (1,))))
+    except AssertionError as error:
+        raise AssertionError(f"seed {seed}: {error}") from error
+
+
+if __name__ == "__main__":
+    print_counts("notifications", run_seed)

@@ -1,0 +1,203 @@
+"""Which messages the shipped notifier sends, on the model of `notifications.py`."""
+
+from dataclasses import replace
+
+import pytest
+
+from hactl.api.drivers.notifications import driver, policy
+from hactl.api.drivers.notifications.ledger import Ledger
+
+from .notifications import EPOCH_S, MAIL, mentions, play, problem, run_seed
+
+FULL, SICK = problem("volume-full", "v1", severity="critical"), problem("leg-sick", "v1")
+HOUR_S, DAY_S = 3600, 86_400
+ALL_CHANNELS = replace(
+    MAIL,
+    webhook="http://127.0.0.1/hook",
+    heartbeat="http://127.0.0.1/beat",
+    since_unix_s=dict.fromkeys(("mail", "webhook", "heartbeat"), EPOCH_S),
+)
+
+
+def story(**options):
+    return lambda coroutine: lambda: play(coroutine, **options)
+
+
+async def lasting(model, found, seconds):
+    model.faults[found] = found
+    await model.run(seconds)
+    del model.faults[found]
+
+
+@pytest.fixture
+def rare_looks(monkeypatch):
+    """Days pass faster."""
+    monkeypatch.setattr(driver, "LOOK_S", 10)
+
+
+@story()
+async def test_the_symptoms_of_a_lost_primary_are_one_message_and_their_end_is_another(model):
+    n1, n2, _ = model.members
+    await model.run(10)
+    n1.is_up = False
+    n1.stop()
+    model.fail_over(n2)
+    await model.run(5)
+    await lasting(model, SICK, 100)
+    n1.is_up = True
+    n1.start()
+    await lasting(model, problem("node-joining", nodes=("n1",)), 25)
+    await model.run(900)
+    (at_s, first), (_, second) = model.received
+    assert at_s < 45 and first["title"] == "sim: volume v1 failed over from n1 to n2; node n1: node-unreachable"
+    assert "Clients of v1 paused for 1.2 s." in first["text"] and "Next: repair it" in first["text"]
+    assert [(each["code"], each["state"]) for each in second["problems"]] == [
+        ("node-unreachable", "resolved"),
+        ("leg-sick", "resolved"),
+    ]
+
+
+@story()
+async def test_a_failover_that_healed_itself_is_reported_alone_and_a_brief_problem_is_not(model):
+    await lasting(model, SICK, 10)
+    await model.run(200)
+    assert model.kinds() == []
+    model.fail_over(model.members[1])
+    await model.run(30)
+    assert model.kinds() == ["failover"]
+
+
+@story()
+async def test_restarts_and_elections_neither_repeat_a_message_nor_lose_its_resolution(model):
+    model.faults[FULL] = FULL
+    for ends in (False, False, True):
+        await model.run(60)
+        for member in model.members:
+            member.stop()
+        if ends:
+            model.faults.clear()
+        model.election += 1
+        for member in model.members:
+            member.start()
+    await model.run(60)
+    assert model.kinds() == ["problem", "resolved"]
+
+
+@story()
+async def test_a_problem_is_not_resolved_while_its_state_is_unknown(model):
+    n3 = model.members[2]
+    n3.local[1] = found = problem("task-failing", nodes=("n3",), local=True)
+    await model.run(60)
+    n3.side = 1
+    n3.mail = "refuses"
+    await model.run(HOUR_S // 3)
+    assert [state for _, state in mentions(model, (found.code, None, ("n3",)))] == ["new"]
+    n3.side, n3.local = 0, {}
+    await model.run(60)
+    assert model.kinds() == ["problem", "problem", "resolved"]
+
+
+@story()
+async def test_both_sides_of_a_partition_report_it(model):
+    model.members[0].side = 1
+    await model.run(60)
+    model.members[0].side = 0
+    await model.run(120)
+    assert [(notice["node"], notice["title"]) for _, notice in model.received] == [
+        ("n2", "sim: node n1: node-unreachable"),
+        ("n1", "sim: no-quorum"),
+        ("n1", "sim: resolved: no-quorum"),
+    ]
+
+
+@pytest.mark.parametrize(("down_s", "up_s", "most"), [(3, 7, 2), (10, 10, 2), (60, 60, 8), (600, 900, 8)])
+def test_a_flapping_fault_sends_few_messages(down_s, up_s, most):
+    async def flap(model):
+        while model.now_s() < HOUR_S:
+            await lasting(model, SICK, down_s)
+            await model.run(up_s)
+        assert 0 < len(model.received) <= most and model.received[0][0] < 60
+
+    play(flap, nodes=1)
+
+
+def test_recurring_failovers_are_collected(rare_looks):
+    async def recur(model):
+        for _ in range(120):
+            model.fail_over(model.members[0])
+            await model.run(60)
+        assert len(model.received) == 5
+        await model.run(4 * HOUR_S)
+        assert len(model.received) == 6 and sum(len(notice["failovers"]) for _, notice in model.received) == 120
+
+    play(recur, nodes=1)
+
+
+def test_a_lasting_problem_is_repeated_daily(rare_looks):
+    async def last(model):
+        await lasting(model, FULL, 2 * DAY_S + HOUR_S)
+        assert model.kinds() == ["problem", "reminder", "reminder"]
+        assert [round(at_s / DAY_S, 2) for at_s, _ in model.received] == [0, 1, 2]
+
+    play(last, nodes=1)
+
+
+@pytest.mark.parametrize(("code", "after_s"), [("maintenance", HOUR_S), ("node-unreachable", 900)])
+def test_what_an_order_caused_is_reported_only_if_it_lasts(rare_looks, code, after_s):
+    async def last(model):
+        await lasting(model, problem(code, planned=True), after_s + 30)
+        [(at_s, _)] = model.received
+        assert at_s >= after_s
+
+    play(last, nodes=1)
+
+
+@story(old=(1,))
+async def test_another_node_reports_for_an_old_leader_and_delivers_for_one_that_cannot(model):
+    model.members[1].mail = "refuses"
+    await lasting(model, FULL, 30)
+    assert [notice["node"] for _, notice in model.received] == ["n2"]
+
+
+@story(settings=ALL_CHANNELS)
+async def test_an_undelivered_message_is_a_problem_and_is_retried_after_its_cause_has_ended(model):
+    for member in model.members:
+        member.mail = "refuses"
+    await lasting(model, FULL, 100)
+    assert model.members[0].undelivered() and not model.received
+    posted = [each["code"] for _, notice in model.requests if notice for each in notice["problems"]]
+    assert posted[:2] == ["volume-full", "notification-failed"]
+    for member in model.members:
+        member.stop()
+        member.start()
+        member.mail = "works"
+    await model.run(900)
+    assert model.kinds() == ["problem", "resolved"] and "not at the moment" in model.received[0][1]["text"]
+    assert not any(member.undelivered() for member in model.members)
+
+
+@story(settings=ALL_CHANNELS)
+async def test_the_cluster_requests_the_heartbeat_url_once_a_minute_while_it_has_quorum(model):
+    await model.run(290)
+    for side, member in enumerate(model.members):
+        member.side = side
+    await model.run(300)
+    assert len([at_s for at_s, notice in model.requests if notice is None]) == 5
+
+
+@pytest.mark.parametrize(
+    ("target", "bug"),
+    [
+        ("driver.ProblemSurvey.peers", lambda self: {}),
+        ("policy._owed", lambda now, ledger: {}),
+        ("policy.LATE_S", 70),
+        ("policy.NEGLECT_S", 7000),
+        ("driver.merged", lambda directives, since_unix_s: Ledger(since_unix_s=since_unix_s)),
+    ],
+)
+@pytest.mark.sim
+def test_the_seeds_find_a_planted_bug(monkeypatch, target, bug):
+    monkeypatch.setattr(f"{policy.__package__}.{target}", bug)
+    with pytest.raises(AssertionError):
+        for seed in range(400):
+            run_seed(seed)
