@@ -30,7 +30,7 @@ from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, 
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
 from hactl.cluster.updates import Updates, can_wait
-from hactl.config.directives import Directive, Directives, placement_of, standby_of
+from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
 from hactl.config.local_disks import LocalDisk
 from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
@@ -55,6 +55,8 @@ _log = logging.getLogger(__name__)
 
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
+SHUTDOWN_MS = 1200_000
+"""For how long an orderly shutdown explains that a host is away or is catching up."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -438,6 +440,17 @@ class Node:
         """The leader moves the volumes of a node on standby away, and assigns none to it."""
         self.directives.issue(standby_of(self.config.number), Directive(on=wanted, boot=self.boot), self.view.term)
         _log.info("standby %s", "requested: volumes will be moved away" if wanted else "ended")
+
+    def announce_shutdown(self) -> None:
+        """Unlike the report, the directive outlasts the reboot, so every node knows why this one lags afterwards."""
+        order = Directive(on=True, until_unix_ms=int(self.clock.unix_ms()) + SHUTDOWN_MS)
+        self.directives.issue(shutdown_of(self.config.number), order, self.view.term)
+
+    def end_shutdown(self) -> None:
+        """This host has recovered, so an earlier shutdown explains no further problem."""
+        order = self.directives[subject := shutdown_of(self.config.number)]
+        if order.in_force(self.clock.unix_ms()) and self.config.me not in self._stopping:
+            self.directives.issue(subject, Directive(), self.view.term)
 
     def rescan(self, removed: str, name: str = "") -> None:
         """Reads the labels again. `removed` is the UUID of a volume that no longer exists, or ""."""

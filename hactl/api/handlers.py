@@ -220,7 +220,10 @@ class Handlers:
     async def note_problems(self) -> None:
         """Lets a problem get its time although nobody asks for the status. Starting volumes need the CPU more."""
         if not self.node.volumes.node.turns.busy:
-            self.state()
+            state = self.state()
+            is_informed = state.leader and all(node.ready for node in state.nodes if node.reachable)
+            if is_informed and not any(problem.planned for problem in state.problem_details or ()):
+                self.node.end_shutdown()
 
     def _problems(self, facts: ClusterFacts) -> list[Symptom]:
         """Returns what only this node knows."""
@@ -338,6 +341,8 @@ class Handlers:
 
     async def stand_by(self, request: DrainNode | StopNode | ResumeNode) -> None:
         self.node.stand_by(not isinstance(request, ResumeNode))
+        if isinstance(request, StopNode):
+            self.node.announce_shutdown()
         if not isinstance(request, DrainNode):
             self.node.note_stopping(self.node.config.me, isinstance(request, StopNode))
 

@@ -40,6 +40,10 @@ def standby_of(number: int) -> str:
     return f"standby {number}"
 
 
+def shutdown_of(number: int) -> str:
+    return f"shutdown {number}"
+
+
 def fence_of(number: int) -> str:
     return f"fence {number}"
 

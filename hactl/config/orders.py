@@ -5,6 +5,7 @@
 | maintenance | `maintenance on`           | with `maintenance off`, or at its deadline                              |
 | drain       | `node drain NODE`          | with `node resume`                                                      |
 | standby     | `node drain`               | with `node resume`, or when that node's hactld restarts                 |
+| shutdown    | `reboot` on a host         | when the host has recovered, or at its deadline; it only marks problems |
 | fence       | `fence`, also with power   | with `unfence`                                                          |
 | power on    | `unfence --power-on`       | when it is done, or at its deadline                                     |
 | off         | `node confirm-off`         | when the node returns, or may have returned (`node_fencing.py`)         |

@@ -49,6 +49,8 @@ class Symptom:
     _: KW_ONLY
     node: str = ""
     volume: str = ""
+    host: str = ""
+    """The node that has the local disk which it is about."""
     listed: str | None = None
     """The sentence for `problems` in the JSON, if it is not the text and the step. With "" there is none."""
     shown: bool = True

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from hactl.api.drivers.reboots import reboot_progress
 from hactl.api.status.disks import disk_troubles
 from hactl.cluster.members import ClusterFacts
+from hactl.config.directives import shutdown_of
 from hactl.config.local_disks import local_disks
 from hactl.config.reboot_order import REBOOT, RebootOrder
 from hactl.protocol.problems import catalogue as kinds
@@ -40,17 +41,20 @@ def _on_lost_hosts(facts: ClusterFacts) -> set[str]:
 
 def disks(facts: ClusterFacts) -> Iterator[Symptom]:
     lost = _on_lost_hosts(facts)
-    for wwid in local_disks(facts.orders.directives, facts.orders.numbers):
+    for wwid, disk in local_disks(facts.orders.directives, facts.orders.numbers).items():
         for node, trouble in disk_troubles(wwid, facts).items():
             text, listed = f"local disk {wwid}: {trouble}", f"local disk {wwid}: on {node}, {trouble}"
-            yield Symptom(kinds.DISK_UNUSABLE, text, node=node, listed=listed, shown=wwid not in lost)
+            yield Symptom(kinds.DISK_UNUSABLE, text, node=node, listed=listed, shown=wwid not in lost, host=disk.node)
 
 
 def unusable_devices(errors: Mapping[str, str], devices: Mapping[str, str], facts: ClusterFacts) -> Iterator[Symptom]:
     """`errors` are by device, and `devices` by WWID."""
     lost = {devices.get(wwid) for wwid in _on_lost_hosts(facts)}
+    shared = local_disks(facts.orders.directives, facts.orders.numbers)
+    hosts = {devices.get(wwid): disk.node for wwid, disk in shared.items()}
     for device, why in sorted(errors.items()):
-        yield Symptom(kinds.DISK_UNUSABLE, f"{device}: {why.removeprefix(f'{device}: ')}", shown=device not in lost)
+        text = f"{device}: {why.removeprefix(f'{device}: ')}"
+        yield Symptom(kinds.DISK_UNUSABLE, text, shown=device not in lost, host=hosts.get(device, ""))
 
 
 def state_directories(state: ClusterStatus) -> Iterator[Symptom]:
@@ -83,6 +87,7 @@ def excused(state: ClusterStatus, facts: ClusterFacts) -> set[str]:
     """Returns the nodes whose absence or lag an administrator has caused."""
     reports = {name: node.report for name, node in facts.nodes.items() if node.report}
     nodes = {name for name, own in reports.items() if own.stopping or (own.standby and not own.without_state)}
+    nodes.update(name for name in facts.nodes if facts.orders.about(shutdown_of, name).in_force(facts.now_unix_ms))
     if order := RebootOrder.pending(facts.orders[REBOOT], facts.now_unix_ms):
         nodes.update(list(order.boots)[: None if order.power_off else 1])
         nodes.update(node.name for node in state.nodes if node.reachable)

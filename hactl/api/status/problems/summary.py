@@ -70,12 +70,15 @@ class Summary:
         return kind.step.format(volume=symptom.volume, node=next(iter(nodes), (volume and volume.server) or state.me))
 
     def _is_planned(self, symptom: Symptom, nodes: Sequence[str], volume: VolumeStatus | None) -> bool:
+        if symptom.host in self.excused:
+            return True
         if volume is None:
             return symptom.kind in _OF_AN_ABSENT_NODE and bool(nodes) and set(nodes) <= set(self.excused)
         if symptom.kind is kinds.VOLUME_MOVING:
             return volume.name in self.moving
         if symptom.kind is kinds.NO_BACKUP_NODE:
             nodes = [*filter(volume.is_meant_for, {row.name for row in self.state.nodes} - {volume.server or ""})]
+            nodes = nodes or [host for host in volume.hosts.values() if host in self.excused]  # It sees no disk yet.
         elif symptom.kind in (kinds.SINGLE_COPY, kinds.MIRROR_DEGRADED) and not volume.sick_legs:
             nodes = [volume.hosts.get(wwid, "") for wwid, state in volume.mirror.items() if state not in IN_ORDER]
         elif symptom.kind is not kinds.NODE_NOT_READY:
