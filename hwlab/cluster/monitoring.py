@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from email.message import EmailMessage
@@ -22,7 +22,7 @@ from email.parser import BytesParser
 from email.policy import default
 from pathlib import Path
 
-from hwlab.cluster.setup import METRICS_PORT
+from hwlab.cluster.setup import METRICS_PORT, wait_until
 from hwlab.errors import LabError
 from hwlab.image.archive import Archive, cache_locked, host_suite, run, work_directory
 from hwlab.image.package import ensure_package
@@ -53,9 +53,7 @@ class Monitoring:
 
     def mails(self) -> list[EmailMessage]:
         """All that arrived so far, in no order."""
-        box = mailbox.Maildir(self.folder / "mail", create=True)
-        parser = BytesParser(_class=EmailMessage, policy=default)
-        return [parser.parsebytes(box.get_bytes(key)) for key in box.iterkeys()]
+        return _read_mails(self.folder / "mail")
 
     def log(self) -> str:
         return "\n".join(path.read_text(errors="replace")[-2000:] for path in sorted(self.folder.glob("*.log")))
@@ -79,10 +77,7 @@ def monitoring(lab: str, topology: Topology, nodes: list[str], probes: Sequence[
         folder = Path(directory)
         ports = {**dict.fromkeys(nodes, METRICS_PORT), **dict.fromkeys(probes, PROBE_PORT)}
         _configure(folder, [f"{topology.hosts[host].addresses[LAN]}:{port}" for host, port in ports.items()])
-        # An address of this machine on the nodes' network: the last one, which no host has.
-        network = topology.networks[LAN]
-        address = f"{network.broadcast_address - 1}/{network.prefixlen}"
-        run(["ip", "-n", netns.name_of(lab), "address", "replace", address, "dev", LAN])
+        _join_lan(lab, topology)
         running: list[subprocess.Popen[bytes]] = []
         try:
             for name, argv in _commands(folder).items():
@@ -99,6 +94,36 @@ def monitoring(lab: str, topology: Topology, nodes: list[str], probes: Sequence[
                 process.wait(30)
 
 
+@contextmanager
+def mail_server(lab: str, topology: Topology, folder: Path) -> Iterator[Callable[[], list[EmailMessage]]]:
+    """Runs only the mail server, on port 25 of this machine's address on `lan`. Yields a reader of its mail."""
+    address = f"{_join_lan(lab, topology)}:25"
+    with subprocess.Popen([*netns.entering(lab), *_mail_command(address, folder)], stdin=subprocess.DEVNULL) as server:
+        try:
+            wait_until(lambda: address in run([*netns.entering(lab), "ss", "-Hltn"]), "the mail server", START_S)
+            yield lambda: _read_mails(folder / "mail")
+        finally:
+            server.terminate()
+
+
+def _join_lan(lab: str, topology: Topology) -> str:
+    """Gives this machine the last address of the nodes' network, which no host has, and returns it."""
+    network = topology.networks[LAN]
+    address = str(network.broadcast_address - 1)
+    run(["ip", "-n", netns.name_of(lab), "address", "replace", f"{address}/{network.prefixlen}", "dev", LAN])
+    return address
+
+
+def _mail_command(address: str, folder: Path) -> list[str]:
+    return [sys.executable, "-m", "aiosmtpd", "-n", "-l", address, "-c", "aiosmtpd.handlers.Mailbox", f"{folder}/mail"]
+
+
+def _read_mails(path: Path) -> list[EmailMessage]:
+    box = mailbox.Maildir(path, create=True)
+    parser = BytesParser(_class=EmailMessage, policy=default)
+    return [parser.parsebytes(box.get_bytes(key)) for key in box.iterkeys()]
+
+
 def start_probe(client: Host, volume: LabVolume) -> None:
     """The package hactl-probe, beside nothing else of hactl."""
     [package] = ensure_package(print).file.parent.glob("hactl-probe_*.deb")
@@ -112,10 +137,7 @@ def _commands(folder: Path) -> dict[str, list[str]]:
     # Debian's Alertmanager looks for its templates below /usr/share: it alone sees them there.
     see_templates = f'mount --bind "{PROGRAMS.parent}/share" /usr/share && exec "$@"'
     return {
-        "mail": [
-            *(sys.executable, "-m", "aiosmtpd", "-n", "-l", SMTP),
-            *("-c", "aiosmtpd.handlers.Mailbox", f"{folder}/mail"),
-        ],
+        "mail": _mail_command(SMTP, folder),
         "alertmanager": [
             *("unshare", "--mount", "sh", "-c", see_templates, "sh", f"{PROGRAMS}/prometheus-alertmanager"),
             *("--config.file=alertmanager.yml", "--storage.path=alerts"),

@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from hwlab.cluster.faults import BOOT_S
+from hwlab.cluster.monitoring import mail_server
 from hwlab.cluster.setup import wait_until
 from hwlab.errors import LabError
 from tests.lab.labs import HERE
@@ -14,7 +15,8 @@ from tests.lab.test_bare_hosts import bare_lab
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 PAGE = HERE.parents[1] / "docs/manual/first-day.md"
 STEP = re.compile(r"^## \d\. Switch (\w+) (on|off)$|^(\w+)# (.*?)\n(.*?)(?=^\w+# |^```)", re.MULTILINE | re.DOTALL)
-VARYING = re.compile(r"leader n\d|after [\d.]+ s")
+VARYING = re.compile(r"leader n\d|(after|paused for) [\d.]+ s|[\d-]+ [\d:]+ UTC")
+MAIL = re.compile(r"^```text\n(Subject: .*?)^```", re.MULTILINE | re.DOTALL)
 
 
 def matches(shown, output):
@@ -38,13 +40,29 @@ def run(host, command, shown):
     assert results[-1].status == 0 and matches(shown, results[-1].stdout.decode()), shown
 
 
+def await_mail(mails, count):
+    """Returns the messages that are not tests."""
+
+    def texts():
+        found = (mail for mail in mails() if "test from" not in mail["Subject"])
+        return [f"Subject: {mail['Subject']}\n\n{mail.get_content()}".replace("\r\n", "\n") for mail in found]
+
+    wait_until(lambda: len(texts()) >= count, f"mail number {count}", BOOT_S, every_s=1)
+    print(*texts(), sep="\n")
+    return texts()
+
+
 @pytest.mark.parametrize(("system", "base"), [("bookworm", "debian12"), ("trixie", "debian13")])
 def test_the_tutorial_works_as_it_is_written(system, base, tmp_path):
     steps = STEP.findall(PAGE.read_text().replace("\\\n", ""))
     assert [power for _, power, *_ in steps if power] == ["off", "on"] and ".snapshots" in steps[-1][3]
-    with bare_lab(system, base, tmp_path) as lab:
+    with bare_lab(system, base, tmp_path) as lab, mail_server(lab.name, lab.topology, tmp_path) as mails:
         for switched, power, name, command, shown in steps:
+            if power == "on":
+                [mail] = await_mail(mails, 1)
+                assert matches(MAIL.search(PAGE.read_text())[1], mail)
             if switched:
                 getattr(lab.hosts[switched].power, power)()
             else:
                 run(lab.hosts[name], command, shown)
+        assert any(mail.startswith("Subject: demo: resolved: node n1") for mail in await_mail(mails, 2))

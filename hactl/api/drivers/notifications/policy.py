@@ -169,7 +169,7 @@ class NotifyPolicy:
         events: dict[int, list[str]] = {}
         for key, sighting in ledger.open.items():
             events.setdefault(sighting.unix_s, []).append(key)
-        ended = {}
+        ended: dict[str, float] = {}
         for keys in events.values():
             absent = {key: self._absent_s[key] for key in keys if key in self._absent_s}
             wait_s = max(CLEAR_S if len(absent) == len(keys) else RECENT_S, _hold_s(absent, now, ledger))
