@@ -58,10 +58,10 @@ from hactl.protocol.nodes import (
     StartWithout,
     StopNode,
 )
-from hactl.protocol.notifications import GetNotifications, SendTestMessages, SetNotifications
 from hactl.protocol.placement import Explain, PlacementRequest
 from hactl.protocol.problems import catalogue as kinds
 from hactl.protocol.problems.catalogue import ProblemKind, Symptom
+from hactl.protocol.problems.notifications import GetNotifications, SendTestMessages, SetNotifications
 from hactl.protocol.rolling import GetReboot, RebootHosts, RebootProgress
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
 from hactl.protocol.storage.disks import ClaimDisk, DiskRow, GetDisks

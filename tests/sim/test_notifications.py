@@ -11,8 +11,8 @@ from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.errors import RequestRefused
 from hactl.protocol.codec import encode
 from hactl.protocol.history import GetHistory
-from hactl.protocol.notifications import GetNotifications, SendTestMessages, SetNotifications
 from hactl.protocol.placement import MoveVolume
+from hactl.protocol.problems.notifications import GetNotifications, SendTestMessages, SetNotifications
 
 from .administrator import announce_shutdown
 from .outages import status_on

@@ -13,7 +13,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, harmless
 from hactl.cli.options import json_option, secret_text
 from hactl.protocol.client import call
-from hactl.protocol.notifications import GetNotifications, SendTestMessages, SetNotifications
+from hactl.protocol.problems.notifications import GetNotifications, SendTestMessages, SetNotifications
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _TEST_S = 60.0

@@ -21,9 +21,9 @@ from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
 from hactl.api.drivers.notifications import courier, send
-from hactl.api.drivers.notifications.ledger import Ledger, Sighting
+from hactl.api.drivers.notifications.ledger import Ledger, SeenProblem
 from hactl.api.drivers.notifications.message import compose
-from hactl.api.drivers.notifications.policy import News, Situation
+from hactl.api.drivers.notifications.policy import News, Overview
 from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.cluster.messages import ProblemReport
 from hactl.protocol.codec import encode
@@ -42,8 +42,8 @@ ODD_NAMES = [
 def notice(name="c1"):
     text = f"no client has returned: {name}"
     problem = ProblemReport(code="clients-awaited", severity="warning", volume="v1", text=text, step="wait", runbook="")
-    found = {"key": Sighting(problem=problem)}
-    now = Situation(now_s=0, unix_s=1_800_000_000, quorum=True, sightings=found)
+    found = {"key": SeenProblem(problem=problem)}
+    now = Overview(now_s=0, unix_s=1_800_000_000, quorum=True, sightings=found)
     return compose(News(begun=found), now, Ledger(since_unix_s=0), "demo", "n1")
 
 

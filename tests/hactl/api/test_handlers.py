@@ -162,7 +162,7 @@ def test_exactly_the_verbs_that_change_something_need_root(hactld: Hactld) -> No
     kinds = (*hactld.handlers.verbs(), *hactld.handlers.streams())
     assert {kind.VERB for kind in kinds if not issubclass(kind, RootRequest)} == {
         *("status", "nodes", "metrics", "history", "explain", "keys", "stop-state", "probe-address", "clients"),
-        *("watch", "events", "disks", "change", "reboot"),
+        *("watch", "events", "disks", "change", "reboot", "notifications"),
     }
 
 

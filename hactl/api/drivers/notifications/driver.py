@@ -18,7 +18,7 @@ from hactl.api.drivers.notifications import courier
 from hactl.api.drivers.notifications.courier import DELIVERY_S, Delivery
 from hactl.api.drivers.notifications.ledger import Ledger, merged
 from hactl.api.drivers.notifications.message import Notice, compose, trial_notice
-from hactl.api.drivers.notifications.policy import LOOK_S, News, NotifyPolicy, Situation, delivered
+from hactl.api.drivers.notifications.policy import LOOK_S, News, NotifyPolicy, Overview, delivered
 from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.api.drivers.notifications.survey import ProblemSurvey
 from hactl.cluster.messages import DeliveryRequest
@@ -28,7 +28,8 @@ from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.node import Node
 from hactl.protocol.codec import decode, encode
 from hactl.protocol.nodes import DirectiveIssued
-from hactl.protocol.notifications import (
+from hactl.protocol.problems.catalogue import NOTIFICATION_FAILED
+from hactl.protocol.problems.notifications import (
     HEARTBEAT,
     NOTIFY_SUBJECT,
     ChannelRow,
@@ -37,7 +38,6 @@ from hactl.protocol.notifications import (
     SendTestMessages,
     SetNotifications,
 )
-from hactl.protocol.problems.catalogue import NOTIFICATION_FAILED
 from hactl.protocol.status import ClusterStatus
 
 _log = logging.getLogger(__name__)
@@ -174,7 +174,7 @@ class Notifier:
             elif channel.may_begin(now.now_s, is_due=is_reporter and state.quorum):
                 self.node.background.start(self._send(channel, None))
 
-    def _report(self, channel: _Channel, now: Situation, ledger: Ledger, *, is_reporter: bool) -> None:
+    def _report(self, channel: _Channel, now: Overview, ledger: Ledger, *, is_reporter: bool) -> None:
         config = self.node.config
         channel.policy.observe(now, ledger)
         news = channel.policy.due(now, ledger) if is_reporter else None
@@ -233,7 +233,7 @@ class Notifier:
             return Delivery(accepted=False, trouble=str(error))
 
 
-def _seen_by(channel: _Channel, now: Situation) -> Situation:
+def _seen_by(channel: _Channel, now: Overview) -> Overview:
     """A failing channel does not report failed deliveries, because its own has ended when the message arrives."""
     hidden = NOTIFICATION_FAILED.code if channel.retry_s else None
     seen = {key: sighting for key, sighting in now.sightings.items() if sighting.problem.code != hidden}

@@ -17,7 +17,7 @@ from nodewatch.decode import FromAnyRelease, structure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sighting(FromAnyRelease):
+class SeenProblem(FromAnyRelease):
     problem: ProblemReport
     observer: str = ""
     """Only this node can tell whether the problem has ended. It is empty if any node with quorum can."""
@@ -32,9 +32,9 @@ class Ledger(FromAnyRelease):
     since_unix_s: int
     """When the channel was switched on."""
     sent_unix_s: int = 0
-    owed: dict[str, Sighting] = field(default_factory=dict)
+    owed: dict[str, SeenProblem] = field(default_factory=dict)
     """The problems that are due. They are reported even if they end before a message can be delivered."""
-    open: dict[str, Sighting] = field(default_factory=dict)
+    open: dict[str, SeenProblem] = field(default_factory=dict)
     """The problems that were reported, but not yet as resolved."""
     resolved: dict[str, int] = field(default_factory=dict)
     """When each problem of the last days was reported as resolved."""
@@ -68,7 +68,7 @@ def merged(directives: Mapping[str, Directive], since_unix_s: int) -> Ledger:
         and all(other.replaces.get(subject, (0, 0)) < directives[subject].serial for other in ledgers.values())
     ]
 
-    def unresolved(of: Ledger, sightings: dict[str, Sighting]) -> Iterator[tuple[str, Sighting]]:
+    def unresolved(of: Ledger, sightings: dict[str, SeenProblem]) -> Iterator[tuple[str, SeenProblem]]:
         for key, sighting in sightings.items():
             if all(other is of or other.resolved.get(key, 0) <= sighting.unix_s for other in current):
                 yield key, sighting

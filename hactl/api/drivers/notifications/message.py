@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from fs.nfs.clients import printable
-from hactl.api.drivers.notifications.ledger import Ledger, Sighting
-from hactl.api.drivers.notifications.policy import News, Situation
+from hactl.api.drivers.notifications.ledger import Ledger, SeenProblem
+from hactl.api.drivers.notifications.policy import News, Overview
 from hactl.protocol.codec import convert
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.problems import Problem, Severity
@@ -62,8 +62,8 @@ def trial_notice(cluster: str, node: str, unix_s: int) -> Notice:
     return Notice(kind="test", cluster=cluster, node=node, unix_s=unix_s, title=title, text=text)
 
 
-def compose(news: News, now: Situation, ledger: Ledger, cluster: str, node: str) -> Notice:
-    def attributed(sighting: Sighting) -> Problem:
+def compose(news: News, now: Overview, ledger: Ledger, cluster: str, node: str) -> Notice:
+    def attributed(sighting: SeenProblem) -> Problem:
         problem = sighting.problem
         is_clear = sighting.observer in ("", node, *problem.nodes)
         return problem if is_clear else replace(problem, text=f"{problem.text} (seen from {sighting.observer})")
@@ -110,7 +110,7 @@ def _causes_first(problems: Iterable[Problem]) -> list[Problem]:
     return sorted(problems, key=lambda problem: (problem.severity != Severity.CRITICAL, problem.volume is not None))
 
 
-def _effects(news: News, now: Situation, ended: list[Problem], resolved: dict[Problem, int]) -> Iterator[str]:
+def _effects(news: News, now: Overview, ended: list[Problem], resolved: dict[Problem, int]) -> Iterator[str]:
     def critical(problems: Iterable[Problem]) -> list[Problem]:
         found = (problem for problem in problems if problem.severity == Severity.CRITICAL)
         return sorted(found, key=lambda problem: problem.since_unix_s or now.unix_s)

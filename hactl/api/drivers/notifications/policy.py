@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from hactl.api.drivers.notifications.ledger import Ledger, Sighting
+from hactl.api.drivers.notifications.ledger import Ledger, SeenProblem
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.problems.catalogue import NODE_UNREACHABLE
 
@@ -39,13 +39,13 @@ PLANNED_ABSENCE_S = 900
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Situation:
+class Overview:
     """What one node sees at one moment."""
 
     now_s: float
     unix_s: int
     quorum: bool
-    sightings: Mapping[str, Sighting]
+    sightings: Mapping[str, SeenProblem]
     failovers: tuple[HistoryEntry, ...] = ()
     unserved: Collection[str] = ()
     """The started volumes that are not served, as far as this node knows."""
@@ -53,7 +53,7 @@ class Situation:
     silent: Collection[str] = ()
     """The nodes whose own problems are unknown."""
 
-    def hides(self, sighting: Sighting) -> bool:
+    def hides(self, sighting: SeenProblem) -> bool:
         return not self.quorum or sighting.observer in self.silent or sighting.problem.volume in self.unserved
 
 
@@ -61,7 +61,7 @@ class Situation:
 class News:
     """What a message covers. Without any of it, the message is the daily reminder."""
 
-    begun: Mapping[str, Sighting] = field(default_factory=dict)
+    begun: Mapping[str, SeenProblem] = field(default_factory=dict)
     resolved: Mapping[str, int] = field(default_factory=dict)
     """When each of these open problems ended."""
     failovers: tuple[HistoryEntry, ...] = ()
@@ -69,7 +69,7 @@ class News:
 
 @dataclass(slots=True, kw_only=True)
 class _Episode:
-    sighting: Sighting
+    sighting: SeenProblem
     age_s: float = 0
     present_s: float = 0
     unplanned_s: float = 0
@@ -78,7 +78,7 @@ class _Episode:
     total_s: float = 0
     returns: int = 0
 
-    def advance(self, sighting: Sighting | None, step_s: float) -> None:
+    def advance(self, sighting: SeenProblem | None, step_s: float) -> None:
         self.age_s += step_s
         if sighting is None:
             self.present_s, self.unplanned_s, self.absent_s = 0, 0, self.absent_s + step_s
@@ -110,7 +110,7 @@ class NotifyPolicy:
     """For how long each unreported failover has been known."""
     _last_s: float | None = None
 
-    def observe(self, now: Situation, ledger: Ledger) -> None:
+    def observe(self, now: Overview, ledger: Ledger) -> None:
         """A long gap between two calls counts only in part, because nothing was observed during it."""
         step_s, self._last_s = 0 if self._last_s is None else min(now.now_s - self._last_s, 5 * LOOK_S), now.now_s
         for key, episode in list(self._episodes.items()):
@@ -131,7 +131,7 @@ class NotifyPolicy:
         untold = (entry.id for entry in now.failovers if entry.id not in ledger.failovers)
         self._waited_s = {ident: self._waited_s.get(ident, -step_s) + step_s for ident in untold}
 
-    def due(self, now: Situation, ledger: Ledger) -> News | None:
+    def due(self, now: Overview, ledger: Ledger) -> News | None:
         """Call it after `observe`, with the same arguments."""
         untold = {key: episode for key, episode in self._episodes.items() if key not in ledger.open}
         is_recent = bool(ledger.open) and abs(now.unix_s - ledger.sent_unix_s) < RECENT_S
@@ -156,7 +156,7 @@ class NotifyPolicy:
         is_due = begun or news.resolved or reminds or any(waited_s >= wait_s for waited_s in self._waited_s.values())
         return news if is_due else None
 
-    def neglected(self, now: Situation, ledger: Ledger, me: str) -> dict[str, Sighting]:
+    def neglected(self, now: Overview, ledger: Ledger, me: str) -> dict[str, SeenProblem]:
         """Returns the problems that the reporter should have found due by now."""
         return {
             key: replace(episode.sighting, observer=episode.sighting.observer or me, unix_s=now.unix_s)
@@ -164,7 +164,7 @@ class NotifyPolicy:
             if episode.unplanned_s >= NEGLECT_S and key not in ledger.open and key not in ledger.owed
         }
 
-    def _resolved(self, now: Situation, ledger: Ledger) -> dict[str, int]:
+    def _resolved(self, now: Overview, ledger: Ledger) -> dict[str, int]:
         """Events that end at about the same time share a message."""
         events: dict[int, list[str]] = {}
         for key, sighting in ledger.open.items():
@@ -180,7 +180,7 @@ class NotifyPolicy:
         return {key: now.unix_s - round(absent_s) for key, absent_s in ended.items()}
 
 
-def delivered(news: News, now: Situation, ledger: Ledger) -> Ledger:
+def delivered(news: News, now: Overview, ledger: Ledger) -> Ledger:
     """Returns the ledger that includes this message."""
 
     def recent(times: Mapping[str, int]) -> dict[str, int]:
@@ -201,10 +201,10 @@ def delivered(news: News, now: Situation, ledger: Ledger) -> Ledger:
     )
 
 
-def _owed(now: Situation, ledger: Ledger) -> dict[str, Sighting]:
+def _owed(now: Overview, ledger: Ledger) -> dict[str, SeenProblem]:
     """What a node saw while it was cut off needs no message if the other side has reported that time."""
 
-    def is_covered(sighting: Sighting) -> bool:
+    def is_covered(sighting: SeenProblem) -> bool:
         is_over = now.quorum and not sighting.quorum
         return is_over and (bool(ledger.open) or ledger.sent_unix_s >= (sighting.problem.since_unix_s or 0))
 
@@ -215,11 +215,11 @@ def _failover_key(entry: HistoryEntry) -> str:
     return f"failover {entry.volume}"
 
 
-def _last_day(times: Iterable[int], now: Situation) -> tuple[int, ...]:
+def _last_day(times: Iterable[int], now: Overview) -> tuple[int, ...]:
     return tuple(unix_s for unix_s in times if abs(now.unix_s - unix_s) < DAY_S)
 
 
-def _hold_s(keys: Iterable[str], now: Situation, ledger: Ledger) -> int:
+def _hold_s(keys: Iterable[str], now: Overview, ledger: Ledger) -> int:
     """An event is a repetition only as far as all its parts are."""
     count = min((len(_last_day(ledger.repeats.get(key, ()), now)) for key in keys), default=0)
     return HOLD_S[min(count, len(HOLD_S) - 1)]

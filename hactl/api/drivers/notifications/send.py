@@ -24,7 +24,7 @@ from urllib.parse import unquote, urlsplit
 
 from hactl import __version__
 from hactl.api.drivers.notifications.settings import IMPLICIT, STARTTLS, NotifySettings
-from hactl.protocol.notifications import MAIL, WEBHOOK
+from hactl.protocol.problems.notifications import MAIL, WEBHOOK
 
 SENDMAIL = "/usr/sbin/sendmail"
 REPLY_S = 20

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass, field
 from urllib.parse import urlsplit
 
 from hactl.errors import CommandFailed, Exit
-from hactl.protocol.notifications import HEARTBEAT, MAIL, WEBHOOK
+from hactl.protocol.problems.notifications import HEARTBEAT, MAIL, WEBHOOK
 from nodewatch.decode import FromAnyRelease, structure
 
 STARTTLS, IMPLICIT, NO_TLS = "starttls", "implicit", "none"

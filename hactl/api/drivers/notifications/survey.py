@@ -1,4 +1,4 @@
-"""Collects the problems that all nodes see, and the recent failovers, into one `Situation`."""
+"""Collects the problems that all nodes see, and the recent failovers, into one `Overview`."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 
-from hactl.api.drivers.notifications.ledger import Sighting
-from hactl.api.drivers.notifications.policy import DAY_S, LOOK_S, Situation
+from hactl.api.drivers.notifications.ledger import SeenProblem
+from hactl.api.drivers.notifications.policy import DAY_S, LOOK_S, Overview
 from hactl.cluster.history.counts import cause_of
 from hactl.cluster.history.store import TAKEOVER
 from hactl.cluster.messages import ProblemReport
@@ -62,7 +62,7 @@ class ProblemSurvey:
                 await asyncio.sleep(0)  # A long history must not delay a failover.
         self._entries = entries
 
-    def look(self, state: ClusterStatus, observed: Collection[str]) -> Situation:
+    def look(self, state: ClusterStatus, observed: Collection[str]) -> Overview:
         """Also shares the problems that other nodes might not see, and those of which this node is the observer."""
         node, me, quorum, peers = self.node, state.me, state.quorum, self.peers()
         now_s, unix_s = node.clock.monotonic_s(), int(node.clock.unix_ms()) // 1000
@@ -71,15 +71,15 @@ class ProblemSurvey:
         self._heard_since_s = {name: self._heard_since_s.get(name, now_s) for name in peers}
         steady = [name for name, since_s in self._heard_since_s.items() if now_s - since_s >= STEADY_S]
         sightings = {
-            key: Sighting(problem=problem, observer="" if quorum and not problem.local else me, quorum=quorum)
+            key: SeenProblem(problem=problem, observer="" if quorum and not problem.local else me, quorum=quorum)
             for key, problem in own.items()
         }
         for name in steady:
             for key, problem in peers[name].items():
-                sightings.setdefault(key, Sighting(problem=problem, observer=name, quorum=quorum))
+                sightings.setdefault(key, SeenProblem(problem=problem, observer=name, quorum=quorum))
         started = [volume for volume in state.volumes if volume.wanted == Wanted.STARTED]
         failovers = (entry for entry in self._entries.values() if entry and entry.unix_ms // 1000 > unix_s - 2 * DAY_S)
-        return Situation(
+        return Overview(
             now_s=now_s,
             unix_s=unix_s,
             quorum=quorum,
