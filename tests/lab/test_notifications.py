@@ -53,17 +53,17 @@ class Inbox:
         wait_until(self.mails, "the first mail", self.began_s + FIRST_S - time.monotonic(), every_s=1)
         return self.subjects()[0], self.mails()[0].get_content()
 
-    def resolved(self):
-        """Returns the text of the second mail, which must be the last one."""
+    def resolved(self, before=1):
+        """Returns the text of the last mail, which must follow this number of others."""
 
         def has_arrived():
             return any(subject.startswith("resolved: ") for subject in self.subjects())
 
         wait_until(has_arrived, "the mail that resolves the event", RESOLVED_S, every_s=3)
-        assert [subject.startswith("resolved: ") for subject in self.subjects()] == [False, True], self.subjects()
-        text = self.mails()[1].get_content()
+        assert [subject.startswith("resolved: ") for subject in self.subjects()] == [False] * before + [True]
+        text = self.mails()[-1].get_content()
         assert "Still wrong" not in text
-        self.skipped += 2
+        self.skipped += before + 1
         return text
 
 
@@ -153,8 +153,8 @@ def test_a_disk_fails(lab, inbox):
     primary = server(lab)
     inject("fail-disk", primary)
     lab.hosts["c1"].sh("echo disk >/mnt/v1/note && sync", timeout_s=FIRST_S)
-    _, text = inbox.first()
-    assert f"{primary.name}:/dev/" in text and "its data is only on" in text
+    subject, text = inbox.first()
+    assert subject.startswith(f"volume v1: leg {primary.name}:/dev/") and "its data is only on" in text
     inject("mend-disk", primary)
     inbox.resolved()
 
@@ -181,18 +181,20 @@ def test_a_backup_fails(lab, inbox):
 
 
 def test_a_link_flaps_for_five_minutes(lab, inbox):
+    """Sooner or later hactl gives up on the leg behind that link. That is a new, lasting problem with its own mail."""
     flapping = server(lab)
-    inbox.began_s, first_s = time.monotonic(), None
+    inbox.began_s = time.monotonic()
     while time.monotonic() < inbox.began_s + FLAP_S:
         for fault, seconds in (("cut", DOWN_S), ("heal", UP_S)):
             inject(fault, flapping)
             until_s = time.monotonic() + seconds
-            while time.monotonic() < until_s:
-                first_s = first_s or (inbox.mails() and time.monotonic() - inbox.began_s)
+            while (now_s := time.monotonic()) < until_s:
+                assert inbox.mails() or now_s - inbox.began_s < FIRST_S
                 time.sleep(1)
-    assert first_s and first_s < FIRST_S
-    assert f"node {flapping.name}: unreachable" in inbox.mails()[0].get_content()
-    inbox.resolved()
+    first, *later = (mail.get_content() for mail in inbox.mails())
+    assert f"failed over from {flapping.name}" in first and f"node {flapping.name}: unreachable" in first
+    assert len(later) <= 1 and all("its connection keeps failing" in text for text in later)
+    inbox.resolved(before=1 + len(later))
 
 
 def test_all_hosts_are_rebooted_in_turn(lab, inbox):
@@ -202,3 +204,21 @@ def test_all_hosts_are_rebooted_in_turn(lab, inbox):
         await_health(lab)
     time.sleep(SILENCE_S)
     assert inbox.subjects() == []
+
+
+def test_a_node_with_the_previous_release_neither_sends_nor_disturbs(lab, inbox):
+    n1, n3 = lab.hosts["n1"], lab.hosts["n3"]
+    n1.sh("hactl node drain n3", timeout_s=120)
+    inject("previous-release", n3)
+    n1.sh("hactl node resume n3", timeout_s=120)
+    await_health(lab)
+    tested = n1.command.run(["hactl", "notify", "test"], timeout_s=90, check=False)
+    assert tested.status == 1 and "n3: mail failed: its hactld is unreachable, or runs a release" in tested.text
+    wait_until(lambda: sorted(inbox.subjects()) == ["test from n1", "test from n2"], "the test messages", every_s=1)
+    inbox.skip()
+    old, inbox.began_s = server(lab), time.monotonic()
+    inject("kill", old)
+    lab.hosts["c1"].sh("echo mixed >/mnt/v1/note && sync", timeout_s=FIRST_S)
+    assert inbox.first()[0].startswith(f"volume v1 failed over from {old.name}")
+    inject("power-on", old)
+    inbox.resolved()

@@ -21,6 +21,7 @@ from hactl.api.drivers.notifications.courier import DELIVERY_S, Delivery
 from hactl.api.drivers.notifications.driver import SETTINGS, Notifier
 from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.api.drivers.notifications.survey import ProblemSurvey
+from hactl.api.status.problems.summary import Onsets
 from hactl.background import Background
 from hactl.config.directives import Directive, Directives
 from hactl.errors import NoAnswer
@@ -33,6 +34,7 @@ from .parallel import print_counts
 EPOCH_S = 1_800_000_000
 MINUTE_S = 60
 STORM_S, CALM_S = 400, 1500
+MESSAGES_MAX = 50
 MAIL = NotifySettings(recipients=("a@example.org",), since_unix_s={"mail": EPOCH_S})
 _running: ContextVar[Member] = ContextVar("the node whose code runs")
 
@@ -75,7 +77,7 @@ class Member:
 
     def start(self):
         self.background, self.shared, self.reports = Background(), None if self.is_old else {}, {}
-        messenger = Fake(request=self.request)
+        self.onsets, messenger = Onsets(), Fake(request=self.request)
         self.notifier = Notifier(node=self, messenger=messenger, survey=ProblemSurvey(self), state=self.state)
         if not self.is_old:
             self.spawn(self.notifier.run())
@@ -119,11 +121,12 @@ class Member:
 
     def state(self):
         quorum, reachable = self.has_quorum(), self.reachable()
+        found = self.onsets.dated([*self.problems(), *self.undelivered()], int(self.clock.unix_ms()) // 1000)
         return Fake(
             me=self.name,
             quorum=quorum,
             leader=reachable[self.model.election % len(reachable)].name if quorum else None,
-            problem_details=[*self.problems(), *self.undelivered()],
+            problem_details=found,
             nodes=self.model.members,
             volumes=(),
             missing_volumes=(),
@@ -328,6 +331,7 @@ def run_seed(seed):
             ledger = (able := model.members[-1].notifier)._ledger(able._channels["mail"])
             if not (ledger.open or ledger.owed or len(ledger.failovers) < len(model.failovers)):
                 break
+            assert len(model.received) < MESSAGES_MAX, "the messages do not end"
             await model.run(MINUTE_S)
         await model.run(10)
         check(model, storm)

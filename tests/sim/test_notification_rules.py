@@ -84,6 +84,17 @@ async def test_restarts_and_elections_neither_repeat_a_message_nor_lose_its_reso
 
 
 @story()
+async def test_a_problem_that_returns_after_its_resolution_has_a_new_start_time(model):
+    await model.run(1)
+    for _ in range(2):
+        await lasting(model, FULL, 40)
+        await model.run(40)
+    assert model.kinds() == ["problem", "resolved"] * 2
+    first, second = (notice["problems"][0]["since_unix_s"] for _, notice in model.received[::2])
+    assert second - first == 80
+
+
+@story()
 async def test_a_problem_is_not_resolved_while_its_state_is_unknown(model):
     n3 = model.members[2]
     n3.local[1] = found = problem("task-failing", nodes=("n3",), local=True)
@@ -119,6 +130,19 @@ def test_a_flapping_fault_sends_few_messages(down_s, up_s, most):
         assert 0 < len(model.received) <= most and model.received[0][0] < 60
 
     play(flap, nodes=1)
+
+
+@story()
+async def test_a_flapping_link_of_the_primary_is_one_event_although_that_node_can_send(model):
+    n1, n2, _ = model.members
+    model.election = 1
+    await model.run(10)
+    model.fail_over(n2)
+    for _ in range(15):
+        for n1.side, seconds in ((1, 5), (0, 15)):
+            await model.run(seconds)
+    await model.run(60)
+    assert model.kinds() == ["problem", "resolved"] and model.received[0][1]["failovers"]
 
 
 def test_recurring_failovers_are_collected(rare_looks):

@@ -181,7 +181,7 @@ class Notifier:
         if news and news.begun.keys() - ledger.owed.keys():
             self._store(channel, replace(ledger, owed=dict(news.begun)))
             channel.next_s = 0.0
-        elif not is_reporter and (neglected := channel.policy.neglected(now, ledger, config.me)):
+        elif news is None and (neglected := channel.policy.neglected(now, ledger, config.me)):
             self._store(channel, replace(ledger, owed=ledger.owed | neglected))
         notice = compose(news, now, ledger, config.cluster.name, config.me) if news else None
 

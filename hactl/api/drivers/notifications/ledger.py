@@ -22,7 +22,7 @@ class SeenProblem(FromAnyRelease):
     observer: str = ""
     """Only this node can tell whether the problem has ended. It is empty if any node with quorum can."""
     quorum: bool = True
-    """It is false if the observer had no quorum."""
+    """It is false if the observer has seen the problem only while it had no quorum."""
     unix_s: int = 0
     """When it became due, or was reported. The sightings of one message share this time, and make up one event."""
 

@@ -12,6 +12,7 @@ from hactl.api.drivers.notifications.policy import News, Overview
 from hactl.protocol.codec import convert
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.problems import Problem, Severity
+from hactl.protocol.problems.catalogue import DISK_UNUSABLE
 
 DOCS = "/usr/share/doc/hactl"
 INFO = "info"
@@ -106,8 +107,13 @@ def compose(news: News, now: Overview, ledger: Ledger, cluster: str, node: str) 
 
 
 def _causes_first(problems: Iterable[Problem]) -> list[Problem]:
-    """A problem of the cluster or of a node usually explains those of the volumes."""
-    return sorted(problems, key=lambda problem: (problem.severity != Severity.CRITICAL, problem.volume is not None))
+    """A problem of the cluster or of a node usually explains those of the volumes. The error of a device does not say
+    whose disk has failed."""
+
+    def rank(problem: Problem) -> tuple[bool, ...]:
+        return problem.severity != Severity.CRITICAL, problem.code == DISK_UNUSABLE.code, problem.volume is not None
+
+    return sorted(problems, key=rank)
 
 
 def _effects(news: News, now: Overview, ended: list[Problem], resolved: dict[Problem, int]) -> Iterator[str]:
@@ -122,13 +128,14 @@ def _effects(news: News, now: Overview, ended: list[Problem], resolved: dict[Pro
         yield f"Clients of {', '.join(sorted(now.unserved))} are waiting."
     if present:
         yield f"Clients or their data have been affected for {_span(present[0], now.unix_s)}."
-    for entry in news.failovers:
-        pause = "an unknown time" if entry.stall_ms is None else f"{entry.stall_ms / 1000:.1f} s"
-        yield f"Clients of {entry.volume} paused for {pause}."
     if past := critical(resolved):
         yield f"Clients or their data were affected for up to {_span(past[0], max(map(resolved.__getitem__, past)))}."
     if critical(ended):
         yield "Clients or their data were affected for a time."
+    for entry in news.failovers:
+        pause = "an unknown time" if entry.stall_ms is None else f"{entry.stall_ms / 1000:.1f} s"
+        is_part = present or past or critical(ended)  # The history does not count the time without a leader.
+        yield ("The failover of {} took {}." if is_part else "Clients of {} paused for {}.").format(entry.volume, pause)
     if now.quorum and not (now.unserved or present):
         yield "They are served now." if news.failovers or past or critical(ended) else "Clients are served normally."
 

@@ -5,6 +5,7 @@ Every node follows all problems, so that any of them can take over the reporting
 - A problem is due after `EARLY_S`, once no further symptom has appeared for `SETTLE_S`, and after `LATE_S` in any case.
   The message covers all problems of that moment, which together are one event.
 - While an event is open, only `LATE_S` applies. The brief symptoms of its recovery thus send nothing.
+- A node without quorum sends nothing for `LATE_S`. If it was only briefly cut off, the others report that.
 - A problem that keeps returning is due when its appearances add up to `EARLY_S`.
 - After `NEGLECT_S`, any node makes a problem due. The reporter may have restarted, or may not see the problem.
 - An event is resolved when all its problems have been absent for `CLEAR_S`. If some of them last, the others are
@@ -87,9 +88,10 @@ class _Episode:
             self.returns += bool(self.absent_s)
             self.total_s += RETURN_S if self.absent_s else step_s
         self.unplanned_s = 0 if sighting.problem.planned else self.unplanned_s + step_s
+        since_unix_s = (self.sighting if self.absent_s < CLEAR_S else sighting).problem.since_unix_s
+        quorum = sighting.quorum or (self.sighting.quorum and not self.absent_s)
         self.present_s, self.absent_s = self.present_s + step_s, 0
-        since_unix_s = self.sighting.problem.since_unix_s
-        self.sighting = replace(sighting, problem=replace(sighting.problem, since_unix_s=since_unix_s))
+        self.sighting = replace(sighting, problem=replace(sighting.problem, since_unix_s=since_unix_s), quorum=quorum)
 
     @property
     def flaps(self) -> bool:
@@ -108,21 +110,21 @@ class NotifyPolicy:
     """For how long each open problem has been known to be absent."""
     _waited_s: dict[str, float] = field(default_factory=dict)
     """For how long each unreported failover has been known."""
+    _isolated_s: float = 0
     _last_s: float | None = None
 
     def observe(self, now: Overview, ledger: Ledger) -> None:
         """A long gap between two calls counts only in part, because nothing was observed during it."""
         step_s, self._last_s = 0 if self._last_s is None else min(now.now_s - self._last_s, 5 * LOOK_S), now.now_s
+        self._isolated_s = 0 if now.quorum else self._isolated_s + step_s
         for key, episode in list(self._episodes.items()):
             episode.advance(now.sightings.get(key), step_s)
-            if key in ledger.open:  # These appearances must not cause another message after the resolution.
-                episode.returns, episode.total_s = 0, 0
-            if episode.absent_s >= FORGET_S:
+            # What has been reported must not count towards another message after its resolution.
+            if episode.absent_s >= FORGET_S or key in ledger.open:
                 del self._episodes[key]
         for key, sighting in now.sightings.items():
             if key not in self._episodes:
-                problem = replace(sighting.problem, since_unix_s=sighting.problem.since_unix_s or now.unix_s)
-                self._episodes[key] = _Episode(sighting=replace(sighting, problem=problem))
+                self._episodes[key] = _Episode(sighting=sighting)
         self._absent_s = {
             key: self._absent_s.get(key, -step_s) + step_s
             for key, sighting in ledger.open.items()
@@ -133,28 +135,30 @@ class NotifyPolicy:
 
     def due(self, now: Overview, ledger: Ledger) -> News | None:
         """Call it after `observe`, with the same arguments."""
+        if not now.quorum and self._isolated_s < LATE_S:
+            return None
         untold = {key: episode for key, episode in self._episodes.items() if key not in ledger.open}
         is_recent = bool(ledger.open) and abs(now.unix_s - ledger.sent_unix_s) < RECENT_S
         is_settled = not now.in_transit and all(episode.age_s >= SETTLE_S for episode in untold.values())
-        after_s = EARLY_S if is_settled and now.quorum and not ledger.open else LATE_S
-        flapping = [key for key, episode in untold.items() if episode.flaps and now.quorum]
-        overdue = any(episode.outlasts_its_order for episode in untold.values())
+        after_s = EARLY_S if is_settled and not ledger.open else LATE_S
         lasts = any(episode.unplanned_s >= after_s for episode in untold.values())
+        flaps = now.quorum and not is_recent and any(episode.flaps for episode in untold.values())
+        overdue = any(episode.outlasts_its_order for episode in untold.values())
+        failovers = tuple(entry for entry in now.failovers if entry.id in self._waited_s)
+        is_calm = all(episode.absent_s >= EARLY_S or not episode.total_s for episode in untold.values())
+        wait_s = RECENT_S if is_recent else LATE_S + CLEAR_S if self._absent_s else EARLY_S if is_calm else LATE_S
+        wait_s = max(wait_s, _hold_s(map(_failover_key, failovers), now, ledger))
+        failed_over = any(waited_s >= wait_s for waited_s in self._waited_s.values())
         begun = _owed(now, ledger)
-        if lasts or overdue or begun or (flapping and not is_recent):
+        if begun or lasts or flaps or overdue or failed_over:
             begun |= {
                 key: replace(episode.sighting, unix_s=now.unix_s)
                 for key, episode in untold.items()
-                if key in flapping or (key in now.sightings and (overdue or not episode.sighting.problem.planned))
+                if episode.returns or (key in now.sightings and (overdue or not episode.sighting.problem.planned))
             }
-        failovers = tuple(entry for entry in now.failovers if entry.id in self._waited_s)
         news = News(begun=begun, resolved=self._resolved(now, ledger), failovers=failovers)
-        is_quiet = not (is_recent or self._absent_s or any(episode.unplanned_s for episode in untold.values()))
-        wait_s = EARLY_S if is_quiet else RECENT_S if is_recent else LATE_S + CLEAR_S
-        wait_s = max(wait_s, _hold_s(map(_failover_key, failovers), now, ledger))
         reminds = bool(ledger.open.keys() & now.sightings.keys()) and abs(now.unix_s - ledger.sent_unix_s) >= DAY_S
-        is_due = begun or news.resolved or reminds or any(waited_s >= wait_s for waited_s in self._waited_s.values())
-        return news if is_due else None
+        return news if begun or failed_over or news.resolved or reminds else None
 
     def neglected(self, now: Overview, ledger: Ledger, me: str) -> dict[str, SeenProblem]:
         """Returns the problems that the reporter should have found due by now."""
