@@ -77,8 +77,8 @@ def lab(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def mailbox(lab):
-    node, address = lab.hosts["n3"], lab.hosts["c1"].addresses[LAN]
-    print(node.sh(f"hactl notify set --mail root@example.org --smtp {address} --tls none", timeout_s=60))
+    node = lab.hosts["n3"]
+    print(node.sh(set_command(lab), timeout_s=60))
     inbox = Inbox(lab.hosts["c1"])
     print(node.sh("hactl notify test", timeout_s=90))
     wait_until(lambda: len(inbox.mails()) >= 3, "the test messages", every_s=1)
@@ -103,6 +103,10 @@ def inbox(lab, mailbox, request):
         lab.hosts["c1"].sh("rm -f /mnt/v1/filler", timeout_s=120)
         time.sleep(SILENCE_S)
         mailbox.skip()
+
+
+def set_command(lab):
+    return f"hactl notify set --mail root@example.org --smtp {lab.hosts['c1'].addresses[LAN]} --tls none"
 
 
 def nodes(lab):
@@ -208,7 +212,8 @@ def test_all_hosts_are_rebooted_in_turn(lab, inbox):
 
 def test_a_node_with_the_previous_release_neither_sends_nor_disturbs(lab, inbox):
     n1, n3 = lab.hosts["n1"], lab.hosts["n3"]
-    n1.sh("hactl node drain n3", timeout_s=120)
+    # Another loss of the same node would count as flapping, so the record of today's messages is deleted first.
+    n1.sh(f"hactl notify off && {set_command(lab)} && hactl node drain n3", timeout_s=120)
     inject("previous-release", n3)
     n1.sh("hactl node resume n3", timeout_s=120)
     await_health(lab)
