@@ -95,6 +95,18 @@ async def test_a_problem_that_returns_after_its_resolution_has_a_new_start_time(
 
 
 @story()
+async def test_the_brief_symptoms_of_a_recovery_are_not_part_of_the_next_event(model):
+    await lasting(model, FULL, 40)
+    for _ in range(2):
+        await lasting(model, problem("node-joining", nodes=("n1",)), 6)
+        await model.run(2)
+    await model.run(20)
+    await lasting(model, SICK, 60)
+    told = [[each["code"] for each in notice["problems"]] for _, notice in model.received]
+    assert told == [["volume-full"], ["volume-full"], ["leg-sick"]]
+
+
+@story()
 async def test_a_problem_is_not_resolved_while_its_state_is_unknown(model):
     n3 = model.members[2]
     n3.local[1] = found = problem("task-failing", nodes=("n3",), local=True)

@@ -94,8 +94,12 @@ class _Episode:
         self.sighting = replace(sighting, problem=replace(sighting.problem, since_unix_s=since_unix_s), quorum=quorum)
 
     @property
+    def recurs(self) -> bool:
+        return bool(self.returns) and self.absent_s < EARLY_S
+
+    @property
     def flaps(self) -> bool:
-        return self.returns >= 2 and self.total_s >= EARLY_S
+        return self.recurs and self.returns >= 2 and self.total_s >= EARLY_S
 
     @property
     def outlasts_its_order(self) -> bool:
@@ -154,7 +158,7 @@ class NotifyPolicy:
             begun |= {
                 key: replace(episode.sighting, unix_s=now.unix_s)
                 for key, episode in untold.items()
-                if episode.returns or (key in now.sightings and (overdue or not episode.sighting.problem.planned))
+                if episode.recurs or (key in now.sightings and (overdue or not episode.sighting.problem.planned))
             }
         news = News(begun=begun, resolved=self._resolved(now, ledger), failovers=failovers)
         reminds = bool(ledger.open.keys() & now.sightings.keys()) and abs(now.unix_s - ledger.sent_unix_s) >= DAY_S
