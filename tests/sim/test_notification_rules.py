@@ -107,6 +107,19 @@ async def test_the_brief_symptoms_of_a_recovery_are_not_part_of_the_next_event(m
 
 
 @story()
+async def test_a_flapping_symptom_that_ends_last_causes_no_message_after_the_resolution(model):
+    model.faults[FULL] = FULL
+    await model.run(40)
+    for turn in range(8):
+        if turn == 6:
+            del model.faults[FULL]
+        await lasting(model, SICK, 6)
+        await model.run(6)
+    await model.run(200)
+    assert model.kinds() == ["problem", "resolved"]
+
+
+@story()
 async def test_a_problem_is_not_resolved_while_its_state_is_unknown(model):
     n3 = model.members[2]
     n3.local[1] = found = problem("task-failing", nodes=("n3",), local=True)

@@ -146,7 +146,7 @@ class NotifyPolicy:
         is_settled = not now.in_transit and all(episode.age_s >= SETTLE_S for episode in untold.values())
         after_s = EARLY_S if is_settled and not ledger.open else LATE_S
         lasts = any(episode.unplanned_s >= after_s for episode in untold.values())
-        flaps = now.quorum and not is_recent and any(episode.flaps for episode in untold.values())
+        flaps = now.quorum and any(episode.flaps for episode in untold.values())
         overdue = any(episode.outlasts_its_order for episode in untold.values())
         failovers = tuple(entry for entry in now.failovers if entry.id in self._waited_s)
         is_calm = all(episode.absent_s >= EARLY_S or not episode.total_s for episode in untold.values())
@@ -154,13 +154,14 @@ class NotifyPolicy:
         wait_s = max(wait_s, _hold_s(map(_failover_key, failovers), now, ledger))
         failed_over = any(waited_s >= wait_s for waited_s in self._waited_s.values())
         begun = _owed(now, ledger)
-        if begun or lasts or flaps or overdue or failed_over:
+        if begun or lasts or (flaps and not is_recent) or overdue or failed_over:
             begun |= {
                 key: replace(episode.sighting, unix_s=now.unix_s)
                 for key, episode in untold.items()
                 if episode.recurs or (key in now.sightings and (overdue or not episode.sighting.problem.planned))
             }
-        news = News(begun=begun, resolved=self._resolved(now, ledger), failovers=failovers)
+        resolved = {} if flaps and is_recent else self._resolved(now, ledger)  # It may be a symptom of the open event.
+        news = News(begun=begun, resolved=resolved, failovers=failovers)
         reminds = bool(ledger.open.keys() & now.sightings.keys()) and abs(now.unix_s - ledger.sent_unix_s) >= DAY_S
         return news if begun or failed_over or news.resolved or reminds else None
 
