@@ -250,3 +250,12 @@ def test_the_seeds_find_a_planted_bug(monkeypatch, target, bug):
     with pytest.raises(AssertionError):
         for seed in range(400):
             run_seed(seed)
+
+
+@story()
+async def test_the_subject_names_the_sick_leg_although_its_effect_was_seen_first(model):
+    effect = problem("single-copy", "v1")
+    model.faults[effect] = effect
+    await model.run(6)
+    await lasting(model, SICK, 60)
+    assert [notice["title"] for _, notice in model.received] == ["sim: volume v1: leg-sick"]

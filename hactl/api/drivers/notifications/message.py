@@ -12,12 +12,19 @@ from hactl.api.drivers.notifications.policy import News, Overview
 from hactl.protocol.codec import convert
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.problems import Problem, Severity
-from hactl.protocol.problems.catalogue import DISK_UNUSABLE
+from hactl.protocol.problems.catalogue import (
+    DISK_UNUSABLE,
+    MIRROR_DEGRADED,
+    NO_BACKUP_NODE,
+    NODE_NOT_READY,
+    SINGLE_COPY,
+)
 
 DOCS = "/usr/share/doc/hactl"
 INFO = "info"
 _TITLE_MAX = 160
 _LISTED_MAX = 20
+_EFFECTS = {kind.code for kind in (MIRROR_DEGRADED, NO_BACKUP_NODE, NODE_NOT_READY, SINGLE_COPY)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,11 +114,12 @@ def compose(news: News, now: Overview, ledger: Ledger, cluster: str, node: str) 
 
 
 def _causes_first(problems: Iterable[Problem]) -> list[Problem]:
-    """A problem of the cluster or of a node usually explains those of the volumes. The error of a device does not say
-    whose disk has failed."""
+    """A problem of the cluster or of a node usually explains those of the volumes, and a sick leg explains the loss of
+    redundancy. The error of a device does not say whose disk has failed."""
 
     def rank(problem: Problem) -> tuple[bool, ...]:
-        return problem.severity != Severity.CRITICAL, problem.code == DISK_UNUSABLE.code, problem.volume is not None
+        is_vague, is_effect = problem.code == DISK_UNUSABLE.code, problem.code in _EFFECTS
+        return problem.severity != Severity.CRITICAL, is_vague, problem.volume is not None, is_effect
 
     return sorted(problems, key=rank)
 
