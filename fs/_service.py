@@ -137,6 +137,10 @@ class VolumeService:
         """Must be called regularly, and only while the gate is open. The grace period waits for the `awaited` ones."""
         self.address.call_again(self.nfs.clients.previous, self.nfs.dormant, awaited)
 
+    def after_grace(self) -> None:
+        """Does no disk I/O."""
+        self.file_system.layer.after_grace()
+
     def save_peers(self) -> GraceStatus:
         """Records the clients for the next server. Without the floating IP, their connections would seem gone."""
         self.file_system.count_io()  # A tuning tool may have switched the statistics off.

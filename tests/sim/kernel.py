@@ -456,6 +456,9 @@ class SimVolumeService(FakeService):
     def usage(self) -> None:
         return None
 
+    def after_grace(self) -> None:
+        """The simulation has no snapshot pool."""
+
     def save_peers(self) -> GraceStatus:
         return self.grace_status()
 

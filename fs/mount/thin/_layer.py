@@ -41,6 +41,9 @@ class NoLayer:
     def limit_writes(self) -> None:
         """Is called after the mount, before anything can use it."""
 
+    def after_grace(self) -> None:
+        """Is called when clients have reclaimed their files, for which they needed writable exports."""
+
     def has_failed(self) -> bool:
         """No disk I/O. Any thread."""
         return False
@@ -105,6 +108,10 @@ class ThinLayer(NoLayer):
     def limit_writes(self) -> None:
         if guard := GUARDS.get(self._devices.storage):
             guard.limit_now()
+
+    def after_grace(self) -> None:
+        if guard := GUARDS.get(self._devices.storage):
+            guard.reclaiming = False
 
     def _convert(self) -> ThinPool | None:
         """A volume that cannot be converted is served without snapshots."""

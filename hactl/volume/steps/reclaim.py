@@ -85,6 +85,7 @@ class ReclaimWatch:
             self.clients = _counts_after_grace(status)
         self.clients = replace(self.clients, none_returned=self._absent(status, now_s))
         self._reclaiming, self.awaited = None, frozenset()
+        service.after_grace()
         return True
 
     def count(self, status: GraceStatus, now_s: float) -> None:
