@@ -27,6 +27,8 @@ def client(name, minor=2):
 
 def started(*present):
     watch, service = ReclaimWatch(), SimpleNamespace(nfs=Server(), spec=SimpleNamespace(grace_s=10, nfs3=False))
+    service.ended = []
+    service.after_grace = lambda: service.ended.append(service.nfs.in_grace)
     service.nfs.clients = list(map(client, present))
     assert not watch.out_of_grace(service, 0)
     return watch, service
@@ -107,3 +109,10 @@ def test_an_nfsv3_client_shows_that_the_server_is_reachable(hosts, end_s):
     service.spec = SimpleNamespace(grace_s=10, nfs3=True, interfaces=())
     service.address = SimpleNamespace(clients_of=lambda _: hosts)
     assert ends_s(watch, service) == end_s
+
+
+def test_the_service_learns_of_the_end_at_once_so_that_a_full_pool_can_refuse_writes():
+    watch, service = started()
+    assert service.ended == []
+    ends_s(watch, service)
+    assert service.ended == [False]

@@ -153,6 +153,9 @@ class Ports(FakeService):
     def wake_clients(self) -> None:
         self._call("wake")
 
+    def after_grace(self) -> None:
+        pass
+
     def grace_status(self) -> GraceStatus:
         self._call("grace")
         self.reclaimed += 1
