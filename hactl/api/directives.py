@@ -9,7 +9,7 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Report
 from hactl.cluster.placement.commands import standing_order
 from hactl.cluster.placement.disk_orders import storage_directives
-from hactl.config.directives import MAINTENANCE, NO_DIRECTIVE
+from hactl.config.directives import MAINTENANCE, NO_DIRECTIVE, Directive
 from hactl.config.reboot_order import REBOOT
 from hactl.config.storage_orders import SettingsOrder, is_move_due, settings_of
 from hactl.errors import NoAnswer
@@ -81,6 +81,18 @@ async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> 
         await asyncio.sleep(LOOK_S)
     late = ", ".join(sorted(reachable - stored))
     raise NoAnswer(f"{late} has not stored the change, so it may not last; repeat the command")
+
+
+async def store_details(node: Node, subject: str, details: str) -> DirectiveIssued:
+    """Stores settings on all nodes and reads them back. Empty details remove them. Raises NoAnswer."""
+    directive = node.directives[subject]
+    if changed := details != directive.details:
+        directive = node.directives.issue(subject, Directive(on=bool(details), details=details), node.view.term)
+    issued = DirectiveIssued(changed=changed, subject=subject, term=directive.term, number=directive.number)
+    await await_stored(node, issued)
+    if node.directives[subject].details != details:
+        raise NoAnswer("another node had newer settings, or has changed them meanwhile; repeat the command")
+    return issued
 
 
 def leader_is_too_old(node: Node) -> bool:

@@ -218,7 +218,7 @@ class Handlers:
         return aliases.of_status(replace(state, exercise=exercise, problem_details=details))
 
     async def note_problems(self) -> None:
-        """Lets a problem get its time although nobody asks for the status. Starting volumes need the CPU more."""
+        """Dates new problems while no command asks for the status. Starting volumes need the CPU more."""
         if not self.node.volumes.node.turns.busy:
             state = self.state()
             is_informed = state.leader and all(node.ready for node in state.nodes if node.reachable)

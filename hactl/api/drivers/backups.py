@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from fencing.label import SINCE
-from hactl.api.directives import await_stored
+from hactl.api.directives import store_details
 from hactl.cluster.messages import BackupRequest
 from hactl.config.directives import Directive
-from hactl.errors import NoAnswer, RequestRefused
+from hactl.errors import RequestRefused
 from hactl.node import Node
 from hactl.protocol.backups import BACKUP_SUBJECT, FORGET, KINDS, START, UNITS, BackupRun, GetBackupSettings, SetBackup
 from hactl.protocol.nodes import DirectiveIssued
@@ -78,14 +78,7 @@ class BackupDriver:
             is_same = old is not None and old.destination(request.kind) == wanted.destination(request.kind)
             since_unix_s = old.since_unix_s if old and is_same else int(node.clock.unix_ms()) // 1000
             details = replace(wanted, since_unix_s=since_unix_s).encode()
-        now = before
-        if changed := details != before.details:
-            now = node.directives.issue(subject, Directive(on=bool(details), details=details), node.view.term)
-        issued = DirectiveIssued(changed=changed, subject=subject, term=now.term, number=now.number)
-        await await_stored(node, issued)
-        if node.directives[subject].details != details:
-            raise NoAnswer("another node had newer settings, or has changed them meanwhile; repeat the command")
-        return issued
+        return await store_details(node, subject, details)
 
     async def carry_out(self, request: BackupRequest) -> BackupRun:
         volume = self.node.volumes.served(request.volume)

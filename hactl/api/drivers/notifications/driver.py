@@ -13,7 +13,7 @@ import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from hactl.api.directives import await_stored
+from hactl.api.directives import store_details
 from hactl.api.drivers.notifications import courier
 from hactl.api.drivers.notifications.courier import DELIVERY_S, Delivery
 from hactl.api.drivers.notifications.ledger import Ledger, merged
@@ -24,7 +24,7 @@ from hactl.api.drivers.notifications.survey import ProblemSurvey
 from hactl.cluster.messages import DeliveryRequest
 from hactl.cluster.requests import Messenger
 from hactl.config.directives import Directive
-from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
 from hactl.protocol.codec import decode, encode
 from hactl.protocol.nodes import DirectiveIssued
@@ -88,7 +88,7 @@ class Notifier:
         return [ChannelRow(channel=name, destination=text) for name, text in self._settings().destinations().items()]
 
     async def store(self, request: SetNotifications) -> DirectiveIssued:
-        node, details, directive = self.node, "", self.node.directives[SETTINGS]
+        node, details = self.node, ""
         if not node.view.leader:
             raise RequestRefused("there is no leader now. Nothing was changed")
         if request.private:
@@ -100,13 +100,7 @@ class Notifier:
             before, unix_s = self._settings().since_unix_s, int(node.clock.unix_ms()) // 1000
             since = {channel: before.get(channel, unix_s) for channel in wanted.destinations()}
             details = replace(wanted, since_unix_s=since).encode()
-        if changed := details != directive.details:
-            directive = node.directives.issue(SETTINGS, Directive(on=bool(details), details=details), node.view.term)
-        issued = DirectiveIssued(changed=changed, subject=SETTINGS, term=directive.term, number=directive.number)
-        await await_stored(node, issued)
-        if node.directives[SETTINGS].details != details:
-            raise NoAnswer("another node had newer settings, or has changed them meanwhile; repeat the command")
-        return issued
+        return await store_details(node, SETTINGS, details)
 
     async def test(self, request: SendTestMessages) -> list[DeliveryRow]:
         node, able = self.node, {self.node.config.me, *self.survey.peers()}
