@@ -1,4 +1,4 @@
-"""How this node reacts to views and assignments. `daemon.py` builds its parts, and the API's handlers read them.
+"""How this node reacts to views and assignments. `daemon/parts.py` builds its parts, and the API reads them.
 
     node watch's view, messages --> MemberReports --> Leader (if this node leads) --Assign--> every hactld
     Assign ----------------------> VolumeRuntime (one per volume) --> Executor --> disk, export, gate

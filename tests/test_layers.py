@@ -107,7 +107,7 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
 
 def test_hactld_loads_all_its_modules_when_it_starts() -> None:
     """An upgrade replaces the files before it restarts hactld, so a later import would mix two releases."""
-    argv = [sys.executable, "-c", "import sys, hactl.daemon; print(*sys.modules)"]
+    argv = [sys.executable, "-c", "import sys, hactl.daemon.process; print(*sys.modules)"]
     loaded = set(subprocess.run(argv, cwd=TOP, capture_output=True, text=True, check=True).stdout.split())
     paths = [path for name in PACKAGES for path in (TOP / name).rglob("*.py")]
     modules = {".".join(path.relative_to(TOP).with_suffix("").parts).removesuffix(".__init__"): path for path in paths}

@@ -7,8 +7,8 @@ from enum import IntEnum
 from importlib import import_module
 
 from deploy.reference.text import document, require_described, table, wrap
-from hactl import daemon
 from hactl.api import exporter
+from hactl.daemon.process import NOT_NEEDED
 from hactl.errors import Exit
 from hwlab.cli import ExitStatus
 from nodewatch.__main__ import EXIT_REFUSED
@@ -63,7 +63,7 @@ def page() -> str:
     ]
     daemons = [
         ("`hactld`", str(Exit.USAGE.value), "The configuration is invalid."),
-        ("`hactld`", str(daemon.NOT_NEEDED), "The node has `votes_only` set, and does not need `hactld`."),
+        ("`hactld`", str(NOT_NEEDED), "The node has `votes_only` set, and does not need `hactld`."),
         ("`hactl-nodewatch`", str(EXIT_REFUSED), "It cannot start. The journal gives the reason."),
         ("`hactl-metrics`", str(exporter.NOT_NEEDED), "`hactl.toml` has no `listen` in `[metrics]`."),
     ]

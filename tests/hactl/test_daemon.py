@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from hactl.daemon import NOT_NEEDED, main
+from hactl.daemon.process import NOT_NEEDED, main
 from hactl.errors import HaError
 from tests.hactl.api.examples import unstarted_hactld
 
@@ -67,7 +67,7 @@ def test_a_thread_that_a_silent_disk_holds_does_not_keep_hactld_from_ending() ->
     program = """
 import asyncio, threading
 from concurrent.futures import ThreadPoolExecutor
-from hactl.daemon import run_process
+from hactl.daemon.process import run_process
 
 async def run():
     asyncio.get_running_loop().run_in_executor(ThreadPoolExecutor(1), threading.Event().wait)
@@ -82,7 +82,7 @@ asyncio.run(run_process(run))
 def test_a_process_that_cannot_end_keeps_no_connection_and_no_port() -> None:
     program = """
 import socket, sys
-from hactl.daemon import close_sockets
+from hactl.daemon.process import close_sockets
 
 here, there = socket.socketpair()
 file = open("/dev/null")
@@ -111,7 +111,7 @@ def test_warnings_of_fs_reach_the_journal_with_priority_and_volume_and_never_blo
 import logging, os, sys
 from types import SimpleNamespace
 from fs.kernel._background import BackgroundThread
-from hactl import daemon
+from hactl.daemon import process as daemon
 from nodewatch import _host
 
 async def run(self):
@@ -126,7 +126,7 @@ async def run(self):
 _host.JOURNAL = sys.argv.pop()
 os.environ["JOURNAL_STREAM"] = f"{os.fstat(2).st_dev}:{os.fstat(2).st_ino}"
 daemon.load = lambda path, stable: SimpleNamespace(me="n1", votes_only=())
-daemon.Hactld.__init__, daemon.Hactld.run = lambda *args, **more: None, run
+daemon.DaemonParts, daemon.Hactld.run = lambda *parts: SimpleNamespace(node=None), run
 daemon.main()
 """
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
@@ -146,7 +146,7 @@ def test_threads_that_wait_for_the_interpreter_lock_rarely_wake_up():
     program = """
 import ctypes, resource, threading, time
 from types import SimpleNamespace
-from hactl import daemon
+from hactl.daemon import process as daemon
 
 async def run(self):
     go = threading.Event()
@@ -158,7 +158,7 @@ async def run(self):
     print((resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw - before) / 50 / (time.monotonic() - began_s))
 
 daemon.load = lambda path, stable: SimpleNamespace(me="n1", votes_only=())
-daemon.Hactld.__init__, daemon.Hactld.run = lambda *args, **more: None, run
+daemon.DaemonParts, daemon.Hactld.run = lambda *parts: SimpleNamespace(node=None), run
 daemon.main()
 """
     wake_ups_per_s = float(subprocess.check_output([sys.executable, "-c", program], timeout=120))
@@ -190,7 +190,8 @@ print("pyroute2.ndb" in sys.modules)
 
 @pytest.mark.skipif(os.geteuid() or not os.path.exists("/proc/self/autogroup"), reason="needs root and autogroups")
 def test_the_nice_value_of_the_unit_also_counts_against_other_sessions():
-    code = "from hactl.daemon import *; extend_priority_to_session(); print(open('/proc/self/autogroup').read())"
+    code = "from hactl.daemon.process import *; extend_priority_to_session()"
+    code += "; print(open('/proc/self/autogroup').read())"
     argv = ["nice", f"--adjustment={-15 - os.nice(0)}", sys.executable, "-c", code]
     done = subprocess.run(argv, start_new_session=True, capture_output=True, text=True, check=True)
     if done.stderr:

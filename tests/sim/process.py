@@ -16,7 +16,8 @@ from hactl.api.handlers import Handlers
 from hactl.api.recent_log import RecentLog
 from hactl.api.routing import FOR_LEADER
 from hactl.config.settings import Paths
-from hactl.daemon import Hactld
+from hactl.daemon.parts import DaemonParts
+from hactl.daemon.service import Hactld
 from hactl.errors import HaError
 from hactl.node import Node
 from hactl.volume.timeline import HostClock
@@ -531,7 +532,7 @@ class DaemonProcess(Process):
     def _boot(self) -> None:
         host, loop = self.host, self.loop
         assert loop is not None
-        hactld = Hactld(
+        parts = DaemonParts(
             host.cluster.config_of(host),
             Paths(
                 config=SimPath(host.files, CONFIG),  # type: ignore[arg-type]
@@ -541,8 +542,8 @@ class DaemonProcess(Process):
             HostClock(monotonic_s=lambda: host.clock() / 1000, unix_ms=host.wall_ms, pause_s=self._pause_s),
             self.recent_log,
         )
-        self.node, self.handlers = hactld.node, hactld.handlers
-        self._tasks = [loop.create_task(self._main(hactld))]
+        self.node, self.handlers = parts.node, parts.handlers
+        self._tasks = [loop.create_task(self._main(Hactld(parts)))]
 
     def _pause_s(self, seconds: float) -> None:
         host = self.host

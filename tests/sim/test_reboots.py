@@ -2,7 +2,7 @@
 
 import pytest
 
-from hactl import daemon
+from hactl.daemon import parts
 from hactl.protocol.rolling import GetReboot, RebootHosts
 
 from .administrator import announce_shutdown
@@ -20,7 +20,7 @@ def cluster(monkeypatch):
         async def systemctl(action):
             cluster.asked.append((cluster.world.current.host, action))
 
-        monkeypatch.setattr(daemon, "systemctl", systemctl)
+        monkeypatch.setattr(parts, "systemctl", systemctl)
         cluster.serve()
         yield cluster
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hactl import daemon
+from hactl.daemon import parts
 from hactl.errors import RequestRefused
 from hactl.protocol.nodes import RotateKey, SetAddresses, SetSettings
 
@@ -72,7 +72,7 @@ def test_settings_take_effect_without_a_restart(monkeypatch):
     async def systemctl(*words):
         restarted.append(words)
 
-    monkeypatch.setattr(daemon, "systemctl", systemctl)
+    monkeypatch.setattr(parts, "systemctl", systemctl)
     agents = {f"fencing.agent.n{number}.agent": '"fence_sim"' for number in (1, 2, 3)}
     settings = {"metrics.listen": '":9747"', "exercise.window": '"Sun 03:00-03:01"', **agents}
     with scenario() as cluster:

@@ -9,7 +9,7 @@ import pytest
 @pytest.mark.parametrize(
     ("module", "expected"),
     [
-        ("hactl.daemon", True),
+        ("hactl.daemon.process", True),
         ("nodewatch.__main__", False),
         ("fs.nfs._recorder", False),
         ("hactl.cli.show.status", False),

@@ -18,7 +18,7 @@ from hactl.cluster.members import MemberFacts
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.orders import Orders
 from hactl.config.settings import Config, Paths
-from hactl.daemon import Hactld
+from hactl.daemon.parts import DaemonParts
 from hactl.protocol.codec import decode, encode
 from hactl.protocol.history import HistoryEntry, TimedStep
 from hactl.protocol.metrics import NodeMetrics
@@ -140,10 +140,10 @@ def takeover(cause: str = "n1 is overdue and revoked", **steps_ms: float) -> His
     )
 
 
-def unstarted_hactld(folder: Path, cluster: ClusterConfig | None = None) -> Hactld:
+def unstarted_hactld(folder: Path, cluster: ClusterConfig | None = None) -> DaemonParts:
     """The hactld of n1 with `VIEW`, connected to nothing."""
     paths = Paths(config=folder / "hactl.toml", stable=folder, boot=folder)
     clock = HostClock(monotonic_s=time.monotonic, unix_ms=time.time, pause_s=time.sleep)
-    hactld = Hactld(Config(cluster=cluster or parse_config(TEXT), me="n1", number=1), paths, clock, RecentLog())
+    hactld = DaemonParts(Config(cluster=cluster or parse_config(TEXT), me="n1", number=1), paths, clock, RecentLog())
     hactld.node.nodewatch.view = VIEW
     return hactld

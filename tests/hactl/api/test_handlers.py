@@ -22,7 +22,7 @@ from hactl.api.server import Api
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.messages import ClientCounts, LeaderRequest, PreflightRequest, RecordStop, SnapshotRequest
 from hactl.cluster.requests import Messenger
-from hactl.daemon import Hactld
+from hactl.daemon.parts import DaemonParts
 from hactl.errors import HaError, NoAnswer, RequestRefused
 from hactl.protocol.client import call, exchange, stream
 from hactl.protocol.codec import DaemonRequest, RootRequest, encode
@@ -47,18 +47,18 @@ from tests.hactl.cluster.examples import SERVED, node, volume
 
 
 @pytest.fixture
-def hactld(tmp_path: Path) -> Hactld:
+def hactld(tmp_path: Path) -> DaemonParts:
     return unstarted_hactld(tmp_path)
 
 
-def answer(hactld: Hactld, request: DaemonRequest[Any], other_node: Any = None) -> Any:
+def answer(hactld: DaemonParts, request: DaemonRequest[Any], other_node: Any = None) -> Any:
     """As hactld answers after the request's way through the socket. `other_node` replaces `Messenger.request`."""
     kind = type(request)
     with patch.object(Messenger, "request", staticmethod(other_node)):
         return asyncio.run(hactld.handlers.verbs()[kind](kind.from_args(request.to_args())))
 
 
-def keys_of_volume(hactld: Hactld, read: Callable[[], object], handle: object = None) -> Any:
+def keys_of_volume(hactld: DaemonParts, read: Callable[[], object], handle: object = None) -> Any:
     """As hactld answers, with `read` in place of the command to the disk."""
     thread = ThreadPoolExecutor(1)
 
@@ -76,7 +76,7 @@ def keys_of_volume(hactld: Hactld, read: Callable[[], object], handle: object = 
     return answer(hactld, GetKeys(volume="v1"))
 
 
-def test_the_key_of_a_new_primary_is_current_before_it_reads_the_label_again(hactld: Hactld) -> None:
+def test_the_key_of_a_new_primary_is_current_before_it_reads_the_label_again(hactld: DaemonParts) -> None:
     registrant = SimpleNamespace(key=hactld.node.config.identity.key(3).value, holder=True)
     state = SimpleNamespace(generation=1, registrants=[registrant])
     (row,) = keys_of_volume(hactld, lambda: state, SimpleNamespace(epoch=3))
@@ -85,7 +85,9 @@ def test_the_key_of_a_new_primary_is_current_before_it_reads_the_label_again(hac
     assert "epoch 3: newer than the label" in row.meaning
 
 
-def test_hactld_waits_only_so_long_for_the_keys_of_a_volume(hactld: Hactld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hactld_waits_only_so_long_for_the_keys_of_a_volume(
+    hactld: DaemonParts, monkeypatch: pytest.MonkeyPatch
+) -> None:
     over = threading.Event()
     monkeypatch.setattr(handlers, "KEYS_S", 0.05)
     with pytest.raises(HaError, match=r"volume v1: /dev/sdq did not answer within 0\.05 s"):
@@ -93,7 +95,7 @@ def test_hactld_waits_only_so_long_for_the_keys_of_a_volume(hactld: Hactld, monk
     over.set()
 
 
-def test_a_disk_that_refuses_to_show_its_keys_is_named(hactld: Hactld) -> None:
+def test_a_disk_that_refuses_to_show_its_keys_is_named(hactld: DaemonParts) -> None:
     def refuse() -> None:
         raise NotDelivered("path down", device="/dev/sdq", operation="read keys", next_action="check it")
 
@@ -101,7 +103,7 @@ def test_a_disk_that_refuses_to_show_its_keys_is_named(hactld: Hactld) -> None:
         keys_of_volume(hactld, refuse)
 
 
-def passed_on(hactld: Hactld, request: DaemonRequest[Any], result: Any = None) -> tuple[Any, ...]:
+def passed_on(hactld: DaemonParts, request: DaemonRequest[Any], result: Any = None) -> tuple[Any, ...]:
     """Returns the reply, and the node, the message and the time limit with which hactld passed the request on."""
     other_node = AsyncMock(return_value=result or {})
     return answer(hactld, request, other_node), *other_node.call_args.args
@@ -111,19 +113,19 @@ PATH = '{"path": "/dev/sda"}'
 ARGS = {"node": "n2", "session": "s", "act": "state", "wwid": "naa.1", "args": PATH, "timeout_s": "7"}
 
 
-def test_an_action_of_a_preflight_is_passed_on(hactld: Hactld) -> None:
+def test_an_action_of_a_preflight_is_passed_on(hactld: DaemonParts) -> None:
     reply, node, action, timeout_s = passed_on(hactld, RunTrial.from_args(ARGS))
     assert (reply, node, action.act, action.wwid, timeout_s) == ({}, "n2", "state", "naa.1", 7.0)
     assert action.args == {"path": "/dev/sda"} and action.ident != passed_on(hactld, RunTrial.from_args(ARGS))[2].ident
 
 
 @pytest.mark.parametrize("wrong", [{"node": "n9"}, {"args": "{"}, {"timeout_s": "soon"}, {"args": "[1]"}])
-def test_an_action_that_is_not_understood_is_refused(hactld: Hactld, wrong: dict[str, str]) -> None:
+def test_an_action_that_is_not_understood_is_refused(hactld: DaemonParts, wrong: dict[str, str]) -> None:
     with pytest.raises(HaError):
         passed_on(hactld, RunTrial.from_args({**ARGS, **wrong}))
 
 
-def test_a_request_about_snapshots_goes_to_the_primary_and_its_result_comes_back_unchanged(hactld: Hactld) -> None:
+def test_a_request_about_snapshots_goes_to_the_primary_and_its_result_comes_back_unchanged(hactld: DaemonParts) -> None:
     request = ManageSnapshots(node="n2", volume="v1", verb="remove", name="s1", keep=0)
     reply, node, message, _ = passed_on(hactld, request, {"left": 2})
     assert (encode(reply), node) == ({"left": 2}, "n2")
@@ -131,12 +133,12 @@ def test_a_request_about_snapshots_goes_to_the_primary_and_its_result_comes_back
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_a_stop_is_recorded_by_the_named_node(hactld: Hactld, force: bool) -> None:
+def test_a_stop_is_recorded_by_the_named_node(hactld: DaemonParts, force: bool) -> None:
     _, node, message, _ = passed_on(hactld, WriteStop(volume="v1", node="n2", force=force))
     assert (node, message) == ("n2", RecordStop(ident=message.ident, volume="v1", force=force))
 
 
-def test_an_eviction_goes_to_the_primary_of_a_volume_with_counted_clients(hactld: Hactld) -> None:
+def test_an_eviction_goes_to_the_primary_of_a_volume_with_counted_clients(hactld: DaemonParts) -> None:
     request = EvictClient(volume="v1", client="c1", silent_s=2.5)
     row = {"id": "c2", "name": "c2", "state": "idle"} | dict.fromkeys(("address", "nfs", "opens", "locks", "silent_s"))
     (served,) = typed_status(**SERVED | {"n1": node(volume("serving", nfs=ClientCounts()))}).volumes
@@ -150,7 +152,7 @@ def test_an_eviction_goes_to_the_primary_of_a_volume_with_counted_clients(hactld
         answer(hactld, GetClients(volume="v1"))
 
 
-def test_the_leader_refuses_a_verb_of_a_newer_release_and_a_follower_refuses_all(hactld: Hactld) -> None:
+def test_the_leader_refuses_a_verb_of_a_newer_release_and_a_follower_refuses_all(hactld: DaemonParts) -> None:
     with pytest.raises(RequestRefused, match="the leader has no command 'explode'"):
         asyncio.run(hactld.router.carry_out(LeaderRequest(ident="1", verb="explode", args={})))
     hactld.node.nodewatch.view = replace(VIEW, leader="n2")
@@ -158,7 +160,7 @@ def test_the_leader_refuses_a_verb_of_a_newer_release_and_a_follower_refuses_all
         asyncio.run(hactld.router.carry_out(LeaderRequest(ident="2", verb="explain", args={})))
 
 
-def test_exactly_the_verbs_that_change_something_need_root(hactld: Hactld) -> None:
+def test_exactly_the_verbs_that_change_something_need_root(hactld: DaemonParts) -> None:
     kinds = (*hactld.handlers.verbs(), *hactld.handlers.streams())
     assert {kind.VERB for kind in kinds if not issubclass(kind, RootRequest)} == {
         *("status", "nodes", "metrics", "history", "explain", "keys", "stop-state", "probe-address", "clients"),
@@ -166,7 +168,7 @@ def test_exactly_the_verbs_that_change_something_need_root(hactld: Hactld) -> No
     }
 
 
-def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Hactld) -> None:
+def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: DaemonParts) -> None:
     def carry_out(request: RootRequest[Any], failure: HaError | None = None) -> None:
         other_node = AsyncMock(return_value={"version": "2", "what": ""}, side_effect=failure)
         with suppress(HaError):
@@ -191,7 +193,7 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Hac
     ]
 
 
-def test_a_node_of_the_older_release_still_reports_its_networks(hactld: Hactld) -> None:
+def test_a_node_of_the_older_release_still_reports_its_networks(hactld: DaemonParts) -> None:
     """It drops the probe. A node that is unreachable is not waited for."""
 
     async def other_node(node: str, message: object, timeout_s: float) -> dict[str, Any]:
@@ -205,7 +207,9 @@ def test_a_node_of_the_older_release_still_reports_its_networks(hactld: Hactld) 
     assert found["n2"].heartbeat_addresses == hactld.node.config.cluster.nodes[1].addresses
 
 
-def test_commands_and_the_exporter_are_answered_through_the_socket(hactld: Hactld, tmp_path: Path, monkeypatch) -> None:
+def test_commands_and_the_exporter_are_answered_through_the_socket(
+    hactld: DaemonParts, tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.setattr("hactl.protocol.client.SOCKET", str(tmp_path / "s"))
     monkeypatch.setattr("hactl.api.server.peer_uid", lambda client: 0)
     monkeypatch.setattr(type(hactld.node.nodewatch), "pid", lambda client: 1)

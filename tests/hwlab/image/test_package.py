@@ -23,7 +23,7 @@ def test_a_change_of_any_source_makes_another_package(tmp_path: Path, monkeypatc
     monkeypatch.setattr(package, "MODULES_ROOT", tmp_path)
     for folder in package.SOURCES:
         (tmp_path / folder).mkdir()
-    source = tmp_path / "hactl/daemon.py"
+    source = tmp_path / "hactl/node.py"
     source.write_text("one")
     first = package._digest.__wrapped__()
     (tmp_path / "hactl/__pycache__").mkdir()
