@@ -97,9 +97,24 @@ def enable_realtime() -> None:
                 os.sched_setscheduler(int(thread), os.SCHED_RR, os.sched_param(_PRIORITY))
     except OSError as error:
         _log.info("cannot enable real-time scheduling: %s", error.strerror)
-    # ONFAULT: keep what was touched, do not load whole libraries for it.
+    # Without ONFAULT, the kernel would allocate the whole stack of each thread.
     if ctypes.CDLL(None, use_errno=True).mlockall(_MCL_CURRENT | _MCL_ONFAULT) != 0:
         _log.info("cannot lock memory: %s", os.strerror(ctypes.get_errno()))
+    lock_code()
+
+
+def lock_code() -> None:
+    """Reads and locks all files that are mapped now. Otherwise code that has not run yet would wait for the system
+    disk, with the interpreter lock held. Processes share these pages."""
+    mlock = ctypes.CDLL(None, use_errno=True).mlock
+    with open("/proc/self/maps", errors="replace") as maps:
+        mappings = [line.split(maxsplit=5) for line in maps]
+    for addresses, access, _, _, inode, *_ in mappings:
+        start, end = (int(address, 16) for address in addresses.split("-"))
+        is_code = inode != "0" and access.startswith("r") and access.endswith("p")
+        if is_code and mlock(ctypes.c_void_p(start), ctypes.c_size_t(end - start)) != 0:
+            _log.info("cannot lock the code in memory: %s", os.strerror(ctypes.get_errno()))
+            return
 
 
 def notify_systemd(state: str) -> None:

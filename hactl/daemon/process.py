@@ -25,7 +25,7 @@ from hactl.daemon.service import Hactld
 from hactl.errors import HaError
 from hactl.volume.storage.mirror._timeouts import restore_timeouts
 from hactl.volume.timeline import HostClock
-from nodewatch._host import notify_systemd, start_logging
+from nodewatch._host import lock_code, notify_systemd, start_logging
 from nodewatch.ipc._client import NodeWatchUnreachable
 
 WATCHDOG_S = 30
@@ -66,6 +66,7 @@ def main() -> None:
     start_logging("hactld", "hactl")
     logging.getLogger("hactl").addHandler(recent_log := RecentLog())
     extend_priority_to_session()
+    lock_code()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     restore_timeouts()
     RawDisk.around_io = own_io

@@ -20,7 +20,7 @@ def sent():
 def processes(unit):
     argv = ["systemctl", "show", "--property=MainPID", "--value", unit]
     main = subprocess.run(argv, capture_output=True, text=True, check=True).stdout.strip()
-    groups = glob.glob(f"/sys/fs/cgroup/system.slice/{unit.removesuffix('.service')}.service/cgroup.procs")
+    groups = glob.glob(f"/sys/fs/cgroup/*.slice/{unit.removesuffix('.service')}.service/cgroup.procs")
     return {main, *(pid for path in groups for pid in open(path).read().split())}
 def read(path):
     try:

@@ -36,7 +36,7 @@ fi
 """
 
 KILL_RECORDER = """killed=
-for pid in $(cat /sys/fs/cgroup/system.slice/hactld.service/cgroup.procs); do
+for pid in $(cat /sys/fs/cgroup/*.slice/hactld.service/cgroup.procs); do
     read -r name <"/proc/$pid/comm" && [ "$name" = hactl-recorder ] && kill -KILL "$pid" && killed=yes
 done
 [ -n "$killed" ] || { echo "no hactl-recorder runs on this node" >&2; exit 1; }

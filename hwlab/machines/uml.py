@@ -66,6 +66,8 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
         # Nearly a second of each boot goes into finding the fastest RAID-6 code, which nothing here uses. The
         # name of that function depends on the version of Linux.
         "initcall_blacklist=raid6_select_algo,raid6_init",
+        # Unlike Debian's other kernels, these forbid real-time scheduling once a unit uses the CPU controller.
+        "cgroup_disable=cpu" if guest.spec.kernel in ("6.1", "6.12") else "rt_group_sched=0",
         "con=null",
         "con0=null,fd:1",
         f"uml_dir={runtime_dir(guest.lab) / 'uml'}",
