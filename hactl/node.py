@@ -25,10 +25,11 @@ from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import History
 from hactl.cluster.leader import Leader
-from hactl.cluster.members import ClusterFacts, MemberReports
+from hactl.cluster.members import ClusterFacts, MemberReports, serves_unattended
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
+from hactl.cluster.placement.succession import FREE_RELIEFS, Reliever, Responsiveness
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
 from hactl.config.local_disks import LocalDisk
@@ -50,11 +51,13 @@ from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 from nodewatch.ipc.view import View
+from nodewatch.liveness.daemon import RELIEF
 
 _log = logging.getLogger(__name__)
 
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
+RELIEF_AGAIN_S = 0.5
 SHUTDOWN_MS = 1200_000
 """For how long an orderly shutdown explains that a host is away or is catching up."""
 
@@ -87,6 +90,9 @@ class Node:
     disk_watch: LocalDiskWatch
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
+    _responsiveness: Responsiveness = field(default_factory=Responsiveness)
+    _reliever: Reliever = field(default_factory=Reliever)
+    _relieving: bool = False
     _assign: Assign | None = None
     _reported: Report | None = None
     _reuses_reports: bool = False
@@ -241,13 +247,53 @@ class Node:
         if self.config.cluster.watchdog_fences:
             # An earlier hactld took them, and their disks are not seen now: they may be mounted.
             held += len(self.records.held().keys() - {runtime.name for runtime in self.volumes.running()})
-        self.nodewatch.beat(held=held, lost=lost)
+        self.nodewatch.beat(held=held, lost=lost, awaits_successor=self._awaits_successor())
+        self._responsiveness.beat(self.clock.now_ms(), self._hang_ms, can_store=not self.state_check.trouble)
+
+    @property
+    def _hang_ms(self) -> int:
+        return self.config.cluster.timing.daemon_hang_ms
+
+    def _awaits_successor(self) -> bool:
+        """Returns whether this node may serve without hactld (P12). Only a disk that can fence it makes that safe."""
+        if self.view.reliefs is None or not self.members.all_relieve(self.view.nodes):
+            return False
+        return all(self._reserves(name) for name, each in self.volumes.seen.items() if each.runtime.machine.holding)
+
+    def _reserves(self, volume: str) -> bool:
+        distrusted = volume in self.config.cluster.fencing.distrust
+        return levels.reservations_hold(self.volumes.seen[volume].label.risk) and not distrusted
+
+    def _is_slow(self) -> bool:
+        was_relieved = (self.view.reliefs or 0) > FREE_RELIEFS
+        return was_relieved or self._responsiveness.is_slow(self.clock.now_ms(), self._hang_ms)
+
+    def _due_for_relief(self) -> list[str]:
+        nodes = (node for name, node in self.view.nodes.items() if name not in self.config.votes_only)
+        is_any_silent = any(serves_unattended(node) and node.state == "alive" for node in nodes)
+        return self._reliever.due(self.facts() if is_any_silent else None, self._responsiveness.worked_ms)
+
+    async def _relieve(self) -> None:
+        """A stalled system disk may be what silenced the other hactld, and this node could then record no epoch."""
+        try:
+            with self.background.attempt("relieving a node whose hactld is silent"):
+                await self.state_check.check()
+                self._renew_report()
+                for name in self._due_for_relief():
+                    _log.info("node=%s has a silent hactld, and is asked to stop serving", name)
+                    self.nodewatch.send(name, RELIEF)
+                await asyncio.sleep(RELIEF_AGAIN_S)
+        finally:
+            self._relieving = False
 
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
         self._follow_shutdowns()
         self._reuses_reports &= not repeat
         self._renew_report()
+        if self._due_for_relief() and not self._relieving:
+            self._relieving = True
+            self.background.start(self._relieve())
         if self.leads:
             self._lead(repeat)
 
@@ -334,6 +380,8 @@ class Node:
             ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
             link_test=own_link_test(self.view, self.config.cluster),
             kept_secrets=self.local_disks.kept_secrets,
+            relieves=self.view.reliefs is not None,
+            slow=self._is_slow(),
             problems=self._problems,
         )
 
@@ -366,7 +414,9 @@ class Node:
             now_ms=self.clock.now_ms(),
             now_unix_ms=int(self.clock.unix_ms()),
         )
-        facts = self.fencer.add_proofs(replace(seen, orders=self.orders()))
+        delayed_ms = self._responsiveness.delayed_ms(seen.now_ms)
+        seen = replace(seen, orders=self.orders(), daemon_hang_ms=self._hang_ms, delayed_ms=delayed_ms)
+        facts = self.fencer.add_proofs(seen)
         drained = {  # A node that was away reports before it has learned that.
             name: replace(node, report=replace(node.report, standby=True))
             for name in facts.orders.drained
@@ -424,8 +474,7 @@ class Node:
         a new server. L6 of levels.py: if the storage cannot stop other nodes from writing, nothing is mounted either.
         This node's own reading of the label decides, because a new leader has no reports yet."""
         local = self.volumes.seen[volume]
-        reserves = levels.reservations_hold(local.label.risk) and volume not in self.config.cluster.fencing.distrust
-        if step is not VolumeStep.ACQUIRE and (step is not VolumeStep.MOUNT or reserves):
+        if step is not VolumeStep.ACQUIRE and (step is not VolumeStep.MOUNT or self._reserves(volume)):
             return ""
         if not await self.gate.leased(clock_ms):  # first: all else may change while it waits
             why = "it was revoked" if self.view.revoked else "no majority renews it"

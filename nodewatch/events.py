@@ -66,6 +66,8 @@ class DaemonBeat(Timed):
     """Volumes that it has in hand and whose disk is its own; None = it did not say."""
     lost: int | None = None
     """Volumes that it lost and could not let go yet."""
+    awaits_successor: bool = False
+    """If hactld falls silent, the node may serve until another one relieves it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -85,11 +85,12 @@ def _watchdog(trouble: str | None) -> str:
 
 
 def _daemon(node: NodeView) -> str:
+    effect = "the node serves nothing" if node.gave_up else "the node keeps serving until a healthier one can take over"
     meaning = {
         "ok": "it is running",
-        "hung": "it is connected to hactl-nodewatch but does not respond, so the node serves nothing",
+        "hung": f"it is connected to hactl-nodewatch but does not respond, so {effect}",
         "gone": "its process ended; the node keeps serving for daemon_restart_ms to allow a restart",
-        "absent": "its process did not start, or did not restart in time: the node serves nothing",
+        "absent": f"its process did not start, or did not restart in time: {effect}",
     }[node.daemon]
     return f"hactld {node.daemon}: {meaning}" + ("" if node.state == "alive" else " (as last reported)")
 

@@ -54,7 +54,7 @@ def timing(config: Path, json_wanted: bool) -> None:
 
 def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
     """With corosync, for the values that it runs with: its file may say something else."""
-    further = progress_table(cluster.silence_ms)
+    further = progress_table(cluster.silence_ms, cluster.timing.daemon_hang_ms)
     if cluster.watchdog_fences:
         further += cluster.timing.fencing_table()
     if POWER in cluster.fencing.levels:

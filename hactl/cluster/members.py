@@ -34,20 +34,24 @@ class MemberFacts:
     safe_in_ms: int = 0
     daemon: str = "ok"
     """Its hactld, as its node watch reports it: "ok", "hung", "gone" (it may come back) or "absent"."""
-    finishing_requests: bool = False
-    """Its hactld hangs or did not come back, and its node watch has not yet closed the gates: running requests are
-    still being answered."""
+    serves_unattended: bool = False
+    """Its hactld hangs or did not come back, but its node watch has not closed the gates. It waits for a successor
+    (P12), or for the running requests."""
     deaf: bool = False
     """It is heard, and reports that it does not hear this node: a cut in one direction."""
     report: Report | None = None
-    reported: bool = False
-    """Its hactld has reported since its node watch started, if only to an earlier leader."""
+    last_report: Report | None = None
+    """Its newest report since its node watch started, even if that went to an earlier leader."""
     heard_unix_ms: int = 0
     overdue_unix_ms: int = 0
     proof: Proof = NO_PROOF
     generation: int = 0
     last_life: int | None = None
     """`NodeView` explains these two."""
+
+    @property
+    def slow(self) -> bool:
+        return self.last_report is not None and self.last_report.slow
 
     @property
     def lease_ended(self) -> bool:
@@ -77,6 +81,9 @@ class ClusterFacts:
     orders: Orders = field(default_factory=Orders)
     overdue_ms: int = 0
     """The silence after which a node counts as failed."""
+    daemon_hang_ms: int = 0
+    delayed_ms: int = 0
+    """For how long this hactld has been delayed since it started. It read no reports in that time."""
 
     @property
     def maintenance(self) -> bool:
@@ -228,6 +235,10 @@ class MemberReports:
             return False
         return True if len(known) == len(nodes) else None
 
+    def all_relieve(self, nodes: Collection[str]) -> bool:
+        """Returns False if one of these nodes is known to have a release that would never relieve another one."""
+        return all(report.relieves for name, (_, report) in self._reports.items() if name in nodes)
+
     def of_working_nodes(self, nodes: Mapping[str, NodeView]) -> Iterator[tuple[str, Report]]:
         """Yields the reports of the other nodes, as far as a newer one would have arrived by now."""
         for name, node in nodes.items():
@@ -259,10 +270,10 @@ class MemberReports:
                 confirmed=confirmed,
                 safe_in_ms=max(0, (node.safe_in_ms or 0) - (now_ms - seen_ms)) if confirmed else 0,
                 daemon=node.daemon,
-                finishing_requests=node.daemon in ("hung", "absent") and not node.gave_up,
+                serves_unattended=serves_unattended(node),
                 deaf=self._deaf(name, node, now_ms),
                 report=self._current(name, node, (term, base), rivals, renamed),
-                reported=name in self._reports and self._of_this_life(name, node),
+                last_report=self._last(name, node),
                 generation=node.generation,
                 last_life=node.last_life,
                 heard_unix_ms=unix_ms(self._heard_ms.get(name)),
@@ -282,6 +293,9 @@ class MemberReports:
     def _of_this_life(self, name: str, node: NodeView) -> bool:
         return name == self.me or self._reports[name][0] == node.generation
 
+    def _last(self, name: str, node: NodeView) -> Report | None:
+        return self._reports[name][1] if name in self._reports and self._of_this_life(name, node) else None
+
     def _current(
         self,
         name: str,
@@ -292,10 +306,8 @@ class MemberReports:
     ) -> Report | None:
         """The node's report if it still counts. Nobody is ready for a name that two volumes claim; a node that holds
         one of them keeps it. What a node reports of a renamed volume is listed under its present name."""
-        if name not in self._reports or not self._of_this_life(name, node):
-            return None
-        report = self._reports[name][1]
-        if (report.term, report.base) < follows:
+        report = self._last(name, node)
+        if report is None or (report.term, report.base) < follows:
             return None
         if renamed:
             report = replace(report, volumes=_by_present_name(report.volumes, renamed))
@@ -343,6 +355,10 @@ class MemberReports:
         elif name not in self._overdue_ms:
             self._heard_ms[name] = heard_ms
             self._overdue_ms[name] = min(heard_ms + self.overdue_ms, seen_ms)
+
+
+def serves_unattended(node: NodeView) -> bool:
+    return node.daemon in ("hung", "absent") and not node.gave_up
 
 
 def hears_nothing(node: NodeView) -> bool:

@@ -339,6 +339,10 @@ class Report(FromAnyRelease):
     """Its host is about to shut down, and takes its local disks with it."""
     kept_secrets: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
     """The CHAP secrets of its sessions that began under an earlier cluster key and must last, by WWID."""
+    relieves: bool = False
+    """Both of its daemons follow P12 of `placement/`. Otherwise a node with a silent hactld stops serving at once."""
+    slow: bool = False
+    """Its hactld has recently been delayed."""
     problems: dict[str, ProblemReport] | None = None
     """The problems that other nodes might not see, while notifications are on. None if it cannot send any."""
 

@@ -21,7 +21,10 @@ LOST_BY = (
 """Faults after which a server cannot end in order what its clients asked of it. `hang-daemon` stops node watch, too:
 then nobody is left who could hold requests back before the kernel lets the address expire
 (docs/manual/applications.md)."""
-IN_ORDER = ("stop-node", "stop-daemon", "reboot", "reboot-and-wait", "shut-down", "hang-controller")
+IN_ORDER = (
+    *("stop-node", "stop-daemon", "reboot", "reboot-and-wait", "shut-down"),
+    *("hang-controller", "starve-controller"),
+)
 _SILENCING = (
     *("cut", "cut-in", "cut-out", "cut-from-nodes", "kill", "pause", "hang-daemon", "kill-nodewatch"),
     *("stop-node", "reboot", "reboot-and-wait", "shut-down"),

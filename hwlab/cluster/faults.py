@@ -331,6 +331,15 @@ FAULTS = {
         "fill the root file system, also for root", _script(host_faults.FILL_ROOT), undo="free-root"
     ),
     "free-root": FaultKind("undo fill-root", _script(host_faults.FREE_ROOT)),
+    "stall-root": FaultKind(
+        f"drop the page cache, and stall the system disk for {host_faults.ROOT_STALL_S} s",
+        _script(host_faults.STALL_ROOT),
+        undo="await-root",
+    ),
+    "await-root": FaultKind(
+        "wait for the end of stall-root",
+        lambda host: host.sh(host_faults.AWAIT_ROOT, timeout_s=2 * host_faults.ROOT_STALL_S),
+    ),
     # The daemons.
     "stop-daemon": FaultKind("stop hactld cleanly", _run("systemctl", "stop", DAEMON), undo="start-daemon"),
     # In this order: `systemctl stop` makes a job for each in turn, and the node watch's brings hactl-drain first.
@@ -348,6 +357,12 @@ FAULTS = {
         _run("systemctl", "kill", "--kill-who=main", "--signal=STOP", DAEMON),
         undo="thaw-daemon",
     ),
+    "starve-controller": FaultKind(
+        "let hactld run for 0.1 s after each wait of 1 to 4 s",
+        _script(host_faults.STARVE_CONTROLLER),
+        undo="feed-controller",
+    ),
+    "feed-controller": FaultKind("undo starve-controller", _script(host_faults.FEED_CONTROLLER)),
     "hang-daemon": FaultKind(
         "SIGSTOP to all processes of hactld and hactl-nodewatch",
         _run("systemctl", "kill", "--signal=STOP", DAEMON, NODEWATCH),

@@ -159,3 +159,44 @@ done
 if printf x | dd of={_BALLAST}.probe conv=fsync 2>/dev/null; then echo "/ still has free space" >&2; exit 1; fi
 """
 FREE_ROOT = f"if [ -e {_BALLAST} ]; then rm -f {_BALLAST} {_BALLAST}.probe && sync --file-system /; fi\n"
+
+# hactld runs for a tenth of a second after each wait of 1 to 4 s. A CPU quota would also starve its helper programs.
+STARVE_CONTROLLER = """systemd-run --quiet --collect --unit=hwlab-starve sh -c '
+while :; do for wait_s in 3 1 4 2; do
+    pid=$(systemctl show --property=MainPID --value hactld)
+    [ $pid -gt 0 ] && kill -STOP $pid; sleep $wait_s; [ $pid -gt 0 ] && kill -CONT $pid; sleep 0.1
+done; done'
+"""
+FEED_CONTROLLER = """if [ -e /run/systemd/transient/hwlab-starve.service ]; then
+    systemctl stop hwlab-starve; systemctl kill --kill-who=main --signal=CONT hactld; true
+fi
+"""
+
+ROOT_STALL_S = 60
+# The block layer holds back all I/O of user space to the system disk. Nobody can log in meanwhile, so the program ends
+# the fault itself. It leaves its slice to be exempt, and has the stall in place before the command returns.
+_STALL = f"""
+import glob, os, sys, time
+def write(path, text):
+    with open(path, "w") as file:
+        file.write(text)
+device = "/sys/dev/block/%d:%d" % divmod(os.stat("/").st_dev, 256)
+disk = open(device + ("/../dev" if os.path.exists(device + "/partition") else "/dev")).read().strip()
+os.sync()
+write("/sys/fs/cgroup/cgroup.procs", "0")
+write("/sys/fs/cgroup/cgroup.subtree_control", "+io")
+write("/proc/sys/vm/drop_caches", "3")
+limits = glob.glob("/sys/fs/cgroup/*/io.max")
+write("/run/hwlab-stall", "")
+for limit in limits:
+    write(limit, disk + " rbps=2 wbps=2")
+if not limits or os.fork():
+    os._exit(0 if limits else 1)
+os.closerange(0, 3)
+time.sleep({ROOT_STALL_S})
+for limit in limits:
+    write(limit, disk + " rbps=max wbps=max")
+os.unlink("/run/hwlab-stall")
+"""
+STALL_ROOT = f"exec setsid --wait python3 - <<'END'{_STALL}END\n"
+AWAIT_ROOT = "while [ -e /run/hwlab-stall ]; do sleep 1; done\n"

@@ -122,6 +122,7 @@ def undo_commands(lab: Lab) -> None:
         if host.partner:
             script += "".join(host_faults.unfiltered(names[san]) for san in lab.topology.sans) + local_disks.MEND
         script += local_disks.RELEASE_MEMORY + host_faults.FREE_ROOT + host_faults.REVIVE_NODEWATCH
+        script += host_faults.FEED_CONTROLLER
         host.sh(script + service_faults.THAW + host_faults.IDLE + host_faults.TRUE_CLOCKS)
 
     in_parallel(on, lab.hosts.values())

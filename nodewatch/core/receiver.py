@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from nodewatch import events as ev
-from nodewatch.core import detector, joining, pace, prober, revocation, sender, vote
+from nodewatch.core import detector, joining, pace, prober, revocation, sender, serving, vote
 from nodewatch.core.peer import Peer
 from nodewatch.core.state import State
+from nodewatch.liveness.daemon import RELIEF_BYTES
 from nodewatch.transport.admission import Admitted, Copy
 from nodewatch.transport.streams import ACK_AT_ONCE
 from nodewatch.wire.frames import MALFORMED
@@ -157,7 +158,10 @@ def _take_message(state: State, peer: Peer, admitted: Admitted) -> None:
             if not peer.inbox.has_gap:
                 peer.gap_ms = state.now_ms
             for message in peer.inbox.receive(segment):
-                state.effects.append(ev.Deliver(sender=peer.config.name, message=message))
+                if message == RELIEF_BYTES:
+                    serving.relieve(state, peer.config.name)
+                else:
+                    state.effects.append(ev.Deliver(sender=peer.config.name, message=message))
             state.urgent |= peer.inbox.unreported >= ACK_AT_ONCE
         return
     if peer.mismatch:

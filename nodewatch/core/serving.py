@@ -1,4 +1,4 @@
-"""Decides whether this node may serve, and drives its gates and watchdog: R3, R4, R7 and R9 of `lease/own.py`."""
+"""Decides whether this node may serve, and drives its gates and watchdog: R3, R4, R7, R9 and R12 of `lease/own.py`."""
 
 from __future__ import annotations
 
@@ -7,12 +7,26 @@ from nodewatch.core import pace
 from nodewatch.core.state import FAR_MS, State
 from nodewatch.lease.gates import RENEWAL_MS
 from nodewatch.lease.watchdog import Condition, Watchdog
-from nodewatch.wire.heartbeat import DaemonStatus
+from nodewatch.liveness.daemon import SILENT
 
 
 def must_not_serve(state: State) -> bool:
     """For a reason of this node's own; what the others grant is the lease."""
-    return must_stop(state) or state.serving.yielded or state.daemon.status in (DaemonStatus.HUNG, DaemonStatus.ABSENT)
+    abandoned = state.daemon.status in SILENT and not _awaits_successor(state)
+    return abandoned or must_stop(state) or state.serving.yielded
+
+
+def _awaits_successor(state: State) -> bool:
+    """R12. Gates that have all expired serve nobody until hactld returns."""
+    gates, daemon = state.serving.gates, state.daemon.watch
+    return daemon.awaits_successor and (gates.kept if gates.held else daemon.held > 0)
+
+
+def relieve(state: State, successor: str) -> None:
+    """A request that arrives after hactld has recovered is ignored."""
+    if state.daemon.status in SILENT and not must_not_serve(state):
+        state.daemon.watch.relieve(state.now_ms)
+        state.announce(f"this node stops serving, because its hactld is silent and {successor} can take over", True)
 
 
 def must_stop(state: State) -> bool:

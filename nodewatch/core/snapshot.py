@@ -63,6 +63,7 @@ def show(state: State, *, quorum: bool) -> View:
         else _names(state, state.consensus.rejoin.missing(joining.awaited(state))),
         restore_token=state.revocation.restore_token,
         fallbacks=pace.fallbacks(state),
+        reliefs=state.daemon.watch.reliefs(now),
         made_ms=now,
     )
 

@@ -209,6 +209,8 @@ class NodeWatch:
                 receiver.take_link(state, event)
             case ev.DaemonBeat():
                 state.daemon.watch.beat(now)
+                if event.held is not None:
+                    state.daemon.watch.held, state.daemon.watch.awaits_successor = event.held, event.awaits_successor
                 _look_at_daemon(state)
                 if state.serving.watchdog is not None and event.held is not None and event.lost is not None:
                     state.serving.watchdog.held, state.serving.watchdog.lost = event.held, event.lost

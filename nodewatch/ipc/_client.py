@@ -98,10 +98,10 @@ class NodeWatchClient:
             raise ValueError(f"a message body may have {MAX_BODY_BYTES} bytes, this one has {size}: send it in parts")
         self._put({"t": "send", "to": to, "body": body})
 
-    def beat(self, *, held: int = 0, lost: int = 0) -> None:
-        """Must be called every 500 ms; see Timing.daemon_hang_ms. `held`: volumes in hand whose disk is our own;
-        `lost`: volumes that were lost and could not be let go yet. Only the watchdog asks for them."""
-        self._put({"t": "beat", "held": held, "lost": lost})
+    def beat(self, *, held: int = 0, lost: int = 0, awaits_successor: bool = False) -> None:
+        """Must be called every 500 ms; see Timing.daemon_hang_ms. `nodewatch.events.DaemonBeat` describes the
+        arguments. An older node watch refuses a beat with `awaits_successor`, and its views have no `reliefs`."""
+        self._put({"t": "beat", "held": held, "lost": lost, **({"awaits_successor": True} if awaits_successor else {})})
 
     def gate(self, volume: str, fd: int, *, nfsd_started_ms: int | None = None, **messages: bytes) -> None:
         """Hand over a gate: whole netlink messages that node watch writes to `fd` (a netlink socket inside the

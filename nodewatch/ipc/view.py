@@ -199,6 +199,9 @@ class View(FromAnyRelease):
     """Of the newest `restore` that was carried out or ignored. None: a node watch of an older release."""
     fallbacks: FallbackView | None = None
     """None: a node watch of an older release."""
+    reliefs: int | None = None
+    """How often this node has stopped serving for a successor in the last hour. It is None from an older node watch,
+    which waits for no successor."""
     made_ms: int = 0
     """When it was made, on this host's clock since boot: a reader that was held up can tell how old it is."""
 

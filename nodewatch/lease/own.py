@@ -44,6 +44,9 @@ Rules
       heartbeat names an age that is greater by guard_ms - quick_guard_ms; the latter is made of quick_lease_ms as
       guard_ms is of lease_ms.
 
+  R12 A whose hactld is silent may go on renewing its lease and its gates until another node asks it to give up
+      (`liveness/daemon.py`). The request proves nothing to B, which acts only on R5, R7, R8 and R10.
+
 Claim. Let a majority P have promised to revoke A. A's gate is closed, and stays closed until A is restored, from
       v + guard_ms - age      on the clock of whoever received, at v, the last-ended of those promises,
       guard_ms = lease_ms * (1 + d) / (1 - d) + ROUNDING_MS.
@@ -61,7 +64,11 @@ Proof. Take a lease of A, resting on heartbeat s. The majority that acknowledged
   quick_lease_ms after t_s'. The same steps with quick_lease_ms give v + quick_guard_ms - age, which is what the greater
   age makes of the claim. What A says of later heartbeats is no matter: B acknowledged none of them. So each node may
   change between the two at any time, nodes of both kinds (and of the release before, which knows only lease_ms) stand
-  side by side, and the one who revokes need not know which kind A was.  []
+  side by side, and the one who revokes need not know which kind A was.
+  With R12: no step above uses the state of A's hactld. Node watch alone follows R1 to R9 and R11, so a gate without
+  a hactld closes by the same time. A request that is lost, late or repeated only changes when A says `gave up`, and A
+  says that only under R7. A's hactld has verified the reservation before the gate first opened, and B fences the disk
+  only after A was revoked or has reported that it holds nothing. So A needs no further check of the disk.  []
   (A time that has passed already is taken for "now": the steps convert durations to come, not past ones.)
 
 Non-voters. Every majority here is one of the voters. A non-voter acknowledges and promises nothing, and is no part of

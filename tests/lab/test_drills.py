@@ -25,6 +25,9 @@ NAMES = (
     "drift",
     "flap",
     "starved",
+    "silent-controllers",
+    "starved-controller",
+    "stalled-root-disks",
     "saturated",
     "stop-node",
     "maintenance",
@@ -50,7 +53,7 @@ NAMES = (
     "nvme-path-loss",
     "watchdog-fence",
 )
-SHORT_S = {"flap": 16.0, "starved": 60.0, "saturated": 40.0}
+SHORT_S = {"flap": 16.0, "starved": 60.0, "starved-controller": 60.0, "saturated": 40.0}
 """Drills that take a minute or ten are played shorter here; their own length is for `make drill`."""
 RUNS = {"nvme-kill-primary": 5}
 
@@ -65,6 +68,7 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     ("lab", "name"),
     [pytest.param(load_drill(name).topology or "default", name, id=name) for name in NAMES]
     + [("nonvoters", name) for name in ("kill-primary", "stale-read", "planned-move")]
+    + [("local", name) for name in ("silent-controllers", "stalled-root-disks")]
     + [("xfs", name) for name in ("mixed-load", "volume-stays")],
     indirect=["lab"],
 )

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .host import Host
     from .kernel import Mount
 
-__all__ = ["Fault", "Faults", "draw_faults"]
+__all__ = ["Fault", "Faults", "draw_faults", "starve"]
 
 GIVE_UP_MS = (None, 5000.0, 8000.0)
 """When an initiator fails commands that hang. Never before hactl doubts the disk (3 s): docs/manual/storage.md."""
@@ -40,6 +40,22 @@ MOMENT_WAIT_MS = 4000.0
 
 LASTING_CUT = "for good"
 """Names the cut of a path without end."""
+
+
+def starve(host: Host, lasts: float, dice: random.Random) -> None:
+    """hactld runs in short turns. It needs no time to compute in the simulation, so a turn may end at any step."""
+    world, daemon, ends = host.world, host.daemon, host.world.now + lasts
+
+    def wait() -> None:
+        if world.now < ends:
+            daemon.pause()
+            world.at(min(ends, world.now + dice.uniform(1200, 5000)), run)
+
+    def run() -> None:
+        daemon.resume()
+        world.after(dice.choice((0.1, 1.0, 30.0)) * dice.uniform(0.5, 2), wait)
+
+    wait()
 
 
 class Faults:
@@ -174,6 +190,13 @@ class Faults:
     def _pause_hactld(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.daemon.pause()
         self._after(lasts, host.daemon.resume)
+
+    def _starve_hactld(self, host: Host, lasts: float, dice: random.Random) -> None:
+        starve(host, lasts, dice)
+
+    def _starve_hactlds(self, host: Host, lasts: float, dice: random.Random) -> None:
+        for each in self._cluster.hosts.values():
+            starve(each, lasts, dice)
 
     def _kill_hactld(self, host: Host, lasts: float, dice: random.Random) -> None:
         host.daemon.kill(restart=True)

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from hactl.cluster.members import MemberReports
 from nodewatch.core.watch import NodeWatch
 
 from .test_hangs import server
@@ -55,6 +56,12 @@ def node_watch(request, monkeypatch):
     return request.param
 
 
+@pytest.fixture
+def without_successors(monkeypatch):
+    """As beside a node of an older release, a node stops serving whenever its hactld is silent."""
+    monkeypatch.setattr(MemberReports, "all_relieve", lambda members, nodes: False)
+
+
 def outage(cluster, fault):
     """Returns for how many milliseconds the old nfsd admitted requests after the outage."""
     primary = server(cluster)
@@ -71,7 +78,7 @@ def outage(cluster, fault):
 
 
 @pytest.mark.parametrize("fault", [hactld_stopped, node_watch_killed, hactld_hangs, host_freezes, heartbeats_lost])
-def test_a_long_outage_in_maintenance_mode_ends_with_a_new_grace_period(fault):
+def test_a_long_outage_in_maintenance_mode_ends_with_a_new_grace_period(fault, without_successors):
     with running() as cluster:
         primary = server(cluster)
         cluster.command("maintenance", on="yes")
@@ -80,7 +87,7 @@ def test_a_long_outage_in_maintenance_mode_ends_with_a_new_grace_period(fault):
 
 
 @pytest.mark.parametrize("fault", [all_hactlds_stopped, heartbeats_lost])
-def test_a_long_outage_of_all_nodes_ends_with_a_new_grace_period(fault, node_watch):
+def test_a_long_outage_of_all_nodes_ends_with_a_new_grace_period(fault, node_watch, without_successors):
     with running() as cluster:
         assert outage(cluster, fault) == 0
 

@@ -19,6 +19,7 @@ from nodewatch import events as ev
 from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
+from nodewatch.liveness.daemon import RELIEF
 
 from .cluster import Cluster, seams
 from .disk import SimPort
@@ -178,7 +179,9 @@ def _send(add: Add) -> Any:
     original, last = SimClient.send, {}
 
     def send(self: SimClient, to: str, body: dict[str, Any]) -> None:
-        message = messages.decode(body)
+        if body == RELIEF:
+            add(self._process.host.name, "cluster", f"asks {to} to stop serving")
+        message = None if body == RELIEF else messages.decode(body)
         if isinstance(message, messages.Update):
             message = message.assign
         if isinstance(message, Assign):

@@ -232,7 +232,7 @@ def volume_status(
         devices={node: each.device for node, each in reports if each.device},
         change=lun_change(report, facts.reports_of(volume), fit, step),
         phases={node: each.phase for node, each in reports},
-        awaits_reports=state is VolumeState.DOWN and not has_all_reports,
+        awaits_reports=state is VolumeState.DOWN and (not has_all_reports or _may_serve_unreported(label.owner, facts)),
         problems=(),
     )
     status = with_legs(status, report.legs, facts) if report and report.legs else status
@@ -246,6 +246,11 @@ def volume_status(
     ]
     listed = (f"{each.node}: {each.sentence}" if each.node else each.sentence for each in found if each.sentence)
     return replace(status, problems=tuple(name_legs(text, status, facts) for text in listed)), found
+
+
+def _may_serve_unreported(name: str, facts: ClusterFacts) -> bool:
+    node = facts.nodes.get(name)
+    return node is not None and node.alive and node.serves_unattended and not node.revoked and node.report is None
 
 
 def _clients(counts: ClientCounts) -> NfsStatus:

@@ -94,7 +94,7 @@ def knows_all_orders(plan: PlacementPlan, facts: ClusterFacts) -> bool:
 
 def _may_be_serving(name: str, plan: PlacementPlan, facts: ClusterFacts) -> bool:
     node = facts.nodes[name]
-    if node.daemon in ("hung", "absent") and not node.finishing_requests:
+    if node.daemon in ("hung", "absent") and not node.serves_unattended:
         return False  # Its node watch has closed the gates.
     return any(last_primary(plan, volume, facts) == name for volume in facts.volumes())
 

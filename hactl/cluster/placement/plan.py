@@ -22,6 +22,7 @@ class StallTimer:
     order: OrderNumber
     progress: int
     since_ms: int
+    """It is on the leader's clock, less `ClusterFacts.delayed_ms`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""Detects a node that makes no progress with a volume (P4, P7)."""
+"""Detects a node that makes no progress with a volume (P4, P7, P12)."""
 
 from __future__ import annotations
 
@@ -7,26 +7,31 @@ from dataclasses import replace
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import REPEAT_S
 from hactl.cluster.placement.plan import PlacementPlan, StallTimer
+from hactl.cluster.placement.ranking import candidates
 from hactl.protocol.phases import VolumePhase
 from nodewatch.config.timing import TimingRow
 
 PROGRESS_MS = 4000
 DOUBLED_MAX = 4
 """How often `PROGRESS_MS` is doubled at most."""
+SLOW_SUCCESSOR_FACTOR = 4
+REPORTED_MS = 2 * round(REPEAT_S * 1000)
+"""Progress reaches the leader's next decision within this time."""
 
 
-def progress_limit_ms(overdue_ms: int) -> int:
-    """A pause that the heartbeats tolerate must not count as a hang."""
-    return max(PROGRESS_MS, 2 * overdue_ms)
+def progress_limit_ms(overdue_ms: int, daemon_hang_ms: int) -> int:
+    """A pause that node watch tolerates, of a host or of its hactld, must not count as a hang."""
+    return max(PROGRESS_MS, 2 * overdue_ms, daemon_hang_ms + REPORTED_MS)
 
 
-def progress_table(overdue_ms: int) -> list[TimingRow]:
+def progress_table(overdue_ms: int, daemon_hang_ms: int) -> list[TimingRow]:
     """Rows for `hactl timing`: how long a volume waits for a node that hangs."""
-    best = progress_limit_ms(overdue_ms)
-    worst = best + 2 * round(REPEAT_S * 1000)
+    best = progress_limit_ms(overdue_ms, daemon_hang_ms)
+    worst = best + REPORTED_MS
     because = (
-        f"max({PROGRESS_MS}, 2 * {overdue_ms}) without a finished step, a disk reply, completed I/O or use of a CPU; "
-        f"reports and decisions are at most {REPEAT_S:g} s apart; only if another node is ready"
+        f"max({PROGRESS_MS}, 2 * {overdue_ms}, {daemon_hang_ms} + {REPORTED_MS}) without a finished step, a disk "
+        f"reply, completed I/O or use of a CPU; reports and decisions are at most {REPEAT_S:g} s apart; only if "
+        "another node is ready"
     )
     return [
         TimingRow("volume withdrawn from a node that hangs", best, worst, because),
@@ -47,7 +52,7 @@ def stall_timers(plan: PlacementPlan, facts: ClusterFacts) -> dict[str, StallTim
             continue
         silent = bool(current.node) and report.lost_the_disk(current.order)  # P9 decides about that.
         if silent or timer is None or (timer.order, timer.progress) != (current.order, report.progress):
-            timer = StallTimer(order=current.order, progress=report.progress, since_ms=facts.now_ms)
+            timer = StallTimer(order=current.order, progress=report.progress, since_ms=facts.now_ms - facts.delayed_ms)
         found[volume] = timer
     return found
 
@@ -58,7 +63,12 @@ def stalled(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
     if timer is None or timer.order != plan.table[volume].order:
         return False
     doubled = min(plan.withdrawn.get(volume, 0) // max(2, len(facts.reports_of(volume))), DOUBLED_MAX)
-    return facts.now_ms - timer.since_ms >= progress_limit_ms(facts.overdue_ms) << doubled
+    limit_ms = progress_limit_ms(facts.overdue_ms, facts.daemon_hang_ms) << doubled
+    waited_ms = facts.now_ms - facts.delayed_ms - timer.since_ms
+    if not limit_ms <= waited_ms < SLOW_SUCCESSOR_FACTOR * limit_ms:
+        return waited_ms >= limit_ms
+    others = set(candidates(plan, volume, facts)) - {plan.table[volume].node}
+    return not others or not all(facts.nodes[name].slow for name in others)
 
 
 def note_withdrawal(plan: PlacementPlan, volume: str, node: str, facts: ClusterFacts) -> PlacementPlan:

@@ -36,9 +36,9 @@ def unfit(name: str, report: PlacementReport | None, facts: ClusterFacts) -> str
 
 def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, tuple[int, ...]]:
     """The nodes that may have the volume, the best first, each with its rank (`PREFERRED`): first the target of a move,
-    then a node with a complete leg, then the last owner, then in the order of the volume's own list. Without a list
-    those come first that do not share the last owner's domain, then those whose volumes weigh least: so the volumes of
-    a node that fails spread over the others."""
+    then a node with a complete leg, then the last owner, then one that is not slow, then in the order of the volume's
+    own list. Without a list those come first that do not share the last owner's domain, then those whose volumes weigh
+    least: so the volumes of a node that fails spread over the others."""
     label = facts.latest(volume)
     listed = label.nodes or tuple(sorted(facts.nodes))
     order = facts.orders.pending(label.uuid)
@@ -48,7 +48,8 @@ def ranked(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> dict[str, t
     def rank(name: str) -> tuple[int, ...]:
         beside = not label.nodes and facts.shared_domain(name, label.owner) != ""
         load = 0 if label.nodes else plan.load.get(name, 0)
-        return (name != target, name not in complete, name != label.owner, beside, load, listed.index(name))
+        slow = name in facts.nodes and facts.nodes[name].slow
+        return (name != target, name not in complete, name != label.owner, slow, beside, load, listed.index(name))
 
     ranks = {name: rank(name) for name in listed}
     return dict(sorted(ranks.items(), key=lambda each: each[1]))
@@ -58,6 +59,7 @@ PREFERRED = (
     "it is the target of a planned move",
     "it has a complete leg on its own disk",
     "it had the volume last",
+    "its hactld has not been slow recently",
     "it shares no failure domain with the last primary",
     "its volumes have a lower total weight",
     "it comes first in the list of nodes",

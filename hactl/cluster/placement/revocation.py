@@ -46,12 +46,12 @@ def _unusable(node: MemberFacts, *, patient: bool) -> bool:
     """Returns whether the node is reachable, but receives no assignments or has no working hactld.
 
     A `patient` leader lets a node that never reported start its hactld. Node watch has given any other hactld the time
-    to come back. A revocation closes the gates at once, so it waits until nfsd has answered the running requests.
+    to come back. A revocation closes the gates at once, so it waits until the node has given up (P12).
     """
     if not node.alive or node.deaf:
         return node.alive
-    starting = patient and node.daemon == "absent" and not node.reported
-    return node.daemon in ("hung", "absent") and not node.finishing_requests and not starting
+    starting = patient and node.daemon == "absent" and node.last_report is None
+    return node.daemon in ("hung", "absent") and not node.serves_unattended and not starting
 
 
 def _clings(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:

@@ -38,10 +38,10 @@ class StateCheck:
     async def watch(self) -> None:
         """For ever."""
         while True:
-            await self._check()
+            await self.check()
             await asyncio.sleep(EVERY_S)
 
-    async def _check(self) -> None:
+    async def check(self) -> None:
         where = self.records.directory
         try:
             attempt = asyncio.get_running_loop().run_in_executor(self._thread, self._write, tuple(self.names()))

@@ -44,7 +44,8 @@ def test_a_silent_node_is_explained_from_the_silence_to_the_end_of_its_lease() -
         ({"revoked": False, "role": "follower"}, "not revoked: this node acknowledges"),
         ({"role": "follower"}, "the leader knows"),
         ({"daemon": "gone"}, "to allow a restart"),
-        ({"daemon": "absent"}, "the node serves nothing"),
+        ({"daemon": "absent", "gave_up": True}, "the node serves nothing"),
+        ({"daemon": "hung", "gave_up": False}, "keeps serving until a healthier one can take over"),
     ],
 )
 def test_each_verdict_says_what_it_means(changes: dict[str, Any], expected: str) -> None:

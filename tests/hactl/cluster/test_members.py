@@ -78,7 +78,7 @@ def test_a_report_to_an_earlier_leader_shows_that_the_daemon_was_there() -> None
     members.add("n1", 7, REPORT)
     for generation, reported in ((7, True), (8, False)):
         seen = members.facts({"n1": view(generation=generation)}, term=4, seen_ms=0, now_ms=0, now_unix_ms=0)
-        assert seen.nodes["n1"].report is None and seen.nodes["n1"].reported == reported
+        assert seen.nodes["n1"].report is None and (seen.nodes["n1"].last_report is not None) == reported
 
 
 def test_a_leader_that_was_restarted_relies_only_on_reports_that_know_it() -> None:

@@ -286,7 +286,7 @@ def test_an_owner_whose_daemon_hangs_is_revoked_though_its_host_is_heard() -> No
     plan = decide(facts(**SERVED))
     hung = replace(SERVED["n1"], daemon="hung")
     assert decide(facts(n1=hung, n2=node(), n3=node()), plan).revokes == ("n1",)
-    assert decide(facts(n1=replace(hung, finishing_requests=True), n2=node(), n3=node()), plan).revokes == ()
+    assert decide(facts(n1=replace(hung, serves_unattended=True), n2=node(), n3=node()), plan).revokes == ()
     restarting = replace(SERVED["n1"], daemon="gone")
     assert decide(facts(n1=restarting, n2=node(), n3=node()), plan).revokes == ()
 
@@ -300,7 +300,7 @@ def test_a_node_whose_daemon_never_reports_is_revoked_after_a_while() -> None:
 
 
 def test_a_node_whose_daemon_was_there_and_stays_away_is_revoked_at_once_by_a_new_leader() -> None:
-    stopped = MemberFacts(alive=True, daemon="absent", reported=True)
+    stopped = MemberFacts(alive=True, daemon="absent", last_report=node().report)
     assert decide(facts(n1=stopped, n2=node(), n3=node())).revokes == ("n1",)
 
 

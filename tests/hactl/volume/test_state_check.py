@@ -29,26 +29,26 @@ def test_a_write_that_fails_is_a_reason_to_take_no_volume(wrong: Exception, trou
     records = SimpleNamespace(directory="/state", try_write=write, try_allocate=list, free_bytes=lambda: 1 << 20)
     changes: list[str] = []
     check = StateCheck(records, lambda: changes.append(check.trouble), tuple)  # type: ignore[arg-type]
-    asyncio.run(check._check())
+    asyncio.run(check.check())
     assert changes[0].startswith(trouble)
     records.try_write = lambda: None
-    asyncio.run(check._check())
+    asyncio.run(check.check())
     assert changes[1:] == [""] and check.low == "/state has only 1 MB left"
 
 
 def test_a_node_with_a_full_disk_can_take_the_volumes_that_it_saw_while_there_was_room(small_disk):  # noqa: F811
     records, names = Records(small_disk, small_disk), ["v1"]
     check = StateCheck(records, lambda: None, lambda: names)
-    asyncio.run(check._check())
+    asyncio.run(check.check())
     assert (check.trouble, check.full, records.floor("v1")) == ("", False, 0)
     fill(small_disk)
-    asyncio.run(check._check())
+    asyncio.run(check.check())
     assert (check.trouble, check.full) == ("", True)
     assert f"{small_disk} is full" in check.low
     for epoch in (1, 2, 3):
         records.intend("v1", epoch)
-        asyncio.run(check._check())
+        asyncio.run(check.check())
         assert records.floor("v1") == epoch
     names.append("v2")
-    asyncio.run(check._check())
+    asyncio.run(check.check())
     assert "No space left on device" in check.trouble

@@ -1,0 +1,156 @@
+"""A node whose hactld is slow or silent stops serving only for a healthier successor."""
+
+import random
+
+import pytest
+
+from hactl.cluster.placement.succession import OBSERVED_MS
+from hactl.protocol.nodes import SetMaintenance
+from hactl.protocol.placement import MoveVolume
+
+from .faults import starve
+from .files import Refusal
+from .outages import status_on
+from .scenario import scenario
+
+pytestmark = pytest.mark.sim
+
+
+def epochs(cluster):
+    return {volume: cluster.label(cluster.units_of(volume)[0]).epoch for volume in cluster.volumes}
+
+
+def serve_all(cluster):
+    primary, backups = cluster.serve()
+    hosts = cluster.hosts.values()
+    cluster.until(lambda: all(cluster.server(v) and cluster.is_ready(h, v) for v in cluster.volumes for h in hosts))
+    cluster.run(2000)
+    return primary, backups
+
+
+def keeps_serving(cluster, ms):
+    """No gate closes for a moment, and no node fences another."""
+    servers, before = {volume: cluster.server(volume) for volume in cluster.volumes}, epochs(cluster)
+    for _ in range(int(ms // 20)):
+        cluster.run(20)
+        serving = all(host.kernel.gate_open(v) and host.kernel.takes_writes(v) for v, host in servers.items())
+        assert serving, "\n".join(cluster.world.story()[-40:])
+    assert epochs(cluster) == before
+
+
+def set_maintenance(cluster):
+    cluster.call(cluster.leader(), SetMaintenance(on=True))
+    cluster.until(lambda: all(host.daemon.node.orders().maintenance for host in cluster.hosts.values()))
+
+
+@pytest.mark.parametrize("first", ["primary", "backup"])
+@pytest.mark.parametrize("fault", ["pause", "kill"])
+def test_volumes_are_served_while_hactld_is_stopped_on_all_nodes(fault, first):
+    """The nodes stop a second apart, and the primary returns three seconds after the others."""
+    with scenario(volumes=3) as cluster:
+        primary, backups = serve_all(cluster)
+        for host in [primary, *backups] if first == "primary" else [*backups, primary]:
+            if host is primary or host is backups[0]:
+                keeps_serving(cluster, 400)
+            getattr(host.daemon, fault)()
+        keeps_serving(cluster, 20_000)
+        for host in (*backups, primary):
+            host.daemon.resume()
+            host.daemon.start()
+            keeps_serving(cluster, 1500)
+        keeps_serving(cluster, OBSERVED_MS + 2000)
+        assert status_on(primary).problems == ()
+
+
+def test_the_volumes_of_a_node_that_is_starved_for_ten_minutes_move_once():
+    with scenario(volumes=2, together=True) as cluster:
+        primary, _ = serve_all(cluster)
+        before = epochs(cluster)
+        starve(primary, 600_000, random.Random(1))
+        cluster.until(lambda: all(cluster.server(volume) not in (None, primary) for volume in cluster.volumes))
+        cluster.run(3000)
+        keeps_serving(cluster, 600_000)
+        assert epochs(cluster) == {volume: epoch + 1 for volume, epoch in before.items()}
+
+
+def test_a_load_that_makes_every_primary_hang_moves_the_volume_a_limited_number_of_times():
+    with scenario() as cluster:
+        serve_all(cluster)
+        before = epochs(cluster)["v1"]
+        for _ in range(12):
+            primary = cluster.until(lambda: cluster.server("v1"))
+            primary.daemon.pause()
+            cluster.run(4000)
+            primary.daemon.resume()
+            cluster.run(OBSERVED_MS + 2000)
+        assert epochs(cluster)["v1"] - before <= 2 * len(cluster.hosts) - 1
+
+
+@pytest.mark.parametrize("leads", [True, False])
+def test_a_healthy_backup_node_takes_over_without_a_further_wait(leads):
+    with scenario() as cluster:
+        primary, backups = serve_all(cluster)
+        if (cluster.leader() is primary) != leads:
+            cluster.call(primary, MoveVolume(volume="v1", node=(cluster.leader() if leads else backups[0]).name))
+            cluster.until(lambda: cluster.server("v1") not in (None, primary))
+            primary = cluster.server("v1")
+            cluster.run(3000)
+        primary.daemon.pause()
+        cluster.until(lambda: primary.watch.core.state.daemon.status.name == "HUNG")
+        hung_at, timing = cluster.world.now, cluster.config.timing
+        cluster.until(lambda: not primary.kernel.gate_open("v1"))
+        assert cluster.world.now - hung_at <= timing.finish_ms + 40
+        cluster.until(lambda: cluster.server("v1"))
+
+
+def test_a_slow_backup_node_takes_over_from_a_hactld_that_stays_silent():
+    with scenario() as cluster:
+        primary, backups = serve_all(cluster)
+        for host in backups:
+            host.daemon.pause()
+        cluster.run(1500)
+        for host in backups:
+            host.daemon.resume()
+        primary.daemon.pause()
+        keeps_serving(cluster, 5000)
+        cluster.until(lambda: cluster.server("v1") in backups)
+
+
+def test_a_hung_hactld_keeps_its_volume_in_maintenance_mode():
+    with scenario() as cluster:
+        primary, backups = serve_all(cluster)
+        set_maintenance(cluster)
+        primary.daemon.pause()
+        keeps_serving(cluster, 20_000)
+        [volume] = status_on(backups[0]).volumes
+        assert {each.code for each in status_on(backups[0]).problem_details} >= {"volume-unknown", "daemon-down"}
+        assert volume.server == primary.name or volume.awaits_reports
+        cluster.call(backups[0], MoveVolume(volume="v1", node=backups[0].name))
+        cluster.until(lambda: cluster.server("v1") is backups[0])
+
+
+def test_a_hung_hactld_keeps_its_volume_until_another_node_reaches_the_disk():
+    with scenario() as cluster:
+        primary, backups = serve_all(cluster)
+        paths = [cluster.path_to(host, "v1") for host in backups]
+        for path in paths:
+            path.cut("silent", None)
+        cluster.until(lambda: not any(map(cluster.is_ready, backups)))
+        primary.daemon.pause()
+        keeps_serving(cluster, 20_000)
+        paths[0].heal("silent")
+        cluster.until(lambda: cluster.server("v1") is backups[0])
+
+
+def test_a_node_whose_system_disk_stalls_is_no_successor():
+    with scenario() as cluster:
+        primary, _ = serve_all(cluster)
+        for host in cluster.hosts.values():
+            host.files.refuse(Refusal.HUNG)
+        primary.daemon.pause()
+        keeps_serving(cluster, 25_000)
+        for host in cluster.hosts.values():
+            host.files.accept()
+        keeps_serving(cluster, 2000)
+        primary.daemon.resume()
+        keeps_serving(cluster, OBSERVED_MS + 2000)
