@@ -86,7 +86,7 @@ class VolumeService:
         self._inspector.exported = spec.exported
 
     def apply_quotas(self) -> bool:
-        """Returns whether that is finished. It must always be called by the same thread, which may be any."""
+        """Returns whether that is finished. Any one thread at a time may call it."""
         return self.file_system.quotas.step(self.nfs.exports.table.quotas)
 
     def mount(self, *, expect_clean: bool = False) -> str:
@@ -151,7 +151,7 @@ class VolumeService:
         return replace(self.nfs.status(in_grace, counted), delaying=self.nfs.delaying())
 
     def check(self, served: bool) -> ServiceCheck:
-        """Checks what clients depend on. Must always be called by the same thread, which is not the worker thread.
+        """Checks what clients depend on. One thread of the pool at a time may call it.
 
         A changed host setting is restored at once. It is not a fault, because a repair or a move would only do harm."""
         HOST.restore_for(self.spec.name)

@@ -13,10 +13,18 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
+
+from fs.threads._pool import POOL
 
 _log = logging.getLogger(__name__)
 _failed: ContextVar[set[str]] = ContextVar("what has failed within run_until")
+T = TypeVar("T")
+
+
+def in_pool(call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    """Starts a blocking call. Unlike asyncio's own pool, this one cannot be used up by calls that hang."""
+    return asyncio.get_running_loop().run_in_executor(POOL, call, *arguments)
 
 
 @dataclass(slots=True)

@@ -6,9 +6,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from fs.threads._pool import CallQueue
 from hactl.errors import HaError
 
 _log = logging.getLogger(__name__)
@@ -22,7 +22,7 @@ class FileThread:
     """Calls run one after the other, in order."""
 
     def __init__(self) -> None:
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="files")
+        self._queue = CallQueue()
         self._waiting = 0
 
     def write(self, what: str, call: Callable[[], object]) -> None:
@@ -49,7 +49,7 @@ class FileThread:
         if self._waiting >= WAITING_MAX:
             raise HaError(f"{self._waiting} reads and writes are waiting for a disk that does not answer")
         self._waiting += 1
-        done = asyncio.get_running_loop().run_in_executor(self._thread, call)
+        done = asyncio.get_running_loop().run_in_executor(self._queue, call)
         done.add_done_callback(self._ended)
         return done
 

@@ -6,7 +6,7 @@ A command to a LUN is mostly waiting, and the interpreter is free meanwhile: six
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Executor, ThreadPoolExecutor, wait
 
 from fencing.acquisition.spread import Task, in_turn, worst
 
@@ -14,18 +14,16 @@ THREADS_MAX = 16
 
 
 class Threads:
-    """A `fencing.acquisition.spread.Spread`. Its caller waits for all tasks, so each LUN has one at a time."""
+    """A `fencing.acquisition.spread.Spread`. Its caller waits for all tasks, so each LUN has one at a time.
+    Without a `pool`, it starts threads of its own."""
 
-    def __init__(self, threads: int = THREADS_MAX) -> None:
-        self._threads = threads
-        self._pool: ThreadPoolExecutor | None = None
+    def __init__(self, threads: int = THREADS_MAX, pool: Executor | None = None) -> None:
+        self._threads, self._pool = threads, pool or ThreadPoolExecutor(threads, "luns")
 
     def __call__(self, tasks: Sequence[Task]) -> None:
         if len(tasks) < 2:
             in_turn(tasks)
             return
-        if self._pool is None:
-            self._pool = ThreadPoolExecutor(self._threads, "luns")
         raised: list[BaseException] = []
 
         def run(share: Sequence[Task]) -> None:
@@ -45,6 +43,4 @@ class Threads:
 
     def close(self) -> None:
         """Does not wait for a LUN that hangs: threads end when their last command does."""
-        if self._pool is not None:
-            self._pool.shutdown(wait=False)
-            self._pool = None
+        self._pool.shutdown(wait=False)

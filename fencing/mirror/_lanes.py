@@ -1,10 +1,11 @@
-"""Asks the members of a mirror, each on threads of its own: one that hangs delays no other."""
+"""Asks the members of a mirror, each on a thread of its own: one that hangs delays no other."""
 
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Executor, Future, wait
 from typing import Any, TypeVar
 
 from fencing.devices._disk import RawDisk
@@ -21,11 +22,14 @@ SLOW_TASK_S = 60.0
 
 class Lanes:
     """A `quorum.Ask`. `lun` gives the open LUN of a WWID, and may hang or raise. `dropping` returns the legs whose
-    loss is being committed. Clients wait for that commit, so it waits for such a leg only if it needs its vote."""
+    loss is being committed. Clients wait for that commit, so it waits for such a leg only if it needs its vote.
+    `queue` makes an executor that runs one call at a time."""
 
-    def __init__(self, lun: Callable[[str], Lun], dropping: Callable[[], Collection[str]] = tuple) -> None:
+    def __init__(
+        self, lun: Callable[[str], Lun], queue: Callable[[], Executor], dropping: Callable[[], Collection[str]] = tuple
+    ) -> None:
         self._lun, self._dropping = lun, dropping
-        self._threads: dict[tuple[Lane, str], ThreadPoolExecutor] = {}
+        self._queues: defaultdict[tuple[Lane, str], Executor] = defaultdict(queue)
         self._last: dict[tuple[Lane, str], Future[Any]] = {}
         self._opened: dict[str, Lun] = {}
 
@@ -60,9 +64,7 @@ class Lanes:
                     errors[wwid] = error
 
     def _start(self, lane: Lane, wwid: str, task: Callable[[Lun], T]) -> Future[T]:
-        if (lane, wwid) not in self._threads:
-            self._threads[lane, wwid] = ThreadPoolExecutor(1, lane.value)
-        started = self._last[lane, wwid] = self._threads[lane, wwid].submit(lambda: task(self._open(wwid)))
+        started = self._last[lane, wwid] = self._queues[lane, wwid].submit(lambda: task(self._open(wwid)))
         return started
 
     def _open(self, wwid: str) -> Lun:
@@ -75,7 +77,3 @@ class Lanes:
 
     def idle(self, wwid: str) -> bool:
         return all(self._last[lane, wwid].done() for lane in Lane if (lane, wwid) in self._last)
-
-    def close(self) -> None:
-        for each in self._threads.values():
-            each.shutdown(wait=False)

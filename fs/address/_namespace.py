@@ -10,10 +10,13 @@ import contextlib
 import errno
 import ipaddress
 import logging
+import os
 import socket
 import threading
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
+from functools import cache
+from io import FileIO
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -54,7 +57,7 @@ class Link:
 
 
 class Namespace:
-    """The namespace `hactl-VOLUME`. All methods of one object must be called by the same thread."""
+    """The namespace `hactl-VOLUME`. One thread must call all methods, unless they say otherwise."""
 
     netlink: NetlinkSocket
     host_netlink: NetlinkSocket
@@ -97,6 +100,17 @@ class Namespace:
         _libc.unshare(_libc.CLONE_NEWUTS)
         socket.sethostname(self._scope)
         self.netlink = self._sockets.enter_context(contextlib.closing(NetlinkSocket()))
+        self._file = self._sockets.enter_context(FileIO("/proc/thread-self/ns/net"))
+
+    @contextlib.contextmanager
+    def visited(self) -> Iterator[None]:
+        """Moves another thread from the host's network namespace into this one for the duration of the block."""
+        host = _host_namespace()
+        _libc.setns(self._file.fileno(), _libc.CLONE_NEWNET)
+        try:
+            yield
+        finally:
+            _libc.setns(host, _libc.CLONE_NEWNET)
 
     @property
     def kind(self) -> str:
@@ -111,7 +125,8 @@ class Namespace:
             _libc.mount("/proc/thread-self/ns/net", str(self.path), "none", _libc.MS_BIND)
 
     def watch(self, version: int) -> NetworkEvents:
-        """Reports changes of the links, filters, addresses, routes and rules in the namespace until `leave`."""
+        """Reports changes of the links, filters, addresses, routes and rules in the namespace until `leave`. A
+        visiting thread may call it too."""
         events = NetworkEvents(LINKS | FILTERS | ADDRESSES_AND_ROUTES[version] | RULES[version])
         return self._sockets.enter_context(contextlib.closing(events))
 
@@ -209,11 +224,13 @@ class Namespace:
         for found in self.host_netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
             yield found["index"], ipaddress.ip_address(found.get_attr("IFA_LOCAL") or found.get_attr("IFA_ADDRESS"))
 
-    def parent(self, interface: Interface, names: Collection[str] | None = None) -> int:
+    def parent(
+        self, interface: Interface, names: Collection[str] | None = None, host_netlink: NetlinkSocket | None = None
+    ) -> int:
         """Returns the index of the host's interface for a floating IP, or raises NotPossible. `names` replaces the
-        volume's own `parents`."""
+        volume's own `parents`. Another thread must bring its own `host_netlink`."""
         names = self._parents if names is None else names
-        found = _interfaces.with_addresses(self.host_netlink)
+        found = _interfaces.with_addresses(host_netlink or self.host_netlink)
         best = best_parents(interface, {name: each.addresses for name, each in found.items() if each.usable}, names)
         if not best:
             which = f"interface named {' or '.join(names)}" if names else "Ethernet interface"
@@ -226,6 +243,11 @@ class Namespace:
             self._ambiguities.add(text)
             _log.warning("volume=%s %s; choose one with `hactl volume set --interface`", self.volume, text)
         return found[best[0]].number
+
+
+@cache
+def _host_namespace() -> int:
+    return os.open(_kinds.HOST_NAMESPACE, os.O_RDONLY)
 
 
 def get_link(netlink: NetlinkSocket, name_or_index: str | int) -> Any | None:

@@ -1,17 +1,17 @@
-"""Checks one volume's service. It changes nothing, and it has a thread of its own, because the volume's worker thread
-may be waiting for the disk."""
+"""Checks one volume's service. It changes nothing, and it runs on the pool, because the volume's worker thread may be
+waiting for the disk."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from fs.address._floating_ip import FloatingAddress, Namespace
+from fs.address._floating_ip import FloatingAddress
 from fs.address._link_events import NetworkEvents
 from fs.health import _network
 from fs.health._network import Finding
 from fs.health._probes import NfsProbe, WriteProbe
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.kernel._io_stats import pending_io
+from fs.kernel._io_stats import io_counters, is_unused, pending_io
 from fs.model import Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem
 from fs.nfs._server import NfsServer
@@ -25,8 +25,8 @@ class Inspector:
         self.exported = spec.exported
         self._files, self._server, self._address = files, server, address
         self._pending: set[tuple[str, int]] = set()
-        self._namespace = Namespace(spec.name, spec.first_name, parents=spec.parents)
-        self._nfs = NfsProbe(spec.interface.version, int(spec.versions[-1][0]))
+        self._counters: list[list[int]] = []
+        self._nfs = NfsProbe(spec.interface.version, int(spec.versions[-1][0]), lambda: address.namespace.visited())
         self._write = WriteProbe(files.path)
         self._file_system_due = 0
         self._events: NetworkEvents | None = None
@@ -39,18 +39,21 @@ class Inspector:
 
     def check(self, *, served: bool) -> ServiceCheck:
         """For a volume that is not served here, only the host's network interfaces are checked."""
-        links, routed = self._address.namespace.links, self._address.network.routes.samples
+        namespace = self._address.namespace
+        links, routed = namespace.links, self._address.network.routes.samples
         if not links:  # The volume was never prepared, and the reason is reported elsewhere.
             return ServiceCheck()
-        self._namespace.enter()
-        faults = dict(_network.host_faults(self._namespace, links))
+        faults = dict(_network.host_faults(namespace, links))
         if not served:
             self._nfs.close()
             return ServiceCheck(faults=faults)
-        self._events = self._events or self._namespace.watch(self._address.spec.interface.version)
+        if self._events is None:
+            with namespace.visited():
+                self._events = namespace.watch(self._address.spec.interface.version)
         if self._events.changed() or self._sound != (links, routed):
             self._sound = None
-            faults.update(_network.link_faults(self._namespace, links, routed))
+            with namespace.visited():
+                faults.update(_network.link_faults(namespace, links, routed))
             self._sound = None if faults else (links, routed)
         if self.exported:
             if text := self._server.nfs3.fault():
@@ -61,9 +64,13 @@ class Inspector:
             self._file_system_due = 0 if found else _FILE_SYSTEM_EVERY
             faults.update(found)
         self._file_system_due -= 1
-        faults.update(self._disk_faults())
+        before, self._counters = self._counters, io_counters(self._files.stack.members)
+        if uses_disks := not is_unused(before, self._counters):
+            faults.update(self._disk_faults())
+        else:
+            self._pending = set()
         done = self._files.io_done() if ServiceFault.NO_REPLY in faults else 0
-        return ServiceCheck(faults=faults, io_done=done, no_free_thread=self._nfs.waiting)
+        return ServiceCheck(faults=faults, io_done=done, no_free_thread=self._nfs.waiting, uses_disks=uses_disks)
 
     def _disk_faults(self) -> Iterator[Finding]:
         """A few clients that wait for the disk leave nfsd enough threads to answer the probe."""
@@ -92,5 +99,3 @@ class Inspector:
 
     def close(self) -> None:
         self._nfs.close()
-        self._write.close()
-        self._namespace.leave()

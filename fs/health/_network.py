@@ -9,11 +9,13 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, suppress
 
 from fs.address._namespace import Link, Namespace
 from fs.address.links._interfaces import IFF_RUNNING, IFF_UP, name_and_flags
 from fs.errors import NotPossible
 from fs.health.faults import ServiceFault
+from fs.kernel._netlink import NetlinkSocket
 from fs.model import Interface
 
 _DISCARD_PORT = 9
@@ -26,10 +28,8 @@ def host_faults(namespace: Namespace, links: Iterable[Link]) -> Iterator[Finding
     for link in links:
         network, found = link.interfaces[0].network, name_and_flags(namespace.host_netlink.socket, link.parent)
         if found is None:  # A VLAN or bond that was created again has another index.
-            try:
-                found = name_and_flags(namespace.host_netlink.socket, namespace.parent(link.interfaces[0]))
-            except NotPossible:
-                pass
+            with suppress(NotPossible), closing(NetlinkSocket()) as host:
+                found = name_and_flags(host.socket, namespace.parent(link.interfaces[0], host_netlink=host))
         if found is None:
             yield ServiceFault.NETWORK, f"no interface is in the client network {network}"
         elif not found[1] & IFF_UP:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import socket
 import struct
 import time
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 
 from fs.nfs.load.requests import NULL_REPLY_BYTES, null_call
 from fs.peers import NFS_PORT
+from fs.threads._pool import POOL
 
 _WAIT_S = 0.05
 """A reply that takes longer is collected by the next call."""
@@ -21,12 +23,15 @@ _LAST_DATA_RECEIVED = struct.Struct("=52xI")  # tcpi_last_data_recv, in ms ago
 
 
 class NfsProbe:
-    """Sends NFS NULL requests over the loopback interface of the calling thread's network namespace.
+    """Sends NFS NULL requests over the loopback interface of the network namespace that `inside` enters.
 
     An nfsd thread must be free to reply. Any other NFSv4.1 request needs a session, which would make hactld a client
     that the next primary waits for."""
 
-    def __init__(self, ip_version: int, nfs_version: int = 4) -> None:
+    def __init__(
+        self, ip_version: int, nfs_version: int = 4, inside: Callable[[], AbstractContextManager[None]] = nullcontext
+    ) -> None:
+        self._inside = inside
         self._call = null_call(nfs_version)
         self._server = ("127.0.0.1" if ip_version == 4 else "::1", NFS_PORT)
         self._connection: socket.socket | None = None
@@ -43,7 +48,8 @@ class NfsProbe:
         earlier = bool(self._missing_bytes)
         try:
             if self._connection is None:
-                self._connection = socket.create_connection(self._server, timeout=_WAIT_S)
+                with self._inside():
+                    self._connection = socket.create_connection(self._server, timeout=_WAIT_S)
             if not self._missing_bytes:
                 self._sent_s = time.monotonic()
                 self._connection.sendall(self._call)
@@ -81,18 +87,14 @@ class WriteProbe:
 
     def __init__(self, mount_point: Path) -> None:
         self._missing = mount_point / ".hactl-write-probe"
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix=f"probe-{mount_point.name}")
         self._request: Future[None] | None = None
 
     def answered(self) -> bool:
         """Starts a request unless one is waiting, and returns whether it has ended."""
         if self._request is None or self._request.done():
-            self._request = self._thread.submit(self._ask)
+            self._request = POOL.submit(self._ask)
         return bool(wait([self._request], _WAIT_S).done)
 
     def _ask(self) -> None:
-        with contextlib.suppress(OSError):
+        with suppress(OSError):
             os.rmdir(self._missing)
-
-    def close(self) -> None:
-        self._thread.shutdown(wait=False)

@@ -45,3 +45,5 @@ class ServiceCheck:
     """Changes while the disks complete I/O. It is read only while an NFS request is waiting."""
     no_free_thread: bool = False
     """Not even a request that needs no disk is answered, so clients cannot renew their NFS leases."""
+    uses_disks: bool = True
+    """The volume may have had I/O since the previous check."""

@@ -107,6 +107,15 @@ def io_times(device: str) -> dict[str, tuple[int, float]]:
     return {direction: (counters[done], counters[ms] / 1000) for direction, (done, ms) in fields.items()}
 
 
+def io_counters(devices: Iterable[str]) -> list[list[int]]:
+    return [_counters(_folder_of(device)) for device in devices]
+
+
+def is_unused(before: list[list[int]], after: list[list[int]]) -> bool:
+    """Returns whether two results of `io_counters` show that no request has ended between them, and that none waits."""
+    return before == after and all(counters and not _is_busy(counters) for counters in after)
+
+
 def pending_io(devices: Iterable[str]) -> set[tuple[str, int]]:
     return {busy for device in devices for busy in _pending(_folder_of(device))}
 

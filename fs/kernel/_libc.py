@@ -8,6 +8,7 @@ import fcntl
 import os
 import socket
 import struct
+from io import FileIO
 
 CLONE_FS, CLONE_NEWUTS, CLONE_NEWNET = 0x00000200, 0x04000000, 0x40000000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_SYNCHRONOUS, MS_REMOUNT = 1, 2, 4, 8, 16, 32
@@ -190,6 +191,11 @@ def try_read_text(path: str | os.PathLike[str]) -> str:
         return read_text(path)
     except OSError:
         return ""
+
+
+def reread_text(file: FileIO) -> str:
+    """Reads a short file of the kernel that is kept open, with one system call. Raises ValueError if it is closed."""
+    return os.fsdecode(os.pread(file.fileno(), _READ_BYTES, 0))
 
 
 def attach_filter(receiver: socket.socket, program: list[tuple[int, int, int, int]]) -> None:

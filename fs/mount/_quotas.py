@@ -34,7 +34,7 @@ _SKIPPED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV, errno.EPERM, 
 
 
 class ExportQuotas:
-    """One thread calls it. Nothing stays open between two steps."""
+    """One thread at a time calls it. Nothing stays open between two steps."""
 
     def __init__(self, device: str, export: Path) -> None:
         self._device, self._export = device, export

@@ -1,6 +1,6 @@
 """Runs the lookups that `cache.py` asks for.
 
-A lookup cannot be cancelled and may never return, so each one has a thread of its own, for which nothing waits.
+A lookup cannot be cancelled and may never return, so each one has a thread of the pool, for which nothing waits.
 """
 
 from __future__ import annotations
@@ -8,17 +8,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import queue
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 
-from fs.kernel import _libc
 from fs.kernel._background import BackgroundThread
 from fs.names import _lookups
 from fs.names.cache import RETRY_S, NameCache
 from fs.names.subjects import Fact, LookupResult, describe
+from fs.threads._pool import POOL
 
 _log = logging.getLogger(__name__)
 
@@ -160,22 +159,12 @@ def look_up_all(subjects: Iterable[str], within_s: float) -> dict[str, LookupRes
 def _start_lookup(subject: str, deliver: Callable[[str, LookupResult], None]) -> None:
     def run() -> None:
         try:
-            _enter_host_namespaces()
             result = _lookups.look_up(subject)
         except Exception as error:
             result = LookupResult(failure=str(error) or repr(error))
         deliver(subject, result)
 
     try:
-        threading.Thread(target=run, name="names", daemon=True).start()
-    except RuntimeError as error:
+        POOL.submit(run)  # No name server can be reached from the volume's namespace.
+    except (RuntimeError, OSError) as error:
         deliver(subject, LookupResult(failure=str(error)))
-
-
-def _enter_host_namespaces() -> None:
-    """A new thread may inherit the volume's namespaces. No name server can be reached from there, and the host name,
-    which determines the default NFSv4 domain, is another one."""
-    for name, kind in (("net", _libc.CLONE_NEWNET), ("uts", _libc.CLONE_NEWUTS)):
-        if os.readlink(f"/proc/thread-self/ns/{name}") != os.readlink(f"/proc/self/ns/{name}"):
-            with open(f"/proc/self/ns/{name}") as host:
-                _libc.setns(host.fileno(), kind)

@@ -16,6 +16,7 @@ from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from hactl.background import in_pool
 from hactl.cluster.messages import PreflightRequest
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
@@ -122,7 +123,7 @@ class PreflightRelay:
             return await _host_facts((*MEASURE_COMMAND, request.wwid))
         if request.act == "keep-result":
             result = PreflightResult.parse(request.args)
-            kept = await asyncio.get_running_loop().run_in_executor(None, self.results.keep, result)
+            kept = await in_pool(self.results.keep, result)
             return {"risk": kept.risk}
         process = self._process
         if process is None or process.session != request.session or process.ended:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -18,6 +17,7 @@ from fs.model import PROTECT_DAYS_MAX, interfaces
 from fs.mount import snapshots
 from fs.mount._file_system import Snapshots
 from fs.rules.syntax import rules_of, table_of
+from hactl.background import in_pool
 from hactl.cluster import messages
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
@@ -203,7 +203,7 @@ async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> me
         if request.verb == "create":
             await _note_snapshots(volume, True)
             own = await executor.on_service(lambda service: service.file_system.snapshots)
-            await asyncio.to_thread(own.flush)
+            await in_pool(own.flush)
             if not volume.served or volume.label.volume != request.volume:
                 raise volume.node.not_served(request.volume)
         new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from fencing.errors import some
 from fencing.label import Disk, Label
 from fencing.mirror import members
+from hactl.background import in_pool
 from hactl.cluster.messages import ORDER_NONE, VolumeReport
 from hactl.config.local_disks import is_local
 from hactl.volume import state_machine
@@ -157,7 +158,7 @@ class Inventory:
         if known is None or known.runtime.name == name:
             return True
         with self.node.background.attempt(f"recording that volume {known.runtime.name} was renamed to {name}"):
-            await asyncio.to_thread(self.node.records.inherit, name, known.runtime.name)
+            await in_pool(self.node.records.inherit, name, known.runtime.name)
             return True
         return False
 

@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
+from fs.threads._pool import CallQueue
+
 if TYPE_CHECKING:
     from .process import Process
 
@@ -115,7 +117,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         """Calls to an executor with one thread run one after the other, all others at the same time."""
-        key = executor if executor is not None and executor._max_workers == 1 else object()
+        is_serial = isinstance(executor, CallQueue) or getattr(executor, "_max_workers", 0) == 1
+        key = executor if is_serial else object()
         worker = self._workers.get(key)
         if worker is None:
             worker = self._workers[key] = Worker(self._process, self)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from functools import partial
+from dataclasses import dataclass
 
 from fs.kernel import _libc
-from fs.mount.durability import _threads
 from fs.mount.durability.policy import count_nfs3_calls, count_operations
+from fs.threads._periodic import JOBS
 
 POLL_S = 0.05
 
@@ -18,33 +18,43 @@ _log = logging.getLogger(__name__)
 
 def start(volume: str, operations: Sequence[int], flush: Callable[[], None]) -> None:
     """Must be called by the volume's worker thread, in whose network namespace nfsd counts."""
-    _threads.start(f"flush-{volume}", partial(_run, volume, operations, flush))
+    JOBS.start(f"flush-{volume}", _Flusher(volume, operations, flush, threading.get_native_id()).step, POLL_S)
 
 
 def stop(volume: str) -> None:
-    _threads.stop(f"flush-{volume}")
+    JOBS.stop(f"flush-{volume}")
 
 
-def _run(volume: str, operations: Sequence[int], flush: Callable[[], None], stopping: threading.Event) -> None:
-    flushed, calls_before, failing = 0, 0, False
-    while not stopping.wait(POLL_S):
+@dataclass(slots=True)
+class _Flusher:
+    volume: str
+    operations: Sequence[int]
+    flush: Callable[[], None]
+    worker_id: int
+    _flushed: int = 0
+    _calls_before: int = 0
+    _is_failing: bool = False
+
+    def step(self) -> float:
         try:
             # nfsd counts an operation after executing it, so the flush covers all that were counted. It counts an
             # NFSv3 call beforehand, so that is counted again at the next poll.
-            statistics = _statistics()
-            calls = count_nfs3_calls(statistics, operations)
-            executed, calls_before = count_operations(statistics, operations) + calls + calls_before, calls
-            if executed != flushed:
-                flush()
-            flushed, failing = executed, False
+            statistics = _statistics(self.worker_id)
+            calls = count_nfs3_calls(statistics, self.operations)
+            executed = count_operations(statistics, self.operations) + calls + self._calls_before
+            self._calls_before = calls
+            if executed != self._flushed:
+                self.flush()
+            self._flushed, self._is_failing = executed, False
         except (OSError, ValueError) as error:
-            if not failing:
-                _log.warning("volume=%s cannot flush punched holes and truncations: %s", volume, error)
-            failing = True
+            if not self._is_failing:
+                _log.warning("volume=%s cannot flush punched holes and truncations: %s", self.volume, error)
+            self._is_failing = True
+        return POLL_S
 
 
-def _statistics() -> str:
+def _statistics(thread_id: int) -> str:
     try:
-        return _libc.read_text("/proc/thread-self/net/rpc/nfsd")
-    except FileNotFoundError:  # older kernels count for the whole host, in its network namespace
+        return _libc.read_text(f"/proc/self/task/{thread_id}/net/rpc/nfsd")
+    except FileNotFoundError:  # Older kernels count for the whole host, in its network namespace.
         return _libc.read_text("/proc/net/rpc/nfsd")

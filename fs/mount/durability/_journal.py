@@ -7,7 +7,6 @@ import errno
 import logging
 import os
 import struct
-import threading
 import time
 from pathlib import Path
 
@@ -15,8 +14,9 @@ from fs.kernel import _libc
 from fs.kernel._device import ioctl, kernel_name
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
-from fs.mount.durability import _threads, _xfs_replay, journal
+from fs.mount.durability import _xfs_replay, journal
 from fs.mount.durability.journal import Backlog, Commits
+from fs.threads._periodic import JOBS
 
 JBD2 = Path("/proc/fs/jbd2")
 XFS = Path("/sys/fs/xfs")
@@ -116,17 +116,24 @@ class XfsLog(Journal):
 
 
 _backlog_bytes: dict[str, int] = {}
-"""The last finding of each volume's thread, which an earlier `Ext4Journal` may have started."""
+"""The last finding of each volume's job, which an earlier `Ext4Journal` may have started."""
 
 
 class Ext4Journal(Journal):
-    """A thread of its own makes the checkpoints, because they wait for the disk. Between them it has nothing open."""
+    """A periodic job makes the checkpoints, because they wait for the disk. Between them it has nothing open."""
+
+    _statistics: Path | None = None
+    _backlog = Backlog()
+    _is_failing = _is_stopping = False
 
     def start(self) -> None:
-        _threads.start(f"journal-{self._volume}", self._run)
+        self._is_stopping = False
+        JOBS.start(f"journal-{self._volume}", self._step, journal.BUSY_POLL_S)
 
     def stop(self) -> None:
-        _threads.stop(f"journal-{self._volume}")
+        self._is_stopping = True
+        JOBS.stop(f"journal-{self._volume}")
+        self._statistics, self._backlog, self._is_failing = None, Backlog(), False
         _backlog_bytes.pop(self._volume, None)
 
     def empty(self) -> None:
@@ -158,20 +165,20 @@ class Ext4Journal(Journal):
         """Stops all writers until the journal is empty."""
         ioctl(self._mount_point, _CHECKPOINT, bytes(4))
 
-    def _run(self, stopping: threading.Event) -> None:
-        backlog, statistics, wait_s, failing = Backlog(), None, journal.BUSY_POLL_S, False
-        while not stopping.wait(wait_s):
-            try:
-                statistics = statistics or self.find_statistics()
-                backlog = backlog.observe(Commits.parse(_libc.read_text(statistics)), time.monotonic())
-                _backlog_bytes[self._volume] = backlog.size_bytes
-                wait_s = backlog.poll_s(time.monotonic())
-                if backlog.is_due(time.monotonic()):
-                    backlog, failing = self._count_and_checkpoint(statistics), False
-            except (OSError, ValueError) as error:
-                if not failing and not stopping.is_set():
-                    _log.warning("volume=%s cannot limit the replay of its journal: %s", self._volume, error)
-                wait_s, failing = journal.IDLE_POLL_S, True
+    def _step(self) -> float:
+        try:
+            self._statistics = statistics = self._statistics or self.find_statistics()
+            self._backlog = self._backlog.observe(Commits.parse(_libc.read_text(statistics)), time.monotonic())
+            _backlog_bytes[self._volume] = self._backlog.size_bytes
+            wait_s = self._backlog.poll_s(time.monotonic())
+            if self._backlog.is_due(time.monotonic()):
+                self._backlog, self._is_failing = self._count_and_checkpoint(statistics), False
+            return wait_s
+        except (OSError, ValueError) as error:
+            if not self._is_failing and not self._is_stopping:
+                _log.warning("volume=%s cannot limit the replay of its journal: %s", self._volume, error)
+            self._is_failing = True
+            return journal.IDLE_POLL_S
 
     def _count_and_checkpoint(self, statistics: Path) -> Backlog:
         self.write_metadata()

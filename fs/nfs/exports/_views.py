@@ -19,7 +19,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
@@ -35,6 +35,7 @@ from fs.nfs.exports.channel import ServedExports
 from fs.nfs.exports.views import SnapshotView
 from fs.nfs.tracking._view_paths import ViewPaths
 from fs.rules.table import SHELF_NAME, ExportTable, moved
+from fs.threads._pool import CallQueue
 
 _log = logging.getLogger(__name__)
 
@@ -50,7 +51,7 @@ class SnapshotSource(Protocol):
 
 
 class SnapshotViews:
-    """The worker thread calls the methods, unless they say otherwise. A thread of its own mounts the views."""
+    """The worker thread calls the methods, unless they say otherwise. A queue of its own mounts the views."""
 
     def __init__(
         self, volume: str, export: Path, run: Path, snapshots: SnapshotSource, background: BackgroundThread
@@ -58,7 +59,7 @@ class SnapshotViews:
         """`export` is the volume's directory for clients."""
         self._volume, self._export, self._draft = volume, export, run / "view"
         self._snapshots, self._background, self._answers = snapshots, background, ViewPaths(str(run))
-        self._thread, self._lock = ThreadPoolExecutor(1, f"views-{volume}"), threading.Lock()
+        self._queue, self._lock = CallQueue(), threading.Lock()
         self._pipe: int | None = None
         self._serving = False
         self._flush: Callable[..., None] = lambda *caches: None
@@ -126,11 +127,11 @@ class SnapshotViews:
                 self._mount_postponed(around)
 
         around = views.mount_around(self._table, node)
-        return self._thread.submit(mount) if around in self._postponed else None
+        return self._queue.submit(mount) if around in self._postponed else None
 
     def refresh(self) -> Future[None]:
         """Follows the list of snapshots. It must be called regularly, by any thread."""
-        return self._thread.submit(self._run, self._refresh)
+        return self._queue.submit(self._run, self._refresh)
 
     def close(self) -> None:
         """The mounts and the answers stay. May be called by any thread."""
@@ -179,9 +180,9 @@ class SnapshotViews:
 
     def _receive(self, pipe: int) -> None:
         for identity in set(self._answers.questions(pipe)):
-            self._thread.submit(self._answer, identity)
+            self._queue.submit(self._answer, identity)
 
-    # -- the views' thread ---------------------------------------------------------------------------------------------
+    # -- the views' queue ----------------------------------------------------------------------------------------------
 
     def _run(self, work: Callable[[], None]) -> None:
         with self._lock:
@@ -206,7 +207,7 @@ class SnapshotViews:
                 path = place if view.snapshot in shelf.attached and os.path.isdir(place) else None
             elif lacking := set(names) - self._examined[view.owner]:
                 self._examine(view.owner, max(lacking))
-                self._thread.submit(self._answer, identity)
+                self._queue.submit(self._answer, identity)
                 return
             else:
                 self._listed.add(view.owner)

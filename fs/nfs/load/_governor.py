@@ -10,7 +10,9 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from dataclasses import replace
+from io import FileIO
 
 from fs.kernel import _libc
 from fs.kernel._io_stats import io_times
@@ -20,6 +22,8 @@ from fs.nfs.load._limit import HOST_LIMIT
 from fs.nfs.load._threads import PROC, NfsdThreads
 from fs.nfs.load.pool import PoolPlan, PoolSample
 from fs.nfs.load.statistics import NfsCounters, NfsLoad, NullWaits, parse_counters
+from fs.threads._periodic import JOBS
+from fs.threads._pool import namespaces_of
 
 _log = logging.getLogger(__name__)
 
@@ -39,8 +43,9 @@ class Governor:
         self._io_done = io_done
         self._threads = NfsdThreads(server.run / "thread-ids")
         self._changing = threading.Lock()
-        self._woken = threading.Event()
-        self._watcher: threading.Thread | None = None
+        self._job = f"load-{self._spec.name}"
+        self._worker_id = 0
+        self._statistics: FileIO | None = None
         self._plan: PoolPlan | None = None
         """None while nfsd must be left alone."""
         self._waits = NullWaits()
@@ -54,22 +59,24 @@ class Governor:
             self._server.set_threads(self._spec.threads)
 
     def start(self, threads: int) -> None:
-        """Must be called in the volume's namespaces, which the new thread inherits: the kernel takes the server's scope
-        from the host name of the thread that writes to `threads`."""
+        """Must be called in the volume's namespaces."""
         self.stop()
         with self._changing:
-            self._woken = woken = threading.Event()
-            self._ended = None
+            self._worker_id, self._ended = threading.get_native_id(), None
+            with suppress(FileNotFoundError):  # Older kernels count only for the whole host.
+                self._statistics = FileIO(PROC / "thread-self/net/rpc/nfsd")
             self._set_limit(None)
-            self._watcher = threading.Thread(target=self._watch, args=(woken,), name="load", daemon=True)
-            self._watcher.start()
+            JOBS.start(self._job, self._look, pool.FIRST_LOOK_S)
             self._plan = PoolPlan.first(self._spec.threads, threads, time.monotonic())
 
     def stop(self) -> None:
         """When this returns, the governor changes nothing any more, and has withdrawn its limit."""
         with self._changing:
             plan, self._plan = self._plan, None
-            self._woken.set()
+            if plan is not None:
+                JOBS.stop(self._job, wait=False)
+            if self._statistics is not None:
+                self._statistics.close()
             _watched.discard(self._spec.name)
             if plan is not None and plan.limit is not None:
                 self._set_limit(None)
@@ -81,7 +88,7 @@ class Governor:
         self._late = wait_s is None or wait_s > LATE_S
         # A look reads every thread. On a busy CPU each reply is late, so a watched pool keeps its own pace.
         if wait_s is None or (self._late and (plan := self._plan) is not None and plan.look_in_s is None):
-            self._woken.set()
+            JOBS.wake(self._job)
 
     @property
     def stuck(self) -> bool:
@@ -101,19 +108,14 @@ class Governor:
             disk=io_times(self._spec.device),
         )
 
-    def _watch(self, woken: threading.Event) -> None:
-        look_in_s: float | None = pool.FIRST_LOOK_S
-        while True:
-            woken.wait(look_in_s)
-            woken.clear()
-            with self._changing:
-                if (plan := self._plan) is None or woken is not self._woken:
-                    return
-            try:
-                look_in_s = self._adjust(plan)
-            except OSError as error:
-                _log.warning("volume=%s the number of nfsd threads was not adjusted: %s", self._spec.name, error)
-                look_in_s = _RETRY_S
+    def _look(self) -> float | None:
+        with self._changing:
+            plan = self._plan
+        try:
+            return self._adjust(plan) if plan else None
+        except OSError as error:
+            _log.warning("volume=%s the number of nfsd threads was not adjusted: %s", self._spec.name, error)
+            return _RETRY_S
 
     def _adjust(self, before: PoolPlan) -> float | None:
         counters = self._counters()
@@ -129,11 +131,8 @@ class Governor:
         with self._changing:
             if self._plan is not before:
                 return 0
-            if plan.threads > sample.threads and self._server.threads():
-                with self._threads.starting(first=False):
-                    self._server.set_threads(plan.threads)
-            elif plan.threads < sample.threads and self._server.threads():
-                self._server.set_threads(plan.threads)
+            if plan.threads != sample.threads and self._server.threads():
+                self._resize(plan.threads, grows=plan.threads > sample.threads)
             if plan.limit != before.limit:
                 self._set_limit(plan.limit)
             self._plan = plan
@@ -144,6 +143,11 @@ class Governor:
                 *(self._spec.name, sample.busy, plan.threads),
             )
         return plan.rest_s(len(_watched))
+
+    def _resize(self, threads: int, *, grows: bool) -> None:
+        """The kernel takes the server's scope from the host name of the thread that writes to `threads`."""
+        with namespaces_of(self._worker_id, "uts"), self._threads.starting(first=False) if grows else nullcontext():
+            self._server.set_threads(threads)
 
     def _sample(self, counters: NfsCounters | None) -> PoolSample:
         threads = self._server.threads()
@@ -162,10 +166,9 @@ class Governor:
         )
 
     def _counters(self) -> NfsCounters | None:
-        assert self._watcher is not None
         try:
-            return parse_counters(_libc.read_text(f"{PROC}/self/task/{self._watcher.native_id}/net/rpc/nfsd"))
-        except OSError:
+            return parse_counters(_libc.reread_text(self._statistics)) if self._statistics else None
+        except (OSError, ValueError):
             return None
 
     def _set_limit(self, limit: int | None) -> None:

@@ -11,10 +11,10 @@ import ipaddress
 import logging
 import socket
 from collections.abc import Callable, Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
 
 from fs.address._floating_ip import address_fault, host_interfaces, probe_tcp_path
+from hactl.background import in_pool
 from hactl.config.local_disks import PORT, LocalDisk
 from hactl.errors import RequestRefused
 from hactl.storage_checks.local_disks._devices import DeviceCheck
@@ -49,7 +49,6 @@ class LocalDiskWatch:
     _suspects: Collection[str] = ()
     _devices: DeviceCheck = field(default_factory=DeviceCheck)
     _listeners: dict[str, socket.socket] = field(default_factory=dict)
-    _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(32, "storage-paths"))
 
     @property
     def troubles(self) -> dict[str, str]:
@@ -69,9 +68,9 @@ class LocalDiskWatch:
         self._suspects = failed.keys()
 
     async def check_devices(self) -> None:
-        sizes, loop = self.data_bytes(), asyncio.get_running_loop()
+        sizes = self.data_bytes()
         legs = {disk.wwid: sizes.get(disk.wwid, 0) for disk in self.disks() if disk.node == self.me and disk.leg}
-        found = await loop.run_in_executor(self._threads, self._devices.troubles, legs) if legs else {}
+        found = await in_pool(self._devices.troubles, legs) if legs else {}
         self._update(self._device_troubles, found)
 
     def _update(self, troubles: dict[str, str], found: dict[str, str]) -> None:
@@ -98,8 +97,7 @@ class LocalDiskWatch:
                 return PortalFacts(node=node, address=address, own=True, link_fault=address_fault(address))
             return PortalFacts(node=node, address=address, **asdict(probe_tcp_path(address, PORT)))
 
-        loop = asyncio.get_running_loop()
-        tests = [loop.run_in_executor(self._threads, examine, *portal) for portal in sorted(portals)]
+        tests = [in_pool(examine, *portal) for portal in sorted(portals)]
         return list(await asyncio.gather(*tests)) if tests else []
 
     async def carry_out(self, action: str, addresses: Mapping[str, str]) -> dict[str, object]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -13,6 +12,7 @@ from fencing.devices._partitions import known_data_bytes, room_bytes, sector_byt
 from fencing.errors import FencingError
 from fencing.label import MIRROR, Label
 from fencing.mirror import members
+from hactl.background import in_pool
 from hactl.config.local_disks import is_local
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import LunEdit
@@ -31,11 +31,11 @@ async def check_luns(changes: LunChanges, edit: LunEdit) -> CheckedLuns:
         if not edit.holds_for(layout.staying):
             changes.require_possible(label, edit)
             for wwid in listed.keys() & edit.joins if present and edit.leaves not in layout.witnesses else ():
-                await asyncio.to_thread(refuse_misfit, listed[wwid], label, present, edit.leaves)
+                await in_pool(refuse_misfit, listed[wwid], label, present, edit.leaves)
             if not edit.joins:
-                await asyncio.to_thread(_require_readable, present, edit.leaves)
+                await in_pool(_require_readable, present, edit.leaves)
         wants_leg = present and any(map(is_local, edit.joins))
-        least, sector = await asyncio.to_thread(_geometry, label, min(present.values())) if wants_leg else (0, 0)
+        least, sector = await in_pool(_geometry, label, min(present.values())) if wants_leg else (0, 0)
     except (FencingError, OSError) as error:
         raise RequestRefused(str(error)) from error
     incomplete: tuple[str, ...] = ()

@@ -19,6 +19,7 @@ from fencing.label import Label
 from fencing.mirror import members
 from fencing.model import Identity
 from fs.errors import FsError
+from hactl.background import in_pool
 from hactl.config.local_disks import is_local
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import Cancelled, Compared, LegRepair, LunEdit, LunLayout, LunRequest
@@ -109,7 +110,7 @@ class LunChanges(ABC):
 
         await self.executor.on_disk(disk.verify)  # A disk that is silent now would not report its new size.
         for device in self.storage.luns.devices.values():
-            await asyncio.to_thread(grow_data, device)  # It may wait for a path, which the disk's own thread must not.
+            await in_pool(grow_data, device)  # It may wait for a path, which the disk's own thread must not.
         return await self.executor.on_disk(record_sizes)
 
     async def compare(self, action: str) -> Compared:
@@ -177,7 +178,7 @@ class LunChanges(ABC):
         device, identity = self.listed().get(wwid), self.storage.disk.identity
         if device is None:
             raise RequestRefused(f"{identity.node_name} does not see {wwid}")
-        await asyncio.to_thread(_release, self._handle(), device, identity)
+        await in_pool(_release, self._handle(), device, identity)
         await self.update_label(partial(_forget, wwid=wwid))
 
     def _require_seen(self, wwids: Iterable[str]) -> None:

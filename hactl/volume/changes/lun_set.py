@@ -18,6 +18,7 @@ from fencing.label import SINCE, Label
 from fs._service import VolumeService
 from fs.mount._file_system import Assembly
 from fs.stack import KINDS, Stack
+from hactl.background import in_pool
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import AddLeg, LunEdit, LunRequest, RemoveLeg
 from hactl.volume.changes.interface import OLDER_RELEASE, size_if_empty
@@ -69,12 +70,12 @@ class LunSetChanges(LegChanges):
             present = {wwid: device for wwid, device in self.listed().items() if wwid in label.wwids}
             sizes, needed = {}, 0
             for wwid, device in devices.items():
-                needed = await asyncio.to_thread(refuse_misfit, device, label, present, old)
-                sizes[wwid] = await asyncio.to_thread(size_if_empty, device, LUN_BYTES_MIN)
+                needed = await in_pool(refuse_misfit, device, label, present, old)
+                sizes[wwid] = await in_pool(size_if_empty, device, LUN_BYTES_MIN)
             await self.update_label(lambda label: set_change.announced(label, new))
             extend = partial(set_change.extended, new=sizes, leaving=old)
             for device in devices.values():
-                await asyncio.to_thread(self._prepare, device, extend(label), needed, asyncio.get_running_loop())
+                await in_pool(self._prepare, device, extend(label), needed, asyncio.get_running_loop())
             await self.update_label(extend)
 
     def _prepare(self, device: str, label: Label, needed: int, loop: asyncio.AbstractEventLoop) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from functools import partial
 
@@ -14,6 +13,7 @@ from fencing.devices._partitions import ask_for_size, bytes_for, data_bytes, ext
 from fencing.label import Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
+from hactl.background import in_pool
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import AddLeg, ChangeLuns, Compared, LegRepair, LunEdit, LunRequest, ZeroBlocks
 from hactl.volume.changes.interface import LunChanges, size_if_empty
@@ -42,12 +42,12 @@ class LegChanges(LunChanges):
             source = min(members.having(label, COMPLETE))
             self._require_seen((source, *joins))
             first, witnesses, new = self.listed()[source], members.having(label, WITNESS), {}
-            room = label.data_bytes or await asyncio.to_thread(data_bytes, first)
+            room = label.data_bytes or await in_pool(data_bytes, first)
             for wwid in joins:
                 device, leg = self.listed()[wwid], wwid != witness and old not in witnesses
                 if leg:
-                    await asyncio.to_thread(refuse_misfit, device, label, {source: first})
-                size = await asyncio.to_thread(size_if_empty, device, 0 if leg else bytes_for(MIB))
+                    await in_pool(refuse_misfit, device, label, {source: first})
+                size = await in_pool(size_if_empty, device, 0 if leg else bytes_for(MIB))
                 new[wwid] = MirrorMember(size, BLANK if leg else WITNESS)
             if not joins:  # The leg that stays is used through its partition from now on.
                 await self._extend_legs(label, members.having(label, COMPLETE) - {old})
@@ -71,8 +71,8 @@ class LegChanges(LunChanges):
     async def _extend_legs(self, label: Label, legs: set[str]) -> None:
         """A mirror maps whole disks, so a leg works with a partition that is too small until it is used alone."""
         for device in (device for wwid, device in self.listed().items() if wwid in legs):
-            if await asyncio.to_thread(known_data_bytes, device) < label.data_bytes:
-                await asyncio.to_thread(extend_data, device, label.data_bytes)
+            if await in_pool(known_data_bytes, device) < label.data_bytes:
+                await in_pool(extend_data, device, label.data_bytes)
 
 
 class MirrorChanges(LegChanges):
@@ -92,7 +92,7 @@ class MirrorChanges(LegChanges):
             disk, label = self.storage.disk, label_of(self._handle())
             change_rules.require_complete(label)
             self._require_seen(legs := sorted(members.legs(label)))
-            sizes = {wwid: await asyncio.to_thread(_measure, self.listed()[wwid]) for wwid in legs}
+            sizes = {wwid: await in_pool(_measure, self.listed()[wwid]) for wwid in legs}
             if change_rules.grown(sizes, label).data_bytes > label.data_bytes:
                 await self.executor.on_service(lambda _: disk.comparisons.make_way())
                 if not disk.device.idle():

@@ -15,11 +15,11 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from fencing.errors import is_shortage
 from fs.nfs.clients import printable
+from fs.threads._pool import CallQueue
 
 _log = logging.getLogger(__name__)
 
@@ -76,11 +76,11 @@ class HelperCheck:
     _tried: object = None
     """The installation on which a trial last succeeded."""
     _checks: int = 0
-    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="helpers"))
+    _queue: CallQueue = field(default_factory=CallQueue)
 
     async def check(self) -> None:
         """Must be called every `CHECK_HELPERS_S`."""
-        error = await asyncio.get_running_loop().run_in_executor(self._thread, self._try_if_due)
+        error = await asyncio.get_running_loop().run_in_executor(self._queue, self._try_if_due)
         if error is None:
             return
         trouble = error and f"hactl's helper programs cannot start ({error}): reinstall hactl, and restart hactld"

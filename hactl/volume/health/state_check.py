@@ -7,9 +7,9 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
+from fs.threads._pool import CallQueue
 from hactl.volume.record import Records
 
 _log = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ class StateCheck:
     """Only the state with reserved space can be written."""
     low: str = ""
     """A warning while there is little space left."""
-    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="state"))
+    _queue: CallQueue = field(default_factory=CallQueue)
 
     async def watch(self) -> None:
         """For ever."""
@@ -44,7 +44,7 @@ class StateCheck:
     async def check(self) -> None:
         where = self.records.directory
         try:
-            attempt = asyncio.get_running_loop().run_in_executor(self._thread, self._write, tuple(self.names()))
+            attempt = asyncio.get_running_loop().run_in_executor(self._queue, self._write, tuple(self.names()))
             await asyncio.wait({attempt}, timeout=ANSWER_S)
             if not attempt.done():
                 self._note(f"a write to {where} hangs: check its disk")

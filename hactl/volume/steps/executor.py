@@ -1,8 +1,9 @@
 """Carries out the steps of one volume, on its disks, its file system and its address.
 
-A blocked system call cannot be cancelled, so the volume has threads of its own: one for its disks, one for its file
-system and export, one for long operations such as a resize, and one for health checks. A verification never waits for
-an unmount that hangs, and a repair never waits for a resize.
+A blocked system call cannot be cancelled, so the volume has separate queues on the node's pool: one for its disks,
+and one for long operations such as a resize. The calls for its file system and export have a thread of their own, which
+lives in the volume's namespaces. A verification never waits for an unmount that hangs, and a repair never waits for a
+resize.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import GraceStatus, Usage
 from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
 from fs.nfs.load.statistics import NfsLoad
+from fs.threads._pool import CallQueue
+from hactl.background import in_pool
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
@@ -105,11 +108,9 @@ class Executor:
         self._busy_until_s = 0.0
         self._sound_s, self._acquiring = self._now_s(), False
         self.departure = Departure(self._volume, self, gate)
-        self._disk_thread = ThreadPoolExecutor(1, thread_name_prefix=f"disk-{self._volume}")
+        self._disk_queue, self._long_queue = CallQueue(), CallQueue()
         self._activity = ThreadActivity(self._now_s)
         self._service_thread = ThreadPoolExecutor(1, f"fs-{self._volume}", initializer=self._activity.attach)
-        self._long_thread = ThreadPoolExecutor(1, thread_name_prefix=f"long-{self._volume}")
-        self._health_thread = ThreadPoolExecutor(1, thread_name_prefix=f"health-{self._volume}")
 
     @property
     def clients(self) -> ClientCounts | None:
@@ -224,7 +225,7 @@ class Executor:
     # -- threads -------------------------------------------------------------------------------------------------------
 
     async def on_disk(self, call: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._disk_thread, call)
+        return await asyncio.get_running_loop().run_in_executor(self._disk_queue, call)
 
     async def on_service(self, call: Callable[[VolumeService], T]) -> T:
         """Runs the call on the volume's worker thread, in the volume's namespace."""
@@ -241,7 +242,7 @@ class Executor:
         return await asyncio.shield(self.start_long(call))
 
     def start_long(self, call: Callable[[VolumeService], T]) -> asyncio.Future[T]:
-        future = asyncio.get_running_loop().run_in_executor(self._long_thread, lambda: call(self._made()))
+        future = asyncio.get_running_loop().run_in_executor(self._long_queue, lambda: call(self._made()))
         self._long_calls.add(future)
         future.add_done_callback(self._long_calls.discard)
         return future
@@ -260,7 +261,7 @@ class Executor:
         if service is None:
             return ServiceCheck()
         try:
-            check = await asyncio.get_running_loop().run_in_executor(self._health_thread, service.check, served)
+            check = await in_pool(service.check, served)
         except Exception:
             if service is self._service:
                 raise
@@ -283,7 +284,7 @@ class Executor:
 
     async def nfs_load(self) -> NfsLoad | None:
         """Does not queue behind the volume's threads, which may be waiting for the disk."""
-        return await asyncio.to_thread(self._service.nfs.governor.load) if self._service else None
+        return await in_pool(self._service.nfs.governor.load) if self._service else None
 
     async def timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
         with self.timeline.time(name):
@@ -321,7 +322,7 @@ class Executor:
     async def silence(self) -> None:
         """After the handle was lost: nothing is acknowledged to anybody any more, whatever step hangs."""
         await self._gate.shut(self._volume)
-        await asyncio.to_thread(Units(self._volume).kill)
+        await in_pool(Units(self._volume).kill)
 
     def close(self) -> None:
         """Close descriptors; what is served goes on being served."""

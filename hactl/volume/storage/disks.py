@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
 
 from fencing.devices._discover import device_generation, disks, look_again, look_at, one_of_each
 from fencing.errors import NotDelivered
 from fencing.label import Disk
+from hactl.background import in_pool
 
 ANSWER_S = 1.0
 """How long a scan waits for a disk; a later answer counts for the next scan."""
@@ -36,12 +36,11 @@ class Disks:
     _scans: int = 0
     _answers: dict[str, Disk] = field(default_factory=dict)
     _reading: set[str] = field(default_factory=set)
-    _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(SILENT_MAX + 1, "disks"))
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(AT_ONCE))
 
     async def listed(self) -> list[Disk]:
         """Every disk, as the kernel lists it. Waits for none of them."""
-        return await asyncio.get_running_loop().run_in_executor(self._threads, disks)
+        return await in_pool(disks)
 
     def assume(self, disk: Disk) -> None:
         """What is known of a disk until it is read."""
@@ -83,7 +82,7 @@ class Disks:
             look = partial(look_at, device)
             if known and not thorough and (known.wwid, known.size_bytes) == (listed.wwid, listed.size_bytes):
                 look = partial(look_again, known)
-            answer = asyncio.get_running_loop().run_in_executor(self._threads, look)
+            answer = in_pool(look)
             self._reading.add(device)
             answer.add_done_callback(partial(self._answered, device))
             await asyncio.wait({answer}, timeout=ANSWER_S)

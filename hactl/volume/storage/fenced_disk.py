@@ -29,6 +29,7 @@ from fencing.preflight.promises import StoragePromise, is_accepted
 from fencing.preflight.readiness import ReadinessProbe
 from fs.mount._file_system import FileSystem
 from fs.mount.mirror.model import CopyProgress
+from fs.threads._pool import POOL
 from hactl.cluster.messages import MirrorReport
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records
@@ -74,7 +75,7 @@ class FencedDisk:
     """Another node shares this node's registration. Once seen it stays: when that node has been fenced, nothing shows
     it any more, and its late writes would still be accepted."""
     _probes: dict[str, ReadinessProbe] = field(default_factory=dict)
-    _spread: Threads = field(default_factory=Threads)
+    _spread: Threads = field(default_factory=lambda: Threads(pool=POOL))
     _writing_labels: threading.Lock = field(default_factory=threading.Lock)
     _round_due_s: float = 0.0
 
@@ -318,6 +319,5 @@ class FencedDisk:
             raise HaError(blocker)
 
     def close(self) -> None:
-        self._spread.close()
         for lun in self._opened:
             lun.close()

@@ -9,18 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from fencing.devices._nvme_host import FenceEvents, read_notifications
 from fencing.errors import FencingError
+from hactl.background import in_pool
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import NoticeReceived
 
 _log = logging.getLogger(__name__)
-
-READS_MAX = 16
-"""Controllers that are read at a time. A silent one keeps its thread, and never more than one."""
 
 
 @dataclass(slots=True)
@@ -30,8 +27,7 @@ class NvmeNotices:
     runtimes: Callable[[], Iterable[VolumeRuntime]]
     _events: FenceEvents | None = None
     _reading: dict[str, asyncio.Task[None]] = field(default_factory=dict)
-    """By the name of the controller."""
-    _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(READS_MAX, "notices"))
+    """By the name of the controller. A silent one keeps its thread, and never more than one."""
 
     def open(self) -> None:
         """Start to listen. If the kernel does not allow that, losses are noticed later, and nothing is less safe."""
@@ -61,8 +57,7 @@ class NvmeNotices:
     async def _read(self, name: str) -> None:
         """Read and log the controller's notices: while its list is full it may send no further event."""
         try:
-            reading = asyncio.get_running_loop().run_in_executor(self._threads, lambda: list(read_notifications(name)))
-            for notice in await reading:
+            for notice in await in_pool(lambda: list(read_notifications(name))):
                 _log.info("nvme=%s %s", name, notice)
         except (FencingError, OSError) as wrong:
             _log.info("nvme=%s its reservation notifications cannot be read: %s", name, wrong)

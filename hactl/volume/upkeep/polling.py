@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from fencing.devices._disk import path_states
 from fencing.devices._scsi_paths import bring_back, retired
 from fencing.mirror import members
+from fs.threads._pool import CallQueue
+from hactl.background import in_pool
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.errors import HaError
 from hactl.volume.local import OVERDUE_S, READY_S, LocalVolume
@@ -116,7 +117,7 @@ class PathWatch:
     """Looks after the paths to the disks of all volumes."""
 
     volumes: Mapping[str, LocalVolume]
-    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "paths"))
+    _queue: CallQueue = field(default_factory=CallQueue)
     _counter: PathCounter = field(default_factory=PathCounter)
 
     async def follow_timeouts(self) -> None:
@@ -130,7 +131,7 @@ class PathWatch:
         if not due:
             return
         devices = [list(volume.storage.luns.devices.values()) for volume in due]
-        found = await asyncio.to_thread(queueing_s, {device for each in devices for device in each})
+        found = await in_pool(queueing_s, {device for each in devices for device in each})
         for volume, own in zip(due, devices, strict=True):
             volume.timeouts_due_s = volume.node.clock.monotonic_s() + TIMEOUTS_EVERY_S
             limit_s = volume.node.config.cluster.storage_pause_s
@@ -142,13 +143,13 @@ class PathWatch:
         with suppress(OSError):
             if not retired():
                 return
-            for address in await asyncio.get_running_loop().run_in_executor(self._thread, bring_back):
+            for address in await asyncio.get_running_loop().run_in_executor(self._queue, bring_back):
                 _log.info("path=%s: its transport is up again; rescanned", address)
 
     async def count(self) -> None:
         """Reads the state of the paths from the kernel; no disk is asked."""
         devices = {device for volume in self.volumes.values() for device in volume.storage.luns.devices.values()}
-        states = await asyncio.to_thread(path_states, devices)
+        states = await in_pool(path_states, devices)
         for volume in self.volumes.values():
             before, luns = volume.paths, volume.storage.luns.devices.items()
             volume.paths = self._counter.count({wwid: states[device] for wwid, device in luns if device in states})

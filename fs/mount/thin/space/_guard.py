@@ -1,8 +1,8 @@
 """Carries out the rules of `rules.py` for one active pool.
 
-A write to a full pool waits, and so does every thread that uses the file system. The *evictor* therefore is a thread
-that never does, and no lock that it needs is held while the file system is used. A second thread limits the file
-system. A third one exists only while the metadata is being read.
+A write to a full pool waits, and so does every thread that uses the file system. The *evictor* therefore is a periodic
+job that never does, and no lock that it needs is held while the file system is used. A second job limits the file
+system. A thread exists only while the metadata is being read.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from fs.mount.durability import _threads
 from fs.mount.thin._pool import ThinPool
 from fs.mount.thin.catalog import PoolState
 from fs.mount.thin.space import _allowance
 from fs.mount.thin.space._allowance import Allowance
 from fs.mount.thin.space._metadata import ReaderFailed
 from fs.mount.thin.space.rules import Sharing, Space, reserve_blocks
+from fs.threads._periodic import JOBS
 
 _log = logging.getLogger(__name__)
 
@@ -67,6 +67,7 @@ class SpaceGuard:
         self._counted_s = self._count_again_s = -math.inf
         self._uncountable = self._suspect = False
         self._reading: threading.Thread | None = None
+        self._failing: set[str] = set()
         self._protections_s, self._free_blocks = -math.inf, 0
 
     def start(self) -> None:
@@ -75,26 +76,23 @@ class SpaceGuard:
         self._suspect = self.pool.notes.damaged
         GUARDS[self.pool.devices.storage] = self
         for name, step in (("evict", self.keep_room), ("limit", self._limit_writers)):
-            _threads.start(f"{name}-{self.pool.devices.volume}", partial(self._repeat, step))
+            JOBS.start(f"{name}-{self.pool.devices.volume}", partial(self._attempt, name, step), POLL_S)
 
     def stop(self) -> None:
         for name in ("limit", "evict"):  # The first may need the second in order to end.
-            _threads.stop(f"{name}-{self.pool.devices.volume}")
+            JOBS.stop(f"{name}-{self.pool.devices.volume}")
         GUARDS.pop(self.pool.devices.storage, None)
         self.pool.stop()
 
-    def _repeat(self, step: Callable[[], None], stopping: threading.Event) -> None:
-        failing = False
-        while not stopping.wait(POLL_S):
-            try:
-                step()
-                failing = False
-            except OSError as error:
-                if not failing:
-                    _log.error(
-                        "volume=%s cannot manage the space of its snapshots: %s", self.pool.devices.volume, error
-                    )
-                failing = True
+    def _attempt(self, name: str, step: Callable[[], None]) -> float:
+        try:
+            step()
+            self._failing.discard(name)
+        except OSError as error:
+            if name not in self._failing:
+                _log.error("volume=%s cannot manage the space of its snapshots: %s", self.pool.devices.volume, error)
+            self._failing.add(name)
+        return POLL_S
 
     @property
     def wants_trim(self) -> bool:
@@ -267,7 +265,7 @@ class SpaceGuard:
         self._suspect = False
 
     def limit_now(self) -> None:
-        """A failure must not keep the volume from being served, and the threads try again."""
+        """A failure must not keep the volume from being served, and the jobs try again."""
         with suppress(OSError):
             if space := self.look():  # An earlier hactld may have left a limit.
                 self._limit()

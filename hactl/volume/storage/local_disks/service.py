@@ -8,7 +8,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,7 +18,8 @@ from fencing.devices._discover import device_generation
 from fencing.devices._disk import in_use
 from fencing.label import Label
 from fs.address._floating_ip import host_interfaces
-from hactl.background import Background
+from fs.threads._pool import POOL, CallQueue
+from hactl.background import Background, in_pool
 from hactl.cluster.messages import DiskClaim, Report
 from hactl.config.directives import Directives
 from hactl.config.local_disks import PORT, LocalDisk, local_disks, withdrawn
@@ -42,7 +43,6 @@ BUSY_LOOK_S = 0.3
 """The interval after a change, since the kernel finds the disk of a new session a moment after the login."""
 THOROUGH_EVERY = 30
 RETRY_S = 5.0
-RESCANS_MAX = 64
 ADDRESSES_S = 10.0
 ARRIVAL_S = 30.0
 """How long a node that has just appeared may need to export its disks, and this node to log in to them."""
@@ -72,8 +72,7 @@ class LocalDisks:
     """Where this node would offer each disk whose stored address it no longer has."""
     _primaries: frozenset[str] = frozenset()
     _rescans: dict[str, Future[None]] = field(default_factory=dict)
-    _rescanning: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(RESCANS_MAX, "rescan"))
-    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "local-disks"))
+    _queue: CallQueue = field(default_factory=CallQueue)
     _due: asyncio.Event = field(default_factory=asyncio.Event)
     _alive: frozenset[str] = frozenset()
     _appeared_s: dict[str, float] = field(default_factory=dict)
@@ -121,7 +120,7 @@ class LocalDisks:
     async def check_addresses(self) -> None:
         config = self.config()
         mine = [disk for disk in self.known().values() if disk.node == config.me]
-        self._addresses = own = await asyncio.to_thread(_own_addresses) if mine else []
+        self._addresses = own = await in_pool(_own_addresses) if mine else []
         present = ((disk, plan.present_address(disk, config.cluster.me(config.me).address, own)) for disk in mine)
         if (new := {disk.wwid: address for disk, address in present if address != disk.address}) != self.new_addresses:
             self.new_addresses = new
@@ -155,7 +154,7 @@ class LocalDisks:
 
     async def _disconnect(self, which: str, work: Callable[[], object]) -> None:
         with self.background.attempt(f"ending the iSCSI connections {which}"):
-            await asyncio.to_thread(work)
+            await in_pool(work)
 
     async def claim(self, request: DiskClaim, needed: NeededDisks) -> ClaimedDisk:
         """Raises HaError or OSError."""
@@ -165,10 +164,10 @@ class LocalDisks:
         """Raises HaError or OSError unless the commands of all closed sessions have ended."""
         if not self.is_own(wwid):
             raise RequestRefused("this node does not export that disk")
-        await asyncio.to_thread(_target.await_closed_sessions, wwid, 0)
+        await in_pool(_target.await_closed_sessions, wwid, 0)
 
     async def _blocking(self, work: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, work)
+        return await asyncio.get_running_loop().run_in_executor(self._queue, work)
 
     def _claim(self, request: DiskClaim, config: Config, needed: NeededDisks) -> ClaimedDisk:
         try:
@@ -363,7 +362,7 @@ class LocalDisks:
 
         if login.wwid not in self._rescans:
             _initiator.update_record(login)  # An earlier release may have written it.
-            self._rescans[login.wwid] = self._rescanning.submit(rescan)
+            self._rescans[login.wwid] = POOL.submit(rescan)
             wait([self._rescans[login.wwid]], LOOK_S)
         if self._rescans[login.wwid].done():
             self._rescans.pop(login.wwid).result()

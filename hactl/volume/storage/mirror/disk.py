@@ -9,6 +9,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -31,6 +32,7 @@ from fs.mount._file_system import FileSystem, MirrorDevice
 from fs.mount.mirror.model import CopyProgress
 from fs.nfs.clients import printable
 from fs.stack import Stack
+from fs.threads._pool import POOL, CallQueue
 from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
@@ -78,14 +80,14 @@ class MirroredDisk(FencedDisk):
     _keeper: MirrorKeeper | None = None
     _limited: MirrorKeeper | None = None
     _comparisons: Comparisons | None = None
-    _aborting: dict[str, threading.Thread] = field(default_factory=dict)
+    _aborting: dict[str, Future[None]] = field(default_factory=dict)
     _logged: set[str] = field(default_factory=set)
     _unfenced: dict[str, str] = field(default_factory=dict)
     _luns: dict[tuple[str, int], Lun] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._lanes = Lanes(self._lun, lambda: keeper.dropping if (keeper := self._keeper) else ())
+        self._lanes = Lanes(self._lun, CallQueue, lambda: keeper.dropping if (keeper := self._keeper) else ())
         self._read_hold = ReadHold(self.volume, USEFUL_S + math.ceil(self.slack_ms / 1000))
         self._ports = MirrorPorts(
             identity=self.identity,
@@ -167,13 +169,12 @@ class MirroredDisk(FencedDisk):
     def _abort(self, wwid: str, after_s: float) -> None:
         """A leg that is being aborted is not attached again, or its new I/O would look like the old."""
         if disk := self.listed().get(wwid):
-            work = partial(abort_io, self.volume, disk, partial(self.device.is_released, wwid), after_s)
-            self._aborting[wwid] = thread = threading.Thread(target=work, daemon=True)
-            thread.start()
+            released = partial(self.device.is_released, wwid)
+            self._aborting[wwid] = POOL.submit(abort_io, self.volume, disk, released, after_s)
 
     def _writes_ended(self, wwid: str) -> bool:
         """An array ends the commands of a session before it accepts the next login (RFC 7143, section 6.3.5)."""
-        if wwid in self._aborting and self._aborting[wwid].is_alive():
+        if wwid in self._aborting and not self._aborting[wwid].done():
             return False
         if self.ask_host is None or not is_local(wwid):
             return True
@@ -247,7 +248,7 @@ class MirroredDisk(FencedDisk):
         self.keeper.assemble()
         self._limited = None  # A new device has no limit yet.
         self._limit_dirty_pages(self.keeper)
-        threading.Thread(target=self._admit_first_write, args=[self.keeper], daemon=True).start()
+        POOL.submit(self._admit_first_write, self.keeper)
 
     def _limit_dirty_pages(self, keeper: MirrorKeeper) -> None:
         """An earlier release may have assembled the mirror, and its first local disk may join while it is served."""
@@ -299,7 +300,6 @@ class MirroredDisk(FencedDisk):
         return label
 
     def close(self) -> None:
-        self._lanes.close()
         for lun in self._luns.values():
             lun.close()
         super().close()

@@ -37,7 +37,7 @@ def test_missing_counters_are_an_error() -> None:
 
 
 def test_a_failed_flush_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_flusher, "_statistics", lambda: "proc4ops 63" + " 0" * 62 + " 1\n")
+    monkeypatch.setattr(_flusher, "_statistics", lambda _: "proc4ops 63" + " 0" * 62 + " 1\n")
     errors, flushed = [OSError("no descriptor is free")], threading.Event()
 
     def flush() -> None:
@@ -55,7 +55,7 @@ def test_a_failed_flush_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_truncation_by_nfs3_is_flushed_again_because_it_is_counted_before_it_runs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(_flusher, "_statistics", lambda: "proc3 22 0 0 1 0\nproc4ops 63" + " 0" * 63 + "\n")
+    monkeypatch.setattr(_flusher, "_statistics", lambda _: "proc3 22 0 0 1 0\nproc4ops 63" + " 0" * 63 + "\n")
     flushes = threading.Semaphore(0)
     _flusher.start("v1", [SETATTR], flushes.release)
     try:

@@ -12,6 +12,7 @@ from fs.kernel.host_settings import XFS_INTERVAL
 from fs.mount.durability import _journal, journal
 from fs.mount.durability._journal import Ext4Journal, XfsLog
 from fs.mount.durability.journal import AGE_MAX_S, BACKLOG_MAX_BYTES, Backlog, Commits
+from fs.threads._periodic import JOBS
 
 
 def statistics(count: int) -> str:
@@ -91,7 +92,7 @@ def test_the_next_service_of_a_mount_stops_its_checkpointer(ext4: FakeExt4) -> N
     successor = FakeExt4()
     successor.start()
     successor.stop()
-    assert not [thread for thread in threading.enumerate() if thread.name == "journal-v1"]
+    assert "journal-v1" not in JOBS._jobs
     assert ext4.backlog_bytes() is None
 
 

@@ -18,6 +18,7 @@ from fs.nfs.load._limit import ConnectionLimit
 from fs.nfs.load._threads import NfsdThreads
 from fs.nfs.load.pool import PoolPlan
 from fs.nfs.load.statistics import NullWaits, parse_counters
+from fs.threads._periodic import JOBS
 
 
 class Proc:
@@ -75,18 +76,19 @@ def test_a_full_pool_grows_and_is_limited_until_the_governor_stops(spec, proc, p
         assert time.monotonic() < deadline
         governor.probed(None)
         time.sleep(0.01)
+    assert governor._job in JOBS._jobs
     assert (server.count, governor.load().busy, parameter.read_text()) == (31, 31, "4\n")
     governor.stop()
-    governor._watcher.join(30)
-    assert (governor._watcher.is_alive(), governor.load(), parameter.read_text()) == (False, None, "0\n")
+    assert (governor._job in JOBS._jobs, governor.load(), parameter.read_text()) == (False, None, "0\n")
 
 
 @pytest.mark.parametrize(("look_in_s", "wait_s", "woken"), [(None, 0.01, True), (2.0, 0.01, False), (2.0, None, True)])
-def test_a_late_reply_wakes_only_a_governor_that_is_not_watching(spec, proc, look_in_s, wait_s, woken):
+def test_a_late_reply_wakes_only_a_governor_that_is_not_watching(spec, proc, monkeypatch, look_in_s, wait_s, woken):
+    monkeypatch.setattr(JOBS, "wake", (names := []).append)
     governor = Governor(BusyServer(spec, proc), int)
     governor._plan = PoolPlan(minimum=8, threads=8, look_in_s=look_in_s, alert_until_s=0, window_s=0, flowing_s=0)
     governor.probed(wait_s)
-    assert governor._woken.is_set() is woken
+    assert bool(names) is woken
 
 
 def test_only_the_servers_own_threads_count_also_after_a_restart(proc, tmp_path):
