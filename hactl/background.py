@@ -33,11 +33,12 @@ class Background:
     """What failed at its last attempt, and why."""
     _tasks: set[asyncio.Task[Any]] = field(default_factory=set)
 
-    def start(self, work: Coroutine[Any, Any, object]) -> None:
+    def start(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         """Without waiting for it. (asyncio forgets a task that nothing refers to.)"""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     async def repeat(self, what: str, work: Callable[[], Awaitable[None]], every_s: float) -> None:
         """Forever."""
@@ -75,3 +76,31 @@ class Background:
 
     def problems(self) -> list[str]:
         return [f"{what} fails on this node: {why}" for what, why in sorted(self.failing.items())]
+
+
+class OnDemand:
+    """Work that runs when it is woken, and never twice at a time. If it is woken while it runs, it runs once more."""
+
+    def __init__(self, background: Background, work: Callable[[], Awaitable[None]]) -> None:
+        self._background, self._work = background, work
+        self._task: asyncio.Task[object] | None = None
+        self._is_due = self._is_closed = False
+
+    @property
+    def is_running(self) -> bool:
+        return self._task is not None and not self._task.done()
+
+    def wake(self) -> None:
+        self._is_due = True
+        if not self.is_running and not self._is_closed:
+            self._task = self._background.start(self._run())
+
+    async def _run(self) -> None:
+        while self._is_due:
+            self._is_due = False
+            await self._work()
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._task is not None:
+            self._task.cancel()

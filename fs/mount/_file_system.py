@@ -22,7 +22,7 @@ from fs.mount.durability import mount_options
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._device import MirrorDevice
 from fs.mount.mirror._new_legs import both_legs
-from fs.mount.mirror._watch import DeviceWatch
+from fs.mount.mirror._watch import DeviceWatch, connection_states
 from fs.mount.thin._devices import PoolDevices, prepare_host
 from fs.mount.thin._layer import NoLayer, ThinLayer
 from fs.mount.thin._offline import checked_layer, new_layer, read_pool
@@ -31,8 +31,8 @@ from fs.stack import Stack
 
 __all__ = [
     "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "DeviceWatch", "FileSystem", "MirrorDevice", "Snapshots",
-    "ThinSnapshots", "both_legs", "checked_layer", "md_superblock", "new_layer", "own_io", "prepare_host",
-    "read_pool", "udev_pauses",
+    "ThinSnapshots", "both_legs", "checked_layer", "connection_states", "md_superblock", "new_layer", "own_io",
+    "prepare_host", "read_pool", "udev_pauses",
 ]  # fmt: skip
 
 _GROW_WITHIN_S = 600.0

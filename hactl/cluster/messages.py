@@ -265,6 +265,8 @@ class VolumeReport(PlacementReport):
     """Its label has settings that take effect only when a node next takes the volume."""
     link: ClientLinkReport | None = None
     """None without a recent result."""
+    idle: bool = False
+    """It serves this mirror without I/O and without trouble, so the backup nodes need not ask the disks often."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -143,6 +143,7 @@ class DaemonParts:
             is_move_due=lambda volume_uuid, epoch: is_move_due(directives.known, volume_uuid, epoch),
             is_removed=lambda volume_uuid: volume_uuid in removed_volumes(directives.known),
             turns=make_turns(),
+            idle_elsewhere=self._idle_elsewhere,
         )
         return Node(
             config=config,
@@ -201,6 +202,10 @@ class DaemonParts:
         self.change_driver.due.set()
         self.reboot_driver.due.set()
         self.router.notifier.due.set()
+
+    def _idle_elsewhere(self) -> set[str]:
+        reports = (report for _, report in self.node.members.of_working_nodes(self.node.view.nodes))
+        return {volume.uuid for report in reports for volume in report.volumes.values() if volume.idle}
 
     def _record_names(self) -> list[str]:
         return [*self.node.volumes.seen, *([RECORD] if self.witness.luns else [])]

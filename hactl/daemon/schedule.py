@@ -13,10 +13,11 @@ from hactl.storage_checks.local_disks.watch import CHECK_DISKS_S
 from hactl.volume.health.helper_check import CHECK_HELPERS_S
 from hactl.volume.storage.local_disks.service import ADDRESSES_S
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, agents
-from hactl.volume.upkeep.polling import POLL_EVERY_S, PathWatch
+from hactl.volume.upkeep.paths import PathWatch
 
 CHECK_AGENTS_S = 600.0
 STORE_EVERY_S = 0.2
+FOLLOW_TIMEOUTS_S = 2.0
 COUNT_PATHS_S = 10.0
 PROBLEMS_S = 10.0
 
@@ -37,7 +38,7 @@ def optional_work(parts: DaemonParts) -> list[Coroutine[Any, Any, None]]:
         repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
         repeat("recording the boot of this node", parts.record_boot, EXCHANGE_S),
         repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),
-        repeat("reading the timeouts of the disks", paths.follow_timeouts, POLL_EVERY_S),
+        repeat("reading the timeouts of the disks", paths.follow_timeouts, FOLLOW_TIMEOUTS_S),
         repeat("checking the helper programs", node.helper_check.check, CHECK_HELPERS_S),
         repeat("checking the disk paths", paths.count, COUNT_PATHS_S),
         repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),

@@ -60,9 +60,10 @@ class Hactld:
         await node.connect(self.parts.paths.boot / "nodewatch.sock")
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self._close)
-            # An exception in `_beat`, `_react`, `_repeat` or `volumes.watch` may leave a state machine or the leader's
-            # plan half changed, so it ends hactld. The others continue with their next attempt (`background.py`).
+            # An exception in `_beat`, `_react`, `_repeat`, the sweep or `volumes.watch` may leave a state machine or
+            # the leader's plan half changed, so it ends hactld. The others continue with their next attempt.
             tasks = [loop.create_task(self._beat())]  # from the first moment: what follows may take time
+            tasks.append(loop.create_task(node.volumes.sweep.run()))
             # Before the first report: what is not reported counts as not held. No disk is waited for.
             await node.volumes.adopt()
             await node.gate.shut_orphans(list(node.view.gates), node.volumes.seen)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from fencing.errors import some
@@ -28,9 +29,7 @@ from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.disks import Disks
 from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.sets import LunSet
-from hactl.volume.upkeep.lookout import Lookout
-from hactl.volume.upkeep.mirror import KeeperLoops
-from hactl.volume.upkeep.polling import poll
+from hactl.volume.upkeep.sweep import Sweep
 from hactl.volume.wiring import make_volume
 from nodewatch.ipc.view import View
 
@@ -52,12 +51,12 @@ class Inventory:
     seen: dict[str, LocalVolume] = field(default_factory=dict)
     unusable: dict[str, str] = field(default_factory=dict)
     """Device (or "volume NAME") -> why it is not used."""
+    sweep: Sweep = field(init=False)
     _disks: Disks = field(init=False)
-    _lookout: Lookout = field(default_factory=Lookout)
     _scanned: bool = False
 
     def __post_init__(self) -> None:
-        self._disks = Disks(self.rescan)
+        self.sweep, self._disks = Sweep(self.node), Disks(self.rescan)
 
     def running(self) -> list[VolumeRuntime]:
         return [volume.runtime for volume in self.seen.values()]
@@ -99,15 +98,20 @@ class Inventory:
     async def watch(self) -> None:
         """Find volumes that came or changed. For ever."""
         while True:
-            asked = await self.node.turns.rest(self.node.scan_due, SCAN_EVERY_S)
-            self.node.scan_due.clear()
-            await self.scan(routine=not asked)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SCAN_EVERY_S):
+                    await self.node.scan_due.wait()
+            if (is_asked := self.node.scan_due.is_set()) or not self.node.turns.busy:
+                self.node.scan_due.clear()
+                await self.scan(routine=not is_asked)
 
     async def scan(self, *, routine: bool = False) -> None:
-        """Read every disk."""
-        found = None
+        """Reads every disk. A `routine` scan leaves out those of idle mirrors, whose labels the sweep reads."""
+        mirrors = (volume for volume in self.seen.values() if isinstance(volume.storage.disk, MirroredDisk))
+        found, resting = None, [volume for volume in mirrors if routine and volume.is_idle]
+        skipped = {device for volume in resting for device in volume.storage.luns.devices.values()}
         with self.node.background.attempt("scanning the disks"):
-            found = await self._disks.scan(routine=routine)
+            found = await self._disks.scan(routine=routine, skipped=skipped)
         if found is None:
             return
         self._note_devices(found)
@@ -125,13 +129,17 @@ class Inventory:
             if volume.label.volume_uuid not in ours and not volume.runtime.machine.holding and self._has_left(volume):
                 removed = self.node.is_removed(volume.label.volume_uuid)
                 _log.info("volume=%s %s", name, "was removed" if removed else "has no leg on this node")
-                self.seen.pop(name).drop()
+                self._drop(name)
                 self.node.changed()
-            else:
+            elif not (skipped and skipped.issuperset(volume.storage.luns.devices.values()) and self._disks.is_same):
                 self._refresh(volume, ours.get(volume.label.volume_uuid), named.get(name, []))
         if not self._scanned:
             self._scanned = True
             self.node.changed()
+
+    def _drop(self, name: str) -> None:
+        self.sweep.remove(volume := self.seen.pop(name))
+        volume.drop()
 
     def _has_left(self, volume: LocalVolume) -> bool:
         """Returns whether the volume's disks are missing on purpose. Otherwise it stays known, as a problem."""
@@ -198,7 +206,7 @@ class Inventory:
                 order = known.runtime.machine.order  # an older one may still be known for its new name
             before = f"{known.runtime.name} on {known.storage.luns.describe()}"
             _log.info("volume=%s on %s replaces %s", label.volume, luns.describe(), before)
-            self.seen.pop(known.label.volume).drop()
+            self._drop(known.label.volume)
         try:
             volume = make_volume(self.node, luns, order, self._rename)
         except Exception as error:
@@ -219,11 +227,7 @@ class Inventory:
             )
             for run in runs:
                 volume.runtime.launch(run)
-        self.node.background.start(poll(volume))
-        volume.tasks.append(asyncio.create_task(volume.monitor.run()))
-        if isinstance(disk := volume.storage.disk, MirroredDisk):
-            loops = KeeperLoops(disk, volume.runtime.executor, self.node, self._lookout)
-            volume.tasks.append(asyncio.create_task(loops.run()))
+        self.sweep.add(volume)
         self.found(label.volume, volume.runtime)
 
     def standing_by(self) -> dict[str, tuple[str, ...]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Container, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -38,6 +38,7 @@ from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
 from hactl.volume.state_machine.verdict import REPAIRABLE
+from hactl.volume.steps.batch import CallBatch
 from hactl.volume.steps.executor import repair_advice
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
@@ -86,6 +87,9 @@ class NodeContext:
     stepped: Callable[[], None] = lambda: None
     """Like `changed`, for a volume that has cleared its own `reported`."""
     turns: Turns = field(default_factory=lambda: Turns(1))
+    batch: CallBatch = field(default_factory=CallBatch)
+    idle_elsewhere: Callable[[], Container[str]] = tuple
+    """Returns the UUIDs of the mirrors that a working primary reports as idle."""
     devices: dict[str, str] = field(default_factory=dict)
     """The device of every disk that the last scan listed, by WWID."""
     scan_due: asyncio.Event = field(default_factory=asyncio.Event)
@@ -138,8 +142,8 @@ class LocalVolume:
     usage: Usage | None = None
     """Of its file system, when it was last served here."""
     replay: RecentReplays = field(default_factory=RecentReplays)
-    tasks: list[asyncio.Task[None]] = field(default_factory=list)
-    """The health checks and the upkeep of a mirror. They are cancelled when the volume is dropped."""
+    is_idle: bool = False
+    """No client waits for its disks, so this node rarely asks them (`upkeep/sweep.py`)."""
     ordered: OrderReport | None = None
     reported: VolumeReport | None = None
     """The last report, while the volume has been at rest since and no change was announced."""
@@ -169,8 +173,6 @@ class LocalVolume:
     def drop(self) -> None:
         """The disk's thread may be waiting for a disk that is gone, so the disks are closed when that wait ends."""
         self.dropped = True
-        for task in self.tasks:
-            task.cancel()
         self.node.background.start(self.runtime.executor.on_disk(self.storage.disk.close))
         self.runtime.executor.close()
 
@@ -285,6 +287,7 @@ class LocalVolume:
             move_awaits=self.runtime.executor.departure.idle_wait.awaited,
             waiting=idle and self.waiting,
             link=self.monitor.links.report,
+            idle=self.is_idle and legs is not None and machine.phase is VolumePhase.SERVING,
         )
 
     def _members(self) -> dict[str, str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from hactl.background import Background
 from hactl.cluster.history.store import Takeover
@@ -42,6 +42,8 @@ PRIORITIES = {VolumePhase.SERVING: NOTICE, VolumePhase.SUSPENDED: logging.ERROR,
 """Of the line that says that a volume entered that phase."""
 VOLUME_STEPS = frozenset({VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT, VolumeStep.RESET, VolumeStep.OPEN})
 """A failure of these steps is likely to recur, so it counts for the back-off."""
+PUNCTUAL_MS = 750
+"""While a volume is not at rest, a longer time between two of its events means that hactld did not run."""
 FIRST_STEPS = frozenset({VolumeStep.ACQUIRE, VolumeStep.RESTART})
 """These wait for a turn, which lasts while further steps follow and the volume takes no requests."""
 
@@ -104,8 +106,8 @@ class VolumeRuntime:
         return self.executor.timeline.clock.now_ms()
 
     def feed(self, event: VolumeEvent) -> None:
-        before = self.machine
-        self.machine, runs = replace(before, now_ms=self.now_ms()).step(event)
+        before, now_ms = self.machine, self.now_ms()
+        self.machine, runs = before.at(now_ms, own_delay_ms=self._own_delay_ms(now_ms)).step(event)
         for run in runs:
             self.launch(run)
         if self.machine.running is None or self.machine.takes_requests:
@@ -113,6 +115,12 @@ class VolumeRuntime:
         self._set_timer()
         self._note_failures(before, event)
         self._tell_observers(before, event)
+
+    def _own_delay_ms(self, now_ms: int) -> int:
+        """Returns for how long since the last event the beat was missing, or a check was not at the disk."""
+        passed_ms = now_ms - self.machine.now_ms
+        queued_ms = min(passed_ms, self.executor.disk_free_ms()) if self.machine.doubt_ms is None else 0
+        return max(passed_ms - PUNCTUAL_MS, queued_ms)
 
     def _note_failures(self, before: Volume, event: VolumeEvent) -> None:
         after = self.machine
@@ -225,7 +233,6 @@ class VolumeRuntime:
             answer = StepDone(step=run.step, settled=False)
         else:
             answer = await self.executor.run(run)
-        self.tick()
         self.feed(answer)
         if run.step is VolumeStep.OPEN:
             self.beat()

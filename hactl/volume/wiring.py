@@ -73,7 +73,7 @@ def make_volume(
         storage=storage,
         changes=changes,
         runtime=runtime,
-        monitor=HealthMonitor(runtime, links),
+        monitor=HealthMonitor(runtime, links, node.batch),
         renamed=renamed,
         claims={label.volume_uuid: luns.identify()},
         checked_s=node.clock.monotonic_s(),

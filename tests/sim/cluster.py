@@ -6,7 +6,8 @@ from __future__ import annotations
 import contextlib
 import logging
 import zlib
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
+from concurrent.futures import Future
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -401,9 +402,10 @@ def seams(world: World) -> Iterator[None]:
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
             "hactl.volume.health.helper_check.installation": lambda: process().host.python_error,
             "hactl.volume.health.helper_check.trial": lambda: process().host.python_error,
-            "hactl.volume.upkeep.polling.retired": list,
-            "hactl.volume.upkeep.polling.path_states": lambda devices: {device: {device: ""} for device in devices},
-            "hactl.volume.upkeep.polling.queueing_s": lambda luns: dict.fromkeys(luns, process().host.cluster.queue_s),
+            "hactl.volume.upkeep.paths.retired": list,
+            "hactl.volume.upkeep.paths.path_states": lambda devices: {device: {device: ""} for device in devices},
+            "hactl.volume.upkeep.paths.queueing_s": lambda luns: dict.fromkeys(luns, process().host.cluster.queue_s),
+            "hactl.volume.steps.batch.run_together": in_turn,
             "hactl.volume.steps.activity.sample_thread": sample_thread,
             "hactl.volume.storage.disks.disks": disks,
             "hactl.volume.storage.disks.device_generation": object,
@@ -421,6 +423,17 @@ def seams(world: World) -> Iterator[None]:
             yield
         finally:
             world.over = True
+
+
+def in_turn(calls: Sequence[Callable[[], object]]) -> list[Future[object]]:
+    """Stands in for `run_together`. No simulated check waits for anything."""
+    futures = [Future[object]() for _ in calls]
+    for future, call in zip(futures, calls, strict=True):
+        try:
+            future.set_result(call())
+        except Exception as error:
+            future.set_exception(error)
+    return futures
 
 
 def listed(device: str, path: Path) -> Disk:

@@ -42,7 +42,7 @@ from fs.mount.mirror._equalizer import Equalizer
 from fs.mount.mirror._layers import remove_mapped
 from fs.mount.mirror._reader import LegReader
 from fs.mount.mirror._shield import Shield
-from fs.mount.mirror._watch import DeviceWatch
+from fs.mount.mirror._watch import DeviceWatch, connection_states
 from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo
 from fs.mount.thin._owners import LayeredOwners
 from fs.stack import KINDS
@@ -177,13 +177,13 @@ class MirrorDevice:
 
     def watch(self, disks: Mapping[str, str]) -> DeviceWatch:
         """Device-mapper announces a failed write, and md a failed read or a new action. A leg that hangs shows only
-        by its requests in flight, and a setting that another program changes is not announced either."""
+        by its requests in flight, and neither a lost connection nor a changed setting is announced."""
         legs = [kernel_name(self._layers.leg(wwid)) for wwid in disks]
         states = ["array_state", "sync_action", *(f"dev-{leg}/state" for leg in legs)]
         expected = {f"/sys/block/{name}/inflight": "0 0" for name in (*legs, kernel_name(self.data))}
         expected |= {f"/sys/block/{leg}/queue/iostats": "1" for leg in legs}
         caches = (f"/sys/block/{kernel_name(disk)}/queue/write_cache" for disk in disks.values())
-        expected |= {path: read_text(path) for path in caches}
+        expected |= {path: read_text(path) for path in caches} | connection_states(disks.values())
         return DeviceWatch([_dm.CONTROL, *(f"{self._array.directory}/{name}" for name in states)], expected)
 
     def errors(self, wwid: str) -> str | None:

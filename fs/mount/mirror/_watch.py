@@ -7,8 +7,20 @@ import select
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from io import FileIO
+from pathlib import Path
 
+from fs.kernel._device import kernel_name
+from fs.kernel._libc import read_text
+
+SYS_BLOCK = Path("/sys/block")
 _BYTES = 256
+
+
+def connection_states(disks: Iterable[str]) -> dict[str, str]:
+    """Returns the present text of each attribute that shows whether the transport reaches a path of these disks."""
+    folders = [SYS_BLOCK / kernel_name(disk) for disk in disks]
+    paths = (path for folder in folders for path in (folder, *folder.glob("slaves/*"), *folder.glob("multipath/*")))
+    return {str(file): read_text(file) for path in paths if (file := path / "device/state").exists()}
 
 
 class DeviceWatch:

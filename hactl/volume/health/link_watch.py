@@ -14,6 +14,8 @@ from hactl.volume.state_machine import VolumePhase
 
 REPORTED_ROUNDS, REMEMBERED_ROUNDS = 2.5, 8
 """For how long the result of a round counts for other nodes, and for this one. The latter bridges a handover."""
+_JITTER_MS = 100
+"""A round may be this much shorter, so that it does not miss its sweep by a moment."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -35,11 +37,12 @@ class LinkWatch:
         same_role = self._report is not None and self._report.serves == self.runtime.machine.takes_requests
         return self._report if fresh and same_role else None
 
-    def next_round_ms(self) -> int:
-        """Returns the time until `look` has work, which is 0 until the link has been tested."""
-        if not self.started():
-            return self._round_ms
-        return self._asked_ms + self._round_ms + 1 - self.runtime.now_ms() if self._report else 0
+    def is_round_due(self) -> bool:
+        """Returns whether `look` has work, which it has until the link has been tested."""
+        return (self.started() and not self._report) or self._has_round_ended(self.runtime.now_ms())
+
+    def _has_round_ended(self, now_ms: int) -> bool:
+        return now_ms - self._asked_ms >= self._round_ms - _JITTER_MS
 
     def look(self, *, connected: bool) -> dict[ServiceFault, str]:
         """Begins the next round if it is due, and returns the fault, if there is one. `connected` is false while the
@@ -48,7 +51,7 @@ class LinkWatch:
         testable, serving = connected and self.started(), machine.takes_requests
         if not testable or now_ms - self._answered_ms >= REMEMBERED_ROUNDS * self._round_ms:
             self.link, self._report = ClientLink(reference=self.link.reference), None
-        if testable and (serving or machine.phase is VolumePhase.STANDBY) and now_ms - self._asked_ms >= self._round_ms:
+        if testable and (serving or machine.phase is VolumePhase.STANDBY) and self._has_round_ended(now_ms):
             self._next_round(serving, now_ms)
         text = self.link.fault(self.others(), serving=serving) if self.link.worse_rounds else None
         return {ServiceFault.UNREACHABLE: text} if text else {}

@@ -8,10 +8,12 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from fs.health.faults import ServiceCheck, ServiceFault
+from hactl.background import OnDemand, in_pool
 from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
 from hactl.volume.state_machine.verdict import CHECK_EVERY_MS, REPORT_MS, Health, HealthVerdict
+from hactl.volume.steps.batch import CallBatch
 from nodewatch._host import NOTICE
 
 _log = logging.getLogger(__name__)
@@ -23,6 +25,7 @@ class HealthMonitor:
 
     runtime: VolumeRuntime
     links: LinkWatch
+    batch: CallBatch
     health: Health = field(default_factory=Health)
     repairs: Counter[ServiceFault] = field(default_factory=Counter)
     """Since hactld started."""
@@ -30,19 +33,30 @@ class HealthMonitor:
     """Since the volume was last opened, a check has found it healthy or has confirmed a fault."""
     _shown: tuple[object, ...] = ()
     _restarting: bool = False
-    _dozing: bool = False
-    """A healthy backup node waits for the next round of its link test, or for the kernel to report a change."""
-    _woken: asyncio.Event = field(default_factory=asyncio.Event)
+    _has_seen_activity: bool = True
+    _was_quick: bool = True
+    """The last check found no fault, so the next one is unlikely to keep those of other volumes waiting."""
+    _job: OnDemand = field(init=False)
 
-    async def run(self) -> None:
-        """Runs until it is cancelled."""
-        while True:
-            self._woken.clear()
-            with self.runtime.background.attempt(f"checking the health of volume {self.runtime.name}"):
-                await self._check()
-            self._dozing = self._can_wait() and not self.runtime.queued and not self.links.link.worse_rounds
-            rest_ms = max(self.health.next_check_ms, self.links.next_round_ms() if self._dozing else 0)
-            await self.runtime.turns.rest(self._woken, rest_ms / 1000, can_wait=self._can_wait)
+    def __post_init__(self) -> None:
+        self._job = OnDemand(self.runtime.background, self._check_once)
+
+    def visit(self) -> None:
+        """Must be called in each sweep. A healthy backup node needs only the rounds of its link test."""
+        is_due = self.runtime.queued or self.links.link.worse_rounds or self.links.is_round_due()
+        if not self._job.is_running and (not self._can_wait() or (is_due and not self.runtime.turns.busy)):
+            self._job.wake()
+
+    def take_activity(self) -> bool:
+        """Returns whether a check has found I/O or a fault since the last call."""
+        seen, self._has_seen_activity = self._has_seen_activity, False
+        return seen
+
+    async def _check_once(self) -> None:
+        with self.runtime.background.attempt(f"checking the health of volume {self.runtime.name}"):
+            await self._check()
+        if self.health.next_check_ms < CHECK_EVERY_MS:
+            asyncio.get_running_loop().call_later(self.health.next_check_ms / 1000, self.wake)
 
     def _can_wait(self) -> bool:
         """Before a volume starts here, only the network is checked. A change of an interface still wakes the check,
@@ -52,14 +66,14 @@ class HealthMonitor:
 
     def wake(self) -> None:
         """Has the next check run now."""
-        self._woken.set()
+        self._job.wake()
+
+    def close(self) -> None:
+        self._job.close()
 
     def follow_phase(self) -> None:
         """Must be called when the phase changes. It starts no check while clients reclaim, which would delay them."""
         phase = self.runtime.machine.phase
-        if self._dozing and phase is not VolumePhase.STANDBY:
-            self._dozing = False
-            asyncio.get_running_loop().call_later(CHECK_EVERY_MS / 1000, self.wake)
         if phase not in SERVED:
             self.checked = False
         elif phase is VolumePhase.SERVING and not self.checked:
@@ -78,7 +92,7 @@ class HealthMonitor:
 
         timer = later(REPORT_MS / 1000, report_delay)
         try:
-            check = await self.runtime.executor.check_service(served)
+            check = await self.runtime.executor.check_service(served, self.batch if self._was_quick else in_pool)
         except Exception as error:
             check = ServiceCheck(faults={ServiceFault.UNCHECKED: f"the health check failed: {error}"})
         finally:
@@ -94,6 +108,8 @@ class HealthMonitor:
 
     def _judge(self, check: ServiceCheck, *, served: bool = False, restarting: bool = False) -> None:
         runtime, before = self.runtime, self.health.verdict
+        self._was_quick = not check.faults
+        self._has_seen_activity |= check.uses_disks or bool(check.faults)
         outage = self.health.long_fault
         paused = runtime.machine.paused
         self.health = health = self.health.after(check, runtime.now_ms(), restarting=restarting, paused=paused)

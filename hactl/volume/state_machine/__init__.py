@@ -3,6 +3,7 @@
 from hactl.protocol.phases import VolumePhase
 from hactl.volume.state_machine.events import (
     Assigned,
+    CheckMoved,
     GateExpired,
     LeaseChanged,
     NetworkChanged,
@@ -37,6 +38,7 @@ __all__ = [
     "SERVED",
     "SPACE_RETRY_MS",
     "Assigned",
+    "CheckMoved",
     "GateExpired",
     "LeaseChanged",
     "NetworkChanged",

@@ -103,6 +103,13 @@ class NoticeReceived:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CheckMoved:
+    """The next regular check of a served volume's handle is due after this time."""
+
+    delay_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RepairWanted:
     """`served_ms`: when clients were last known to reach the server."""
 
@@ -137,6 +144,7 @@ VolumeEvent = (
     | LeaseChanged
     | TimePassed
     | NoticeReceived
+    | CheckMoved
     | RepairWanted
     | GateExpired
     | NetworkChanged

@@ -23,7 +23,8 @@ neither: it only names the node that is to try. Rules (`check` has some of them 
      it.
   6. While a disk does not answer, the handle is in doubt: the address is shut (`CLOSE`) until it is verified again. A
      doubt that lasts is reported as a failure, so that another node takes the volume. This also holds after a restart
-     of the daemon, whose first check may be the one that is not answered.
+     of the daemon, whose first check may be the one that is not answered. A time in which hactld itself did not run, or
+     left the question or its answer in a queue, does not count against the disk (`at`).
   7. A file system that shut itself down after an error is left, and reported as a failure: its next mount replays the
      journal.
   8. One step runs at a time. Each may be run again: after a crash the same sequence starts from its beginning, and
@@ -52,6 +53,7 @@ from hactl.cluster.messages import ORDER_NONE, OrderNumber
 from hactl.protocol.phases import VolumePhase
 from hactl.volume.state_machine.events import (
     Assigned,
+    CheckMoved,
     GateExpired,
     LeaseChanged,
     NetworkChanged,
@@ -98,6 +100,8 @@ LISTEN_MS = 80
 """How long one round of listening takes when nobody answers (fs/address/_floating_ip.py)."""
 DOUBT_MS = 3000
 GIVE_UP_MS = 4000
+REPRIEVE_MS = 1500
+"""After a delay of hactld itself, the disk gets back at most so much of its time. Its I/O may be about to fail."""
 STALL_MS = 2500
 """Longer than the wait for running requests, and short enough to report the closed gate within the leader's
 `PROGRESS_MS`."""
@@ -108,6 +112,17 @@ SPACE_RETRY_MS = 2000
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Volume(MachineState):
     """Start with `Volume(name=...)` or `adopting`."""
+
+    def at(self, now_ms: int, *, own_delay_ms: int) -> Volume:
+        """Advances the clock. `own_delay_ms` is the part of that time which says nothing about the disk."""
+        asked_ms = self.task.asked_ms if self.doubt_ms is None and self.task else self.doubt_ms
+        if asked_ms is None or own_delay_ms <= 0:
+            return replace(self, now_ms=now_ms)
+        excess_ms = now_ms - asked_ms - self._limit_ms(DOUBT_MS) + REPRIEVE_MS
+        return replace(self, now_ms=now_ms, excused_ms=self.excused_ms + max(0, min(own_delay_ms, excess_ms)))
+
+    def _limit_ms(self, usual_ms: int) -> int:
+        return usual_ms + self.disk_slack_ms + self.excused_ms
 
     def step(self, event: VolumeEvent) -> tuple[Volume, Runs]:
         """The new state, and what to run. An event that comes too late changes nothing."""
@@ -143,6 +158,10 @@ class Volume(MachineState):
                 return self._assigned(event)._proceed()
             case NoticeReceived():
                 return replace(self, now_ms=event.now_ms)._check_now(noticed=True)._proceed()
+            case CheckMoved():
+                if not isinstance(self.state, Serving) or self.state.noticed:
+                    return self, ()
+                return self.enter(Serving(check_ms=self.now_ms + event.delay_ms))._proceed()
             case RepairWanted():
                 return self._broken(Repair.REMOUNT if event.remount else Repair.RESET, event.served_ms)._proceed()
             case NetworkChanged():
@@ -221,7 +240,7 @@ class Volume(MachineState):
         """Has a check of the handle gone unanswered for too long?"""
         if self.task is None or not isinstance(self.state, Checked | Adopting):
             return self._proceed()
-        if self.doubt_ms is None and self.now_ms - self.task.asked_ms >= DOUBT_MS + self.disk_slack_ms:
+        if self.doubt_ms is None and self.now_ms - self.task.asked_ms >= self._limit_ms(DOUBT_MS):
             return replace(self, failure="the disk does not answer")._doubt(self.task, unreachable=True), ()
         return self._give_up_late(), ()
 
@@ -251,7 +270,7 @@ class Volume(MachineState):
 
     def _give_up_late(self) -> Volume:
         """After a doubt that lasts: let the leader know that this node cannot serve."""
-        late = self.doubt_ms is not None and self.now_ms - self.doubt_ms >= GIVE_UP_MS + self.disk_slack_ms
+        late = self.doubt_ms is not None and self.now_ms - self.doubt_ms >= self._limit_ms(GIVE_UP_MS)
         return replace(self, failed=self.order) if late else self
 
     def _without_doubt(self) -> Volume:

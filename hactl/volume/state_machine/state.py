@@ -102,6 +102,8 @@ class MachineState:
     patience_ms: int = 0
     disk_slack_ms: int = 0
     """It is added to the time that a check of the disk may take."""
+    excused_ms: int = 0
+    """So is this time, which hactld itself has lost since the disk was first asked without an answer."""
     fence_early_ms: int = 0
     """So long before the end of the old lease a primary that runs has shut its address (`Timing.fence_early_ms`)."""
     no_space: OrderNumber | None = None
@@ -198,4 +200,4 @@ class MachineState:
         """Enters the phase and starts the step. `options` are fields of `RunStep`."""
         run, prompted = RunStep(step=step, **options), isinstance(self.state, Checked) and self.state.noticed
         task = Task(run=run, asked_ms=self.now_ms, active_ms=self.now_ms, prompted=prompted)
-        return replace(self, state=state, task=task), (run,)
+        return replace(self, state=state, task=task, excused_ms=0 if self.doubt_ms is None else self.excused_ms), (run,)

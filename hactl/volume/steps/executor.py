@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from threading import Lock
@@ -40,6 +40,7 @@ from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
 
 T = TypeVar("T")
+RunCall = Callable[[Callable[[], Any]], Awaitable[Any]]
 SHORTAGE_S = (DOUBT_MS - 500) / 1000
 """Just before the machine would call the disk silent."""
 SHORTAGE_RETRY_S = 0.1
@@ -105,7 +106,7 @@ class Executor:
         self._reclaim = ReclaimWatch()
         self._grace_look: asyncio.Future[bool] | None = None
         self._long_calls: set[asyncio.Future[Any]] = set()
-        self._busy_until_s = 0.0
+        self._busy_until_s, self._disk_free_s = 0.0, self._now_s()
         self._sound_s, self._acquiring = self._now_s(), False
         self.departure = Departure(self._volume, self, gate)
         self._disk_queue, self._long_queue = CallQueue(), CallQueue()
@@ -225,7 +226,18 @@ class Executor:
     # -- threads -------------------------------------------------------------------------------------------------------
 
     async def on_disk(self, call: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._disk_queue, call)
+        def timed() -> T:
+            self._disk_free_s = math.inf
+            try:
+                return call()
+            finally:
+                self._disk_free_s = self._now_s()
+
+        return await asyncio.get_running_loop().run_in_executor(self._disk_queue, timed)
+
+    def disk_free_ms(self) -> int:
+        """Returns for how long no call has been waiting for the disks. Time in a queue is not such a wait."""
+        return int(max(0.0, self._now_s() - self._disk_free_s) * 1000)
 
     async def on_service(self, call: Callable[[VolumeService], T]) -> T:
         """Runs the call on the volume's worker thread, in the volume's namespace."""
@@ -256,17 +268,17 @@ class Executor:
         while self._long_calls:
             await asyncio.wait(self._long_calls)
 
-    async def check_service(self, served: bool) -> ServiceCheck:
+    async def check_service(self, served: bool, run: RunCall = in_pool) -> ServiceCheck:
         service, was_open = self._service, self._gate.is_open(self._volume)
         if service is None:
             return ServiceCheck()
         try:
-            check = await in_pool(service.check, served)
+            check: ServiceCheck = await run(lambda: service.check(served))
         except Exception:
             if service is self._service:
                 raise
             # New settings replaced the service, which closed the sockets that the check was using.
-            return await self.check_service(served)
+            return await self.check_service(served, run)
         if self._refusals().is_full(self._now_s(), acquiring=self._acquiring):
             check = replace(check, faults={**check.faults, ServiceFault.SPACE: NO_SPACE})
         if not served or (was_open and self._gate.is_open(self._volume)):
@@ -419,13 +431,17 @@ class Executor:
         if status := await self.on_service(self._record_clients):
             self._reclaim.count(status, self._now_s())
 
-    async def inspect(self) -> tuple[str, int, str, Usage | None, dict[str, int]]:
-        """Of a volume that is served: what is wrong with its services, when the newest snapshot was made, what is wrong
-        with its snapshots, how full it is, and when it was backed up."""
+    async def trouble(self, run: RunCall) -> str:
+        """Returns what is wrong with the services of a volume that is served."""
+        return await run(self._service.trouble) if self._service else ""
 
-        def look(service: VolumeService) -> tuple[str, int, str, Usage | None, dict[str, int]]:
-            failed, files = service.trouble(), service.file_system
-            return failed, *self.within(MAKE_WITHIN_S, files.snapshots.watch), files.usage(), files.last_backups()
+    async def inspect(self) -> tuple[int, str, Usage | None, dict[str, int]]:
+        """Returns when the newest snapshot of a served volume was made, what is wrong with its snapshots, how full it
+        is, and when it was backed up."""
+
+        def look(service: VolumeService) -> tuple[int, str, Usage | None, dict[str, int]]:
+            files = service.file_system
+            return *self.within(MAKE_WITHIN_S, files.snapshots.watch), files.usage(), files.last_backups()
 
         return await self.on_long(look)
 

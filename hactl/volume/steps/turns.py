@@ -33,27 +33,6 @@ class Turns:
     def busy(self) -> bool:
         return self._wanted > 0 and asyncio.get_running_loop().time() < self._wanted_since_s + BUSY_S
 
-    async def rest(self, woken: asyncio.Event, period_s: float, *, can_wait: Callable[[], bool] = lambda: True) -> bool:
-        """Returns True when `woken` is set, or False after one period. Work that can wait skips periods while volumes
-        start."""
-        later, expired = asyncio.get_running_loop().call_later, False
-        timer: asyncio.TimerHandle
-
-        def expire() -> None:
-            nonlocal timer, expired
-            if self.busy and can_wait():
-                timer = later(period_s, expire)
-            else:
-                expired = not woken.is_set()
-                woken.set()
-
-        timer = later(period_s, expire)
-        try:
-            await woken.wait()
-        finally:
-            timer.cancel()
-        return not expired
-
     async def take(self, holder: object) -> None:
         self.end(holder)
         if not self._wanted:

@@ -7,7 +7,7 @@ before that has ended.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -31,6 +31,8 @@ class Disks:
     late: Callable[[], None]
     unread: bool = False
     """The last scan listed a disk that has never answered."""
+    is_same: bool = False
+    """The last scan relied on the previous list of disks."""
     _listed: list[Disk] = field(default_factory=list)
     _generations: tuple[object, object] = (None, None)
     _scans: int = 0
@@ -46,17 +48,23 @@ class Disks:
         """What is known of a disk until it is read."""
         self._answers[disk.device] = disk
 
-    async def scan(self, *, routine: bool = False) -> list[Disk]:
+    async def scan(self, *, routine: bool = False, skipped: Container[str] = ()) -> list[Disk]:
         """Every disk with its last answer; all are read again but those that have not answered yet. A `routine` scan
-        reads only the label of a known disk, and lists the disks only after the kernel has reported a change."""
+        reads only the label of a known disk, and lists the disks only after the kernel has reported a change.
+        Until such a change, it does not read the `skipped` devices."""
         self._scans += 1
         thorough, generation = not routine or not self._scans % THOROUGH_EVERY, device_generation()
         # udev may finish its work on a device only after the first listing.
-        if thorough or self._generations != (generation, generation):
+        self.is_same = not thorough and self._generations == (generation, generation)
+        if not self.is_same:
             self._listed = await self.listed()
         listed, self._generations = self._listed, (self._generations[1], generation)
         self._answers = {each.device: self._answers[each.device] for each in listed if each.device in self._answers}
-        idle = [each for each in listed if each.device not in self._reading]
+        idle = [
+            each
+            for each in listed
+            if each.device not in self._reading and not (self.is_same and each.device in skipped)
+        ]
         await asyncio.gather(
             *map(partial(self._read, thorough=thorough), idle[: max(0, SILENT_MAX - len(self._reading))])
         )

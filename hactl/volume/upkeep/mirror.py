@@ -1,22 +1,24 @@
-"""Runs the keeper of a mirror whenever this node owns the volume."""
+"""Runs the keeper of a mirror whenever this node owns the volume.
+
+The keeper polls while the mirror has work or I/O in flight. A calm mirror has no task and no timer. It is *stirred*
+when the kernel announces a change, and when the sweep's sample of its devices is unusual or hangs.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
-from typing import TypeVar
+from collections.abc import Callable
+from contextlib import suppress
 
 from fencing.errors import LostRace
 from fencing.mirror import members
+from fs.mount._file_system import DeviceWatch
+from hactl.background import OnDemand, in_pool
 from hactl.volume.local import NodeContext
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
-from hactl.volume.upkeep.lookout import Lookout
 
-T = TypeVar("T")
 GUARDS_PER_REPAIR, GUARDS_PER_WINDOW = 5, 2
 
 
@@ -25,85 +27,126 @@ def guard_interval_s(heartbeat_ms: int) -> float:
     return min(max(heartbeat_ms / 2000, 0.1), 0.5)
 
 
-class KeeperLoops:
-    """Both loops poll while the mirror has work or I/O in flight. Otherwise they rest until they are stirred."""
+class MirrorUpkeep:
+    """All methods run on the event loop."""
 
-    def __init__(self, disk: MirroredDisk, executor: Executor, node: NodeContext, lookout: Lookout) -> None:
-        self._disk, self._executor, self._node, self._lookout = disk, executor, node, lookout
-        self._thread = ThreadPoolExecutor(1, f"guard-{disk.volume}")
-        self._guard_due, self._repair_due = asyncio.Event(), asyncio.Event()
-        self._watch = ExitStack()
+    def __init__(self, disk: MirroredDisk, executor: Executor, node: NodeContext) -> None:
+        self._disk, self._executor, self._node = disk, executor, node
+        self._guard, self._repair = OnDemand(node.background, self._guard_once), OnDemand(node.background, self._resync)
+        self._watch: DeviceWatch | None = None
         self._watched: object = None
-        disk.stir = self._stir
+        self._is_sampling = self._sample_has_begun = False
+        self._is_pulse_due = self._is_idle = False
+        disk.stir = self.stir
+        if disk.records.held(disk.volume):  # This is also needed if the volume is only to be released.
+            node.background.start(self._adopt())
 
-    async def run(self) -> None:
-        """Runs until it is cancelled."""
-        if self._disk.records.held(self._disk.volume):  # This is also needed if the volume is only to be released.
-            with suppress(Exception):
-                await self._executor.on_disk(self._disk.verify)
-        with self._watch:
-            await asyncio.gather(
-                self._repeat("guarding", self._guard, self._guard_due, lambda: 1),
-                self._repeat("copying or comparing", self._resync, self._repair_due, self._guards_per_repair),
-            )
+    async def _adopt(self) -> None:
+        with suppress(Exception):
+            await self._executor.on_disk(self._disk.verify)
 
-    def _guards_per_repair(self) -> int:
-        """A copy waits for this loop after each window."""
-        return GUARDS_PER_WINDOW if self._disk.copy else GUARDS_PER_REPAIR
+    @property
+    def is_settled(self) -> bool:
+        """All members of the mirror answer and are up to date, and the keeper has nothing to do."""
+        if self._watch is None or self._guard.is_running or not (keeper := self._disk.keeper_if_owned):
+            return False
+        label = keeper.handle.proposed
+        return members.is_whole(label) and len(keeper.handle.answering) == len(label.wwids) and self._disk.is_calm
 
-    def _stir(self) -> None:
-        self._guard_due.set()
-        self._repair_due.set()
+    def stir(self) -> None:
+        self._guard.wake()
+        self._repair.wake()
 
-    async def _blocking(self, call: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, call)
+    def pulse(self, *, is_idle: bool) -> None:
+        """Has the label written. After that, an idle mirror needs no look at its copies and comparisons."""
+        if self._disk.keeper_if_owned:
+            self._is_pulse_due, self._is_idle = True, is_idle
+            self._guard.wake()
 
-    async def _guard(self, keeper: MirrorKeeper) -> None:
+    def sample(self, disturbed: Callable[[], None]) -> None:
+        """Must be called in each sweep. `disturbed` is called if the devices are in use or have changed."""
+        if self._watch is None:
+            return
+        if not self._is_sampling:
+            self._is_sampling = True
+            self._node.background.start(self._sample(self._watch, disturbed))
+        if self._guard.is_running:
+            return
+        keeper = self._disk.keeper_if_owned
+        if self._sample_has_begun or not self._disk.is_calm:  # A sample that only awaits its thread shows nothing.
+            self.stir()
+        elif keeper and keeper.awaits_a_label:
+            self._guard.wake()
+
+    async def _sample(self, watch: DeviceWatch, disturbed: Callable[[], None]) -> None:
+        def read() -> bool:
+            self._sample_has_begun = True
+            try:
+                return watch.is_as_expected()
+            finally:
+                self._sample_has_begun = False
+
+        is_as_expected = False
+        with suppress(OSError, RuntimeError):  # The node has no thread to spare.
+            is_as_expected = await self._node.batch(read)
+        self._is_sampling = False
+        if not is_as_expected:
+            disturbed()
+            self.stir()
+
+    async def _guard_once(self) -> None:
+        with self._node.background.attempt(f"guarding the mirror of volume {self._disk.volume}"):
+            if keeper := self._disk.keeper_if_owned:
+                await self._guard_with(keeper)
+            else:
+                self._unwatch()
+        await self._repeat_unless_calm(self._guard, keeper, 1)
+
+    async def _guard_with(self, keeper: MirrorKeeper) -> None:
+        pulse, self._is_pulse_due = self._is_pulse_due, False
         try:
-            await self._blocking(keeper.guard)
+            await in_pool(lambda: self._disk.guard(keeper, pulse=pulse, is_idle=self._is_idle))
         except LostRace:
             if self._disk.keeper_if_owned is keeper:
                 await self._executor.silence()
-                await self._blocking(keeper.abandon)
+                await in_pool(keeper.abandon)
         legs = members.having(keeper.handle.proposed, members.COMPLETE)
         if self._watched != (keeper.handle, legs):
             self._unwatch()
         if not self._disk.is_calm:
-            self._repair_due.set()
-        elif self._watched is None:
-            with suppress(OSError, KeyError):  # A device has just gone. Without a watch, the loops poll.
+            self._repair.wake()
+        elif self._watch is None:
+            with suppress(OSError, KeyError):  # A device has just gone. Without a watch, the keeper polls.
                 disks = {wwid: self._node.devices[wwid] for wwid in legs}
-                watch = await self._blocking(lambda: keeper.device.watch(disks))
-                self._watch.enter_context(self._lookout.watching(watch, lambda: self._disk.is_calm, self._stir))
+                self._watch = watch = await in_pool(keeper.device.watch, disks)
                 self._watched = keeper.handle, legs
+                asyncio.get_running_loop().add_reader(
+                    watch.fileno(), lambda: self.stir() if watch.acknowledge() else None
+                )
+                self.stir()  # Earlier changes were not announced.
+
+    async def _resync(self) -> None:
+        disk = self._disk
+        with self._node.background.attempt(f"copying or comparing the mirror of volume {disk.volume}"):
+            if keeper := disk.keeper_if_owned:
+                disk.copy = await self._executor.on_service(lambda _: disk.resync_legs(keeper))
+        # A copy waits for this job after each window.
+        await self._repeat_unless_calm(self._repair, keeper, GUARDS_PER_WINDOW if disk.copy else GUARDS_PER_REPAIR)
+
+    async def _repeat_unless_calm(self, job: OnDemand, keeper: MirrorKeeper | None, intervals: int) -> None:
+        """The pause also limits the rate at which events can start the job."""
+        if keeper:
+            await asyncio.sleep(intervals * guard_interval_s(self._node.config.cluster.timing.heartbeat_ms))
+            if self._watch is None or not self._disk.is_calm:
+                job.wake()
 
     def _unwatch(self) -> None:
-        self._watched = None
-        self._watch.close()
+        watch, self._watch, self._watched = self._watch, None, None
+        if watch is not None:
+            asyncio.get_running_loop().remove_reader(watch.fileno())
+            watch.close()
 
-    async def _resync(self, keeper: MirrorKeeper) -> None:
-        self._disk.copy = await self._executor.on_service(lambda _: self._disk.resync_legs(keeper))
-
-    async def _repeat(
-        self,
-        what: str,
-        work: Callable[[MirrorKeeper], Awaitable[None]],
-        due: asyncio.Event,
-        intervals: Callable[[], int],
-    ) -> None:
-        disk, node = self._disk, self._node
-        while True:
-            due.clear()
-            with node.background.attempt(f"{what} the mirror of volume {disk.volume}"):
-                if keeper := disk.keeper_if_owned:
-                    await work(keeper)
-                else:
-                    disk.acquired.clear()
-                    self._unwatch()
-            await disk.acquired.wait()
-            interval_s = intervals() * guard_interval_s(node.config.cluster.timing.heartbeat_ms)
-            await asyncio.sleep(interval_s)
-            if keeper and self._watched and disk.is_calm:
-                # The guard's pulse ends the rest of the other loop, whose own timer is therefore later.
-                rest_s = keeper.pulse_due_s - node.clock.monotonic_s() + interval_s
-                await node.turns.rest(due, rest_s, can_wait=lambda: False)
+    def close(self) -> None:
+        self._guard.close()
+        self._repair.close()
+        self._unwatch()

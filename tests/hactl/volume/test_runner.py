@@ -212,9 +212,14 @@ class Rig:
     """One runtime over one set of ports, driven on a real event loop."""
 
     def __init__(self) -> None:
+        self.skipped_s = 0.0
         self.ports = Ports()
         self.takeovers: list[Takeover] = []
-        clock = HostClock(monotonic_s=time.monotonic, unix_ms=lambda: time.time() * 1000, pause_s=time.sleep)
+        clock = HostClock(
+            monotonic_s=lambda: time.monotonic() + self.skipped_s,
+            unix_ms=lambda: time.time() * 1000,
+            pause_s=time.sleep,
+        )
         self.runtime = VolumeRuntime(
             forbid=AsyncMock(return_value=""),
             machine=Volume(name="v1"),
@@ -681,5 +686,26 @@ def test_an_outage_whose_beginning_the_leader_did_not_see_counts_as_a_long_one(s
         runtime.executor.timeline.clock = HostClock(monotonic_s=lambda: 100, unix_ms=lambda: 0, pause_s=time.sleep)
         runtime.assigned(Assignment(order=order, node="n2", source="n1", outage_ms=0, **seen), True)
         assert runtime.overdue == (not seen)
+
+    asyncio.run(go())
+
+
+@pytest.mark.parametrize(("waits_for", "stays"), [("the CPU", True), ("its queue", True), ("the disk", False)])
+def test_only_the_time_at_the_disk_counts_against_it(waits_for, stays):
+    async def go() -> None:
+        rig, asked, answers = Rig(), threading.Event(), threading.Event()
+        runtime = rig.runtime
+        runtime.feed(LeaseChanged(held=True))
+        rig.assign(1)
+        await rig.until(lambda: runtime.machine.is_at_rest)
+        rig.ports.verify = lambda: asked.set() or answers.wait(60)
+        if waits_for == "its queue":
+            runtime.forbid = lambda *step: asyncio.Event().wait()
+        await rig.until(lambda: runtime.machine.running and (asked.is_set() or waits_for == "its queue"))
+        for skipped_s in [20] if waits_for == "the CPU" else [0.5] * 40:
+            rig.skipped_s += skipped_s
+            runtime.beat()
+        answers.set()
+        assert (runtime.machine.phase is VolumePhase.SERVING) is stays
 
     asyncio.run(go())

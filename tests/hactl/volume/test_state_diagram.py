@@ -19,6 +19,7 @@ from hactl.cluster.messages import OrderNumber
 from hactl.volume.state_machine import (
     GIVE_UP_MS,
     Assigned,
+    CheckMoved,
     GateExpired,
     LeaseChanged,
     NetworkChanged,
@@ -54,6 +55,7 @@ def possible_events(volume: Volume) -> Iterator[VolumeEvent]:
     yield NetworkChanged(connected=not volume.connected, served_ms=now_ms)
     yield RepairWanted(served_ms=now_ms)
     yield GateExpired()
+    yield CheckMoved(delay_ms=0)
     yield NoticeReceived(now_ms=now_ms)
     if volume.phase is VolumePhase.SERVING:
         yield PatienceChanged(patience_ms=3 * GIVE_UP_MS)

@@ -12,6 +12,7 @@ from hactl.cluster.messages import OrderNumber
 from hactl.volume import state_machine
 from hactl.volume.state_machine import (
     Assigned,
+    CheckMoved,
     GateExpired,
     LeaseChanged,
     NetworkChanged,
@@ -818,3 +819,36 @@ def test_a_lack_of_space_does_not_delay_a_later_failover():
     volume, _ = feed(serving(), TimePassed(now_ms=9000), StepFailed(step=Step.VERIFY, text="full", no_space=True))
     volume, _ = run_all(feed(volume, others(2))[0])
     assert feed(volume, mine(3))[1] == [RunStep(step=Step.ACQUIRE)]
+
+
+def asked_at(now_ms: int) -> Volume:
+    volume, runs = feed(serving(), TimePassed(now_ms=now_ms))
+    assert runs == [RunStep(step=Step.VERIFY)]
+    return volume
+
+
+def after(volume: Volume, now_ms: int, own_delay_ms: int = 0) -> Volume:
+    return feed(volume.at(now_ms, own_delay_ms=own_delay_ms), TimePassed(now_ms=now_ms))[0]
+
+
+def test_after_a_delay_of_hactld_itself_a_silent_disk_is_doubted_and_given_up_only_with_new_evidence():
+    volume = after(asked_at(9000), 29_000, own_delay_ms=19_500)
+    assert after(volume, 30_499).phase is Phase.SERVING
+    volume = after(volume, 30_500)
+    assert volume.doubt_ms == 9000 and after(volume, 31_499).failed != volume.order
+    assert after(volume, 31_500).failed == volume.order
+
+
+def test_an_early_delay_of_hactld_does_not_keep_the_gate_open_until_io_fails():
+    assert after(after(asked_at(9000), 10_500, own_delay_ms=1500), 12_000).phase is Phase.SUSPENDED
+
+
+def test_a_delay_of_hactld_excuses_no_later_check():
+    volume, _ = feed(after(asked_at(9000), 29_000, own_delay_ms=19_500), StepDone(step=Step.VERIFY))
+    assert volume.running is Step.VERIFY and after(volume, 32_000).phase is Phase.SUSPENDED
+
+
+def test_a_moved_check_does_not_postpone_a_notice_or_the_check_of_a_suspended_volume():
+    assert feed(asked_at(9000), CheckMoved(delay_ms=6000), StepDone(step=Step.VERIFY))[0].due_ms == 15_000
+    for event in (NoticeReceived(now_ms=9000), LeaseChanged(held=False)):
+        assert feed(asked_at(9000), event, CheckMoved(delay_ms=6000))[0].due_ms == 9000

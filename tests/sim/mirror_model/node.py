@@ -14,7 +14,7 @@ from fencing.testing.fake import fake_lun
 from fencing.testing.faulty import Fault, faulty_lun
 from fs.mount.mirror._copier import Copier
 from hactl.volume.storage.mirror.comparisons import Comparisons
-from hactl.volume.storage.mirror.keeper import MirrorKeeper
+from hactl.volume.storage.mirror.keeper import PULSE_S, MirrorKeeper
 from tests.fencing.conftest import CLUSTER
 
 from .device import Kernel
@@ -231,7 +231,8 @@ class Node:
             return tended is handle.proposed and keeper.is_calm and comparisons.is_idle and not keeper.rescue.found
 
         def guard():
-            if world.now_s < keeper.pulse_due_s and is_calm() and not kernel.is_stirred():
+            is_due = world.now_s >= keeper._committed_s + PULSE_S or keeper.awaits_a_label
+            if not is_due and is_calm() and not kernel.is_stirred():
                 return
             try:
                 keeper.guard()

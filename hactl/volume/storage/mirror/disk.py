@@ -72,10 +72,9 @@ class MirroredDisk(FencedDisk):
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     slack_ms: int = 0
     """How much longer than usual this node keeps the floating IP open while the disks do not answer."""
-    acquired: asyncio.Event = field(default_factory=asyncio.Event)
-    """It is set whenever this node becomes the owner."""
     stir: Callable[[], None] = lambda: None
     """Ends the rest of the keeper. It runs on the event loop."""
+    _is_guarding: bool = False
     _tended: Label | None = None
     _keeper: MirrorKeeper | None = None
     _limited: MirrorKeeper | None = None
@@ -163,7 +162,6 @@ class MirroredDisk(FencedDisk):
             writes_ended=self._writes_ended,
         )
         self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
-        self._loop.call_soon_threadsafe(self.acquired.set)
         self._loop.call_soon_threadsafe(self.stir)
 
     def _abort(self, wwid: str, after_s: float) -> None:
@@ -217,7 +215,7 @@ class MirroredDisk(FencedDisk):
         except LostRace as lost:
             raise HandleLost(f"{lost.device}: {lost.what}") from lost
         finally:
-            if not self.is_calm:
+            if not self._is_guarding and not self.is_calm:
                 self._loop.call_soon_threadsafe(self.stir)
 
     def _log_unfenced(self, unfenced: dict[str, str]) -> None:
@@ -353,6 +351,17 @@ class MirroredDisk(FencedDisk):
         if keeper is None or comparisons is None or self._tended is not keeper.handle.proposed:
             return False
         return keeper.is_calm and comparisons.is_idle and not keeper.rescue.found
+
+    def guard(self, keeper: MirrorKeeper, *, pulse: bool, is_idle: bool) -> None:
+        """A label that differs only by its pulse gives `resync_legs` no work on an idle mirror."""
+        before, self._is_guarding = keeper.handle.proposed, True
+        try:
+            keeper.guard(pulse=pulse)
+            after = keeper.handle.proposed
+            if pulse and is_idle and self._tended is before and after.seq == before.seq + 1 and keeper.is_calm:
+                self._tended = after
+        finally:
+            self._is_guarding = False
 
     def resync_legs(self, keeper: MirrorKeeper) -> CopyProgress | None:
         """Brings legs back and compares them. It may wait for a write that the guard holds."""

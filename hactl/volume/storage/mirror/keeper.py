@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from itertools import filterfalse
 
 from fencing.acquisition.ownership import Lost
 from fencing.errors import LostRace
@@ -92,8 +93,8 @@ class MirrorKeeper:
         disks = {wwid: self.disk(wwid) for wwid in members.having(label, COMPLETE)}
         self.device.assemble(disks, len(members.legs(label)), label.data_bytes, differences.suspect_of(label))
 
-    def guard(self) -> None:
-        """LostRace: the handle has ended, and `abandon` is due."""
+    def guard(self, *, pulse: bool = False) -> None:
+        """With `pulse`, it writes the label in any case. LostRace: the handle has ended, and `abandon` is due."""
         handle = self.handle
         with self.proposing:
             label, now_s = handle.proposed, handle.ports.clock()
@@ -120,7 +121,7 @@ class MirrorKeeper:
             if settled:
                 wanted = members.next_change(label, handle.current, legs) if self.device.assembled() else label
             is_behind = not all(map(handle.is_writing, handle.behind()))
-            due = now_s - self._committed_s >= (RETRY_S if is_behind else PULSE_S)
+            due = pulse or now_s - self._committed_s >= (RETRY_S if is_behind else PULSE_S)
             if due or not settled or wanted is not label:
                 self._commit(wanted, holding=bool(broken) or handle.drops_a_leg(wanted))
             used = members.having(handle.proposed, COMPLETE) | members.staying(handle.proposed, COPYING)
@@ -132,17 +133,20 @@ class MirrorKeeper:
 
     @property
     def is_calm(self) -> bool:
-        """Until `pulse_due_s`, only a change of the devices gives `guard` work. Any thread may ask."""
+        """Until the next pulse, only a change of the devices gives `guard` work. A member that is still writing the
+        label is no reason to poll. Any thread may ask."""
         handle, label = self.handle, self._guarded
         if label is None or label is not handle.proposed or handle.lost or label.joining or label.leaving:
             return False
         complete = members.having(label, COMPLETE)
-        returning = (handle.answering - handle.current) | (handle.current & (members.legs(label) - complete))
+        behind = set(filterfalse(handle.is_writing, handle.answering - handle.current))
+        returning = behind | (handle.current & (members.legs(label) - complete))
         return not (returning or complete & handle.failing)
 
     @property
-    def pulse_due_s(self) -> float:
-        return self._committed_s + PULSE_S
+    def awaits_a_label(self) -> bool:
+        """A leg has not finished writing the label, so `guard` must find out whether it hangs."""
+        return any(map(self.handle.is_writing, members.having(self.handle.proposed, COMPLETE)))
 
     def _hold_last_leg(self, working: set[str]) -> None:
         """Reads bypass the guard, so a client would get an error at once if the last good leg lost its connection."""
