@@ -22,8 +22,8 @@ from fs.health._inspector import Inspector
 from fs.health._local_users import end_local_users
 from fs.health._space import SpaceWatch
 from fs.health.faults import ServiceCheck
-from fs.kernel._background import BackgroundThread
 from fs.kernel._host_settings import HOST
+from fs.kernel.threads._background import BackgroundThread
 from fs.model import GateMessages, GraceStatus, Interface, Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem, ThinSnapshots
 from fs.nfs._server import RUN, NfsServer

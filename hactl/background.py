@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from fs.threads._pool import POOL
+from fs.kernel.threads._pool import POOL
 
 _log = logging.getLogger(__name__)
 _failed: ContextVar[set[str]] = ContextVar("what has failed within run_until")

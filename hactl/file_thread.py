@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable
 from typing import TypeVar
 
-from fs.threads._pool import CallQueue
+from fs.kernel.threads._pool import CallQueue
 from hactl.errors import HaError
 
 _log = logging.getLogger(__name__)

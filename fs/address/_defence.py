@@ -14,7 +14,7 @@ from ipaddress import IPv4Address
 
 from fs.address import frames
 from fs.kernel import _libc
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 
 _log = logging.getLogger(__name__)
 

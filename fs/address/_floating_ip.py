@@ -35,8 +35,8 @@ from fs.address.links._follower import HostFollower
 from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import HOST_NAMESPACE, visiting
 from fs.errors import Tolerated
-from fs.kernel._background import BackgroundThread
 from fs.kernel._netlink import NetlinkSocket, encode, open_socket
+from fs.kernel.threads._background import BackgroundThread
 from fs.model import GateMessages, Interface, VolumeSpec
 from fs.peers import NfsClient, Seen, TcpPeer, waves
 

@@ -11,9 +11,9 @@ from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 
+from fs.kernel.threads._pool import POOL
 from fs.nfs.load.requests import NULL_REPLY_BYTES, null_call
 from fs.peers import NFS_PORT
-from fs.threads._pool import POOL
 
 _WAIT_S = 0.05
 """A reply that takes longer is collected by the next call."""

@@ -13,11 +13,11 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
+from fs.kernel.threads._pool import POOL
 from fs.names import _lookups
 from fs.names.cache import RETRY_S, NameCache
 from fs.names.subjects import Fact, LookupResult, describe
-from fs.threads._pool import POOL
 
 _log = logging.getLogger(__name__)
 

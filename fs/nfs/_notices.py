@@ -12,7 +12,7 @@ import logging
 import socket
 from collections.abc import Callable
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 
 _log = logging.getLogger(__name__)
 

@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from fs.errors import FsError, NotPossible
-from fs.kernel._background import BackgroundThread
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import LEASES, LOCALIO
 from fs.kernel.record import split_room
+from fs.kernel.threads._background import BackgroundThread
 from fs.model import Exportable, GraceStatus, Mounted, Tracking, VolumeSpec
 from fs.names._resolver import Resolver
 from fs.nfs import _kerberos, _tls

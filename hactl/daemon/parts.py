@@ -56,6 +56,7 @@ from hactl.volume.storage.local_disks._backing import Backing
 from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.timeline import HostClock
 from hactl.volume.upkeep.clients import Clients
+from hactl.volume.upkeep.paths import PathWatch
 from nodewatch.ipc._client import NodeWatchClient
 
 EXCHANGE_S = 2.0
@@ -90,6 +91,7 @@ class DaemonParts:
             background=background,
             changed=self.node.changed,
         )
+        self.path_watch = PathWatch(self.node.volumes.seen)
         self.settings_changed = asyncio.Event()
         self.handlers = Handlers(
             node=self.node,

@@ -1,9 +1,13 @@
-"""The periodic work of hactld whose failure is reported, and does not end the process."""
+"""The table of the periodic work that concerns the whole node. A failure is reported, and the job is tried again.
+
+`volume/upkeep/sweep.py` has the jobs for each volume, and docs/internals/scale.md lists both.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any, NamedTuple
 
 from fs.address._floating_ip import watch_links
 from hactl.api.drivers.backups import START_EVERY_S
@@ -11,39 +15,44 @@ from hactl.cluster.messages import REPEAT_S
 from hactl.daemon.parts import EXCHANGE_S, DaemonParts
 from hactl.storage_checks.local_disks.watch import CHECK_DISKS_S
 from hactl.volume.health.helper_check import CHECK_HELPERS_S
-from hactl.volume.storage.local_disks.service import ADDRESSES_S
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, agents
-from hactl.volume.upkeep.paths import PathWatch
 
 CHECK_AGENTS_S = 600.0
-STORE_EVERY_S = 0.2
-FOLLOW_TIMEOUTS_S = 2.0
-COUNT_PATHS_S = 10.0
-PROBLEMS_S = 10.0
+
+
+class NodeJob(NamedTuple):
+    purpose: str
+    every_s: float
+    run: Callable[[DaemonParts], Awaitable[None]]
+
+
+NODE_JOBS = (
+    NodeJob("storing the orders of administrators", 0.2, lambda parts: parts.node.directives.store()),
+    NodeJob("restoring disk paths", 1, lambda parts: parts.path_watch.bring_back()),
+    NodeJob("exchanging the history", EXCHANGE_S, lambda parts: parts.node.replica.catch_up(parts.node.view)),
+    NodeJob("recording the boot of this node", EXCHANGE_S, lambda parts: parts.record_boot()),
+    NodeJob("reading the timeouts of the disks", 2, lambda parts: parts.path_watch.follow_timeouts()),
+    NodeJob("checking the helper programs", CHECK_HELPERS_S, lambda parts: parts.node.helper_check.check()),
+    NodeJob("checking the addresses of local disks", 10, lambda parts: parts.node.local_disks.check_addresses()),
+    NodeJob("testing the storage paths", CHECK_DISKS_S, lambda parts: parts.node.disk_watch.check_paths()),
+    NodeJob("checking the devices of local disks", CHECK_DISKS_S, lambda parts: parts.node.disk_watch.check_devices()),
+    NodeJob("checking the disk paths", 10, lambda parts: parts.path_watch.count()),
+    NodeJob("reading the list of started volumes", 10, lambda parts: parts.node.expected.load()),
+    NodeJob("looking for problems", 10, lambda parts: parts.handlers.note_problems()),
+    NodeJob("starting backups", START_EVERY_S, lambda parts: parts.router.backups.start_due()),
+)
 
 
 def optional_work(parts: DaemonParts) -> list[Coroutine[Any, Any, None]]:
+    """Returns the jobs of the table, and the drivers that wait for events."""
     node, repeat = parts.node, parts.node.background.repeat
-    paths = PathWatch(node.volumes.seen)
     work = [
+        *(repeat(job.purpose, partial(job.run, parts), job.every_s) for job in NODE_JOBS),
         node.local_disks.run(),
         parts.change_driver.run(),
         parts.reboot_driver.run(),
         parts.router.notifier.run(),
-        repeat("checking the addresses of local disks", node.local_disks.check_addresses, ADDRESSES_S),
-        repeat("testing the storage paths", node.disk_watch.check_paths, CHECK_DISKS_S),
-        repeat("checking the devices of local disks", node.disk_watch.check_devices, CHECK_DISKS_S),
-        repeat("restoring disk paths", paths.bring_back, REPEAT_S),
-        repeat("storing the orders of administrators", node.directives.store, STORE_EVERY_S),
-        repeat("exchanging the history", lambda: node.replica.catch_up(node.view), EXCHANGE_S),
-        repeat("recording the boot of this node", parts.record_boot, EXCHANGE_S),
-        repeat("reading the list of started volumes", node.expected.load, COUNT_PATHS_S),
-        repeat("reading the timeouts of the disks", paths.follow_timeouts, FOLLOW_TIMEOUTS_S),
-        repeat("checking the helper programs", node.helper_check.check, CHECK_HELPERS_S),
-        repeat("checking the disk paths", paths.count, COUNT_PATHS_S),
         repeat("watching the network interfaces", lambda: watch_links(node.volumes.check_health), REPEAT_S),
-        repeat("looking for problems", parts.handlers.note_problems, PROBLEMS_S),
-        repeat("starting backups", parts.router.backups.start_due, START_EVERY_S),
         _run_configured_work(parts),
     ]
     if parts.witness.luns:

@@ -110,7 +110,7 @@ def test_warnings_of_fs_reach_the_journal_with_priority_and_volume_and_never_blo
     program = """
 import logging, os, sys
 from types import SimpleNamespace
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from hactl.daemon import process as daemon
 from nodewatch import _host
 

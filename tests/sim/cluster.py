@@ -26,6 +26,7 @@ from hactl.config.settings import Config
 from hactl.volume.record import Held, Records
 from hactl.volume.steps.activity import ThreadSample
 from hactl.volume.steps.turns import Turns
+from hactl.volume.storage.fenced_disk import FencedDisk
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.options import RESERVATION
 from nodewatch.config.timing import Timing
@@ -41,6 +42,7 @@ from .disk import Path, SimLabels, Unit, open_lun
 from .host import FOREIGN_DEVICE, WITNESS_DEVICE, Host
 from .kernel import Kernel, SimVolumeService
 from .locks import GRACE_S, LEASE_S, ContendedLock
+from .loop import WorkerLock
 from .network import Network
 from .observers import Observers
 from .outages import Outages
@@ -411,6 +413,7 @@ def seams(world: World) -> Iterator[None]:
             "hactl.volume.storage.disks.device_generation": object,
             "hactl.volume.storage.disks.look_again": lambda old: look_at(old.device, process().host.paths[old.device]),
             "hactl.volume.storage.disks.look_at": lambda device: look_at(device, process().host.paths[device]),
+            "hactl.volume.wiring.FencedDisk": lambda **own: FencedDisk(**own, _writing_labels=WorkerLock(process())),
             "hactl.volume.wiring.open_lun": lambda device, labelled: open_lun(process().host, device),
             "hactl.volume.wiring.VolumeService": lambda spec: SimVolumeService(process().host, spec),
             "hactl.volume.storage.interface.partition": lambda device, number: device,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
-from fs.threads._pool import CallQueue
+from fs.kernel.threads._pool import CallQueue
 
 if TYPE_CHECKING:
     from .process import Process
@@ -248,3 +248,18 @@ def block(process: Process, begin: Callable[[Callable[[Any], None]], None]) -> A
 def pause(process: Process, delay_ms: float) -> None:
     """In a worker: sleeps."""
     block(process, lambda answer: process.world.after(delay_ms, lambda: answer(None)))
+
+
+class WorkerLock:
+    """Stands in for `threading.Lock`, at which a worker would stop the whole simulation."""
+
+    def __init__(self, process: Process) -> None:
+        self._process, self._is_held = process, False
+
+    def __enter__(self) -> None:
+        while self._is_held:
+            pause(self._process, 1)
+        self._is_held = True
+
+    def __exit__(self, *raised: object) -> None:
+        self._is_held = False

@@ -120,7 +120,7 @@ def name_trusted() -> Iterator[dict[str, Any]]:
 def health_check_blind() -> Iterator[dict[str, Any]]:
     """The check of the service never finds a fault."""
 
-    async def check_service(self: Executor, served: bool) -> ServiceCheck:
+    async def check_service(self: Executor, served: bool, run: object) -> ServiceCheck:
         return ServiceCheck()
 
     with patch.object(Executor, "check_service", check_service):

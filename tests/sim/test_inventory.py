@@ -213,7 +213,7 @@ def test_a_node_that_waits_to_serve_removes_a_late_registration(alone):
     ("failing", "problem"),
     [
         ("hactl.volume.storage.disks.disks", "scanning the disks"),
-        ("hactl.volume.upkeep.readiness._check_readiness", "checking volume v1"),
+        ("hactl.volume.upkeep.readiness._check_readiness", "checking the readiness for volume v1"),
     ],
 )
 def test_an_unexpected_error_in_periodic_work_is_reported_and_the_work_is_repeated(alone, failing, problem):

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from fs.kernel import _libc
+from fs.kernel.threads._periodic import JOBS
 from fs.mount.durability.policy import count_nfs3_calls, count_operations
-from fs.threads._periodic import JOBS
 
 POLL_S = 0.05
 

@@ -14,9 +14,9 @@ from fs.kernel import _libc
 from fs.kernel._device import ioctl, kernel_name
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
+from fs.kernel.threads._periodic import JOBS
 from fs.mount.durability import _xfs_replay, journal
 from fs.mount.durability.journal import Backlog, Commits
-from fs.threads._periodic import JOBS
 
 JBD2 = Path("/proc/fs/jbd2")
 XFS = Path("/sys/fs/xfs")

@@ -20,7 +20,7 @@ from io import FileIO
 from posixpath import basename, dirname, join, normpath
 from typing import NamedTuple
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.names._resolver import Resolver
 from fs.names.cache import REFRESH_S, RETRY_S, UNKNOWN_VALID_S
 from fs.nfs.exports import channel

@@ -6,7 +6,7 @@ import os
 import time
 from functools import partial
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.names._resolver import Resolver
 from fs.names.cache import RETRY_S
 from fs.nfs.exports import identities

@@ -28,14 +28,14 @@ from posixpath import basename, dirname, join
 from typing import Protocol
 
 from fs.errors import FsError, Tolerated
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
+from fs.kernel.threads._pool import CallQueue
 from fs.nfs.exports import views
 from fs.nfs.exports._shelf import Part, Shelf, detach, remove_place
 from fs.nfs.exports.channel import ServedExports
 from fs.nfs.exports.views import SnapshotView
 from fs.nfs.tracking._view_paths import ViewPaths
 from fs.rules.table import SHELF_NAME, ExportTable, moved
-from fs.threads._pool import CallQueue
 
 _log = logging.getLogger(__name__)
 

@@ -16,14 +16,14 @@ from io import FileIO
 
 from fs.kernel import _libc
 from fs.kernel._io_stats import io_times
+from fs.kernel.threads._periodic import JOBS
+from fs.kernel.threads._pool import namespaces_of
 from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import pool
 from fs.nfs.load._limit import HOST_LIMIT
 from fs.nfs.load._threads import PROC, NfsdThreads
 from fs.nfs.load.pool import PoolPlan, PoolSample
 from fs.nfs.load.statistics import NfsCounters, NfsLoad, NullWaits, parse_counters
-from fs.threads._periodic import JOBS
-from fs.threads._pool import namespaces_of
 
 _log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Collection
 from pathlib import Path
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.nfs.v3._parser import Answerers, answer_parser, hand_over
 from fs.nfs.v3.wire import _mount, portmap
 

@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import Iterator
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.model import Exportable, LockRecovery, VolumeSpec
 from fs.nfs import grace
 from fs.nfs._nfsd import Nfsd

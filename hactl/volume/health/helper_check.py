@@ -18,8 +18,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from fencing.errors import is_shortage
+from fs.kernel.threads._pool import CallQueue
 from fs.nfs.clients import printable
-from fs.threads._pool import CallQueue
 
 _log = logging.getLogger(__name__)
 

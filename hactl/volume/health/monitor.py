@@ -35,7 +35,7 @@ class HealthMonitor:
     _restarting: bool = False
     _has_seen_activity: bool = True
     _was_quick: bool = True
-    """The last check found no fault, so the next one is unlikely to keep those of other volumes waiting."""
+    """No probe of the last check stayed unanswered, so the next one is unlikely to delay those of other volumes."""
     _job: OnDemand = field(init=False)
 
     def __post_init__(self) -> None:
@@ -108,7 +108,7 @@ class HealthMonitor:
 
     def _judge(self, check: ServiceCheck, *, served: bool = False, restarting: bool = False) -> None:
         runtime, before = self.runtime, self.health.verdict
-        self._was_quick = not check.faults
+        self._was_quick = check.faults.keys().isdisjoint((ServiceFault.NO_REPLY, ServiceFault.FROZEN))
         self._has_seen_activity |= check.uses_disks or bool(check.faults)
         outage = self.health.long_fault
         paused = runtime.machine.paused

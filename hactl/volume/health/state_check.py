@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from fs.threads._pool import CallQueue
+from fs.kernel.threads._pool import CallQueue
 from hactl.volume.record import Records
 
 _log = logging.getLogger(__name__)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from fs.threads._pool import run_together
+from fs.kernel.threads._pool import run_together
 from hactl.background import in_pool
 
 T = TypeVar("T")

@@ -23,10 +23,10 @@ from fs._units import Units
 from fs.address._floating_ip import FloatingAddress
 from fs.errors import Busy
 from fs.health.faults import ServiceCheck, ServiceFault
+from fs.kernel.threads._pool import CallQueue
 from fs.model import GraceStatus, Usage
 from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
 from fs.nfs.load.statistics import NfsLoad
-from fs.threads._pool import CallQueue
 from hactl.background import in_pool
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError

@@ -27,9 +27,9 @@ from fencing.model import PROBE_EPOCH, Identity, Key
 from fencing.port import Lun
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fencing.preflight.readiness import ReadinessProbe
+from fs.kernel.threads._pool import POOL
 from fs.mount._file_system import FileSystem
 from fs.mount.mirror.model import CopyProgress
-from fs.threads._pool import POOL
 from hactl.cluster.messages import MirrorReport
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records

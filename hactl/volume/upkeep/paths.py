@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from fencing.devices._disk import path_states
 from fencing.devices._scsi_paths import bring_back, retired
-from fs.threads._pool import CallQueue
+from fs.kernel.threads._pool import CallQueue
 from hactl.background import in_pool
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import PatienceChanged

@@ -58,11 +58,19 @@ def _is_tended(swept: SweptVolume) -> bool:
 
 
 VOLUME_JOBS = (
-    VolumeJob("checking", CHECK_EVERY_S, RESTING_CHECK_EVERY_S, lambda swept: swept.readiness.check(), _is_backup),
-    VolumeJob("verifying the reservation of", 2.0, 2.0, lambda swept: primary.verify(swept.volume), _is_taken),
-    VolumeJob("recording the clients of", 2.0, 2.0, lambda swept: primary.tend_clients(swept.volume), _is_tended),
-    VolumeJob("checking the services of", 2.0, 2.0, lambda swept: primary.check_services(swept.volume), _is_tended),
-    VolumeJob("tending the space of", 2.0, 30.0, lambda swept: primary.inspect(swept.volume), _is_tended),
+    VolumeJob(
+        "checking the readiness for",
+        CHECK_EVERY_S,
+        RESTING_CHECK_EVERY_S,
+        lambda swept: swept.readiness.check(),
+        _is_backup,
+    ),
+    VolumeJob(
+        "verifying the reservation during the start of", 2, 2, lambda swept: primary.verify(swept.volume), _is_taken
+    ),
+    VolumeJob("recording the clients of", 2, 2, lambda swept: primary.tend_clients(swept.volume), _is_tended),
+    VolumeJob("checking the services of", 2, 2, lambda swept: primary.check_services(swept.volume), _is_tended),
+    VolumeJob("checking the space and snapshots of", 2, 30, lambda swept: primary.inspect(swept.volume), _is_tended),
 )
 
 

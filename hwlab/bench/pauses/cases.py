@@ -15,11 +15,10 @@ from hwlab.cluster.stage import LabStage
 
 PLAIN, LVM, MIRROR = "failover: plain", "failover: LVM with two snapshots", "failover: mirror"
 MANY_VOLUMES = "failover: the slowest of 16 volumes"
-ONE_CORE = "the same, if both survivors share one core"
 MOVE, HOLDERS_MOVE = "planned move: plain", "planned move: ten idle lock holders and a dead one"
 CROWD = "failover: 200 clients"
-ROWS = (PLAIN, LVM, MIRROR, MANY_VOLUMES, ONE_CORE, MOVE, HOLDERS_MOVE, CROWD)
-BASELINES = {LVM: PLAIN, MIRROR: PLAIN, MANY_VOLUMES: PLAIN, ONE_CORE: PLAIN, HOLDERS_MOVE: MOVE}
+ROWS = (PLAIN, LVM, MIRROR, MANY_VOLUMES, MOVE, HOLDERS_MOVE, CROWD)
+BASELINES = {LVM: PLAIN, MIRROR: PLAIN, MANY_VOLUMES: PLAIN, HOLDERS_MOVE: MOVE}
 VOLUMES, HOLDERS = 16, 10
 IDLE_S = 6.0
 """A lock holder counts as idle after about four seconds."""

@@ -1,24 +1,32 @@
-"""The parts `volumes`, `many-local` and `sixty-four`: what many volumes cost, compared with one."""
+"""The parts `volumes`, `many-local` and `sixty-four`: the cost of many volumes, beside one volume and beside 0.4.0."""
 
 import json
-import os
 import time
 from collections.abc import Sequence
 
 from hwlab.bench.figures import meter, ratio, spread
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases
-from hwlab.bench.pauses.cases import MANY_VOLUMES, ONE_CORE, PLAIN, VOLUMES
+from hwlab.bench.pauses.cases import MANY_VOLUMES, PLAIN, VOLUMES
 from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.bench.takeover import UNITS
+from hwlab.cluster import setup
 from hwlab.errors import LabError
+from hwlab.image.package import ensure_previous
+from hwlab.machines.protocols import Host
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import SAN
 
-CPU, MEMORY = "CPU, %", "resident, MB"
+CPU, MEMORY, THREADS, ALL_THREADS = "CPU, %", "resident, MB", "threads of hactld", "threads"
+_FURTHER = THREADS, ALL_THREADS, MEMORY
+BEFORE = ", 0.4.0"
+"""It ends the names of the rows of the previous release."""
 ROLES = {"primary": "server", "backup node": "next"}
-IDLE_S, SERVE_S, MOST_VOLUMES = 12, 1800, 64
-ENDURANCE, UNORDERED = "adding and serving", "unplanned failovers"
+SETTLE_S, IDLE_S, MOST_VOLUMES = 16, 12, 64
+"""A volume counts as idle 10 s after its last I/O, and the backup nodes follow within 4 s."""
+ADDING, UNORDERED = "adding", "unplanned failovers"
+_COUNT_THREADS = """ls /proc/$(systemctl show --property=MainPID --value hactld)/task | wc -l
+for unit; do cat /sys/fs/cgroup$(systemctl show --property=ControlGroup --value $unit)/cgroup.threads; done | wc -l"""
 _LEGS = [f"/dev/ubd{disk}{number}" for disk in "cd" for number in range(1, 9)]
 _PARTITION = "for disk in c d; do (echo label: gpt; yes ,256M | head -n 8) | sfdisk -q /dev/ubd$disk; done"
 
@@ -26,14 +34,23 @@ _PARTITION = "for disk in c d; do (echo label: gpt; yes ,256M | head -n 8) | sfd
 def measure_shared(measurement: Measurement) -> None:
     with measurement.new_lab("pauses") as lab:
         cluster = BenchCluster(lab, measurement)
-        first, second, _ = cluster.nodes
-        # The guests get the machine's cores in turn, so with two cores the first and the third node share one.
-        many = {MANY_VOLUMES: first} | ({ONE_CORE: second} if len(os.sched_getaffinity(0)) == 2 else {})
-        for victims, count in (({PLAIN: first}, 1), (many, VOLUMES)):
-            measure_idle(measurement, cluster, names := cases.serve(cluster, count))
-            for row, victim in [*victims.items()] * measurement.runs:
+        # The guests get the machine's cores in turn, so with two cores the other two nodes have one each.
+        victim = cluster.nodes[0]
+        for row, count, build in ((PLAIN, 1, ""), (MANY_VOLUMES, VOLUMES, ""), (MANY_VOLUMES, VOLUMES, BEFORE)):
+            names = cases.serve(cluster, count) if not build else _downgrade(measurement, cluster)
+            measure_idle(measurement, cluster, names, build, on=victim)
+            for _ in range(measurement.runs):
                 cluster.gather(names, victim)
-                cluster.fail_over(row, names)
+                cluster.fail_over(row + build, names)
+
+
+def _downgrade(measurement: Measurement, cluster: BenchCluster) -> list[str]:
+    """Installs the previous release. Each installation moves the node's volumes away, so the primary comes last."""
+    servers = [volume["server"] for volume in cluster.settled().values()]
+    for node in sorted(cluster.running(), key=lambda node: servers.count(node.name)):
+        setup.install([node], measurement.log, ensure_previous)
+        cluster.settled()
+    return list(cluster.addresses)
 
 
 def measure_most(measurement: Measurement) -> None:
@@ -51,46 +68,52 @@ def measure_local(measurement: Measurement) -> None:
         options = "--witness", third.name, "--storage-network", str(lab.topology.networks[SAN])
         for number, leg in zip(range(2, VOLUMES + 1), _LEGS, strict=False):
             cluster.add_volume(f"v{number}", [], *(f"{node.name}:{leg}" for node in servers), *options)
-        until_s, placed = time.monotonic() + SERVE_S, [volume["server"] for volume in cluster.settled().values()]
+        placed = [volume["server"] for volume in cluster.settled().values()]
         ordered = len(placed) + len(placed) - max(map(placed.count, placed))  # These are the starts and the moves.
         measure_idle(measurement, cluster, list(cluster.addresses))
-        time.sleep(max(0, until_s - time.monotonic()))
         measurement.log(cluster.hactl("history", "--json"))  # It has the cause of each failover.
         # Creating a volume takes its first epoch, and each takeover one more.
-        measurement.add(
-            ENDURANCE, UNORDERED, sum(volume["epoch"] - 1 for volume in cluster.settled().values()) - ordered
-        )
+        measurement.add(ADDING, UNORDERED, sum(volume["epoch"] - 1 for volume in cluster.settled().values()) - ordered)
+        measure_idle(measurement, cluster, _downgrade(measurement, cluster), BEFORE)
 
 
-def measure_idle(measurement: Measurement, cluster: BenchCluster, names: Sequence[str]) -> None:
-    cluster.gather(names)
+def measure_idle(
+    measurement: Measurement, cluster: BenchCluster, names: Sequence[str], build: str = "", on: Host | None = None
+) -> None:
+    cluster.gather(names, on)
     before = cluster.settled()
     nodes = [cluster.lab.hosts[before[names[0]][field]] for field in ROLES.values()]
-    time.sleep(IDLE_S)  # The work that follows a start or a move has ended by then.
+    time.sleep(SETTLE_S)
     for _ in range(measurement.runs):
-        outputs = in_parallel(lambda node: node.command.run(meter("lan", IDLE_S, *UNITS), timeout_s=120).stdout, nodes)
-        for role, output in zip(ROLES, outputs, strict=True):
-            measurement.log(f"{role}, {len(names)}: {output.decode().strip()}")
-            for quantity in (CPU, MEMORY):
-                total = sum(unit[quantity] for unit in json.loads(output).values())
-                measurement.add(f"{role}: {len(names)}", quantity, total)
+        for role, values in zip(ROLES, in_parallel(_read_meter, nodes), strict=True):
+            measurement.log(f"{role}, {len(names)}{build}: {values}")
+            for quantity, value in values.items():
+                measurement.add(f"{role}: {len(names)}{build}", quantity, value)
     if any(volume["epoch"] != before[name]["epoch"] for name, volume in cluster.settled().items()):
         raise LabError("a volume failed over during the measurement")
 
 
+def _read_meter(node: Host) -> dict[str, float]:
+    units = json.loads(node.command.run(meter("lan", IDLE_S, *UNITS), timeout_s=120).stdout).values()
+    threads = zip((THREADS, ALL_THREADS), map(float, node.sh(_COUNT_THREADS, *UNITS).split()), strict=True)
+    return {quantity: sum(unit[quantity] for unit in units) for quantity in (CPU, MEMORY)} | dict(threads)
+
+
 def table(record: BenchRecord) -> list[str]:
     rows = [
-        f"| {role.capitalize()} | {count} | {spread(cpu)} | {ratio(cpu, record.of(f'{role}: 1', CPU))} | "
-        f"{spread(record.of(f'{role}: {count}', MEMORY))} |"
+        f"| {role.capitalize()} | {count} | {build.strip(', ') or 'This build'} | {spread(cpu)} | "
+        f"{ratio(cpu, before) if (before := record.of(f'{role}: {count}{BEFORE}', CPU)) else '-'} | "
+        f"{' | '.join(spread(record.of(f'{role}: {count}{build}', other)) for other in _FURTHER)} |"
         for role in ROLES
         for count in (1, VOLUMES, MOST_VOLUMES)
-        if (cpu := record.of(f"{role}: {count}", CPU))
+        for build in ("", BEFORE)
+        if (cpu := record.of(f"{role}: {count}{build}", CPU))
     ]
-    head = ["| Node | Idle volumes | CPU, % of a core | Ratio to one | Memory (PSS), MB |", "|---|---|---|---|---|"]
-    minutes = f"while the volumes were added and served for {SERVE_S // 60} minutes"
+    head = "| Node | Idle volumes | Release | CPU, % of a core | Ratio | Threads of hactld | All threads | PSS, MB |"
+    events = PLAIN, MANY_VOLUMES, MANY_VOLUMES + BEFORE
     blocks = (
-        head + rows if rows else [],
-        cases.table(record) if record.attempts else [],
-        [f"There were {count:.0f} {UNORDERED} {minutes}." for count in record.of(ENDURANCE, UNORDERED)],
+        [head, "|---" * 8 + "|", *rows] if rows else [],
+        cases.table(record, events, dict.fromkeys(events[1:], PLAIN)) if record.attempts else [],
+        [f"There were {count:.0f} {UNORDERED} while the volumes were added." for count in record.of(ADDING, UNORDERED)],
     )
     return "\n\n".join("\n".join(block) for block in blocks if block).splitlines()

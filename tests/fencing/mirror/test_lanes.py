@@ -11,7 +11,7 @@ from fencing.devices._disk import RawDisk
 from fencing.mirror import _lanes
 from fencing.mirror._lanes import Lanes
 from fencing.mirror.quorum import Lane
-from fs.threads._pool import CallQueue
+from fs.kernel.threads._pool import CallQueue
 
 
 def test_a_member_that_hangs_is_waited_for_only_if_it_is_needed() -> None:

@@ -17,7 +17,7 @@ from fs.address._floating_ip import FloatingAddress
 from fs.address._namespace import Link, Namespace
 from fs.address.links._kinds import mac_of
 from fs.kernel import _netlink
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.model import VolumeSpec
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.nfs import _notices
 from fs.nfs._notices import Notices
 from hactl.clerk import phases

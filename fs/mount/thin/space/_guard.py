@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from fs.kernel.threads._periodic import JOBS
 from fs.mount.thin._pool import ThinPool
 from fs.mount.thin.catalog import PoolState
 from fs.mount.thin.space import _allowance
 from fs.mount.thin.space._allowance import Allowance
 from fs.mount.thin.space._metadata import ReaderFailed
 from fs.mount.thin.space.rules import Sharing, Space, reserve_blocks
-from fs.threads._periodic import JOBS
 
 _log = logging.getLogger(__name__)
 

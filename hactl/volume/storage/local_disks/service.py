@@ -18,7 +18,7 @@ from fencing.devices._discover import device_generation
 from fencing.devices._disk import in_use
 from fencing.label import Label
 from fs.address._floating_ip import host_interfaces
-from fs.threads._pool import POOL, CallQueue
+from fs.kernel.threads._pool import POOL, CallQueue
 from hactl.background import Background, in_pool
 from hactl.cluster.messages import DiskClaim, Report
 from hactl.config.directives import Directives
@@ -43,7 +43,6 @@ BUSY_LOOK_S = 0.3
 """The interval after a change, since the kernel finds the disk of a new session a moment after the login."""
 THOROUGH_EVERY = 30
 RETRY_S = 5.0
-ADDRESSES_S = 10.0
 ARRIVAL_S = 30.0
 """How long a node that has just appeared may need to export its disks, and this node to log in to them."""
 

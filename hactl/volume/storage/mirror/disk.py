@@ -28,13 +28,14 @@ from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts, Restored, ask
 from fencing.model import Key
 from fencing.port import Lun
 from fs.kernel.record import Room
+from fs.kernel.threads._pool import POOL, CallQueue
 from fs.mount._file_system import FileSystem, MirrorDevice
 from fs.mount.mirror.model import CopyProgress
 from fs.nfs.clients import printable
 from fs.stack import Stack
-from fs.threads._pool import POOL, CallQueue
 from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
+from hactl.volume.record import Held
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.io_timeouts import USEFUL_S
@@ -75,6 +76,7 @@ class MirroredDisk(FencedDisk):
     stir: Callable[[], None] = lambda: None
     """Ends the rest of the keeper. It runs on the event loop."""
     _is_guarding: bool = False
+    _recorded: Held | None = None
     _tended: Label | None = None
     _keeper: MirrorKeeper | None = None
     _limited: MirrorKeeper | None = None
@@ -141,9 +143,12 @@ class MirroredDisk(FencedDisk):
         return device
 
     def _record(self, label: Label) -> None:
-        held = self.records.held(self.volume).get(self.volume)
+        held, self._recorded = self._recorded, None
+        if held is None or held.epoch != label.epoch:
+            held = self.records.held(self.volume).get(self.volume)
         if held is not None and held.epoch == label.epoch:
-            self.records.hold(self.volume, replace(held, label=label))
+            self.records.hold(self.volume, recorded := replace(held, label=label))
+            self._recorded = recorded
             for wwid, member in members.of(label).items():
                 if wwid not in members.having(held.label, MemberState(member.state)):
                     _log.log(NOTICE, "volume=%s mirror: %s is %s", self.volume, wwid, member.state)
@@ -276,6 +281,7 @@ class MirroredDisk(FencedDisk):
 
     def forget(self, *, drained: bool = False) -> None:
         self._close_keeper()
+        self._recorded = None
         super().forget()
 
     def _close_keeper(self) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from fs import peers
 from fs.kernel import words
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.names import _lookups, cache
 from fs.names._resolver import Resolver
 from fs.names.subjects import LookupResult

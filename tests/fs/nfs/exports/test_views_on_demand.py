@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 from fs.nfs.exports import _views
 from fs.nfs.exports._views import SnapshotViews
 from fs.nfs.exports.channel import ServedExports, handle_key

@@ -10,6 +10,7 @@ import pytest
 
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import CONNECTION_LIMIT
+from fs.kernel.threads._periodic import JOBS
 from fs.model import VolumeSpec
 from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import _governor, _threads
@@ -18,7 +19,6 @@ from fs.nfs.load._limit import ConnectionLimit
 from fs.nfs.load._threads import NfsdThreads
 from fs.nfs.load.pool import PoolPlan
 from fs.nfs.load.statistics import NullWaits, parse_counters
-from fs.threads._periodic import JOBS
 
 
 class Proc:

@@ -15,8 +15,8 @@ from types import SimpleNamespace
 import pytest
 
 from fs.kernel import _libc
-from fs.kernel._background import BackgroundThread
 from fs.kernel.record import Room
+from fs.kernel.threads._background import BackgroundThread
 from fs.nfs.v3 import _lockd
 from fs.nfs.v3._monitor_record import MonitorRecord
 from fs.nfs.v3._nfs3 import Nfs3

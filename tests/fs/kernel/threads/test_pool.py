@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 
 from fs.kernel import _libc
-from fs.threads import _pool
-from fs.threads._periodic import PeriodicJobs
-from fs.threads._pool import CallQueue, ElasticPool, namespaces_of, run_together
+from fs.kernel.threads import _pool
+from fs.kernel.threads._periodic import PeriodicJobs
+from fs.kernel.threads._pool import CallQueue, ElasticPool, namespaces_of, run_together
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from fs.threads._pool import POOL, run_together
+from fs.kernel.threads._pool import POOL, run_together
 
 _log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from fs.kernel._background import BackgroundThread
+from fs.kernel.threads._background import BackgroundThread
 
 WITHIN_S = 10.0
 

@@ -1,0 +1,12 @@
+from pathlib import Path
+
+from hactl.daemon.schedule import NODE_JOBS
+from hactl.volume.upkeep.sweep import VOLUME_JOBS
+
+
+def test_the_documented_table_has_every_job_with_its_period():
+    rows = [f"| On the node | {job.purpose.capitalize()} | {job.every_s:g} | |" for job in NODE_JOBS]
+    for job in VOLUME_JOBS:
+        rows.append(f"| In the sweep | {job.purpose.capitalize()} a volume | {job.every_s:g} | {job.idle_every_s:g} |")
+    documented = (Path(__file__).parents[2] / "docs/internals/scale.md").read_text().splitlines()
+    assert [row for row in rows if row not in documented] == []
