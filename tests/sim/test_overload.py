@@ -1,12 +1,14 @@
 """A node whose hactld is slow or silent stops serving only for a healthier successor."""
 
 import random
+from dataclasses import replace
 
 import pytest
 
 from hactl.cluster.placement.succession import OBSERVED_MS
 from hactl.protocol.nodes import SetMaintenance
 from hactl.protocol.placement import MoveVolume
+from nodewatch.core.watch import NodeWatch
 
 from .faults import starve
 from .files import Refusal
@@ -60,6 +62,15 @@ def test_volumes_are_served_while_hactld_is_stopped_on_all_nodes(fault, first):
             keeps_serving(cluster, 1500)
         keeps_serving(cluster, OBSERVED_MS + 2000)
         assert status_on(primary).problems == ()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_volumes_are_served_while_hactld_is_starved_on_all_nodes(seed):
+    with scenario(volumes=3) as cluster:
+        serve_all(cluster)
+        for host in cluster.hosts.values():
+            starve(host, 20_000, random.Random(f"{seed} {host.name}"))
+        keeps_serving(cluster, 20_000 + OBSERVED_MS + 2000)
 
 
 def test_the_volumes_of_a_node_that_is_starved_for_ten_minutes_move_once():
@@ -154,3 +165,37 @@ def test_a_node_whose_system_disk_stalls_is_no_successor():
         keeps_serving(cluster, 2000)
         primary.daemon.resume()
         keeps_serving(cluster, OBSERVED_MS + 2000)
+
+
+@pytest.mark.parametrize("cause", ["unreliable reservations", "an older node"])
+def test_a_node_that_no_successor_would_or_could_relieve_gives_up(cause, monkeypatch):
+    options = {"distrust": ("v1",), "levels": ("reservation", "power")} if cause == "unreliable reservations" else {}
+    if cause == "an older node":
+        view = NodeWatch.view
+
+        def older(watch, now_ms):
+            return replace(view(watch, now_ms), reliefs=None if watch.state.me.number == 3 else 0)
+
+        monkeypatch.setattr(NodeWatch, "view", older)
+    with scenario(**options) as cluster:
+        serve_all(cluster)
+        for host in cluster.hosts.values():
+            host.daemon.pause()
+        cluster.until(lambda: cluster.server("v1") is None)
+
+
+def test_a_volume_without_a_backup_node_is_given_up_only_for_another_one_that_is_down():
+    """n1 is the only node for v1, and is silent when the leader restarts. v2 can fail over from n2 to n3."""
+    with scenario(nodes=5, volumes=2) as cluster:
+        n1, n2, n3, *_ = cluster.hosts.values()
+        cluster.relabel(cluster.units_of("v1")[0], nodes=("n1",))
+        cluster.relabel(cluster.units_of("v2")[0], nodes=("n2", "n3"), owner="n2")
+        serve_all(cluster)
+        n1.daemon.pause()
+        keeps_serving(cluster, 3000)
+        cluster.restart_hactld(cluster.leader())
+        keeps_serving(cluster, OBSERVED_MS + 2000)
+        status = status_on(cluster.leader())
+        assert {each.code for each in status.problem_details if each.volume == "v1"} == {"volume-unknown"}
+        n2.crash()
+        cluster.until(lambda: cluster.server("v2") is n3)

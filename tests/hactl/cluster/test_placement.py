@@ -557,3 +557,29 @@ def test_a_volume_is_not_taken_from_a_node_that_may_just_have_been_restored() ->
     seen = facts(n1=replace(node(volume("suspended")), revoked=True, confirmed=True), n2=node(), n3=node())
     assert decide(replace(seen, restoring=frozenset({"n1"})), plan).table["v1"].node == "n1"
     assert decide(seen, plan).table["v1"].node == "n2"
+
+
+@pytest.mark.parametrize(
+    ("slow", "changes", "limit_ms"),
+    [
+        ((), {"daemon_hang_ms": 15_000}, 17_000),
+        (("n2",), {}, 4000),
+        (("n2", "n3"), {}, 16_000),
+        ((), {"delayed_ms": 3000}, 7000),
+    ],
+    ids=["a tolerated hactld", "one slow successor", "only slow successors", "a delayed leader"],
+)
+def test_a_start_is_not_withdrawn_for_a_delay_that_is_tolerated_or_shared(slow, changes, limit_ms) -> None:
+    nodes = {name: replace(node(), last_report=replace(node().report, slow=name in slow)) for name in SERVED}
+    plan = decide(facts(**nodes))
+    nodes["n1"] = taking(plan.table["v1"])
+    plan = decide(facts(100_000, **nodes), plan)
+    for passed_ms, primary in ((limit_ms - 1, "n1"), (limit_ms, "")):
+        plan = decide(replace(facts(100_000 + passed_ms, **nodes), **changes), plan)
+        assert plan.table["v1"].node == primary
+
+
+def test_a_slow_node_is_the_last_choice() -> None:
+    plan, slow = decide(facts(**SERVED)), replace(node(), last_report=replace(node().report, slow=True))
+    assert decide(facts(n1=gone(), n2=slow, n3=node()), plan).table["v1"].node == "n3"
+    assert decide(facts(n1=gone(), n2=slow, n3=slow), plan).table["v1"].node == "n2"
