@@ -361,7 +361,7 @@ tests:
           - exp_labels: {severity: warning, volume: v1}
             exp_annotations:
               summary: "The newest snapshot of volume v1 is older than two days"
-              action: "Run `journalctl -u hactl-snapshot@v1` on the nodes. Remove the snapshot if it is not needed, because it slows down writes."
+              action: "Run `hactl volume show v1` to see the schedule, and why a snapshot has failed."
 
   - name: an eviction, and a backup that ages
     interval: 5s

@@ -147,7 +147,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The newest snapshot of volume {{ $labels.volume }} is older than two days"
-          action: "Run `journalctl -u hactl-snapshot@{{ $labels.volume }}` on the nodes. Remove the snapshot if it is not needed, because it slows down writes."
+          action: "Run `hactl volume show {{ $labels.volume }}` to see the schedule, and why a snapshot has failed."
       - alert: HactlSnapshotsEvicted
         expr: time() - max by (cluster, volume) (hactl_volume_snapshot_evicted_seconds) < 86400
         labels: {severity: warning}

@@ -50,7 +50,7 @@ def upgrade(package: Path | None, check: bool) -> None:
         for name in order(state):
             host = here if name == state.me else Remote(name)
             if (present := host.look().version).startswith(FROM_WHEEL):
-                raise HaError(f"{name} was installed with pipx; upgrade it as docs/manual/upgrade.md describes")
+                raise HaError(f"{name} was installed with pipx; upgrade it as docs/recipes/pipx.md describes")
             if present == version:
                 click.echo(f"  {name} has hactl {version}")
                 continue
