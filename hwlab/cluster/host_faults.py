@@ -173,7 +173,7 @@ fi
 """
 
 ROOT_STALL_S = 60
-# The block layer holds back all I/O of user space to the system disk. Nobody can log in meanwhile, so the program ends
+# The block layer holds back all I/O of user space to the system disk. No login works meanwhile, so the program ends
 # the fault itself. It leaves its slice to be exempt, and has the stall in place before the command returns.
 _STALL = f"""
 import glob, os, sys, time

@@ -17,7 +17,7 @@ def must_not_serve(state: State) -> bool:
 
 
 def _awaits_successor(state: State) -> bool:
-    """R12. Gates that have all expired serve nobody until hactld returns."""
+    """R12. Gates that have all expired serve no client until hactld returns."""
     gates, daemon = state.serving.gates, state.daemon.watch
     return daemon.awaits_successor and (gates.kept if gates.held else daemon.held > 0)
 

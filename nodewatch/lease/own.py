@@ -44,7 +44,7 @@ Rules
       heartbeat names an age that is greater by guard_ms - quick_guard_ms; the latter is made of quick_lease_ms as
       guard_ms is of lease_ms.
 
-  R12 A whose hactld is silent may go on renewing its lease and its gates until another node asks it to give up
+  R12 A whose hactld is silent may keep renewing its lease and its gates until another node asks it to give up
       (`liveness/daemon.py`). The request proves nothing to B, which acts only on R5, R7, R8 and R10.
 
 Claim. Let a majority P have promised to revoke A. A's gate is closed, and stays closed until A is restored, from
