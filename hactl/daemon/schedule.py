@@ -11,11 +11,13 @@ from typing import Any, NamedTuple
 
 from fs.address._floating_ip import watch_links
 from hactl.api.drivers.backups import START_EVERY_S
+from hactl.background import in_pool
 from hactl.cluster.messages import REPEAT_S
 from hactl.daemon.parts import EXCHANGE_S, DaemonParts
 from hactl.storage_checks.local_disks.watch import CHECK_DISKS_S
 from hactl.volume.health.helper_check import CHECK_HELPERS_S
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, agents
+from nodewatch._host import lock_code
 
 CHECK_AGENTS_S = 600.0
 
@@ -40,6 +42,7 @@ NODE_JOBS = (
     NodeJob("reading the list of started volumes", 10, lambda parts: parts.node.expected.load()),
     NodeJob("looking for problems", 10, lambda parts: parts.handlers.note_problems()),
     NodeJob("starting backups", START_EVERY_S, lambda parts: parts.router.backups.start_due()),
+    NodeJob("locking newly loaded libraries in memory", 600, lambda _: in_pool(lock_code)),
 )
 
 

@@ -381,6 +381,7 @@ def seams(world: World) -> Iterator[None]:
 
     with contextlib.ExitStack() as stack:
         for target, stand_in in {
+            "hactl.daemon.schedule.lock_code": lambda: None,
             "nodewatch.wire.frames.ChaCha20Poly1305": FastSeal,
             "nodewatch.wire.frames.Stamp.of": fast_stamp,
             "hactl.daemon.parts.NodeWatchClient": lambda: SimClient(process()),
