@@ -62,12 +62,8 @@ def measure_most(measurement: Measurement) -> None:
 def measure_local(measurement: Measurement) -> None:
     with measurement.new_lab("manylocal") as lab:
         cluster = BenchCluster(lab, measurement)
-        *servers, third = cluster.nodes
-        in_parallel(lambda node: node.sh(_PARTITION), servers)
         measure_idle(measurement, cluster, ["v1"])
-        options = "--witness", third.name, "--storage-network", str(lab.topology.networks[SAN])
-        for number, leg in zip(range(2, VOLUMES + 1), _LEGS, strict=False):
-            cluster.add_volume(f"v{number}", [], *(f"{node.name}:{leg}" for node in servers), *options)
+        add_mirrors(cluster)
         placed = [volume["server"] for volume in cluster.settled().values()]
         ordered = len(placed) + len(placed) - max(map(placed.count, placed))  # These are the starts and the moves.
         measure_idle(measurement, cluster, list(cluster.addresses))
@@ -75,6 +71,16 @@ def measure_local(measurement: Measurement) -> None:
         # Creating a volume takes its first epoch, and each takeover one more.
         measurement.add(ADDING, UNORDERED, sum(volume["epoch"] - 1 for volume in cluster.settled().values()) - ordered)
         measure_idle(measurement, cluster, _downgrade(measurement, cluster), BEFORE)
+
+
+def add_mirrors(cluster: BenchCluster) -> list[str]:
+    """Fills the topology `manylocal` with volumes. Returns the names of all."""
+    *servers, third = cluster.nodes
+    in_parallel(lambda node: node.sh(_PARTITION), servers)
+    options = "--witness", third.name, "--storage-network", str(cluster.lab.topology.networks[SAN])
+    for number, leg in zip(range(2, VOLUMES + 1), _LEGS, strict=False):
+        cluster.add_volume(f"v{number}", [], *(f"{node.name}:{leg}" for node in servers), *options)
+    return list(cluster.addresses)
 
 
 def measure_idle(
