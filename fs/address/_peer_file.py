@@ -10,6 +10,8 @@ from fs.kernel._record import Record
 from fs.kernel.record import Room, split_room
 from fs.peers import Seen, TcpPeer
 
+_IPV6_COUNTS = "/proc/thread-self/net/sockstat6"
+
 
 class PeerFile:
     def __init__(self, room: Room, *, nfs3: bool = False) -> None:
@@ -34,5 +36,7 @@ class PeerFile:
 def connected(addresses: Collection[str] = ()) -> frozenset[TcpPeer]:
     """Who is connected in the calling thread's namespace, be it to some addresses only: to nfsd, or to another service
     of the volume."""
-    tables = (_libc.try_read_text(f"/proc/thread-self/net/{name}") for name in ("tcp", "tcp6"))
+    # Reading a table walks the hash buckets of the whole host, even if it is empty.
+    names = ["tcp"] if _libc.try_read_text(_IPV6_COUNTS).startswith("TCP6: inuse 0\n") else ["tcp", "tcp6"]
+    tables = (_libc.try_read_text(f"/proc/thread-self/net/{name}") for name in names)
     return frozenset(peer for table in tables for peer in peers.connected(table, addresses))

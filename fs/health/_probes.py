@@ -22,6 +22,10 @@ _CALLS_PER_CONNECTION = 4
 _LAST_DATA_RECEIVED = struct.Struct("=52xI")  # tcpi_last_data_recv, in ms ago
 
 
+def _timeval(seconds: float) -> bytes:
+    return struct.pack("ll", *divmod(round(seconds * 1e6), 10**6))
+
+
 class NfsProbe:
     """Sends NFS NULL requests over the loopback interface of the network namespace that `inside` enters.
 
@@ -34,6 +38,7 @@ class NfsProbe:
         self._inside = inside
         self._call = null_call(nfs_version)
         self._server = ("127.0.0.1" if ip_version == 4 else "::1", NFS_PORT)
+        self._family = socket.AF_INET if ip_version == 4 else socket.AF_INET6
         self._connection: socket.socket | None = None
         self._calls = 0
         self._missing_bytes = 0
@@ -48,8 +53,7 @@ class NfsProbe:
         earlier = bool(self._missing_bytes)
         try:
             if self._connection is None:
-                with self._inside():
-                    self._connection = socket.create_connection(self._server, timeout=_WAIT_S)
+                self._connection = self._connect()
             if not self._missing_bytes:
                 self._sent_s = time.monotonic()
                 self._connection.sendall(self._call)
@@ -63,7 +67,7 @@ class NfsProbe:
             if earlier:  # The reply may have been lying in the socket.
                 info = self._connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)
                 wait_s = max(_WAIT_S, wait_s - _LAST_DATA_RECEIVED.unpack(info)[0] / 1000)
-        except TimeoutError:
+        except BlockingIOError:
             return None
         except OSError:
             self.close()
@@ -71,6 +75,19 @@ class NfsProbe:
         if self._calls >= _CALLS_PER_CONNECTION:
             self.close()
         return wait_s
+
+    def _connect(self) -> socket.socket:
+        """The kernel's own timeouts save the `poll` that Python would make before each call."""
+        with self._inside():
+            connection = socket.socket(self._family)
+        try:
+            for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):
+                connection.setsockopt(socket.SOL_SOCKET, option, _timeval(_WAIT_S))
+            connection.connect(self._server)
+        except OSError:
+            connection.close()
+            raise
+        return connection
 
     def close(self) -> None:
         connection, self._connection = self._connection, None

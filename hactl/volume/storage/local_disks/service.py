@@ -42,6 +42,8 @@ LOOK_S = 2.0
 BUSY_LOOK_S = 0.3
 """The interval after a change, since the kernel finds the disk of a new session a moment after the login."""
 THOROUGH_EVERY = 30
+TARGETS_PER_LOOK = 4
+"""Many targets are read less often, because that is expensive. The loss of a leg's target also ends its own session."""
 RETRY_S = 5.0
 ARRIVAL_S = 30.0
 """How long a node that has just appeared may need to export its disks, and this node to log in to them."""
@@ -70,6 +72,7 @@ class LocalDisks:
     new_addresses: dict[str, str] = field(default_factory=dict)
     """Where this node would offer each disk whose stored address it no longer has."""
     _primaries: frozenset[str] = frozenset()
+    _exported: Mapping[str, TargetState] = field(default_factory=dict)
     _rescans: dict[str, Future[None]] = field(default_factory=dict)
     _queue: CallQueue = field(default_factory=CallQueue)
     _due: asyncio.Event = field(default_factory=asyncio.Event)
@@ -225,6 +228,7 @@ class LocalDisks:
         if self._sessions != before:
             self.rescan()
             return BUSY_LOOK_S
+        self._rescans = {wwid: rescan for wwid, rescan in self._rescans.items() if not _has_succeeded(rescan)}
         pending = troubles or self.kept_secrets or self._outdated or self._rescans
         if disks and not pending and all(self._is_settled(disk) for disk in disks.values()):
             self._settled = inputs
@@ -232,9 +236,11 @@ class LocalDisks:
 
     def _inputs(self) -> object:
         """Returns a value that changes whenever `_reconcile` may have new work."""
+        if self._looks % (1 + len(self._exported) // TARGETS_PER_LOOK) == 0:
+            self._exported = _target.exported()
         held = [label.wwids for label in self.held()]
         cluster = self.config(), self.key(), self._alive, self._primaries, self._kept_by_others, self._addresses, held
-        return cluster, device_generation(), _target.exported(), _initiator.connections(self._sessions.values())
+        return cluster, device_generation(), self._exported, _initiator.connections(self._sessions.values())
 
     def _is_settled(self, disk: LocalDisk) -> bool:
         if (session := self._sessions.get(disk.wwid)) is None or disk.node not in self._alive:
@@ -365,6 +371,10 @@ class LocalDisks:
             wait([self._rescans[login.wwid]], LOOK_S)
         if self._rescans[login.wwid].done():
             self._rescans.pop(login.wwid).result()
+
+
+def _has_succeeded(rescan: Future[None]) -> bool:
+    return rescan.done() and rescan.exception() is None
 
 
 def _own_addresses() -> list[Interface]:
