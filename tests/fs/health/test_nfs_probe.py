@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import time
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -50,3 +50,13 @@ def test_a_disk_that_completes_none_of_its_requests_is_a_fault(spec, tmp_path, m
     inspector = Inspector(spec, Mock(path=tmp_path), None, None)
     found = [[fault for fault, _ in inspector._disk_faults()] for _ in range(6)]
     assert found == [[], [], [], [ServiceFault.DISK_WAIT], [ServiceFault.DISK_WAIT], []]
+
+
+def test_only_counters_that_stand_still_without_a_waiting_request_show_that_the_disks_are_unused(spec, monkeypatch):
+    still, later, waiting = ([done, *[0] * 7, in_flight, *[0] * 8] for done, in_flight in ((1, 0), (2, 0), (2, 1)))
+    samples = iter([still, still, later, later, waiting, waiting, [], []])
+    monkeypatch.setattr("fs.health._inspector.io_counters", lambda disks: [next(samples)])
+    monkeypatch.setattr("fs.health._inspector._network", Mock(host_faults=lambda *_: (), link_faults=lambda *_: ()))
+    inspector = Inspector(spec, MagicMock(), None, MagicMock())
+    inspector.exported = False
+    assert [inspector.check(served=True).uses_disks for _ in range(8)] == [True, False, True, False, *[True] * 4]

@@ -116,7 +116,7 @@ JSON = st.recursive(
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
     max_leaves=12,
 )
-KINDS = st.sampled_from([*messages._KINDS, "other"])
+KINDS = st.sampled_from([*messages.codec._KINDS, "other"])
 
 
 @given(JSON, KINDS, st.dictionaries(st.sampled_from(["volumes", "term", "kept_out", "boot", "standby", "args"]), JSON))

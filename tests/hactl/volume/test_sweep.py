@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from fencing.label import Disk
 from fs.health.faults import ServiceCheck
 from fs.mount.mirror import _watch
 from fs.mount.mirror._watch import DeviceWatch
@@ -21,6 +22,7 @@ from hactl.volume.state_machine import LeaseChanged, Volume, VolumePhase
 from hactl.volume.state_machine.phases import Serving
 from hactl.volume.state_machine.state import Exposure, Tenure
 from hactl.volume.steps.executor import Executor
+from hactl.volume.storage import disks
 from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.timeline import HostClock, Timeline
 from hactl.volume.upkeep import mirror
@@ -276,3 +278,19 @@ def test_a_resting_backup_node_whose_disk_falls_silent_is_no_longer_ready(play):
         assert made.volume.unready().startswith("its disk has not answered")
 
     play(story)
+
+
+def test_a_routine_scan_reads_the_disks_of_idle_mirrors_only_after_a_device_event(monkeypatch):
+    listed, generation, read = [Disk(device=name, wwid=name, size_bytes=1, label=None) for name in "ab"], [0], []
+    monkeypatch.setattr(disks, "disks", lambda: listed)
+    monkeypatch.setattr(disks, "device_generation", lambda: generation[0])
+    monkeypatch.setattr(disks, "look_at", lambda device: listed["ab".index(device)])
+    monkeypatch.setattr(disks, "look_again", lambda known: read.append(known.device) or known)
+
+    async def story():
+        scanner = disks.Disks(Mock())
+        for generation[0], expected in ((0, []), (0, ["a", "b"]), (0, ["b"]), (1, ["a", "b"])):
+            read.clear()
+            assert len(await scanner.scan(routine=True, skipped={"a"})) == 2 and sorted(read) == expected
+
+    asyncio.run(story())

@@ -1,6 +1,7 @@
 """Targets and sessions through a change of the cluster key, and after another tool has recreated a target."""
 
 import asyncio
+from concurrent.futures import Future
 from dataclasses import replace
 from ipaddress import ip_interface
 from types import SimpleNamespace
@@ -238,3 +239,16 @@ def test_a_complete_leg_is_awaited_only_while_its_host_is_new_and_alive(kernel, 
     assert [waits(), waits(leg="stale"), waits(seen=(A, B, W)), waits(host="overdue")] == [True, False, False, False]
     monkeypatch.setattr(service, "ARRIVAL_S", 0)
     assert not waits()
+
+
+def test_a_rescan_that_outlasts_its_wait_does_not_keep_the_disks_unsettled(kernel, monkeypatch):
+    monkeypatch.setattr(service, "device_generation", kernel.generation)
+    monkeypatch.setattr(service.LocalDisks, "_reconcile", reconcile := Mock(return_value={}))
+    disks = node(kernel, "n1")
+    disks.rescan, disks._rescans[A] = Mock(), Future()
+    for ends, expected in ((False, 5), (True, 6)):
+        if ends:
+            disks._rescans[A].set_result(None)
+        for _ in range(5):
+            asyncio.run(disks._look({disk.wwid: disk for disk in DISKS}, ()))
+        assert reconcile.call_count == expected

@@ -3,12 +3,17 @@
 import asyncio
 import errno
 import threading
+from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from fencing.mirror.quorum import MirrorHandle
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror.disk import MirroredDisk
+from hactl.volume.storage.mirror.keeper import MirrorKeeper
+from tests.hactl.volume.test_storage import MIRROR
 
 
 class Node:
@@ -72,3 +77,24 @@ def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
     disk.assemble()
     disk.device.writing.set()
     assert disk.device.admitted.wait(30)
+
+
+@pytest.mark.parametrize(("is_idle", "commits", "stays_calm"), [(True, 1, True), (False, 1, False), (True, 2, False)])
+def test_only_the_pulse_of_an_idle_mirror_needs_no_look_at_its_copies(disk, is_idle, commits, stays_calm):
+    keeper = disk._keeper = Mock(is_calm=True, **{"rescue.found": (), "handle.proposed": SimpleNamespace(seq=7)})
+    keeper.guard = lambda pulse: setattr(keeper.handle, "proposed", SimpleNamespace(seq=7 + commits))
+    disk._comparisons, disk._tended = Mock(is_idle=True), keeper.handle.proposed
+    disk.guard(keeper, pulse=True, is_idle=is_idle)
+    assert disk.is_calm is stays_calm
+
+
+def test_a_member_that_is_still_writing_the_label_causes_no_polling():
+    label = replace(MIRROR, states=("complete", "complete", "witness"))
+    late, *others = label.wwids
+    handle = MirrorHandle(key=Mock(), ports=Mock(), proposed=label, answering=frozenset(label.wwids))
+    handle._results = dict.fromkeys(others, label)
+    unused = dict.fromkeys(("disk", "proposing", "abort", "hold_reads", "writes_ended"))
+    keeper = MirrorKeeper(handle=handle, device=Mock(), _guarded=label, **unused)
+    assert not keeper.is_calm and not keeper.awaits_a_label
+    handle._writing.add(late)
+    assert keeper.is_calm and keeper.awaits_a_label

@@ -1,0 +1,71 @@
+"""What the hactlds of a cluster send each other, as bodies of node watch's authenticated datagrams.
+
+Each message states everything that its sender knows of the matter, so a lost one costs time and nothing else. `Report`
+goes from every node to all, `Assign` from the leader to all, both as `updates.py` says.
+"""
+
+from hactl.cluster.messages.codec import Message, MessageError, decode, encode
+from hactl.cluster.messages.reports import (
+    DELAYED,
+    HANDED_OVER,
+    ORDER_NONE,
+    REPEAT_S,
+    Assign,
+    Assignment,
+    ClientCounts,
+    ClientLinkReport,
+    ComparisonReport,
+    HistoryState,
+    LabelReport,
+    LegTrouble,
+    MirrorReport,
+    NewLinksReport,
+    OrderNumber,
+    OrderReport,
+    PlacementReport,
+    PoolReport,
+    ProblemReport,
+    Report,
+    Update,
+    UpdateWanted,
+    VolumeReport,
+)
+from hactl.cluster.messages.requests import (
+    AddressProbe,
+    BackupRequest,
+    ChangeDetails,
+    ChangeProposal,
+    ChangeQuery,
+    ClientsRequest,
+    ClosedSessionsQuery,
+    CommandQuery,
+    DeliveryRequest,
+    DiskClaim,
+    HistoryQuery,
+    LeaderRequest,
+    LunsQuery,
+    NodeReply,
+    NodeRequest,
+    PreflightRequest,
+    RecordStop,
+    Rescan,
+    SnapshotList,
+    SnapshotMade,
+    SnapshotMounted,
+    SnapshotRemoved,
+    SnapshotRequest,
+    SnapshotResult,
+    TakeoverFinished,
+)
+from hactl.protocol.changes import VolumeChange
+
+__all__ = [
+    "DELAYED", "HANDED_OVER", "ORDER_NONE", "REPEAT_S", "AddressProbe", "Assign", "Assignment", "BackupRequest",
+    "ChangeDetails", "ChangeProposal", "ChangeQuery", "ClientCounts", "ClientLinkReport", "ClientsRequest",
+    "ClosedSessionsQuery", "CommandQuery", "ComparisonReport", "DeliveryRequest", "DiskClaim", "HistoryQuery",
+    "HistoryState", "LabelReport", "LeaderRequest", "LegTrouble", "LunsQuery", "Message", "MessageError",
+    "MirrorReport", "NewLinksReport", "NodeReply", "NodeRequest", "OrderNumber", "OrderReport", "PlacementReport",
+    "PoolReport", "PreflightRequest", "ProblemReport", "RecordStop", "Report", "Rescan", "SnapshotList", "SnapshotMade",
+    "SnapshotMounted", "SnapshotRemoved", "SnapshotRequest", "SnapshotResult", "TakeoverFinished", "Update",
+    "UpdateWanted", "VolumeChange", "VolumeReport", "decode", "encode",
+]  # fmt: skip

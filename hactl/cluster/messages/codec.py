@@ -1,0 +1,100 @@
+"""Encodes and decodes the messages.
+
+`decode` takes what an authenticated member sent, which may still be faulty or of another version: it returns a whole
+value or raises MessageError. Nodes of two releases understand each other: a field that is added later has a default.
+"""
+
+from __future__ import annotations
+
+from typing import Any, get_args
+
+from hactl.cluster.messages.reports import (
+    Assign,
+    Report,
+    Update,
+    UpdateWanted,
+)
+from hactl.cluster.messages.requests import (
+    ChangeDetails,
+    ChangeProposal,
+    ChangeQuery,
+    HistoryQuery,
+    NodeReply,
+    NodeRequest,
+    Rescan,
+    TakeoverFinished,
+)
+from nodewatch.decode import DecodeError, structure
+
+
+class MessageError(ValueError):
+    """A message that cannot be understood: it is logged and dropped, and nothing changes."""
+
+
+
+Message = (
+    Report
+    | Assign
+    | Update
+    | UpdateWanted
+    | NodeRequest
+    | NodeReply
+    | Rescan
+    | TakeoverFinished
+    | HistoryQuery
+    | ChangeProposal
+    | ChangeDetails
+    | ChangeQuery
+)
+_REQUIRED = {"Report": {"base", "unfit", "volumes"}, "Assign": {"base", "volumes", "kept_out", "fenced"}}
+"""Every release sends these fields, and their defaults would be a statement. Other fields with a default may be
+missing."""
+_OPTIONAL = frozenset(
+    {
+        "legs",
+        "disk_devices",
+        "lost_disks",
+        "disk_addresses",
+        "ordered",
+        "link_test",
+        "snapshot_schedule",
+        "protect_days",
+        "pool",
+        "backups",
+    }
+)
+"""These fields are omitted where they do not apply."""
+_KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in get_args(Message)}
+
+
+def encode(message: Message) -> dict[str, Any]:
+    """The JSON object for a message; `decode` gives the same value back."""
+    return {"kind": type(message).__name__, **_plain(message)}
+
+
+def _plain(value: Any) -> Any:
+    """As `dataclasses.asdict`, which copies every string of every volume and takes three times as long."""
+    names = getattr(type(value), "__dataclass_fields__", None)
+    if names is not None:
+        sent = (name for name in names if name not in _OPTIONAL or getattr(value, name) is not None)
+        return {name: _plain(getattr(value, name)) for name in sent}
+    if isinstance(value, dict):
+        return {key: _plain(each) for key, each in value.items()}
+    return value
+
+
+def decode(body: object) -> Message:
+    """The message in a received JSON object. Raises MessageError for anything else."""
+    if not isinstance(body, dict):
+        raise MessageError("a message must be an object")
+    fields = dict(body)
+    name = str(fields.pop("kind", None))
+    kind = _KINDS.get(name)
+    if kind is None:
+        raise MessageError(f"unknown kind of message {name!r}")
+    if missing := _REQUIRED.get(name, set()) - fields.keys():
+        raise MessageError(f"{name}: {min(missing)}: is missing")
+    try:
+        return structure(kind, fields)
+    except DecodeError as wrong:
+        raise MessageError(f"{name}: {wrong}") from wrong
