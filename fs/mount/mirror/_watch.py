@@ -18,8 +18,12 @@ _BYTES = 256
 
 def connection_states(disks: Iterable[str]) -> dict[str, str]:
     """Returns the present text of each attribute that shows whether the transport reaches a path of these disks."""
-    folders = [SYS_BLOCK / kernel_name(disk) for disk in disks]
-    paths = (path for folder in folders for path in (folder, *folder.glob("slaves/*"), *folder.glob("multipath/*")))
+    directories = [SYS_BLOCK / kernel_name(disk) for disk in disks]
+    paths = (
+        path
+        for directory in directories
+        for path in (directory, *directory.glob("slaves/*"), *directory.glob("multipath/*"))
+    )
     return {str(file): read_text(file) for path in paths if (file := path / "device/state").exists()}
 
 

@@ -101,7 +101,7 @@ LISTEN_MS = 80
 DOUBT_MS = 3000
 GIVE_UP_MS = 4000
 REPRIEVE_MS = 1500
-"""After a delay of hactld itself, the disk gets back at most so much of its time. Its I/O may be about to fail."""
+"""After a delay of hactld itself, the disk gets at most this much time back. Its I/O may be about to fail."""
 STALL_MS = 2500
 """Longer than the wait for running requests, and short enough to report the closed gate within the leader's
 `PROGRESS_MS`."""
