@@ -10,7 +10,7 @@ client waits for its disks then, so they are asked less often. The checks of its
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -173,10 +173,11 @@ class Sweep:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._volumes: dict[int, SweptVolume] = {}
-        self._turns: Iterator[int] = count()
+        self._added = 0
 
     def add(self, volume: LocalVolume) -> None:
-        self._volumes[id(volume)] = SweptVolume(volume, next(self._turns))
+        self._added += 1
+        self._volumes[id(volume)] = SweptVolume(volume, self._added)
 
     def remove(self, volume: LocalVolume) -> None:
         self._volumes.pop(id(volume)).close()
