@@ -416,9 +416,13 @@ def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None], shown: str
     size = size_bytes(data)
     options = kind.small if size <= SMALL_BYTES else kind.options
     if new.fstype == "ext4":
+        # ext4 can get quotas later only while it is unmounted, but each kind adds a block to every commit. Only the
+        # projects, which limit exports, are therefore counted without a request. mkfs takes a single -E.
+        is_requested = any(option.endswith("quota") for option in new.mount_options)
+        if is_requested or _kernel_has_quotas():
+            kinds = "usrquota:grpquota:prjquota" if is_requested else "prjquota"
+            options = (*options[:-1], f"{options[-1]},quotatype={kinds}", "-O", "quota,project", "-I", "256")
         options += ("-m", f"{min(_ROOT_PERCENT_MAX, 100 * _ROOT_BYTES_MAX / size):.8f}")
-        if any(option.endswith("quota") for option in new.mount_options) or _kernel_has_quotas():
-            options += ("-O", "quota,project", "-I", "256")  # ext4 can get them later only while it is unmounted.
     if new.fstype == "xfs" and new.thin:  # XFS would pad each write of its log to a block of the pool.
         options += ("-d", "noalign")
     run_tool([f"mkfs.{new.fstype}", *options, "-L", new.volume[: kind.label_chars_max], data])

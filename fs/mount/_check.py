@@ -72,14 +72,15 @@ class Checker:
         return CheckOutcome.CLEAN
 
     def enable(self, features: frozenset[str], before_write: Callable[[], None]) -> None:
-        """Gives an ext4 file system the quota features that it lacks. It can be repeated after an interruption."""
+        """Makes an ext4 file system count these quotas, and those of users and groups, which would otherwise need
+        another stop. It can be repeated after an interruption."""
         if not (missing := self._missing(features)):
             return
         before_write()
         if self._needs_replay() and not self._replay():
             raise self._failed("its journal could not be replayed")
         self.say("counting the usage of all files for the quotas")
-        status = self._run(("tune2fs", "-O", ",".join(sorted(missing))))
+        status = self._run(("tune2fs", "-Q", ",".join(sorted(self._missing(missing | {"usrquota", "grpquota"})))))
         if status or self._missing(features):
             what = f"tune2fs did not enable {' and '.join(sorted(missing))}"
             raise ToolFailed(f"volume {self.volume}", what, "see the output above. Its settings were not changed")

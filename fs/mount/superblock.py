@@ -75,7 +75,8 @@ _EXT_NEEDS_RECOVERY = 0x0004
 _EXT_64BIT = 0x0080
 _EXT_STATE_ERRORS = 0x0002
 _EXT_ORPHAN_PRESENT = 0x10000
-_EXT_QUOTAS = {"quota": 0x0100, "project": 0x2000}
+_EXT_HAS_QUOTAS = 0x0100
+_EXT_QUOTA_INODES = {"usrquota": 576, "grpquota": 580, "prjquota": 620}
 _EXT_DATA_MODE, _EXT_WRITEBACK, _EXT_NO_BARRIER = 0x0060, 0x0060, 0x0100
 """EXT4_DEFM_... in fs/ext4/ext4.h."""
 _XFS_QUOTAS = {"uqnoenforce": 0x0001, "pqnoenforce": 0x0008, "gqnoenforce": 0x0040}
@@ -96,7 +97,7 @@ class SuperBlock:
     orphans: bool = False
     """Files were deleted while they were open, and the next mount frees them."""
     quotas: frozenset[str] = frozenset()
-    """The quota features of ext4, or the quotas that XFS counts, as its mount options."""
+    """The quotas that it counts, as its mount options."""
     uuid: bytes = b""
     size_bytes: int = 0
     root_bytes: int = 0
@@ -143,6 +144,7 @@ def parse(head: bytes) -> SuperBlock | None:
     root_blocks, root_blocks_high = struct.unpack_from("<8xI328xI", head, 1024)
     if incompat & _EXT_64BIT:
         blocks, root_blocks = blocks | blocks_high << 32, root_blocks | root_blocks_high << 32
+    quota_inodes = _EXT_QUOTA_INODES if ro_compat & _EXT_HAS_QUOTAS else {}
     block_bits = 10 + min(log_block, 16)
     return SuperBlock(
         fstype="ext4",
@@ -151,7 +153,7 @@ def parse(head: bytes) -> SuperBlock | None:
         journal_bytes=high << 32 | low,
         errors=struct.unpack_from("<I", head, 1024 + 404)[0],
         orphans=bool(struct.unpack_from("<I", head, 1024 + 232)[0] or ro_compat & _EXT_ORPHAN_PRESENT),
-        quotas=frozenset(name for name, bit in _EXT_QUOTAS.items() if ro_compat & bit),
+        quotas=frozenset(name for name, at in quota_inodes.items() if any(head[1024 + at : 1028 + at])),
         uuid=head[1024 + 104 : 1024 + 120],
         size_bytes=blocks << block_bits,
         root_bytes=root_blocks << block_bits,

@@ -68,11 +68,9 @@ def of_file_system(options: Collection[str]) -> tuple[str, ...]:
 
 
 def features(fstype: str, options: Collection[str]) -> frozenset[str]:
-    """The features that ext4 needs for these options. Without `quota`, it would keep the usage in files that its
-    journal does not cover, and would enforce nothing after a failover."""
-    if fstype != "ext4" or not any(option.endswith("quota") for option in options):
-        return frozenset()
-    return frozenset({"quota", "project"} if "prjquota" in options else {"quota"})
+    """The quotas that ext4 must count in its hidden inodes for these options. Otherwise it would keep the usage in
+    files that its journal does not cover, and would enforce nothing after a failover."""
+    return frozenset(option for option in options if fstype == "ext4" and option.endswith("quota"))
 
 
 def enforces_projects(options: Collection[str]) -> bool:

@@ -160,7 +160,7 @@ def _half_made(device: str, lun: Lun, cluster: Config) -> bool:
 def _require_same_quotas(found: SuperBlock, options: tuple[str, ...]) -> None:
     """XFS forgets the usage when it is mounted without its quotas, and ext4 would need a new feature."""
     if missing := mount_options.features(found.fstype, options) - found.quotas:
-        add = f"adopt it without quotas, or run `tune2fs -O {','.join(sorted(missing))}` on it first"
+        add = f"adopt it without quotas, or run `tune2fs -Q {','.join(sorted(missing))}` on it first"
         raise InvalidSetting(f"the file system lacks a feature that these quotas need: {add}")
     for counted, option in _XFS_COUNTED.items():
         if counted in found.quotas and not {counted, option, f"{option[0]}quota"} & set(options):

@@ -56,5 +56,5 @@ def test_options_are_split_into_flags_file_system_options_and_features():
     assert mount_options.flags(()) == _libc.MS_NOATIME | _libc.MS_NOSUID | _libc.MS_NODEV
     assert not mount_options.flags(("relatime",)) & _libc.MS_NOATIME
     assert mount_options.of_file_system(("relatime", "prjquota")) == ("prjquota",)
-    assert mount_options.features("ext4", ("prjquota",)) == {"quota", "project"}
+    assert mount_options.features("ext4", ("prjquota", "discard")) == {"prjquota"}
     assert not mount_options.features("xfs", ("prjquota",))
