@@ -25,6 +25,7 @@ SESSIONS = Path("/sys/class/iscsi_session")
 CONNECTIONS = "/sys/class/iscsi_connection"
 RECORDS = (Path("/etc/iscsi/nodes"), Path("/var/lib/iscsi/nodes"))
 """Which of them open-iscsi uses depends on the distribution."""
+ISCSID_PROCESSES = "/sys/fs/cgroup/system.slice/iscsid.service/cgroup.procs"
 MODULES = ("iscsi_tcp", "sd_mod")
 
 
@@ -196,8 +197,13 @@ def _sockets_of_iscsid() -> Iterator[socket.socket]:
 
 
 def _iscsid_pids() -> list[int]:
+    """A failover waits for this, so all processes are searched only if iscsid runs outside its usual unit."""
+    return _iscsids_among(try_read_text(ISCSID_PROCESSES).split()) or _iscsids_among(os.listdir("/proc"))
+
+
+def _iscsids_among(pids: Iterable[str]) -> list[int]:
     found = []
-    for name in filter(str.isdecimal, os.listdir("/proc")):
+    for name in filter(str.isdecimal, pids):
         with suppress(OSError), open(f"/proc/{name}/comm", "rb", buffering=0) as comm:
             if comm.read() == b"iscsid\n" and os.fstat(comm.fileno()).st_uid == 0:
                 found.append(int(name))

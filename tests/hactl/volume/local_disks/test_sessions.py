@@ -41,3 +41,13 @@ def test_a_disk_without_capacity_is_rescanned_when_its_session_works(rescans, st
 
 def test_each_connection_is_rescanned_once(rescans):
     assert [rescans(port=port) for port in (40000, 40000, 40001, 40001)] == [1, 0, 1, 0]
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_all_processes_are_searched_for_iscsid_only_outside_its_unit(tmp_path, monkeypatch, is_listed):
+    searched = []
+    monkeypatch.setattr(_initiator, "ISCSID_PROCESSES", tmp_path / "cgroup.procs")
+    monkeypatch.setattr(_initiator.os, "listdir", lambda path: searched.append(path) or ["7", "831"])
+    monkeypatch.setattr(_initiator, "_iscsids_among", lambda pids: [831] * ("831" in pids))
+    _initiator.ISCSID_PROCESSES.write_text("831\n" if is_listed else "5\n")
+    assert (_initiator._iscsid_pids(), searched) == ([831], [] if is_listed else ["/proc"])
