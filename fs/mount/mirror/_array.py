@@ -8,7 +8,9 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import select
 import threading
+import time
 from collections.abc import Iterator
 from functools import lru_cache
 from io import FileIO
@@ -26,6 +28,7 @@ TOP = ("data", "records")
 BUSY_S = 3.0
 """md refuses changes until its own thread has seen the last one, which takes time on a busy host."""
 BUSY_POLL_S = 0.002
+_WORD_BYTES = 32
 
 
 class MdArray:
@@ -164,6 +167,24 @@ class MdArray:
 
     def top_devices(self) -> set[str]:
         return {f"{self.name}-{part}" for part in TOP}.intersection(_dm.names(self.name))
+
+
+def admit_first_writes(md: Path, within_s: float) -> None:
+    """Confirms the metadata of a new array whenever md waits for that, unless a leg has failed.
+
+    md waits at the first write, and again at the end of its resynchronization. With a single leg, both happen during
+    the mount, in either order."""
+    until_s, changes = time.monotonic() + within_s, select.poll()
+    with FileIO(md / "array_state", "r+") as state, FileIO(md / "sync_action") as action:
+        for file in (state, action):
+            changes.register(file, select.POLLPRI)
+        while (left_s := until_s - time.monotonic()) > 0:
+            found = [os.pread(file.fileno(), _WORD_BYTES, 0).strip() for file in (action, state)]
+            if found == [b"idle", b"active"] or any("blocked" in read_text(leg) for leg in md.glob("dev-*/state")):
+                return
+            if found[1] == b"write-pending":
+                os.pwrite(state.fileno(), b"active\n", 0)
+            changes.poll(left_s * 1000)
 
 
 @lru_cache(256)

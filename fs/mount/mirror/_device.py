@@ -19,7 +19,6 @@ import contextlib
 import errno
 import fcntl
 import os
-import select
 import struct
 import threading
 import time
@@ -34,7 +33,7 @@ from fs.kernel._libc import read_text
 from fs.kernel._tools import load_modules
 from fs.mount import _dm, _udev
 from fs.mount.mirror import _growth
-from fs.mount.mirror._array import TOP, MdArray
+from fs.mount.mirror._array import TOP, MdArray, admit_first_writes
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._bitmaps import BITMAP_AT, flush
 from fs.mount.mirror._copier import Copier
@@ -232,13 +231,10 @@ class MirrorDevice:
         if self._array.get("array_state") == "write-pending":
             self._array.put("array_state", "active")
 
-    def await_first_write(self, within_s: float) -> None:
-        """md holds the first write after an assembly until `resume`, and announces it in sysfs."""
-        with FileIO(self._array.directory / "array_state") as state:
-            if state.read().strip() == b"clean":
-                change = select.poll()
-                change.register(state, select.POLLPRI)
-                change.poll(within_s * 1000)
+    def admit_first_writes(self, within_s: float) -> None:
+        """Does the work of `resume` for the mount, which would otherwise wait for the owner's next call."""
+        with contextlib.suppress(OSError):  # The array was stopped.
+            admit_first_writes(self._array.directory, within_s)
 
     # -- changes --------------------------------------------------------------------------------------------------
 

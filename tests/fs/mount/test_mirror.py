@@ -1,10 +1,13 @@
 """md's bitmap. The devices themselves: tests/lab/test_mirror.py."""
 
 from collections.abc import Callable
+from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
+from fs.mount.mirror import _array
 from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap, Marks, may_start_copy, progress, ranges
 
 
@@ -72,3 +75,37 @@ def test_windows_cover_each_marked_byte_once(seed):
         start = end
     assert covered == [at for at in range(0, bitmap.size, mib) if marks.chunks >> at // bitmap.chunk_bytes & 1]
     assert bitmap.covering((at + 1, at + 2) for at in covered) == marks.chunks
+
+
+def admitted(md: Path, monkeypatch: pytest.MonkeyPatch, *steps: tuple[str, str, str]) -> list[bool]:
+    """Each step has md's action, its state and that of a leg. Returns for each wait whether md was told to go on."""
+    script, told = iter(steps), []
+
+    def show_next() -> None:
+        for name, text in zip(("sync_action", "array_state", "dev-dm-4/state"), next(script), strict=True):
+            (md / name).write_text(f"{text}\n")
+
+    def poll(_: float) -> None:
+        told.append((md / "array_state").read_text().startswith("active\nending"))  # It overwrote "write-pending".
+        show_next()
+
+    (md / "dev-dm-4").mkdir()
+    show_next()
+    monkeypatch.setattr(_array.select, "poll", lambda: SimpleNamespace(register=lambda *_: None, poll=poll))
+    _array.admit_first_writes(md, 600)
+    return told
+
+
+def test_the_mount_waits_neither_for_its_first_write_nor_for_the_end_of_a_resynchronization(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    states = ("resync", "active"), ("idle", "write-pending"), ("idle", "clean"), ("idle", "write-pending")
+    steps = [(*each, "in_sync") for each in (*states, ("idle", "active"))]
+    assert admitted(tmp_path, monkeypatch, *steps) == [False, True, False, True]
+
+
+def test_the_first_write_waits_for_the_owner_if_a_leg_has_failed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert admitted(tmp_path, monkeypatch, ("idle", "write-pending", "faulty,blocked")) == []
+    assert (tmp_path / "array_state").read_text() == "write-pending\n"

@@ -20,7 +20,7 @@ from fencing.acquisition.ownership import Lost
 from fencing.acquisition.timing import StepTime
 from fencing.devices._disk import LABEL_AREA_END, RECORDS_END, RECORDS_OFFSET
 from fencing.devices._partitions import ask_for_size, partition_disk
-from fencing.errors import FencingError, LabelError, LabelProblem, LostRace
+from fencing.errors import LabelError, LabelProblem, LostRace
 from fencing.label import COPIES, Label, MemberState
 from fencing.mirror import members
 from fencing.mirror._lanes import Lanes
@@ -251,19 +251,13 @@ class MirroredDisk(FencedDisk):
         self.keeper.assemble()
         self._limited = None  # A new device has no limit yet.
         self._limit_dirty_pages(self.keeper)
-        POOL.submit(self._admit_first_write, self.keeper)
+        POOL.submit(self.device.admit_first_writes, FIRST_WRITE_S)
 
     def _limit_dirty_pages(self, keeper: MirrorKeeper) -> None:
         """An earlier release may have assembled the mirror, and its first local disk may join while it is served."""
         if self._limited is not keeper and any(map(is_local, keeper.handle.proposed.wwids)) and self.device.assembled():
             self.device.limit_dirty_pages()
             self._limited = keeper
-
-    def _admit_first_write(self, keeper: MirrorKeeper) -> None:
-        """Spares the mount the wait for the guard's next round, which also handles any error."""
-        with suppress(FencingError, OSError):
-            self.device.await_first_write(FIRST_WRITE_S)
-            keeper.guard()
 
     def end_background_io(self) -> None:
         with suppress(HandleLost, OSError):

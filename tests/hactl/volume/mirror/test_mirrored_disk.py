@@ -42,11 +42,8 @@ class Node:
     def assemble(self):
         pass
 
-    def await_first_write(self, within_s):
-        self.writing.wait(60)
-
-    def guard(self):
-        if self.writing.is_set():
+    def admit_first_writes(self, within_s):
+        if self.writing.wait(60):
             self.admitted.set()
 
 
