@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 
-from hwlab.bench import headline, local_disks, page, snapshots, takeover, throughput
+from hwlab.bench import headline, page, snapshots, takeover, throughput
+from hwlab.bench.local import fsync, outages
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases, copies, many_exports, many_volumes, peer
 from hwlab.bench.site import cycles, results
@@ -33,7 +34,8 @@ PARTS = {
     "clients": BenchPart(measure=cases.measure_clients, table=cases.table),
     "peer": BenchPart(measure=peer.measure, table=peer.table),
     "throughput": BenchPart(measure=throughput.measure, table=throughput.table),
-    "local": BenchPart(measure=local_disks.measure, table=local_disks.table),
+    "local": BenchPart(measure=outages.measure, table=outages.table),
+    "fsync": BenchPart(measure=fsync.measure, table=fsync.table),
     "copy": BenchPart(measure=copies.measure, table=copies.table),
     "snapshots": BenchPart(measure=snapshots.measure, table=snapshots.table),
     "views": BenchPart(measure=many_exports.measure, table=many_exports.table),

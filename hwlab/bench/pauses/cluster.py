@@ -14,6 +14,7 @@ from hwlab.cluster import setup
 from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
 from hwlab.errors import LabError
+from hwlab.image.package import Release
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import Feed
@@ -39,6 +40,12 @@ class BenchCluster:
         address, devices = f"{self.addresses[name]}/{network.prefixlen}", [self.lab.disks[lun].device for lun in luns]
         settings = ("--fs", self._first.fs, "--address", address, "--clients", self._first.clients[0], "--format")
         self.hactl("volume", "add", name, *settings, *options, *devices)
+
+    def install(self, release: Release) -> None:
+        """Starts the nodes that are off. Those with another build restart their daemons."""
+        self.settled()
+        setup.install(self.nodes, self._measurement.log, release)
+        self.settled()
 
     def hactl(self, *arguments: str, on: Host | None = None) -> str:
         """Runs the command in a waiting process, because a new one would take a second of the guest's CPU."""

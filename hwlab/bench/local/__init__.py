@@ -1,0 +1,1 @@
+"""The benchmark of mirrors on local disks."""
