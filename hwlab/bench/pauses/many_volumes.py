@@ -62,15 +62,16 @@ def measure_most(measurement: Measurement) -> None:
 def measure_local(measurement: Measurement) -> None:
     with measurement.new_lab("manylocal") as lab:
         cluster = BenchCluster(lab, measurement)
-        measure_idle(measurement, cluster, ["v1"])
+        primary = cluster.nodes[1]  # On two cores, the first server shares one with the third host, and counts both.
+        measure_idle(measurement, cluster, ["v1"], on=primary)
         add_mirrors(cluster)
         placed = [volume["server"] for volume in cluster.settled().values()]
-        ordered = len(placed) + len(placed) - max(map(placed.count, placed))  # These are the starts and the moves.
-        measure_idle(measurement, cluster, list(cluster.addresses))
+        ordered = len(placed) + len(placed) - placed.count(primary.name)  # These are the starts and the moves.
+        measure_idle(measurement, cluster, list(cluster.addresses), on=primary)
         measurement.log(cluster.hactl("history", "--json"))  # It has the cause of each failover.
         # Creating a volume takes its first epoch, and each takeover one more.
         measurement.add(ADDING, UNORDERED, sum(volume["epoch"] - 1 for volume in cluster.settled().values()) - ordered)
-        measure_idle(measurement, cluster, _downgrade(measurement, cluster), BEFORE)
+        measure_idle(measurement, cluster, _downgrade(measurement, cluster), BEFORE, on=primary)
 
 
 def add_mirrors(cluster: BenchCluster) -> list[str]:
