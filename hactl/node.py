@@ -21,7 +21,7 @@ from hactl.background import Background
 from hactl.cluster import levels, messages
 from hactl.cluster.config_changes.agreement import Changes
 from hactl.cluster.config_changes.progress import own_link_test
-from hactl.cluster.freshness import Freshness
+from hactl.cluster.freshness import STALE_VIEW_MS, Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import History
 from hactl.cluster.leader import Leader
@@ -326,6 +326,9 @@ class Node:
             self._publish()
 
     def _lead(self, repeat: bool) -> None:
+        """After a delay, hactld reads the views that have waited. Acting on those could revoke a healthy primary."""
+        if self.view.made_ms and clock_ms() - self.view.made_ms >= STALE_VIEW_MS:
+            return
         facts = self.facts()
         self.leader.decide(facts, repeat=repeat)
         with self.background.attempt("recording node changes in the history"):

@@ -199,3 +199,18 @@ def test_a_volume_without_a_backup_node_is_given_up_only_for_another_one_that_is
         assert {each.code for each in status.problem_details if each.volume == "v1"} == {"volume-unknown"}
         n2.crash()
         cluster.until(lambda: cluster.server("v2") is n3)
+
+
+def test_a_leader_that_was_stopped_revokes_no_node_for_what_it_reads_in_old_views():
+    with scenario() as cluster:
+        serve_all(cluster)
+        leader = cluster.leader()
+        other = next(host for host in cluster.hosts.values() if host not in (leader, cluster.server("v1")))
+        node, revoked = leader.daemon.node, []
+        node.leader.revoke = revoked.append
+        old = replace(node.view.nodes[other.name], daemon="hung", gave_up=True)
+        view = replace(node.view, nodes={**node.view.nodes, other.name: old})
+        for age_ms, expected in ((3000, []), (0, [other.name])):
+            node.nodewatch.view = replace(view, made_ms=leader.clock_ms() - age_ms)
+            leader.daemon.run(node.react)
+            assert revoked == expected
