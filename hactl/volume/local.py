@@ -87,6 +87,8 @@ class NodeContext:
     stepped: Callable[[], None] = lambda: None
     """Like `changed`, for a volume that has cleared its own `reported`."""
     turns: Turns = field(default_factory=lambda: Turns(1))
+    polled_mirrors: set[object] = field(default_factory=set)
+    """The upkeep of each mirror that is not calm."""
     batch: CallBatch = field(default_factory=CallBatch)
     idle_elsewhere: Callable[[], Container[str]] = tuple
     """Returns the UUIDs of the mirrors that a working primary reports as idle."""

@@ -26,12 +26,20 @@ class Turns:
         self._timers: dict[object, asyncio.TimerHandle] = {}
         self._wanted = 0
         self._wanted_since_s = 0.0
+        self._measured: tuple[float, float] | None = None
+        self.cpu_share = 0.0
+        """The share of one CPU that hactld has used between the last two calls of `measure`."""
         self.given = 0
         """How many turns have begun. It is the progress of a volume that waits for one."""
 
     @property
     def busy(self) -> bool:
         return self._wanted > 0 and asyncio.get_running_loop().time() < self._wanted_since_s + BUSY_S
+
+    def measure(self, now_s: float) -> None:
+        before, self._measured = self._measured, (now_s, self._cpu_s())
+        if before is not None and now_s > before[0]:
+            self.cpu_share = (self._measured[1] - before[1]) / (now_s - before[0])
 
     async def take(self, holder: object) -> None:
         self.end(holder)

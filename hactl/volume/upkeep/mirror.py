@@ -2,6 +2,9 @@
 
 The keeper polls while the mirror has work or I/O in flight. A calm mirror has no task and no timer. It is *stirred*
 when the kernel announces a change, and when the sweep's sample of its devices is unusual or hangs.
+
+A slow node has more I/O in flight, so polling would make it slower still. While hactld is short of CPU time and several
+mirrors have work, only the sweep and the kernel's announcements start their keepers.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
 
 GUARDS_PER_REPAIR, GUARDS_PER_WINDOW = 5, 2
+POLLED_MAX, CPU_SHARE_MAX = 2, 0.5
 
 
 def guard_interval_s(heartbeat_ms: int) -> float:
@@ -66,6 +70,8 @@ class MirrorUpkeep:
     def sample(self, disturbed: Callable[[], None]) -> None:
         """Must be called in each sweep. `disturbed` is called if the devices are in use or have changed."""
         if self._watch is None:
+            if self in self._node.polled_mirrors and not self._guard.is_running:
+                self.stir()
             return
         if not self._is_sampling:
             self._is_sampling = True
@@ -135,10 +141,15 @@ class MirrorUpkeep:
 
     async def _repeat_unless_calm(self, job: OnDemand, keeper: MirrorKeeper | None, intervals: int) -> None:
         """The pause also limits the rate at which events can start the job."""
+        polled = self._node.polled_mirrors
         if keeper:
             await asyncio.sleep(intervals * guard_interval_s(self._node.config.cluster.timing.heartbeat_ms))
-            if self._watch is None or not self._disk.is_calm:
-                job.wake()
+        if not keeper or (self._watch is not None and self._disk.is_calm):
+            polled.discard(self)
+            return
+        polled.add(self)
+        if len(polled) <= POLLED_MAX or self._node.turns.cpu_share <= CPU_SHARE_MAX:
+            job.wake()
 
     def _unwatch(self) -> None:
         watch, self._watch, self._watched = self._watch, None, None
@@ -149,4 +160,5 @@ class MirrorUpkeep:
     def close(self) -> None:
         self._guard.close()
         self._repair.close()
+        self._node.polled_mirrors.discard(self)
         self._unwatch()

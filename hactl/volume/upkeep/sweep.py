@@ -192,6 +192,7 @@ class Sweep:
             self.visit(number)
 
     def visit(self, number: int) -> None:
+        self._node.turns.measure(self._node.clock.monotonic_s())
         for swept in self._volumes.values():
             swept.check()
         idle = self._node.idle_elsewhere()

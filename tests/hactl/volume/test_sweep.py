@@ -22,6 +22,7 @@ from hactl.volume.state_machine import LeaseChanged, Volume, VolumePhase
 from hactl.volume.state_machine.phases import Serving
 from hactl.volume.state_machine.state import Exposure, Tenure
 from hactl.volume.steps.executor import Executor
+from hactl.volume.steps.turns import Turns
 from hactl.volume.storage import disks
 from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.timeline import HostClock, Timeline
@@ -294,3 +295,18 @@ def test_a_routine_scan_reads_the_disks_of_idle_mirrors_only_after_a_device_even
             assert len(await scanner.scan(routine=True, skipped={"a"})) == 2 and sorted(read) == expected
 
     asyncio.run(story())
+
+
+def test_a_node_that_is_short_of_cpu_time_leaves_many_busy_mirrors_to_the_sweep(play):
+    """`run` returns only when no keeper polls any more."""
+
+    async def story(node):
+        node.context.turns = Turns(1, lambda: node.now_s)
+        mirrors = [node.add() for _ in range(mirror.POLLED_MAX + 2)]
+        await node.run(2)
+        for made in mirrors:
+            made.disk.is_calm = False
+        await node.run(10)
+        assert all(20 <= made.calls["guard"] + made.calls["pulse"] <= 40 for made in mirrors)
+
+    play(story)
