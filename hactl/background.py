@@ -31,6 +31,8 @@ def in_pool(call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
 class Background:
     failing: dict[str, str] = field(default_factory=dict)
     """What failed at its last attempt, and why."""
+    progressed: Callable[[], None] = lambda: None
+    """It is called whenever a job begins."""
     _tasks: set[asyncio.Task[Any]] = field(default_factory=set)
 
     def start(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
@@ -62,6 +64,7 @@ class Background:
     def attempt(self, what: str) -> Iterator[None]:
         """`what` names the work, as in "reading the witness"."""
         try:
+            self.progressed()
             yield
         except Exception as wrong:
             *_, (frame, line) = traceback.walk_tb(wrong.__traceback__)

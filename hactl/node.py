@@ -29,7 +29,7 @@ from hactl.cluster.members import ClusterFacts, MemberReports, serves_unattended
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
-from hactl.cluster.placement.succession import FREE_RELIEFS, Reliever, Responsiveness
+from hactl.cluster.placement.succession import BEAT_MS, FREE_RELIEFS, Reliever, Responsiveness
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
 from hactl.config.local_disks import LocalDisk
@@ -58,6 +58,7 @@ _log = logging.getLogger(__name__)
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
 RELIEF_AGAIN_S = 0.5
+OVERDUE_BEAT_MS = BEAT_MS + 100
 SHUTDOWN_MS = 1200_000
 """For how long an orderly shutdown explains that a host is away or is catching up."""
 
@@ -93,6 +94,7 @@ class Node:
     _responsiveness: Responsiveness = field(default_factory=Responsiveness)
     _reliever: Reliever = field(default_factory=Reliever)
     _relieving: bool = False
+    _beat_ms: int | None = None
     _assign: Assign | None = None
     _reported: Report | None = None
     _reuses_reports: bool = False
@@ -240,15 +242,27 @@ class Node:
     def stepped(self) -> None:
         self.dirty.set()
         if self.config.cluster.watchdog_fences:
-            self.beat()  # before a step that begins now: D5 of nodewatch/lease/watchdog.py
+            self._send_beat()  # before a step that begins now: D5 of nodewatch/lease/watchdog.py
+        self.progressed()
+
+    def progressed(self) -> None:
+        """One turn of a busy event loop can outlast `daemon_hang_ms`. Such a hactld is slow, but it is not silent."""
+        if self._beat_ms is not None and self.clock.now_ms() - self._beat_ms >= OVERDUE_BEAT_MS:
+            with contextlib.suppress(NodeWatchUnreachable):  # hactld is about to end
+                self._send_beat()
 
     def beat(self) -> None:
+        """A timer must call this every `BEAT_MS`, because its delays show whether this node is slow."""
+        self._send_beat()
+        self._responsiveness.beat(self.clock.now_ms(), self._hang_ms, can_store=not self.state_check.trouble)
+
+    def _send_beat(self) -> None:
+        self._beat_ms = self.clock.now_ms()
         held, lost = self.volumes.in_hand()
         if self.config.cluster.watchdog_fences:
             # An earlier hactld took them, and their disks are not seen now: they may be mounted.
             held += len(self.records.held().keys() - {runtime.name for runtime in self.volumes.running()})
         self.nodewatch.beat(held=held, lost=lost, awaits_successor=self._awaits_successor())
-        self._responsiveness.beat(self.clock.now_ms(), self._hang_ms, can_store=not self.state_check.trouble)
 
     @property
     def _hang_ms(self) -> int:

@@ -72,7 +72,8 @@ class DaemonParts:
         self.paths = paths
         self._boot_noted = False
         self.files = FileThread()
-        nodewatch, background, takeovers = NodeWatchClient(), Background(), TakeoverCounts()
+        nodewatch, takeovers = NodeWatchClient(), TakeoverCounts()
+        background = Background(progressed=lambda: self.node.progressed())
         messenger = Messenger(
             me=config.me,
             nodewatch=nodewatch,

@@ -13,6 +13,7 @@ import signal
 
 from hactl.api.server import Api
 from hactl.cluster.messages import REPEAT_S
+from hactl.cluster.placement.succession import BEAT_MS
 from hactl.daemon.parts import DaemonParts
 from hactl.daemon.schedule import optional_work
 from hactl.errors import HaError
@@ -21,7 +22,7 @@ from nodewatch._host import NOTICE, notify_systemd
 
 _log = logging.getLogger(__name__)
 
-BEAT_S = 0.5
+BEAT_S = BEAT_MS / 1000
 REACT_REST_FACTOR = 10
 """While volumes start, reports and decisions rest for this multiple of the time that they take."""
 NOTICE_EVERY_S = 3.0

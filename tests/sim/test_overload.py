@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from hactl.cluster.placement.succession import OBSERVED_MS
+from hactl.node import Node
 from hactl.protocol.nodes import SetMaintenance
 from hactl.protocol.placement import MoveVolume
 from nodewatch.core.watch import NodeWatch
@@ -214,3 +215,12 @@ def test_a_leader_that_was_stopped_revokes_no_node_for_what_it_reads_in_old_view
             node.nodewatch.view = replace(view, made_ms=leader.clock_ms() - age_ms)
             leader.daemon.run(node.react)
             assert revoked == expected
+
+
+def test_a_hactld_whose_timers_are_late_but_whose_jobs_run_is_slow_and_keeps_its_volume(monkeypatch):
+    with scenario() as cluster:
+        primary, _ = serve_all(cluster)
+        node, beat = primary.daemon.node, Node.beat
+        monkeypatch.setattr(Node, "beat", lambda other: None if other is node else beat(other))
+        keeps_serving(cluster, 6000)
+        assert cluster.leader().daemon.node.facts().nodes[primary.name].slow

@@ -32,8 +32,8 @@ Rules
       volume that lost its primary goes back to that node only.
   P11 A new leader acts on nodes only when it knows all orders, which takes one report of each running hactld.
   P12 A node whose hactld is silent keeps serving, and is not revoked, until a healthier successor *relieves* it
-      (`succession.py`). A *slow* node ranks behind the others, and P4 waits four times as long if no other node could
-      take the volume. The leader does not count its own delays against other nodes.
+      (`succession.py`). A *slow* node ranks behind the others, and P4 waits four times as long for one, or if
+      all successors are slow. The leader does not count its own delays against other nodes.
 """
 
 from hactl.cluster.placement.decision import begin, decide

@@ -14,7 +14,8 @@ from nodewatch.config.timing import TimingRow
 PROGRESS_MS = 4000
 DOUBLED_MAX = 4
 """How often `PROGRESS_MS` is doubled at most."""
-SLOW_SUCCESSOR_FACTOR = 4
+SLOW_FACTOR = 4
+"""It applies if the node reports delays that explain its lack of progress, or if every successor does."""
 REPORTED_MS = 2 * round(REPEAT_S * 1000)
 """Progress reaches the leader's next decision within this time."""
 
@@ -65,9 +66,12 @@ def stalled(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
     doubled = min(plan.withdrawn.get(volume, 0) // max(2, len(facts.reports_of(volume))), DOUBLED_MAX)
     limit_ms = progress_limit_ms(facts.overdue_ms, facts.daemon_hang_ms) << doubled
     waited_ms = facts.now_ms - facts.delayed_ms - timer.since_ms
-    if not limit_ms <= waited_ms < SLOW_SUCCESSOR_FACTOR * limit_ms:
+    if not limit_ms <= waited_ms < SLOW_FACTOR * limit_ms:
         return waited_ms >= limit_ms
-    others = set(candidates(plan, volume, facts)) - {plan.table[volume].node}
+    current = plan.table[volume]
+    if (node := facts.nodes.get(current.node or current.source)) is not None and node.slow:
+        return False
+    others = set(candidates(plan, volume, facts)) - {current.node}
     return not others or not all(facts.nodes[name].slow for name in others)
 
 

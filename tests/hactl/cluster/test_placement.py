@@ -565,14 +565,15 @@ def test_a_volume_is_not_taken_from_a_node_that_may_just_have_been_restored() ->
         ((), {"daemon_hang_ms": 15_000}, 17_000),
         (("n2",), {}, 4000),
         (("n2", "n3"), {}, 16_000),
+        (("n1",), {}, 16_000),
         ((), {"delayed_ms": 3000}, 7000),
     ],
-    ids=["a tolerated hactld", "one slow successor", "only slow successors", "a delayed leader"],
+    ids=["a tolerated hactld", "one slow successor", "only slow successors", "a slow taker", "a delayed leader"],
 )
 def test_a_start_is_not_withdrawn_for_a_delay_that_is_tolerated_or_shared(slow, changes, limit_ms) -> None:
     nodes = {name: replace(node(), last_report=replace(node().report, slow=name in slow)) for name in SERVED}
     plan = decide(facts(**nodes))
-    nodes["n1"] = taking(plan.table["v1"])
+    nodes["n1"] = replace(taking(plan.table["v1"]), last_report=nodes["n1"].last_report)
     plan = decide(facts(100_000, **nodes), plan)
     for passed_ms, primary in ((limit_ms - 1, "n1"), (limit_ms, "")):
         plan = decide(replace(facts(100_000 + passed_ms, **nodes), **changes), plan)
