@@ -25,11 +25,11 @@ from hactl.cluster.freshness import STALE_VIEW_MS, Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import History
 from hactl.cluster.leader import Leader
-from hactl.cluster.members import ClusterFacts, MemberReports, serves_unattended
+from hactl.cluster.members import ClusterFacts, MemberReports
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
-from hactl.cluster.placement.succession import BEAT_MS, FREE_RELIEFS, Reliever, Responsiveness
+from hactl.cluster.placement.succession import BEAT_MS, FREE_RELIEFS, Responsiveness
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
 from hactl.config.local_disks import LocalDisk
@@ -51,13 +51,11 @@ from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 from nodewatch.ipc.view import View
-from nodewatch.liveness.daemon import RELIEF
 
 _log = logging.getLogger(__name__)
 
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
-RELIEF_AGAIN_S = 0.5
 OVERDUE_BEAT_MS = BEAT_MS + 100
 SHUTDOWN_MS = 1200_000
 """For how long an orderly shutdown explains that a host is away or is catching up."""
@@ -91,9 +89,7 @@ class Node:
     disk_watch: LocalDiskWatch
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
-    _responsiveness: Responsiveness = field(default_factory=Responsiveness)
-    _reliever: Reliever = field(default_factory=Reliever)
-    _relieving: bool = False
+    responsiveness: Responsiveness = field(default_factory=Responsiveness)
     _beat_ms: int | None = None
     _assign: Assign | None = None
     _reported: Report | None = None
@@ -254,7 +250,7 @@ class Node:
     def beat(self) -> None:
         """A timer must call this every `BEAT_MS`, because its delays show whether this node is slow."""
         self._send_beat()
-        self._responsiveness.beat(self.clock.now_ms(), self._hang_ms, can_store=not self.state_check.trouble)
+        self.responsiveness.beat(self.clock.now_ms(), self._hang_ms, can_store=not self.state_check.trouble)
 
     def _send_beat(self) -> None:
         self._beat_ms = self.clock.now_ms()
@@ -280,34 +276,13 @@ class Node:
 
     def _is_slow(self) -> bool:
         was_relieved = (self.view.reliefs or 0) > FREE_RELIEFS
-        return was_relieved or self._responsiveness.is_slow(self.clock.now_ms(), self._hang_ms)
-
-    def _due_for_relief(self) -> list[str]:
-        nodes = (node for name, node in self.view.nodes.items() if name not in self.config.votes_only)
-        is_any_silent = any(serves_unattended(node) and node.state == "alive" for node in nodes)
-        return self._reliever.due(self.facts() if is_any_silent else None, self._responsiveness.worked_ms)
-
-    async def _relieve(self) -> None:
-        """A stalled system disk may be what silenced the other hactld, and this node could then record no epoch."""
-        try:
-            with self.background.attempt("relieving a node whose hactld is silent"):
-                await self.state_check.check()
-                self._renew_report()
-                for name in self._due_for_relief():
-                    _log.info("node=%s has a silent hactld, and is asked to stop serving", name)
-                    self.nodewatch.send(name, RELIEF)
-                await asyncio.sleep(RELIEF_AGAIN_S)
-        finally:
-            self._relieving = False
+        return was_relieved or self.responsiveness.is_slow(self.clock.now_ms(), self._hang_ms)
 
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
         self._follow_shutdowns()
         self._reuses_reports &= not repeat
         self._renew_report()
-        if self._due_for_relief() and not self._relieving:
-            self._relieving = True
-            self.background.start(self._relieve())
         if self.leads:
             self._lead(repeat)
 
@@ -431,7 +406,7 @@ class Node:
             now_ms=self.clock.now_ms(),
             now_unix_ms=int(self.clock.unix_ms()),
         )
-        delayed_ms = self._responsiveness.delayed_ms(seen.now_ms)
+        delayed_ms = self.responsiveness.delayed_ms(seen.now_ms)
         seen = replace(seen, orders=self.orders(), daemon_hang_ms=self._hang_ms, delayed_ms=delayed_ms)
         facts = self.fencer.add_proofs(seen)
         drained = {  # A node that was away reports before it has learned that.

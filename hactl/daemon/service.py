@@ -15,6 +15,7 @@ from hactl.api.server import Api
 from hactl.cluster.messages import REPEAT_S
 from hactl.cluster.placement.succession import BEAT_MS
 from hactl.daemon.parts import DaemonParts
+from hactl.daemon.relief import ReliefDriver
 from hactl.daemon.schedule import optional_work
 from hactl.errors import HaError
 from hactl.volume.upkeep.nvme_notices import NvmeNotices
@@ -32,6 +33,7 @@ NOTICE_EVERY_S = 3.0
 class Hactld:
     def __init__(self, parts: DaemonParts) -> None:
         self.parts, self.node = parts, parts.node
+        self._relief = ReliefDriver(parts.node)
 
     async def _close(self) -> None:
         self.node.nodewatch.close()  # first: what follows may take time, and node watch waits for the next hactld
@@ -116,6 +118,7 @@ class Hactld:
             began_s = now_s()
             self.parts.router.backups.end_departed()
             self.node.react()
+            self._relief.consider()
             if self.node.volumes.node.turns.busy and (took_s := now_s() - began_s):
                 await asyncio.sleep(min(took_s * REACT_REST_FACTOR, BEAT_S))
 
@@ -123,3 +126,4 @@ class Hactld:
         while True:
             await asyncio.sleep(REPEAT_S)
             self.node.repeat()
+            self._relief.consider()
