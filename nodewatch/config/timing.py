@@ -251,7 +251,7 @@ class Timing:
         )
         hang = (
             f"no keepalive for daemon_hang_ms = {self.daemon_hang_ms}, then at most {self.finish_ms} to finish "
-            "running requests"
+            "running requests; only if a healthier node is ready"
         )
         rows = [TimingRow("detect", best, self.overdue_ms, silence)]
         if witness:
