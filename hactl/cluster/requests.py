@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -14,7 +15,7 @@ from hactl.cluster.fragments import Reassembly
 from hactl.cluster.messages import Message, MessageError, NodeReply, NodeRequest
 from hactl.errors import HaError, NoAnswer, RefusalCode, RequestRefused
 from hactl.protocol.codec import decode_refusal, encode
-from nodewatch.ipc._client import NodeWatchClient
+from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 
 _log = logging.getLogger(__name__)
 
@@ -110,4 +111,5 @@ class Messenger:
             self._replies[request.ident] = reply
         known = self._replies[request.ident]
         if known is not None:
-            self.send(sender, known)
+            with suppress(NodeWatchUnreachable):  # hactld is about to end, and the sender will ask again.
+                self.send(sender, known)
