@@ -17,6 +17,7 @@ from hactl.volume.state_machine import Volume, VolumePhase
 from .cluster import Cluster, seams
 from .disk import Command
 from .host import Host
+from .scenario import scenario
 from .world import World
 
 pytestmark = pytest.mark.sim
@@ -189,3 +190,19 @@ def test_a_short_lease_is_enough_to_take_storage_without_reservations(
         cluster.world.run_until(cluster.world.now + 3700)
         assert server(cluster) is target
         assert not any(machine(host).failure for host in cluster.hosts.values())
+
+
+def test_a_node_that_loses_the_volume_stops_waiting_for_old_writes_and_the_next_one_waits_in_full():
+    with scenario(aborts=False) as cluster:
+        primary, backups = cluster.serve()
+        primary.crash()
+        taker = cluster.until(lambda: next((host for host in backups if machine(host).holding), None))
+        cluster.run(2000)
+        cluster.command("stop", volume="v1")
+        stopped_at = cluster.world.now
+        cluster.until(lambda: not machine(taker).holding)
+        assert cluster.world.now - stopped_at < 2000
+        cluster.command("start", volume="v1")
+        started_at = cluster.world.now
+        cluster.until(lambda: cluster.server("v1"))
+        assert cluster.world.now - started_at >= SETTLE_S * 900

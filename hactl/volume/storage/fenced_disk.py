@@ -158,7 +158,10 @@ class FencedDisk:
         return self.clock.monotonic_s()
 
     def _settle(self) -> None:
+        """It may end early with an error: the label then lacks this epoch, so the next taker waits the whole time."""
         for _ in range(SETTLE_S):
+            if not self.machine().mine:
+                raise HaError(f"volume {self.volume} was withdrawn while this node waited for earlier writes to end")
             self.clock.pause_s(1)
             self.answers += 1
 
