@@ -72,7 +72,7 @@ class Hactld:
             await node.gate.shut_orphans(list(node.view.gates), node.volumes.seen)
             if node.records.held().keys() - node.volumes.seen.keys():
                 # A node watch that was killed may have left the address open, and the present one does not know of it:
-                # nobody renews it, and the kernel shuts it when the old lease ends.
+                # its lease is not renewed, and the kernel blocks the address when that lease ends.
                 await asyncio.sleep(node.config.cluster.timing.lease_ms / 1000)
             tasks += [loop.create_task(work) for work in (self._react(), self._repeat(), node.state_check.watch())]
             await asyncio.gather(node.volumes.scan(), self._load_expected())

@@ -145,7 +145,7 @@ class FencedDisk:
 
     def _intend(self, epoch: int) -> None:
         """Until here the disks were only read, and may have hung meanwhile. The node reports `epoch_meant` together
-        with the order that it follows: so either an order that took the volume away is seen here, or the next taker
+        with the order that it follows: so either an order that took the volume away is seen here, or the next primary
         uses a higher epoch."""
         self.epoch_meant = epoch
         if not self.machine().mine:
@@ -158,7 +158,7 @@ class FencedDisk:
         return self.clock.monotonic_s()
 
     def _settle(self) -> None:
-        """It may end early with an error: the label then lacks this epoch, so the next taker waits the whole time."""
+        """It may end early with an error: the label then lacks this epoch, so the next primary waits in full."""
         for _ in range(SETTLE_S):
             if not self.machine().mine:
                 raise HaError(f"volume {self.volume} was withdrawn while this node waited for earlier writes to end")
