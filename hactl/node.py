@@ -136,6 +136,7 @@ class Node:
 
     def on_view(self, view: View) -> None:
         self.freshness.note(view, self.clock.now_ms())
+        self.members.note_ended(view.nodes)
         self.local_disks.on_view(view)
         self.volumes.follow_gates(view)
         if view.restore_token in (None, f"{self.boot}.{self._restores}"):

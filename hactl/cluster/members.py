@@ -42,6 +42,8 @@ class MemberFacts:
     report: Report | None = None
     last_report: Report | None = None
     """Its newest report since its node watch started, even if that went to an earlier leader."""
+    has_restarted: bool = False
+    """The hactld that sent its reports has ended. They still say which volumes the node holds."""
     heard_unix_ms: int = 0
     overdue_unix_ms: int = 0
     proof: Proof = NO_PROOF
@@ -222,11 +224,22 @@ class MemberReports:
     clock."""
     _term: int = 0
     _deaf_since_ms: dict[str, int] = field(default_factory=dict)
+    _running: frozenset[str] = frozenset()
+    """The nodes whose hactld was connected to its node watch in the last view."""
+    _ended: set[str] = field(default_factory=set)
 
     def add(self, node: str, generation: int, report: Report) -> bool:
         """True if it is different from the node's last one."""
         before, self._reports[node] = self._reports.get(node), (generation, report)
+        self._ended.discard(node)
         return before != (generation, report)
+
+    def note_ended(self, nodes: Mapping[str, NodeView]) -> None:
+        """Must be called for every view. A report can overtake the news that the next hactld runs, so only the end of
+        one counts."""
+        running = frozenset(name for name, node in nodes.items() if node.daemon in ("ok", "hung"))
+        self._ended |= {name for name in self._running - running if name in nodes and nodes[name].state == "alive"}
+        self._running = running
 
     def read_labels(self, nodes: Collection[str], format: int) -> bool | None:
         """Can all these nodes read labels of that format? None: as far as it is known, since some have not reported."""
@@ -274,6 +287,7 @@ class MemberReports:
                 deaf=self._deaf(name, node, now_ms),
                 report=self._current(name, node, (term, base), rivals, renamed),
                 last_report=self._last(name, node),
+                has_restarted=name in self._ended and node.daemon == "ok",
                 generation=node.generation,
                 last_life=node.last_life,
                 heard_unix_ms=unix_ms(self._heard_ms.get(name)),
@@ -381,7 +395,7 @@ def node_symptoms(node: MemberFacts, drained: bool = False) -> list[Symptom]:
         found.append(Symptom(kinds.NODE_JOINING, text))
     if node.daemon != "ok":
         found.append(Symptom(kinds.DAEMON_DOWN, f"its hactld is {node.daemon}", "see `journalctl -u hactld` there"))
-    if report is None:
+    if report is None or node.has_restarted:
         return [*found, Symptom(kinds.NODE_JOINING, "its hactld has not reported yet")]
     if report.standby and drained:
         found.append(Symptom(kinds.NODE_DRAINED, "drained", listed=ON_STANDBY))

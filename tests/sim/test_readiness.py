@@ -14,6 +14,7 @@ import pytest
 
 from fencing.testing.fake import seed_label
 from hactl.cluster.messages import VolumeReport
+from hactl.volume.inventory import Inventory
 from hactl.volume.steps.executor import Executor
 
 from .cluster import Cluster, seams
@@ -187,6 +188,29 @@ def test_a_restarted_node_is_not_shown_as_ready_before_it_has_found_its_volume(s
         cluster.world.after(silent_ms, lambda: path.heal("slow"))
         cluster.until(shown_as_ready)
         assert cluster.is_ready(restarted)
+
+
+def test_the_report_of_an_ended_hactld_does_not_show_the_next_one_as_ready(monkeypatch):
+    adopt = Inventory.adopt
+
+    async def slowly(inventory):
+        await asyncio.sleep(1.5)
+        await adopt(inventory)
+
+    with scenario() as cluster:
+        primary, (other, _) = cluster.serve()
+
+        def shown():
+            return next(node for node in status_on(other).nodes if node.name == primary.name)
+
+        monkeypatch.setattr(Inventory, "adopt", slowly)
+        primary.daemon.kill()
+        cluster.until(lambda: shown().daemon == "gone")
+        primary.daemon.start()
+        cluster.until(lambda: shown().daemon == "ok")
+        assert shown().reasons == ("its hactld has not reported yet",)
+        cluster.until(lambda: shown().ready)
+        assert "v1" in primary.daemon.node.volumes.seen
 
 
 def test_a_silent_disk_that_is_no_volume_does_not_keep_a_restarted_node_from_being_ready():
