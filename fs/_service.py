@@ -163,6 +163,11 @@ class VolumeService:
         risks = HOST.trouble(self.spec.name), self.nfs.delegations.risk, self.file_system.risk
         return "; ".join(filter(None, (lacking, *risks)))
 
+    def needs_daemon(self) -> bool:
+        """Returns whether serving without hactld could cost snapshots. Does no I/O, so any thread may call it."""
+        is_shown = self.nfs.views is not None and self.nfs.views.is_any_mounted
+        return self._thin is not None and self._thin.needs_guard(is_shown=is_shown)
+
     def reset(self) -> bool:
         """Begins a repair, after the gate was closed. Returns whether nfsd still runs; if not, it must be started.
 

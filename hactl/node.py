@@ -266,10 +266,12 @@ class Node:
         return self.config.cluster.timing.daemon_hang_ms
 
     def _awaits_successor(self) -> bool:
-        """Returns whether this node may serve without hactld (P12). Only a disk that can fence it makes that safe."""
-        if self.view.reliefs is None or not self.members.all_relieve(self.view.nodes):
+        """Returns whether this node may serve without hactld (P12). Only a disk that can fence it makes that safe.
+        Before the first report, it is not known which volumes an earlier hactld has left."""
+        if self._reported is None or self.view.reliefs is None or not self.members.all_relieve(self.view.nodes):
             return False
-        return all(self._reserves(name) for name, each in self.volumes.seen.items() if each.runtime.machine.holding)
+        held = (runtime for runtime in self.volumes.running() if runtime.machine.holding)
+        return all(self._reserves(runtime.name) and not runtime.executor.needs_daemon for runtime in held)
 
     def _reserves(self, volume: str) -> bool:
         distrusted = volume in self.config.cluster.fencing.distrust

@@ -8,6 +8,9 @@ import pytest
 from hwlab.checker.gather import kernel_failure
 from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import serve, wait_until
+from hwlab.errors import LabError
+from hwlab.machines.ssh import in_parallel
+from hwlab.machines.topology import HostRole
 from tests.lab.labs import served_lab, server
 from tests.lab.test_local_disks import assert_legs_equal, volume
 from tests.lab.test_sick_disks import DEFAULT_KERNEL, write_topology
@@ -192,6 +195,67 @@ def test_a_pool_that_fills_up_despite_read_only_exports_keeps_its_snapshots_and_
     await_service(lab, "active")
     for node in ("n1", "n2"):
         lab.hosts[node].sh("systemctl disable --now writer.service", timeout_s=60)
+
+
+def on_all_nodes(lab, script):
+    in_parallel(lambda node: node.sh(script, timeout_s=60), lab.with_role(HostRole.NODE))
+
+
+def is_silent(node):
+    return node.sh("journalctl -u hactl-nodewatch | grep -o 'hactld [a-z]*->[a-z]*' | tail -n 1").endswith("absent")
+
+
+def start_in_client(lab, script):
+    """Its output is in /run/unattended when it has ended."""
+    client(lab, "rm -f /run/unattended")
+    wrapped = f'{USER} sh -c "$0" >/run/unattended.part 2>&1; mv /run/unattended.part /run/unattended'
+    client(lab, 'systemd-run --quiet --collect sh -c "$1" "$2"', wrapped, script)
+
+
+def await_client(lab):
+    wait_until(lambda: client(lab, "ls /run/unattended", check=False), "the client's program to end", 180, 1)
+    return client(lab, "cat /run/unattended")
+
+
+def test_a_pool_that_fills_up_without_any_hactld_keeps_its_snapshots_and_synced_writes(lab):
+    mib = size_mib(lab) * 7 // 10
+    assert write(lab, "large", mib) == ""
+    name, before, primary = create(lab), sums(lab), server(lab)
+    wait_until(lambda: notes(lab)["ballast_blocks"], "the ballast", every_s=1)
+    on_all_nodes(lab, "systemctl stop hactld")
+    try:
+        wait_until(lambda: is_silent(primary), "hactld to count as silent", 60, 1)
+        client(lab, "echo acknowledged | dd of=/mnt/v1/synced conv=fsync")
+        start_in_client(lab, f"dd if=/dev/zero of=/mnt/v1/data/large bs=1M count={mib} conv=notrunc oflag=sync")
+        wait_until(lambda: "out_of_data_space" in primary.sh("dmsetup status"), "the pool to fill up", 120, 1)
+    finally:
+        on_all_nodes(lab, "systemctl start hactld")
+    assert "Read-only file system" in await_client(lab)
+    await_status(lab, "it is read-only, because its protected snapshots")
+    serve(lab, print)
+    assert (sums(lab, name), client(lab, "cat /mnt/v1/synced")) == (before, "acknowledged")
+    follow_the_status(lab)
+    assert sums(lab) == before
+
+
+def test_copying_a_directory_back_without_any_hactld_does_not_remove_its_snapshot(lab):
+    size = size_mib(lab)
+    snapshot(lab, "protect v1 --days 0")
+    assert write(lab, "{0..9}", size * 6 // 100) == ""
+    name, before, primary = create(lab), sums(lab), server(lab)
+    client(lab, f"rm /mnt/v1/data/*; {USER} mkdir /mnt/v1/data/new; ls -l /mnt/v1/.snapshots/{name}/data")
+    wait_until(lambda: not rows(lab)[name]["protected"], "the listing to be forgotten", 120, 2)
+    on_all_nodes(lab, "systemctl stop hactld")
+    try:
+        wait_until(lambda: is_silent(primary), "hactld to count as silent", 60, 1)
+        start_in_client(lab, f"cp -a /mnt/v1/.snapshots/{name}/data/. /mnt/v1/data/new/ && sync -f /mnt/v1")
+        with pytest.raises(LabError, match="the pool to fill up"):
+            wait_until(lambda: "out_of_data_space" in primary.sh("dmsetup status"), "the pool to fill up", 30, 1)
+    finally:
+        on_all_nodes(lab, "systemctl start hactld")
+    assert "No space left" in await_client(lab)
+    serve(lab, print)
+    assert sums(lab, name) == before
 
 
 def await_service(lab, state):

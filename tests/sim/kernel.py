@@ -450,6 +450,9 @@ class SimVolumeService(FakeService):
     def trouble(self) -> str:
         return ""
 
+    def needs_daemon(self) -> bool:
+        return False
+
     def load(self) -> None:
         return None
 

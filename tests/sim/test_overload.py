@@ -13,6 +13,7 @@ from nodewatch.core.watch import NodeWatch
 
 from .faults import starve
 from .files import Refusal
+from .kernel import SimVolumeService
 from .outages import status_on
 from .scenario import scenario
 
@@ -168,7 +169,7 @@ def test_a_node_whose_system_disk_stalls_is_no_successor():
         keeps_serving(cluster, OBSERVED_MS + 2000)
 
 
-@pytest.mark.parametrize("cause", ["unreliable reservations", "an older node"])
+@pytest.mark.parametrize("cause", ["unreliable reservations", "an older node", "snapshots at risk"])
 def test_a_node_that_no_successor_would_or_could_relieve_gives_up(cause, monkeypatch):
     options = {"distrust": ("v1",), "levels": ("reservation", "power")} if cause == "unreliable reservations" else {}
     if cause == "an older node":
@@ -178,6 +179,7 @@ def test_a_node_that_no_successor_would_or_could_relieve_gives_up(cause, monkeyp
             return replace(view(watch, now_ms), reliefs=None if watch.state.me.number == 3 else 0)
 
         monkeypatch.setattr(NodeWatch, "view", older)
+    monkeypatch.setattr(SimVolumeService, "needs_daemon", lambda _: cause == "snapshots at risk")
     with scenario(**options) as cluster:
         serve_all(cluster)
         for host in cluster.hosts.values():

@@ -49,6 +49,11 @@ class ThinSnapshots(MountedSnapshots):
         self._pool.update_protections()
         return self._guard.refusing
 
+    def needs_guard(self, *, is_shown: bool) -> bool:
+        """See `Space.needs_guard`. Does no I/O, so any thread may call it."""
+        guard = GUARDS.get(self._stack.device)
+        return guard is not None and guard.space.needs_guard(is_shown=is_shown)
+
     def watch_reads(self) -> None:
         """Must be called when the snapshots have been mounted and shown."""
         self._pool.watch_reads()

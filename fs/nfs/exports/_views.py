@@ -87,6 +87,11 @@ class SnapshotViews:
         """May be read by any thread."""
         return next(iter(self._lacking.copy().values()), "")
 
+    @property
+    def is_any_mounted(self) -> bool:
+        """May be read by any thread."""
+        return any(shelf.attached for shelf in self._shelves.copy().values())
+
     def open(self, served: ServedExports, flush: Callable[..., None], *, running: bool) -> ServedExports:
         """Follows a new tree, or adopts what an earlier hactld has mounted. Requests for views wait until `serve`.
 

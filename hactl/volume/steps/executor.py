@@ -124,6 +124,10 @@ class Executor:
         service = self._service
         return service.address if service is not None else None
 
+    @property
+    def needs_daemon(self) -> bool:
+        return (service := self._service) is not None and service.needs_daemon()
+
     async def run(self, run: RunStep) -> StepDone | StepFailed:
         """Every exception becomes a StepFailed."""
         if run.step in _STARTING_STEPS:

@@ -24,6 +24,8 @@ METADATA_WARNING, METADATA_LOW, METADATA_RESUME, METADATA_REFUSE = 60, 70, 80, 8
 """These are percentages. A pool whose metadata is full cannot even delete a snapshot."""
 _RESERVE_BYTES_MIN, _RESERVE_BYTES_MAX, _BALLAST_BYTES_MAX = 32 << 20, 32 << 30, 256 << 20
 _METADATA_BLOCK_BYTES = 4096
+_MAPPING_BYTES_MAX = 49
+"""A mapping has 16 bytes, and the kernel keeps the nodes of its tree at least a third full."""
 
 Groups = Mapping[frozenset[int], int]
 """For each set of thin devices, the number of blocks that these and no others have. The live one is in no set.
@@ -150,6 +152,19 @@ class Space:
         kept = self.held + ballast - slack_blocks(self.layout.blocks, self.layout.block_bytes)
         lacking = max(unused + pending - self.state.free_blocks, kept) - removable + reserve_blocks(self.layout)
         return max(0, lacking)
+
+    def needs_guard(self, *, is_shown: bool) -> bool:
+        """Returns whether snapshots could be lost if nothing carried out these rules for an unlimited time. `is_shown`
+        means that clients can enter snapshots without hactld.
+
+        A pool that runs out of data blocks only makes writes wait. But a copy out of a snapshot would go unnoticed, and
+        that snapshot would then be removed to make room. Without new snapshots, the metadata can grow by the tree of
+        the file system, and once more while a reader keeps the old one."""
+        layout = self.layout
+        growth = 100 * 2 * layout.volume_blocks * _MAPPING_BYTES_MAX // (length(layout.metadata) * layout.block_bytes)
+        copy_fits = self.state.free_blocks - 2 * reserve_blocks(layout) >= self.state.used_blocks
+        may_lose_source = is_shown and bool(self.unprotected) and not copy_fits
+        return may_lose_source or (bool(self.listed) and self.state.metadata_percent + growth >= 100)
 
     def ballast(self, present: int) -> int:
         """Returns how large it should be. It cannot shrink."""
