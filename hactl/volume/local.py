@@ -44,6 +44,7 @@ from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.kinds import kind_of
+from hactl.volume.storage.mirror.copy_turns import CopyTurns
 from hactl.volume.storage.redundancy import PathCount
 from hactl.volume.timeline import HostClock
 
@@ -87,6 +88,7 @@ class NodeContext:
     stepped: Callable[[], None] = lambda: None
     """Like `changed`, for a volume that has cleared its own `reported`."""
     turns: Turns = field(default_factory=lambda: Turns(1))
+    copy_turns: CopyTurns = field(default_factory=CopyTurns)
     polled_mirrors: set[object] = field(default_factory=set)
     """The upkeep of each mirror that is not calm."""
     batch: CallBatch = field(default_factory=CallBatch)

@@ -10,6 +10,7 @@ from fencing.mirror import members
 from fencing.mirror.quorum import Restored, read_majority
 from fs.mount.mirror.model import CLEAR_S
 from hactl.volume.storage.mirror import retries
+from hactl.volume.storage.mirror.copy_turns import TURN_S
 
 from .mirror import World
 from .mirror_model.cluster import simulated
@@ -86,6 +87,20 @@ def test_a_leg_that_keeps_failing_stays_out_until_it_is_ordered_back(world, monk
     assert attempts == [2, 3, 3, 3, 3] and troubles(world) == {"b": "excluded: write errors"}
     order(world, partial(world.owner().keeper.retry, "b", overwrite=False))
     assert complete(world) == {"a", "b"} and not troubles(world)
+
+
+@pytest.mark.parametrize("other_copy_ends", [True, False])
+def test_a_leg_waits_for_the_copy_of_another_mirror_but_only_for_one_turn(world, other_copy_ends):
+    keeper = world.owner().keeper
+    world.down[None, "b"] = world.now_s + 2
+    world.run(1.5)
+    assert keeper.turns.take("other", keeper.handle.ports.clock(), for_copy=True)
+    world.run(TURN_S - 5)
+    assert members.having(keeper.handle.proposed, members.STALE) == {"b"}
+    if other_copy_ends:
+        keeper.turns.end("other")
+    world.run(4.5 if other_copy_ends else 9.5)
+    assert complete(world) == {"a", "b"} and keeper.turns.take("next", keeper.handle.ports.clock(), for_copy=True)
 
 
 def test_a_flapping_connection_delays_the_leg_but_is_no_failure_of_its_disk(world):

@@ -146,6 +146,7 @@ class Comparisons:
             self._result = None
         if (reading := scan.reading) and reading.done():
             scan.reading = None
+            keeper.turns.end(self)
             scan.doubtful, scan.position = reading.result(), scan.end
             took_s = now_s - scan.began_s
             scan.length = max(scan.length // 2, 1 << 20) if took_s > _WINDOW_S else scan.length * 2
@@ -158,7 +159,7 @@ class Comparisons:
         elif scan.position >= size:
             if not keeper.rescue.found:
                 self._finish(scan)
-        elif now_s >= scan.next_s:
+        elif now_s >= scan.next_s and (self._is_requested or keeper.turns.take(self, now_s, for_copy=False)):
             is_clean = not (scan.differing_bytes or keeper.rescue.found)
             if is_clean and scan.position - label.annex.compare_from >= NOTE_PROGRESS_BYTES:
                 self._note(compare_from=scan.position)

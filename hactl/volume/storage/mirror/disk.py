@@ -45,6 +45,7 @@ from hactl.volume.storage.local_disks._write_cache import always_flush, drops_fl
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror._timeouts import ReadHold, abort_io
 from hactl.volume.storage.mirror.comparisons import Comparisons
+from hactl.volume.storage.mirror.copy_turns import CopyTurns
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from hactl.volume.storage.sets import LunSet
 from nodewatch._host import NOTICE
@@ -73,6 +74,7 @@ class MirroredDisk(FencedDisk):
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     slack_ms: int = 0
     """How much longer than usual this node keeps the floating IP open while the disks do not answer."""
+    turns: CopyTurns = field(default_factory=CopyTurns)
     stir: Callable[[], None] = lambda: None
     """Ends the rest of the keeper. It runs on the event loop."""
     _is_guarding: bool = False
@@ -165,6 +167,7 @@ class MirroredDisk(FencedDisk):
             abort=self._abort,
             hold_reads=lambda wwids: self._read_hold.set(filter(None, map(self.listed().get, wwids))),
             writes_ended=self._writes_ended,
+            turns=self.turns,
         )
         self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
         self._loop.call_soon_threadsafe(self.stir)

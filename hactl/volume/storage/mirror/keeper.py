@@ -22,6 +22,7 @@ from fs.mount.mirror.model import CopyProgress, LegCondition
 from hactl.cluster.messages import LegTrouble
 from hactl.protocol.status import LegAction
 from hactl.volume.storage.mirror import differences, retries
+from hactl.volume.storage.mirror.copy_turns import CopyTurns
 from hactl.volume.storage.mirror.deadline import LegDeadlines
 from hactl.volume.storage.mirror.rescue import Rescue
 from hactl.volume.storage.mirror.returns import LegReturns
@@ -53,6 +54,7 @@ class MirrorKeeper:
     """Makes the I/O of exactly these legs wait for a lost connection, instead of failing at once."""
     writes_ended: Callable[[str], bool]
     """Q8. Returns whether no write can still land on this leg that has already been reported as failed."""
+    turns: CopyTurns = field(default_factory=CopyTurns)
     rescue: Rescue = field(init=False)
     dropping: set[str] = field(default_factory=set)
     """The legs for whose release the clients are waiting."""
@@ -80,6 +82,7 @@ class MirrorKeeper:
             writes_ended=self.writes_ended,
             rescue=self.rescue,
             delays=self._retries,
+            turns=self.turns,
         )
 
     def update(self, change: Callable[[Label], Label]) -> Label:

@@ -14,6 +14,7 @@ from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror.model import CLEAR_S, CopyProgress, LegCondition
 from hactl.volume.storage.mirror import differences, retries
 from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy, window_bytes
+from hactl.volume.storage.mirror.copy_turns import CopyTurns
 from hactl.volume.storage.mirror.rescue import Rescue
 from nodewatch._host import NOTICE
 
@@ -38,6 +39,7 @@ class LegReturns:
     writes_ended: Callable[[str], bool]
     rescue: Rescue
     delays: retries.LegRetries
+    turns: CopyTurns
     unended_s: dict[str, float] = field(default_factory=dict)
     """Since when Q8 has kept a leg from being copied."""
     _copy: VerifiedCopy | None = None
@@ -112,6 +114,8 @@ class LegReturns:
         missing = members.staying(label, STALE, COPYING, BLANK) - handle.failing - set(attached)
         self._awaited_seq = {wwid: seq for wwid, seq in self._awaited_seq.items() if wwid in missing}
         for wwid in self.delays.due(label, missing & handle.current, now_s):
+            if not self.turns.take(self, now_s, for_copy=True):
+                return
             self.unended_s.setdefault(wwid, now_s)
             if not self.writes_ended(wwid):
                 continue
@@ -119,6 +123,8 @@ class LegReturns:
             if self.device.copier.may_start() and self._announce(wwid, members.of(label)[wwid].state):
                 self._attach(wwid)
                 return
+        if not (self._copy or self._awaited_seq):
+            self.turns.end(self)
 
     def _announce(self, wwid: str, state: str) -> bool:
         """Returns whether the leg itself has a label that calls it `copying`. A slow leg gets it after the commit."""

@@ -11,6 +11,7 @@ from fencing.mirror.annex import Branch
 from fs.mount.mirror.model import BlockState, SourceRead
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.comparisons import DAY_S, Comparisons
+from hactl.volume.storage.mirror.copy_turns import CopyTurns
 from tests.fencing.mirror.test_members import mirror
 
 FIRST, SIZE = 1 << 20, 4 << 30
@@ -30,7 +31,7 @@ class Owner:
     def __init__(self):
         self.handle = self.device = self.ports = self.reader = self.bad_blocks = self
         self.label = members.known_equal(replace(mirror(a="complete", b="complete"), data_bytes=SIZE, copy_mb_s=1024))
-        self.now_s, self.blocks, self.starts, self.md = 1000, {}, [], None
+        self.now_s, self.blocks, self.starts, self.md, self.turns = 1000, {}, [], None, CopyTurns()
         self.rescue, self.schedule = Mock(lost={}, found=set()), Comparisons(self)
         self.equalizer = Mock(action=lambda: self.md, position=lambda: 0, has_finished=lambda: True)
         self.equalizer.start.side_effect = lambda _: setattr(self, "md", "repair")
@@ -87,6 +88,27 @@ def test_the_schedule_and_a_difference_outlast_moves(owner):
     owner.schedule.request()
     assert owner.wait() and owner.schedule.followed().differing_bytes == 0
     assert not differences.suspect_of(owner.label) and not owner.schedule.owners
+
+
+def test_only_a_requested_comparison_runs_while_other_mirrors_wait_for_their_copies(owner):
+    def wait_beside_copies():
+        for mirror_name in ("copying", "waiting"):
+            owner.turns.take(mirror_name, owner.now_s, for_copy=True)
+        return owner.wait(steps=1)
+
+    owner.now_s += 30 * DAY_S
+    assert not any(wait_beside_copies() for _ in range(30))
+    owner.turns.end("copying")
+    assert not wait_beside_copies()
+    owner.schedule.request()
+    assert wait_beside_copies()
+
+
+def test_a_comparison_gives_its_turn_up_after_each_window(owner):
+    while not owner.wait(30, steps=1):
+        pass
+    assert not owner.turns.take("other", owner.now_s, for_copy=True)
+    assert not owner.wait(steps=1) and owner.turns.take("other", owner.now_s, for_copy=True)
 
 
 def test_a_write_in_flight_is_no_difference_and_hides_none(owner):
