@@ -66,8 +66,8 @@ class HeartbeatFlag:
     WITHOUT_STATE: Final = 16
     """I grant nothing, and may have forgotten what I granted: J1 of `rejoin.py`."""
     QUICK: Final = 64
-    """I beat more often, and no lease or gate of mine lasts longer than `quick_lease_ms` (R11). The release before this
-    one ignores it. (32 promised a longer lease in builds between the two, and must not be used again.)"""
+    """I beat more often, and no lease or gate of mine lasts longer than `quick_lease_ms` (R11). Release e040837
+    ignores it. (32 promised a longer lease in builds between that and 8e4190b, and must not be used again.)"""
     QUICK_ON_RING: Final = 128
     """QUICK for the corosync engine, whose quick lease is longer (`PatientTiming`). Release 8e4190b ignores this flag,
     whereas it would take QUICK for a promise of the shorter lease."""

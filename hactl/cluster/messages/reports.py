@@ -229,7 +229,7 @@ class VolumeReport(PlacementReport):
     replay_ms: int | None = None
     """How long a failover is expected to spend on replaying the journal; only the owner knows."""
     nfs: ClientCounts | None = None
-    """None: it does not serve the volume, or has the release before this one."""
+    """None: it does not serve the volume, or has release e040837."""
     degraded: str = ""
     """Which paths or disks of a mirror are lost; it is served all the same."""
     causes: dict[str, str] | None = None

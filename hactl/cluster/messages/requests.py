@@ -27,7 +27,7 @@ class Rescan(FromAnyRelease):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TakeoverFinished(FromAnyRelease):
-    """An entry for every node's history. The release before this one knows takeovers alone, and ignores all others."""
+    """An entry for every node's history. Release e040837 knows takeovers alone, and ignores all others."""
 
     takeover: dict[str, object]
     asked: bool = False
@@ -121,8 +121,8 @@ SnapshotResult = SnapshotMade | SnapshotRemoved | SnapshotMounted | SnapshotList
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientsRequest(FromAnyRelease):
-    """For the node that serves the volume: list its NFS clients, or evict one that is dead, by its `ClientRow.id`. The
-    release before this one does not know it."""
+    """For the node that serves the volume: list its NFS clients, or evict one that is dead, by its `ClientRow.id`.
+    Release e040837 does not know it."""
 
     ident: str
     volume: str
