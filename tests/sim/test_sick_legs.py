@@ -11,6 +11,7 @@ from fencing.mirror.quorum import Restored, read_majority
 from fs.mount.mirror.model import CLEAR_S
 from hactl.volume.storage.mirror import retries
 from hactl.volume.storage.mirror.copy_turns import TURN_S
+from hactl.volume.storage.mirror.keeper import PULSE_S
 
 from .mirror import World
 from .mirror_model.cluster import simulated
@@ -96,11 +97,11 @@ def test_a_leg_waits_for_the_copy_of_another_mirror_but_only_for_one_turn(world,
     world.run(1.5)
     assert keeper.turns.take("other", keeper.handle.ports.clock(), for_copy=True)
     world.run(TURN_S - 5)
-    assert members.having(keeper.handle.proposed, members.STALE) == {"b"}
+    assert members.having(keeper.handle.proposed, members.STALE) == {"b"} and keeper.is_calm
     if other_copy_ends:
         keeper.turns.end("other")
-    world.run(4.5 if other_copy_ends else 9.5)
-    assert complete(world) == {"a", "b"} and keeper.turns.take("next", keeper.handle.ports.clock(), for_copy=True)
+    world.run(PULSE_S + (3 if other_copy_ends else 8))
+    assert complete(world) == {"a", "b"} and keeper.turns._holder is not keeper._returns
 
 
 def test_a_flapping_connection_delays_the_leg_but_is_no_failure_of_its_disk(world):

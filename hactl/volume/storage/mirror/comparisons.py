@@ -61,7 +61,7 @@ class Comparisons:
         """What the differing blocks of the annex belong to."""
         self._naming: Future[dict[int, str]] | None = None
         self._scan: Scan | None = None
-        self._is_requested = False
+        self._is_requested = self._is_queued = False
         self._result: int | None = None
         self._rest_until_s: float | None = None
 
@@ -74,7 +74,8 @@ class Comparisons:
     def is_idle(self) -> bool:
         label = self.keeper.handle.proposed
         is_due = (label.annex.compare_from or label.annex.unequal_from) and members.is_whole(label)
-        return not is_due and self.owners.keys() == set(label.annex.differing_at)
+        is_queued = self._is_queued and not self._is_requested
+        return (is_queued or not is_due) and self.owners.keys() == set(label.annex.differing_at)
 
     def followed(self) -> Compared:
         """Returns what `hactl volume compare` sees. A comparison that is waiting for its turn counts as running."""
@@ -110,7 +111,7 @@ class Comparisons:
         handle, device = self.keeper.handle, self.keeper.device
         if handle.lost or (label := handle.label) is None or not device.assembled():
             return
-        now_s = handle.ports.clock()
+        now_s, self._is_queued = handle.ports.clock(), False
         if self._rest_until_s is None:
             self._rest_until_s = now_s + REST_S
         self._equalization.follow(label)
@@ -159,7 +160,10 @@ class Comparisons:
         elif scan.position >= size:
             if not keeper.rescue.found:
                 self._finish(scan)
-        elif now_s >= scan.next_s and (self._is_requested or keeper.turns.take(self, now_s, for_copy=False)):
+        elif now_s >= scan.next_s:
+            if not (self._is_requested or keeper.turns.take(self, now_s, for_copy=False)):
+                self._is_queued = True
+                return
             is_clean = not (scan.differing_bytes or keeper.rescue.found)
             if is_clean and scan.position - label.annex.compare_from >= NOTE_PROGRESS_BYTES:
                 self._note(compare_from=scan.position)

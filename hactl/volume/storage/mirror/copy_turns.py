@@ -11,8 +11,8 @@ import math
 import threading
 
 TURN_S = 10.0
-WAITING_S = 2.0
-"""A mirror that waits for a copy asks again within this time."""
+WAITING_S = 6.0
+"""A mirror that waits is calm. If it waits for a copy, it asks again after each label, and so within this time."""
 
 
 class CopyTurns:

@@ -143,7 +143,7 @@ class MirrorKeeper:
             return False
         complete = members.having(label, COMPLETE)
         behind = set(filterfalse(handle.is_writing, handle.answering - handle.current))
-        returning = behind | (handle.current & (members.legs(label) - complete))
+        returning = behind | (handle.current & (members.legs(label) - complete - self._returns.queued))
         return not (returning or complete & handle.failing)
 
     @property

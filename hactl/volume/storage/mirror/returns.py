@@ -42,6 +42,8 @@ class LegReturns:
     turns: CopyTurns
     unended_s: dict[str, float] = field(default_factory=dict)
     """Since when Q8 has kept a leg from being copied."""
+    queued: frozenset[str] = frozenset()
+    """The legs that wait only for their turn."""
     _copy: VerifiedCopy | None = None
     _awaited_seq: dict[str, int] = field(default_factory=dict)
     """A leg is attached once it has taken this label, which also shows that it was not restored."""
@@ -55,6 +57,7 @@ class LegReturns:
         proven = {wwid for wwid, then_s in self.handle.proven_s.items() if now_s - then_s < COVERED_S}
         working = {wwid for wwid, condition in legs.items() if condition in (WORKING, SYNCED)}
         device.copier.keep_marks(not members.legs(label) <= working & proven)
+        self.queued = frozenset()
         self._clear_away(label, legs, copying)
         if working != legs.keys() or (copying and not self._copy):
             return None
@@ -115,6 +118,7 @@ class LegReturns:
         self._awaited_seq = {wwid: seq for wwid, seq in self._awaited_seq.items() if wwid in missing}
         for wwid in self.delays.due(label, missing & handle.current, now_s):
             if not self.turns.take(self, now_s, for_copy=True):
+                self.queued = frozenset(() if self._copy else missing)
                 return
             self.unended_s.setdefault(wwid, now_s)
             if not self.writes_ended(wwid):

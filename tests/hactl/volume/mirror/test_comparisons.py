@@ -99,9 +99,9 @@ def test_only_a_requested_comparison_runs_while_other_mirrors_wait_for_their_cop
     owner.now_s += 30 * DAY_S
     assert not any(wait_beside_copies() for _ in range(30))
     owner.turns.end("copying")
-    assert not wait_beside_copies()
+    assert not wait_beside_copies() and owner.schedule.is_idle
     owner.schedule.request()
-    assert wait_beside_copies()
+    assert not owner.schedule.is_idle and wait_beside_copies()
 
 
 def test_a_comparison_gives_its_turn_up_after_each_window(owner):
