@@ -10,7 +10,7 @@ it, after `namespace.enter()`.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 
@@ -43,7 +43,9 @@ class VolumeService:
         self.file_system = FileSystem(spec, RUN / spec.name)
         self._thin = snapshots if isinstance(snapshots := self.file_system.snapshots, ThinSnapshots) else None
         self.nfs = NfsServer(spec, self.file_system, self._background, self._thin)
-        self.file_system.layer.on_refusal(self.nfs.exports.refuse_writes)
+        self.cut_off: Callable[[], None] = lambda: None
+        """The owner of the gate replaces it; see `Served.cut_off`."""
+        self.file_system.layer.on_shortage(self.nfs.exports.refuse_writes, lambda: self.cut_off())
         self.units = Units(spec.name)
         self.legacy_records = LegacyImport(self.file_system, self.nfs, self.address)
         self._inspector = Inspector(spec, self.file_system, self.nfs, self.address)

@@ -35,8 +35,8 @@ class NoLayer:
     def continue_io(self) -> None:
         """Releases the I/O that waits for an earlier hactld."""
 
-    def on_refusal(self, refuse_writes: Callable[[bool], None]) -> None:
-        """Any thread will call the function, to say whether the writes of clients must be refused."""
+    def on_shortage(self, refuse_writes: Callable[[bool], None], cut_off: Callable[[], None]) -> None:
+        """Any thread will call these: to say whether the writes of clients must be refused, and before writes fail."""
 
     def limit_writes(self) -> None:
         """Is called after the mount, before anything can use it."""
@@ -61,10 +61,10 @@ class ThinLayer(NoLayer):
     def __init__(self, mount: MountPoint, devices: PoolDevices, snapshots: ThinSnapshots, run: Path) -> None:
         self._mount, self._devices, self._snapshots, self._run = mount, devices, snapshots, run
         self._link = Path(mount.spec.device)
-        self._served = Served(mount.path, lambda _: None)
+        self._served = Served(mount.path)
 
-    def on_refusal(self, refuse_writes: Callable[[bool], None]) -> None:
-        self._served = Served(self._mount.path, refuse_writes)
+    def on_shortage(self, refuse_writes: Callable[[bool], None], cut_off: Callable[[], None]) -> None:
+        self._served = Served(self._mount.path, refuse_writes, cut_off)
 
     def prepare(self) -> None:
         prepare_host(self._devices.volume)

@@ -13,6 +13,7 @@ import math
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from threading import Lock
 from typing import Any, TypeVar, assert_never
 
@@ -21,7 +22,7 @@ from fencing.label import Label
 from fs._service import VolumeService
 from fs._units import Units
 from fs.address._floating_ip import FloatingAddress
-from fs.errors import Busy
+from fs.errors import Busy, FsError
 from fs.health.faults import ServiceCheck, ServiceFault
 from fs.kernel.threads._pool import CallQueue
 from fs.model import GraceStatus, Usage
@@ -38,6 +39,7 @@ from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.reclaim import ReclaimWatch
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
+from nodewatch.ipc._client import NodeWatchUnreachable
 
 T = TypeVar("T")
 RunCall = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -164,7 +166,7 @@ class Executor:
             case VolumeStep.VERIFY | VolumeStep.WATCH_GRACE:
                 return await self._insist(run)
             case VolumeStep.MOUNT:
-                await self.on_service(self._mount)
+                await self.on_service(partial(self._mount, asyncio.get_running_loop()))
                 if not self._records_apart():
                     await self._import_records()
             case VolumeStep.TRACK:
@@ -340,6 +342,13 @@ class Executor:
         await self._gate.shut(self._volume)
         await in_pool(Units(self._volume).kill)
 
+    def _cut_off(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Does `silence` for another thread."""
+        try:
+            asyncio.run_coroutine_threadsafe(self.silence(), loop).result(2 * self._gate.wait_s)
+        except (HaError, FsError, NodeWatchUnreachable) as error:
+            raise OSError(f"its clients could not be cut off: {error}") from error
+
     def close(self) -> None:
         """Close descriptors; what is served goes on being served."""
         if self._service is not None:
@@ -481,8 +490,9 @@ class Executor:
         """What hangs afterwards is no progress. The count never returns to a value that the leader has seen."""
         self._busy_until_s = min(self._now_s(), self._busy_until_s)
 
-    def _mount(self, _: VolumeService) -> None:
+    def _mount(self, loop: asyncio.AbstractEventLoop, _: VolumeService) -> None:
         start_s, service = self._now_s(), self._renewed()
+        service.cut_off = partial(self._cut_off, loop)
         service.ensure_prepared()
         prepared_s = self._now_s()
         if prepared_s - start_s > 0.001:

@@ -36,7 +36,7 @@ _COUNT_EVERY_S, _COUNT_SHARE = 5.0, 10
 _FULL_S, _FULL_UNEXPLAINED_S = 1.0, 30.0
 """A pool is given up after it has been full for this long. Without protected snapshots, that means leaked blocks."""
 _GIVE_UP_S = 3.0
-"""A failed pool keeps its waiting writes for this long, so that the volume's gate closes before clients get errors."""
+"""A failed pool keeps its waiting writes for this long. The volume has usually begun to leave by then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,9 @@ class Served:
     """The volume that is, or will be, mounted on a pool."""
 
     path: Path
-    refuse_writes: Callable[[bool], None]
+    refuse_writes: Callable[[bool], None] = lambda _: None
+    cut_off: Callable[[], None] = lambda: None
+    """Returns when no reply can reach a client any more, or raises OSError."""
 
 
 class SpaceGuard:
@@ -123,7 +125,9 @@ class SpaceGuard:
         pool, now_s = self.pool, time.monotonic()
         if pool.failed:
             self._failed_s = min(self._failed_s, now_s)
-            if now_s - self._failed_s >= _GIVE_UP_S:
+            if now_s - self._failed_s >= _GIVE_UP_S and (pool.devices.state() or PoolState()).is_full:
+                if self.served:  # A step that waits for the pool, as after a restart of hactld, leaves the gate open.
+                    self.served.cut_off()
                 pool.release_waiting_writes()
             return
         self._delete(pool.delete_unlisted)

@@ -5,6 +5,7 @@ import itertools
 import random
 from collections import Counter
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -221,6 +222,18 @@ def test_leaked_blocks_end_with_a_report_and_refused_writes(disk, monkeypatch):
     pool, guard = disk.take()
     disk.thin["leaked"] = tuple(range(-25, 0))
     assert not disk.overwrite(guard, [0]) and guard.refusing and pool.notes.damaged
+
+
+def test_the_writes_that_wait_for_a_failed_pool_fail_only_after_the_clients_were_cut_off(disk, monkeypatch):
+    monkeypatch.setattr(_guard, "_GIVE_UP_S", 0)
+    pool, guard = disk.take()
+    guard.served = _guard.Served(Path("/srv/v1"), cut_off=Mock(side_effect=[OSError("the gate is open"), None]))
+    disk.thin["leaked"], disk.fail_writes, pool.failed = tuple(range(-26, 0)), Mock(), True
+    with pytest.raises(OSError, match="the gate is open"):
+        guard.keep_room()
+    assert not disk.fail_writes.called
+    guard.keep_room()
+    assert disk.fail_writes.called
 
 
 def test_the_next_primary_of_a_full_pool_deletes_the_ballast_before_the_journal_is_replayed(disk):
