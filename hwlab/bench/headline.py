@@ -53,7 +53,7 @@ def table(record: BenchRecord) -> list[str]:
         pairs = zip(map(record.of, ours), map(record.of, shared), strict=True)
         cells = " | ".join(f"{spread(values)} | {ratio(values, reference)}" for values, reference in pairs)
         was_run = not record.attempts.keys().isdisjoint(ours)
-        return [f"| {title} | {cells} | {' and '.join(map(record.valid_runs, ours))} |"] * was_run
+        return [f"| {title} | {cells} | {record.valid_runs(*ours)} |"] * was_run
 
     lines = ["| Client pause | Failover, ms | Ratio | Planned move, ms | Ratio | Valid runs |", "|---" * 6 + "|"]
     for suffix in (THIS.suffix, VIRTUAL, *(build.suffix for build in BUILDS[1:])):

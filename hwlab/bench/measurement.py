@@ -34,8 +34,8 @@ class BenchRecord:
     def of(self, row: str, quantity: str = PAUSE) -> Sequence[float]:
         return self.values.get(row, {}).get(quantity, ())
 
-    def valid_runs(self, row: str) -> str:
-        return f"{len(self.of(row))} of {self.attempts.get(row, 0)}"
+    def valid_runs(self, *rows: str) -> str:
+        return f"{sum(len(self.of(row)) for row in rows)} of {sum(self.attempts.get(row, 0) for row in rows)}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

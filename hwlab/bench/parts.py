@@ -40,6 +40,7 @@ PARTS = {
     "snapshots": BenchPart(measure=snapshots.measure, table=snapshots.table),
     "views": BenchPart(measure=many_exports.measure, table=many_exports.table),
     "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
+    "hang": BenchPart(measure=takeover.measure_hang, table=takeover.hang_table),
     "service-faults": BenchPart(measure=takeover.measure_service_faults, table=takeover.service_faults_table),
     "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),
 }

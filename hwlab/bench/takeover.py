@@ -6,6 +6,7 @@ import sys
 from collections.abc import Sequence
 
 from hwlab.bench.figures import meter, ratio, spread, whole_hosts
+from hwlab.bench.local.builds import PREVIOUS, THIS, in_turns
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
@@ -29,6 +30,7 @@ IDLE = {
     "whole host, %": "CPU of the whole guest, as the host counts it, % of a core",
     "CPU, %": "CPU of all hactl processes, as the guest counts it, % of a core",
 }
+HANG = "hang-controller"
 WITH_WITNESS = f"{KILL}: with a witness"
 
 
@@ -60,6 +62,22 @@ def service_faults_table(record: BenchRecord) -> list[str]:
         valid = " and ".join(map(record.valid_runs, rows))
         lines.append(f"| `{drill}` | {_compared(*map(record.of, rows))} | {valid} |")
     return lines
+
+
+def measure_hang(measurement: Measurement) -> None:
+    with measurement.new_lab("default") as lab:
+        LabStage(lab, PREVIOUS.release).heal(measurement.log)  # Both builds can serve the volume that it creates.
+        for build in in_turns(measurement.runs):
+            play(measurement, HANG + build.suffix, HANG, LabStage(lab, build.release), runs=1)
+
+
+def hang_table(record: BenchRecord) -> list[str]:
+    rows = HANG + THIS.suffix, HANG + PREVIOUS.suffix
+    return [
+        "| Client pause, ms | This build | 0.4.0 | Ratio | Valid runs |",
+        "|---|---|---|---|---|",
+        f"| `{HANG}` | {_compared(*map(record.of, rows))} | {record.valid_runs(*rows)} |",
+    ]
 
 
 def measure_release(measurement: Measurement) -> None:

@@ -94,7 +94,13 @@ def check_drbd(primary: Host) -> None:
 
 
 def writes_table(record: BenchRecord) -> list[str]:
-    lines = ["| Load | hactl | DRBD | Ratio |", "|---|---|---|---|"]
+    lines = [
+        "The next table shows what one client writes to a mirror on local disks, and to a plain NFS server on DRBD. They",
+        "take turns. The ratio is the median of those pairs of turns, with its 95 % confidence interval.",
+        "",
+        "| Load | hactl | DRBD | Ratio |",
+        "|---|---|---|---|",
+    ]
     for build in BUILDS:
         for load, ours in record.values.get(f"{WRITES}{build.suffix}: {throughput.HACTL}", {}).items():
             drbd = record.of(f"{WRITES}{build.suffix}: {throughput.PLAIN}", load)
