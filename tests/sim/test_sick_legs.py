@@ -101,7 +101,7 @@ def test_a_leg_waits_for_the_copy_of_another_mirror_but_only_for_one_turn(world,
     if other_copy_ends:
         keeper.turns.end("other")
     world.run(PULSE_S + (3 if other_copy_ends else 8))
-    assert complete(world) == {"a", "b"} and keeper.turns._holder is not keeper._returns
+    assert complete(world) == {"a", "b"} and keeper.turns.take("next", keeper.handle.ports.clock(), for_copy=True)
 
 
 def test_a_flapping_connection_delays_the_leg_but_is_no_failure_of_its_disk(world):

@@ -21,18 +21,20 @@ class CopyTurns:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._holder: object = None
+        self._is_copy = False
         self._began_s = self._copy_refused_s = -math.inf
 
     def take(self, holder: object, now_s: float, *, for_copy: bool) -> bool:
-        """Returns whether it is the holder's turn. Copies come first, because their volumes lack redundancy."""
+        """Returns whether it is the holder's turn. A copy never waits for a comparison, because its volume lacks
+        redundancy."""
         with self._lock:
-            if self._holder is not None and now_s - self._began_s < TURN_S:
+            if self._holder is not None and now_s - self._began_s < TURN_S and (self._is_copy or not for_copy):
                 if for_copy and holder is not self._holder:
                     self._copy_refused_s = now_s
                 return holder is self._holder
             if not for_copy and now_s - self._copy_refused_s < WAITING_S:
                 return False
-            self._holder, self._began_s = holder, now_s
+            self._holder, self._is_copy, self._began_s = holder, for_copy, now_s
             return True
 
     def end(self, holder: object) -> None:

@@ -104,11 +104,12 @@ def test_only_a_requested_comparison_runs_while_other_mirrors_wait_for_their_cop
     assert not owner.schedule.is_idle and wait_beside_copies()
 
 
-def test_a_comparison_gives_its_turn_up_after_each_window(owner):
+def test_a_comparison_gives_its_turn_up_after_each_window_and_at_once_for_a_copy(owner):
     while not owner.wait(30, steps=1):
         pass
-    assert not owner.turns.take("other", owner.now_s, for_copy=True)
-    assert not owner.wait(steps=1) and owner.turns.take("other", owner.now_s, for_copy=True)
+    assert not owner.turns.take("other", owner.now_s, for_copy=False)
+    assert not owner.wait(steps=1) and owner.turns.take("other", owner.now_s, for_copy=False)
+    assert owner.turns.take("a copy", owner.now_s, for_copy=True)
 
 
 def test_a_write_in_flight_is_no_difference_and_hides_none(owner):
