@@ -50,9 +50,12 @@ class ThinSnapshots(MountedSnapshots):
         return self._guard.refusing
 
     def needs_guard(self, *, is_shown: bool) -> bool:
-        """See `Space.needs_guard`. Does no I/O, so any thread may call it."""
-        guard = GUARDS.get(self._stack.device)
-        return guard is not None and guard.space.needs_guard(is_shown=is_shown)
+        """See `Space.needs_guard`. The protection of a snapshot that is being read does not count, because it can end
+        just before hactld falls silent. Does no I/O, so any thread may call it."""
+        if (guard := GUARDS.get(self._stack.device)) is None:
+            return False
+        is_removable = any({Reason.HELD, Reason.AGE}.isdisjoint(each) for each in guard.pool.protections.values())
+        return guard.space.needs_guard(is_exposed=is_shown and is_removable)
 
     def watch_reads(self) -> None:
         """Must be called when the snapshots have been mounted and shown."""

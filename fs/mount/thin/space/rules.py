@@ -153,9 +153,9 @@ class Space:
         lacking = max(unused + pending - self.state.free_blocks, kept) - removable + reserve_blocks(self.layout)
         return max(0, lacking)
 
-    def needs_guard(self, *, is_shown: bool) -> bool:
-        """Returns whether snapshots could be lost if nothing carried out these rules for an unlimited time. `is_shown`
-        means that clients can enter snapshots without hactld.
+    def needs_guard(self, *, is_exposed: bool) -> bool:
+        """Returns whether snapshots could be lost if nothing carried out these rules for an unlimited time.
+        `is_exposed` means that clients can enter a snapshot without hactld, and that nothing protects it for long.
 
         A pool that runs out of data blocks only makes writes wait. But a copy out of a snapshot would go unnoticed, and
         that snapshot would then be removed to make room. Without new snapshots, the metadata can grow by the tree of
@@ -163,8 +163,7 @@ class Space:
         layout = self.layout
         growth = 100 * 2 * layout.volume_blocks * _MAPPING_BYTES_MAX // (length(layout.metadata) * layout.block_bytes)
         copy_fits = self.state.free_blocks - 2 * reserve_blocks(layout) >= self.state.used_blocks
-        may_lose_source = is_shown and bool(self.unprotected) and not copy_fits
-        return may_lose_source or (bool(self.listed) and self.state.metadata_percent + growth >= 100)
+        return (is_exposed and not copy_fits) or (bool(self.listed) and self.state.metadata_percent + growth >= 100)
 
     def ballast(self, present: int) -> int:
         """Returns how large it should be. It cannot shrink."""

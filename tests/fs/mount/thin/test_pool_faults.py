@@ -3,8 +3,10 @@
 import errno
 import itertools
 import random
+import time
 from collections import Counter
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -12,6 +14,7 @@ import pytest
 
 from fs.errors import FsError
 from fs.mount.thin import _pool
+from fs.mount.thin._snapshots import ThinSnapshots
 from fs.mount.thin.catalog import BALLAST, REMOVE, RESTORE, Catalog, PoolState, marker
 from fs.mount.thin.layout import PoolLayout, length
 from fs.mount.thin.protection import NOTES_OFFSET
@@ -234,6 +237,19 @@ def test_the_writes_that_wait_for_a_failed_pool_fail_only_after_the_clients_were
     assert not disk.fail_writes.called
     guard.keep_room()
     assert disk.fail_writes.called
+
+
+def test_only_a_lasting_protection_lets_clients_use_snapshots_without_hactld(disk, monkeypatch):
+    pool, guard = disk.take()
+    monkeypatch.setitem(_guard.GUARDS, "disk", guard)
+    needs_guard = partial(ThinSnapshots.needs_guard, Mock(_stack=Mock(device="disk")))
+    name = pool.make(1, scheduled=False)
+    guard.look()
+    assert needs_guard(is_shown=True) and not needs_guard(is_shown=False)
+    pool.note(lambda notes: notes.reading([pool.catalog.devices[name]], int(time.time())))
+    assert pool.update_protections()[name] and needs_guard(is_shown=True)
+    pool.hold(name, "admin", held=True)
+    assert not needs_guard(is_shown=True)
 
 
 def test_the_next_primary_of_a_full_pool_deletes_the_ballast_before_the_journal_is_replayed(disk):

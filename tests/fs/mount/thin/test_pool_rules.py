@@ -127,22 +127,21 @@ def test_the_state_of_a_pool(status, works, low):
     assert (state.works, works and Space(layout=CATALOG.layout, state=state, held=9000).is_low) == (works, low)
 
 
-def unguarded_space(layout, used_percent, metadata_percent=5, unprotected=(1,)):
+def unguarded_space(layout, used_percent, metadata_percent=5):
     used = length(layout.data) * used_percent // 100
     state = PoolState(used_blocks=used, free_blocks=length(layout.data) - used, metadata_percent=metadata_percent)
-    return Space(layout=layout, state=state, held=0, listed=(1, 2), unprotected=unprotected)
+    return Space(layout=layout, state=state, held=0, listed=(1, 2))
 
 
 @pytest.mark.parametrize("size", [256 << 20, 1 << 40, 64 << 40])
 def test_a_new_pool_needs_its_guard_only_if_a_client_could_copy_an_unprotected_snapshot_into_a_full_pool(size):
     layout = PoolLayout.new(size)
-    assert unguarded_space(layout, 60).needs_guard(is_shown=True)
-    assert not unguarded_space(layout, 30).needs_guard(is_shown=True)
-    assert not unguarded_space(layout, 99, unprotected=()).needs_guard(is_shown=True)
-    assert not unguarded_space(layout, 99, metadata_percent=80).needs_guard(is_shown=False)
+    assert unguarded_space(layout, 60).needs_guard(is_exposed=True)
+    assert not unguarded_space(layout, 30).needs_guard(is_exposed=True)
+    assert not unguarded_space(layout, 99, metadata_percent=80).needs_guard(is_exposed=False)
 
 
 def test_a_pool_needs_its_guard_if_overwriting_the_volume_could_fill_its_metadata():
     layout = PoolLayout.new(1 << 40).grown(8 << 40)
-    assert not unguarded_space(layout, 10, metadata_percent=15).needs_guard(is_shown=False)
-    assert unguarded_space(layout, 10, metadata_percent=25).needs_guard(is_shown=False)
+    assert not unguarded_space(layout, 10, metadata_percent=15).needs_guard(is_exposed=False)
+    assert unguarded_space(layout, 10, metadata_percent=25).needs_guard(is_exposed=False)
