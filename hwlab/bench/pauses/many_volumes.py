@@ -64,9 +64,10 @@ def measure_local(measurement: Measurement) -> None:
         cluster = BenchCluster(lab, measurement)
         primary = cluster.nodes[1]  # On two cores, the first server shares one with the third host, and counts both.
         measure_idle(measurement, cluster, ["v1"], on=primary)
+        earlier = cluster.settled()["v1"]["epoch"] - 2  # It may have been moved there.
         add_mirrors(cluster)
         placed = [volume["server"] for volume in cluster.settled().values()]
-        ordered = len(placed) + len(placed) - placed.count(primary.name)  # These are the starts and the moves.
+        ordered = earlier + 2 * len(placed) - placed.count(primary.name)  # These are the starts and the moves.
         measure_idle(measurement, cluster, list(cluster.addresses), on=primary)
         measurement.log(cluster.hactl("history", "--json"))  # It has the cause of each failover.
         # Creating a volume takes its first epoch, and each takeover one more.
