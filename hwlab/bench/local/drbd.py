@@ -95,8 +95,8 @@ def check_drbd(primary: Host) -> None:
 
 def writes_table(record: BenchRecord) -> list[str]:
     lines = [
-        "The next table shows what one client writes to a mirror on local disks, and to a plain NFS server on DRBD. They",
-        "take turns. The ratio is the median of those pairs of turns, with its 95 % confidence interval.",
+        "The next table shows what one client writes to a mirror on local disks, and to a plain NFS server on DRBD.",
+        "They take turns. The ratio is the median of those pairs of turns, with its 95 % confidence interval.",
         "",
         "| Load | hactl | DRBD | Ratio |",
         "|---|---|---|---|",
