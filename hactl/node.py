@@ -270,8 +270,8 @@ class Node:
         Before the first report, it is not known which volumes an earlier hactld has left."""
         if self._reported is None or self.view.reliefs is None or not self.members.all_relieve(self.view.nodes):
             return False
-        held = (runtime for runtime in self.volumes.running() if runtime.machine.holding)
-        return all(self._reserves(runtime.name) and not runtime.executor.needs_daemon for runtime in held)
+        held = ((name, each.runtime) for name, each in self.volumes.seen.items() if each.runtime.machine.holding)
+        return all(self._reserves(name) and not runtime.executor.needs_daemon for name, runtime in held)
 
     def _reserves(self, volume: str) -> bool:
         distrusted = volume in self.config.cluster.fencing.distrust
