@@ -62,7 +62,7 @@ def test_a_failover_is_compared_with_the_shared_lun_of_the_same_build_and_timing
         for row, pause_ms in zip((PRIMARY_DIES, FAILOVER), pair, strict=True)
     }
     record = BenchRecord(part="", date="", commit="", machine="", values=values, attempts=dict.fromkeys(values, 1))
-    rows = [line.split(" | ") for line in headline.table(record) if "on local disks" in line]
+    rows = [line.split(" | ") for line in headline.table(record) if "| hactl on local disks" in line]
     assert [(cells[0], cells[2]) for cells in rows] == [
         ("| hactl on local disks", "1.50"),
         ("| hactl on local disks, timing `virtual`", "1.10"),
