@@ -103,7 +103,7 @@ def _make_storage(
             site=site,
             is_own=node.is_own_disk,
             ask_host=node.writes_ended,
-            turns=node.copy_turns,
+            copy_turns=node.copy_turns,
             slack_ms=disk_slack_ms(luns.label, node.config.cluster.timing),
         )
         make_storage, make_changes = MirrorStorage, MirrorChanges

@@ -95,13 +95,13 @@ def test_a_leg_waits_for_the_copy_of_another_mirror_but_only_for_one_turn(world,
     keeper = world.owner().keeper
     world.down[None, "b"] = world.now_s + 2
     world.run(1.5)
-    assert keeper.turns.take("other", keeper.handle.ports.clock(), for_copy=True)
+    assert keeper.copy_turns.take("other", keeper.handle.ports.clock(), for_copy=True)
     world.run(TURN_S - 5)
     assert members.having(keeper.handle.proposed, members.STALE) == {"b"} and keeper.is_calm
     if other_copy_ends:
-        keeper.turns.end("other")
+        keeper.copy_turns.end("other")
     world.run(PULSE_S + (3 if other_copy_ends else 8))
-    assert complete(world) == {"a", "b"} and keeper.turns.take("next", keeper.handle.ports.clock(), for_copy=True)
+    assert complete(world) == {"a", "b"} and keeper.copy_turns.take("next", keeper.handle.ports.clock(), for_copy=True)
 
 
 def test_a_flapping_connection_delays_the_leg_but_is_no_failure_of_its_disk(world):

@@ -147,7 +147,7 @@ class Comparisons:
             self._result = None
         if (reading := scan.reading) and reading.done():
             scan.reading = None
-            keeper.turns.end(self)
+            keeper.copy_turns.end(self)
             scan.doubtful, scan.position = reading.result(), scan.end
             took_s = now_s - scan.began_s
             scan.length = max(scan.length // 2, 1 << 20) if took_s > _WINDOW_S else scan.length * 2
@@ -161,7 +161,7 @@ class Comparisons:
             if not keeper.rescue.found:
                 self._finish(scan)
         elif now_s >= scan.next_s:
-            if not (self._is_requested or keeper.turns.take(self, now_s, for_copy=False)):
+            if not (self._is_requested or keeper.copy_turns.take(self, now_s, for_copy=False)):
                 self._is_queued = True
                 return
             is_clean = not (scan.differing_bytes or keeper.rescue.found)

@@ -12,7 +12,8 @@ import threading
 
 TURN_S = 10.0
 WAITING_S = 6.0
-"""A mirror that waits is calm. If it waits for a copy, it asks again after each label, and so within this time."""
+"""A mirror that waits is calm. If it waits for a copy, it asks again after each label, so this must exceed the
+keeper's `PULSE_S`."""
 
 
 class CopyTurns:

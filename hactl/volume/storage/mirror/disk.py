@@ -74,7 +74,7 @@ class MirroredDisk(FencedDisk):
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     slack_ms: int = 0
     """How much longer than usual this node keeps the floating IP open while the disks do not answer."""
-    turns: CopyTurns = field(default_factory=CopyTurns)
+    copy_turns: CopyTurns = field(default_factory=CopyTurns)
     stir: Callable[[], None] = lambda: None
     """Ends the rest of the keeper. It runs on the event loop."""
     _is_guarding: bool = False
@@ -167,7 +167,7 @@ class MirroredDisk(FencedDisk):
             abort=self._abort,
             hold_reads=lambda wwids: self._read_hold.set(filter(None, map(self.listed().get, wwids))),
             writes_ended=self._writes_ended,
-            turns=self.turns,
+            copy_turns=self.copy_turns,
         )
         self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
         self._loop.call_soon_threadsafe(self.stir)

@@ -54,7 +54,7 @@ class MirrorKeeper:
     """Makes the I/O of exactly these legs wait for a lost connection, instead of failing at once."""
     writes_ended: Callable[[str], bool]
     """Q8. Returns whether no write can still land on this leg that has already been reported as failed."""
-    turns: CopyTurns = field(default_factory=CopyTurns)
+    copy_turns: CopyTurns = field(default_factory=CopyTurns)
     rescue: Rescue = field(init=False)
     dropping: set[str] = field(default_factory=set)
     """The legs for whose release the clients are waiting."""
@@ -82,7 +82,7 @@ class MirrorKeeper:
             writes_ended=self.writes_ended,
             rescue=self.rescue,
             delays=self._retries,
-            turns=self.turns,
+            copy_turns=self.copy_turns,
         )
 
     def update(self, change: Callable[[Label], Label]) -> Label:

@@ -39,7 +39,7 @@ class LegReturns:
     writes_ended: Callable[[str], bool]
     rescue: Rescue
     delays: retries.LegRetries
-    turns: CopyTurns
+    copy_turns: CopyTurns
     unended_s: dict[str, float] = field(default_factory=dict)
     """Since when Q8 has kept a leg from being copied."""
     queued: frozenset[str] = frozenset()
@@ -117,7 +117,7 @@ class LegReturns:
         missing = members.staying(label, STALE, COPYING, BLANK) - handle.failing - set(attached)
         self._awaited_seq = {wwid: seq for wwid, seq in self._awaited_seq.items() if wwid in missing}
         for wwid in self.delays.due(label, missing & handle.current, now_s):
-            if not self.turns.take(self, now_s, for_copy=True):
+            if not self.copy_turns.take(self, now_s, for_copy=True):
                 self.queued = frozenset(() if self._copy else missing)
                 return
             self.unended_s.setdefault(wwid, now_s)
@@ -128,7 +128,7 @@ class LegReturns:
                 self._attach(wwid)
                 return
         if not (self._copy or self._awaited_seq):
-            self.turns.end(self)
+            self.copy_turns.end(self)
 
     def _announce(self, wwid: str, state: str) -> bool:
         """Returns whether the leg itself has a label that calls it `copying`. A slow leg gets it after the commit."""

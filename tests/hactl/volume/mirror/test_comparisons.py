@@ -31,7 +31,7 @@ class Owner:
     def __init__(self):
         self.handle = self.device = self.ports = self.reader = self.bad_blocks = self
         self.label = members.known_equal(replace(mirror(a="complete", b="complete"), data_bytes=SIZE, copy_mb_s=1024))
-        self.now_s, self.blocks, self.starts, self.md, self.turns = 1000, {}, [], None, CopyTurns()
+        self.now_s, self.blocks, self.starts, self.md, self.copy_turns = 1000, {}, [], None, CopyTurns()
         self.rescue, self.schedule = Mock(lost={}, found=set()), Comparisons(self)
         self.equalizer = Mock(action=lambda: self.md, position=lambda: 0, has_finished=lambda: True)
         self.equalizer.start.side_effect = lambda _: setattr(self, "md", "repair")
@@ -93,12 +93,12 @@ def test_the_schedule_and_a_difference_outlast_moves(owner):
 def test_only_a_requested_comparison_runs_while_other_mirrors_wait_for_their_copies(owner):
     def wait_beside_copies():
         for mirror_name in ("copying", "waiting"):
-            owner.turns.take(mirror_name, owner.now_s, for_copy=True)
+            owner.copy_turns.take(mirror_name, owner.now_s, for_copy=True)
         return owner.wait(steps=1)
 
     owner.now_s += 30 * DAY_S
     assert not any(wait_beside_copies() for _ in range(30))
-    owner.turns.end("copying")
+    owner.copy_turns.end("copying")
     assert not wait_beside_copies() and owner.schedule.is_idle
     owner.schedule.request()
     assert not owner.schedule.is_idle and wait_beside_copies()
@@ -107,9 +107,9 @@ def test_only_a_requested_comparison_runs_while_other_mirrors_wait_for_their_cop
 def test_a_comparison_gives_its_turn_up_after_each_window_and_at_once_for_a_copy(owner):
     while not owner.wait(30, steps=1):
         pass
-    assert not owner.turns.take("other", owner.now_s, for_copy=False)
-    assert not owner.wait(steps=1) and owner.turns.take("other", owner.now_s, for_copy=False)
-    assert owner.turns.take("a copy", owner.now_s, for_copy=True)
+    assert not owner.copy_turns.take("other", owner.now_s, for_copy=False)
+    assert not owner.wait(steps=1) and owner.copy_turns.take("other", owner.now_s, for_copy=False)
+    assert owner.copy_turns.take("a copy", owner.now_s, for_copy=True)
 
 
 def test_a_write_in_flight_is_no_difference_and_hides_none(owner):
