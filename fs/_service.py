@@ -44,7 +44,10 @@ class VolumeService:
         self._thin = snapshots if isinstance(snapshots := self.file_system.snapshots, ThinSnapshots) else None
         self.nfs = NfsServer(spec, self.file_system, self._background, self._thin)
         self.cut_off: Callable[[], None] = lambda: None
-        """The owner of the gate replaces it; see `Served.cut_off`."""
+        self.announce: Callable[[], None] = lambda: None
+        """The owner of the gate replaces both; see `Served.cut_off` and `SnapshotViews.announce`."""
+        if self.nfs.views is not None:
+            self.nfs.views.announce = lambda: self.announce()
         self.file_system.layer.on_shortage(self.nfs.exports.refuse_writes, lambda: self.cut_off())
         self.units = Units(spec.name)
         self.legacy_records = LegacyImport(self.file_system, self.nfs, self.address)
@@ -167,7 +170,7 @@ class VolumeService:
 
     def needs_daemon(self) -> bool:
         """Returns whether serving without hactld could cost snapshots. Does no I/O, so any thread may call it."""
-        is_shown = self.nfs.views is not None and self.nfs.views.is_any_mounted
+        is_shown = self.spec.exported and self.nfs.views is not None and self.nfs.views.is_shown
         return self._thin is not None and self._thin.needs_guard(is_shown=is_shown)
 
     def reset(self) -> bool:

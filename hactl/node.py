@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -29,7 +29,7 @@ from hactl.cluster.members import ClusterFacts, MemberReports
 from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
-from hactl.cluster.placement.succession import BEAT_MS, FREE_RELIEFS, Responsiveness
+from hactl.cluster.placement.succession import FREE_RELIEFS, Responsiveness
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
 from hactl.config.local_disks import LocalDisk
@@ -56,7 +56,6 @@ _log = logging.getLogger(__name__)
 
 HOLD_S = 0.3
 """How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
-OVERDUE_BEAT_MS = BEAT_MS + 100
 SHUTDOWN_MS = 1200_000
 """For how long an orderly shutdown explains that a host is away or is catching up."""
 
@@ -87,10 +86,10 @@ class Node:
     directives: Directives
     local_disks: LocalDisks
     disk_watch: LocalDiskWatch
+    before_step: Callable[[], None]
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     responsiveness: Responsiveness = field(default_factory=Responsiveness)
-    _beat_ms: int | None = None
     _assign: Assign | None = None
     _reported: Report | None = None
     _reuses_reports: bool = False
@@ -238,48 +237,23 @@ class Node:
 
     def stepped(self) -> None:
         self.dirty.set()
-        if self.config.cluster.watchdog_fences:
-            self._send_beat()  # before a step that begins now: D5 of nodewatch/lease/watchdog.py
-        self.progressed()
-
-    def progressed(self) -> None:
-        """One turn of a busy event loop can outlast `daemon_hang_ms`. Such a hactld is slow, but it is not silent."""
-        if self._beat_ms is not None and self.clock.now_ms() - self._beat_ms >= OVERDUE_BEAT_MS:
-            with contextlib.suppress(NodeWatchUnreachable):  # hactld is about to end
-                self._send_beat()
-
-    def beat(self) -> None:
-        """A timer must call this every `BEAT_MS`, because its delays show whether this node is slow."""
-        self._send_beat()
-        self.responsiveness.beat(self.clock.now_ms(), self._hang_ms, can_store=not self.state_check.trouble)
-
-    def _send_beat(self) -> None:
-        self._beat_ms = self.clock.now_ms()
-        held, lost = self.volumes.in_hand()
-        if self.config.cluster.watchdog_fences:
-            # An earlier hactld took them, and their disks are not seen now: they may be mounted.
-            held += len(self.records.held().keys() - {runtime.name for runtime in self.volumes.running()})
-        self.nodewatch.beat(held=held, lost=lost, awaits_successor=self._awaits_successor())
+        self.before_step()
 
     @property
-    def _hang_ms(self) -> int:
+    def has_reported(self) -> bool:
+        return self._reported is not None
+
+    @property
+    def hang_ms(self) -> int:
         return self.config.cluster.timing.daemon_hang_ms
 
-    def _awaits_successor(self) -> bool:
-        """Returns whether this node may serve without hactld (P12). Only a disk that can fence it makes that safe.
-        Before the first report, it is not known which volumes an earlier hactld has left."""
-        if self._reported is None or self.view.reliefs is None or not self.members.all_relieve(self.view.nodes):
-            return False
-        held = ((name, each.runtime) for name, each in self.volumes.seen.items() if each.runtime.machine.holding)
-        return all(self._reserves(name) and not runtime.executor.needs_daemon for name, runtime in held)
-
-    def _reserves(self, volume: str) -> bool:
+    def reserves(self, volume: str) -> bool:
         distrusted = volume in self.config.cluster.fencing.distrust
         return levels.reservations_hold(self.volumes.seen[volume].label.risk) and not distrusted
 
     def _is_slow(self) -> bool:
         was_relieved = (self.view.reliefs or 0) > FREE_RELIEFS
-        return was_relieved or self.responsiveness.is_slow(self.clock.now_ms(), self._hang_ms)
+        return was_relieved or self.responsiveness.is_slow(self.clock.now_ms(), self.hang_ms)
 
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
@@ -410,7 +384,7 @@ class Node:
             now_unix_ms=int(self.clock.unix_ms()),
         )
         delayed_ms = self.responsiveness.delayed_ms(seen.now_ms)
-        seen = replace(seen, orders=self.orders(), daemon_hang_ms=self._hang_ms, delayed_ms=delayed_ms)
+        seen = replace(seen, orders=self.orders(), daemon_hang_ms=self.hang_ms, delayed_ms=delayed_ms)
         facts = self.fencer.add_proofs(seen)
         drained = {  # A node that was away reports before it has learned that.
             name: replace(node, report=replace(node.report, standby=True))
@@ -469,7 +443,7 @@ class Node:
         a new server. L6 of levels.py: if the storage cannot stop other nodes from writing, nothing is mounted either.
         This node's own reading of the label decides, because a new leader has no reports yet."""
         local = self.volumes.seen[volume]
-        if step is not VolumeStep.ACQUIRE and (step is not VolumeStep.MOUNT or self._reserves(volume)):
+        if step is not VolumeStep.ACQUIRE and (step is not VolumeStep.MOUNT or self.reserves(volume)):
             return ""
         if not await self.gate.leased(clock_ms):  # first: all else may change while it waits
             why = "it was revoked" if self.view.revoked else "no majority renews it"

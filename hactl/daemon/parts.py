@@ -35,6 +35,7 @@ from hactl.config.directives import Directives
 from hactl.config.files import ConfigFile
 from hactl.config.settings import Config, Paths
 from hactl.config.storage_orders import is_move_due, removed_volumes
+from hactl.daemon.keepalive import Keepalive
 from hactl.file_thread import FileThread
 from hactl.node import Node
 from hactl.protocol.placement import MoveVolume
@@ -73,7 +74,7 @@ class DaemonParts:
         self._boot_noted = False
         self.files = FileThread()
         nodewatch, takeovers = NodeWatchClient(), TakeoverCounts()
-        background = Background(progressed=lambda: self.node.progressed())
+        background = Background(progressed=lambda: self.keepalive.progressed())
         messenger = Messenger(
             me=config.me,
             nodewatch=nodewatch,
@@ -82,6 +83,7 @@ class DaemonParts:
             background=background,
         )
         self.node: Node = self._build_node(config, clock, messenger, takeovers)
+        self.keepalive: Keepalive = Keepalive(self.node)
         self.router: Router = self._build_router(messenger)
         self.change_driver = ChangeDriver(node=self.node, router=self.router)
         self.witness = Witness(
@@ -133,6 +135,7 @@ class DaemonParts:
             clock=clock,
             changed=changed,
             stepped=lambda: self.node.stepped(),
+            keepalive=lambda: self.keepalive.send(),
             finished=lambda takeover: replica.record(TAKEOVER, takeover.as_json()),
             forbid=lambda volume, step: self.node.veto_reason(volume, step),
             all_read_labels=lambda label_format: self.node.all_read_labels(label_format),
@@ -178,6 +181,7 @@ class DaemonParts:
                 files=files, watch=nodewatch, send=send, taken=self._configured, facts=lambda: self.node.facts()
             ),
             directives=directives,
+            before_step=lambda: self.keepalive.before_step(),
             disk_watch=LocalDiskWatch(
                 me=config.me,
                 disks=lambda: self.node.local_disks.known().values(),

@@ -103,7 +103,7 @@ class Hactld:
             if (now_s := self.node.clock.monotonic_s()) >= due_s:
                 notify_systemd("WATCHDOG=1")
                 due_s = now_s + NOTICE_EVERY_S
-            self.node.beat()
+            self.parts.keepalive.beat()
             for runtime in self.node.volumes.running():
                 runtime.beat()
             await asyncio.sleep(BEAT_S)

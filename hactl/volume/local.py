@@ -87,6 +87,8 @@ class NodeContext:
     is_removed: Callable[[str], bool] = lambda uuid: False
     stepped: Callable[[], None] = lambda: None
     """Like `changed`, for a volume that has cleared its own `reported`."""
+    keepalive: Callable[[], None] = lambda: None
+    """Tells node watch at once whether the volumes may be served without hactld."""
     turns: Turns = field(default_factory=lambda: Turns(1))
     copy_turns: CopyTurns = field(default_factory=CopyTurns)
     polled_mirrors: set[object] = field(default_factory=set)

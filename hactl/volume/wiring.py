@@ -133,6 +133,7 @@ def _make_storage(
         records_apart=lambda: newest().records_apart,
         gate=node.gate,
         may_open=lambda: machine().may_open,
+        keepalive=node.keepalive,
         timeline=Timeline(node=node.config.me, clock=node.clock),
     )
     return storage, make_changes(storage, executor, listed=lambda: node.devices, all_read=node.all_read_labels)

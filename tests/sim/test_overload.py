@@ -6,9 +6,10 @@ from dataclasses import replace
 import pytest
 
 from hactl.cluster.placement.succession import OBSERVED_MS
-from hactl.node import Node
+from hactl.daemon.keepalive import Keepalive
 from hactl.protocol.nodes import SetMaintenance
 from hactl.protocol.placement import MoveVolume
+from hactl.volume.state_machine import SERVED, VolumePhase
 from nodewatch.core.watch import NodeWatch
 
 from .faults import starve
@@ -187,6 +188,38 @@ def test_a_node_that_no_successor_would_or_could_relieve_gives_up(cause, monkeyp
         cluster.until(lambda: cluster.server("v1") is None)
 
 
+@pytest.mark.parametrize(
+    ("moment", "thin", "serves"),
+    [("connected", False, False), ("adopting", False, True), ("adopting", True, False), ("adopted", True, True)],
+)
+def test_a_hactld_that_falls_silent_while_it_starts_serves_only_what_it_knows_to_be_safe(
+    moment, thin, serves, monkeypatch
+):
+    with scenario() as cluster:
+        primary, _ = serve_all(cluster)
+        set_maintenance(cluster)
+        send = Keepalive.send
+
+        def send_and_stop(keepalive):
+            node = keepalive._node
+            with monkeypatch.context() as patch:  # The simulation has no snapshot layer.
+                for volume in node.volumes.seen.values():
+                    patch.setattr(volume, "label", replace(volume.label, thin=thin))
+                send(keepalive)
+            phase = node.volumes.seen["v1"].runtime.machine.phase if node.has_reported else None
+            reached = {"connected": True, "adopting": phase is VolumePhase.MOUNTING, "adopted": phase in SERVED}
+            if node.config.me == primary.name and reached[moment]:
+                primary.daemon.pause()
+
+        monkeypatch.setattr(Keepalive, "send", send_and_stop)
+        monkeypatch.setattr(Keepalive, "before_step", send_and_stop)
+        primary.daemon.kill()
+        primary.daemon.start()
+        cluster.until(lambda: primary.daemon.paused)
+        cluster.run(10_000)
+        assert primary.kernel.gate_open("v1") is serves
+
+
 def test_a_volume_without_a_backup_node_is_given_up_only_for_another_one_that_is_down():
     """n1 is the only node for v1, and is silent when the leader restarts. v2 can fail over from n2 to n3."""
     with scenario(nodes=5, volumes=2) as cluster:
@@ -222,7 +255,7 @@ def test_a_leader_that_was_stopped_revokes_no_node_for_what_it_reads_in_old_view
 def test_a_hactld_whose_timers_are_late_but_whose_jobs_run_is_slow_and_keeps_its_volume(monkeypatch):
     with scenario() as cluster:
         primary, _ = serve_all(cluster)
-        node, beat = primary.daemon.node, Node.beat
-        monkeypatch.setattr(Node, "beat", lambda other: None if other is node else beat(other))
+        node, beat = primary.daemon.node, Keepalive.beat
+        monkeypatch.setattr(Keepalive, "beat", lambda other: None if other._node is node else beat(other))
         keeps_serving(cluster, 6000)
         assert cluster.leader().daemon.node.facts().nodes[primary.name].slow

@@ -61,7 +61,9 @@ class SnapshotViews:
         self._snapshots, self._background, self._answers = snapshots, background, ViewPaths(str(run))
         self._queue, self._lock = CallQueue(), threading.Lock()
         self._pipe: int | None = None
-        self._serving = False
+        self._serving = self._is_answering = False
+        self.announce: Callable[[], None] = lambda: None
+        """Is called after `is_shown` has become true, and BEFORE the first view is mounted. It may raise OSError."""
         self._flush: Callable[..., None] = lambda *caches: None
         self._table = ExportTable(())
         self._paths: dict[str, str] = {}
@@ -88,9 +90,15 @@ class SnapshotViews:
         return next(iter(self._lacking.copy().values()), "")
 
     @property
-    def is_any_mounted(self) -> bool:
-        """May be read by any thread."""
-        return any(shelf.attached for shelf in self._shelves.copy().values())
+    def is_shown(self) -> bool:
+        """Whether a client might reach a snapshot if hactld fell silent now. Until `serve`, an earlier tree can have
+        views. May be read by any thread."""
+        return self._is_answering or not self._serving or self._has_views
+
+    @property
+    def _has_views(self) -> bool:
+        """A listed shelf gets one for each new snapshot."""
+        return bool(self._listed) or any(shelf.attached for shelf in self._shelves.copy().values())
 
     def open(self, served: ServedExports, flush: Callable[..., None], *, running: bool) -> ServedExports:
         """Follows a new tree, or adopts what an earlier hactld has mounted. Requests for views wait until `serve`.
@@ -196,10 +204,15 @@ class SnapshotViews:
 
     def _answer(self, identity: str) -> None:
         """After an error the request keeps waiting, and the recorder asks again."""
+        self._is_answering = True
         try:
+            if not self._has_views:
+                self.announce()
             self._run(partial(self._advance, identity))
         except (OSError, FsError) as error:
             _log.warning("volume=%s cannot show a snapshot to a client: %s", self._volume, error)
+        finally:
+            self._is_answering = False
 
     def _advance(self, identity: str) -> None:
         names, path = self._snapshots.names(), None

@@ -1,20 +1,12 @@
-"""Carries out the steps of one volume, on its disks, its file system and its address.
-
-A blocked system call cannot be cancelled, so the volume has separate queues on the node's pool: one for its disks,
-and one for long operations such as a resize. The calls for its file system and export have a thread of their own, which
-lives in the volume's namespaces. A verification never waits for an unmount that hangs, and a repair never waits for a
-resize.
-"""
+"""Carries out the steps of one volume, on its disks, its file system and its address."""
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from functools import partial
-from threading import Lock
 from typing import Any, TypeVar, assert_never
 
 from fencing.errors import is_shortage
@@ -24,7 +16,6 @@ from fs._units import Units
 from fs.address._floating_ip import FloatingAddress
 from fs.errors import Busy, FsError
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.kernel.threads._pool import CallQueue
 from fs.model import GraceStatus, Usage
 from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
 from fs.nfs.load.statistics import NfsLoad
@@ -32,11 +23,11 @@ from hactl.background import in_pool
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
 from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
-from hactl.volume.steps.activity import ThreadActivity
 from hactl.volume.steps.departure import Departure
 from hactl.volume.steps.full_pool import NO_SPACE, Refusals
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.reclaim import ReclaimWatch
+from hactl.volume.steps.threads import BlockingCalls
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import Timeline
 from nodewatch.ipc._client import NodeWatchUnreachable
@@ -75,7 +66,7 @@ class FileSystemDamaged(Exception):
     """The mounted file system shut itself down after an error: it serves nobody any more, whatever the disk reports."""
 
 
-class Executor:
+class Executor(BlockingCalls):
     """Runs one step at a time, and CLOSE beside it."""
 
     def __init__(
@@ -87,33 +78,24 @@ class Executor:
         records_apart: Callable[[], bool],
         gate: GateKeeper,
         may_open: Callable[[], bool] = lambda: True,
+        keepalive: Callable[[], None] = lambda: None,
         timeline: Timeline,
     ) -> None:
-        """`settings`: what a service is made from. Another value takes another service. `records_apart`: whether the
-        label says that the client records are beside it. If not, they are imported at the next mount."""
+        """`records_apart` returns whether the label says that the client records are beside it. If not, they are
+        imported at the next mount."""
+        super().__init__(disk.volume, make_service, settings, timeline)
         self.disk = disk
-        self.timeline = timeline
         self._volume = disk.volume
-        self._make_service = make_service
-        self._settings = settings
         self._records_apart = records_apart
-        self._made_with: object = None
-        self._service: VolumeService | None = None
-        self._making = Lock()
+        self._keepalive = keepalive
         self._gate = gate
         self._may_open = may_open
         self._gate_turn = asyncio.Lock()
         """Keeps CLOSE from taking a view that was made before an OPEN for its confirmation."""
-        self._now_s = timeline.clock.monotonic_s
         self._reclaim = ReclaimWatch()
         self._grace_look: asyncio.Future[bool] | None = None
-        self._long_calls: set[asyncio.Future[Any]] = set()
-        self._busy_until_s, self._disk_free_s = 0.0, self._now_s()
         self._sound_s, self._acquiring = self._now_s(), False
         self.departure = Departure(self._volume, self, gate)
-        self._disk_queue, self._long_queue = CallQueue(), CallQueue()
-        self._activity = ThreadActivity(self._now_s)
-        self._service_thread = ThreadPoolExecutor(1, f"fs-{self._volume}", initializer=self._activity.attach)
 
     @property
     def clients(self) -> ClientCounts | None:
@@ -229,50 +211,7 @@ class Executor:
             return waited_for + round(min(self._now_s(), self._busy_until_s))
         return active
 
-    # -- threads -------------------------------------------------------------------------------------------------------
-
-    async def on_disk(self, call: Callable[[], T]) -> T:
-        def timed() -> T:
-            self._disk_free_s = math.inf
-            try:
-                return call()
-            finally:
-                self._disk_free_s = self._now_s()
-
-        return await asyncio.get_running_loop().run_in_executor(self._disk_queue, timed)
-
-    def disk_free_ms(self) -> int:
-        """Returns for how long no call has been waiting for the disks. Time in a queue is not such a wait."""
-        return int(max(0.0, self._now_s() - self._disk_free_s) * 1000)
-
-    async def on_service(self, call: Callable[[VolumeService], T]) -> T:
-        """Runs the call on the volume's worker thread, in the volume's namespace."""
-
-        def in_namespace() -> T:
-            service = self._made()
-            service.namespace.enter()
-            return call(service)
-
-        return await asyncio.get_running_loop().run_in_executor(self._service_thread, in_namespace)
-
-    async def on_long(self, call: Callable[[VolumeService], T]) -> T:
-        """For a call that may take minutes. A planned move waits for it while clients are still served."""
-        return await asyncio.shield(self.start_long(call))
-
-    def start_long(self, call: Callable[[VolumeService], T]) -> asyncio.Future[T]:
-        future = asyncio.get_running_loop().run_in_executor(self._long_queue, lambda: call(self._made()))
-        self._long_calls.add(future)
-        future.add_done_callback(self._long_calls.discard)
-        return future
-
-    @property
-    def busy(self) -> bool:
-        """A long call is running."""
-        return bool(self._long_calls)
-
-    async def finish_long_calls(self) -> None:
-        while self._long_calls:
-            await asyncio.wait(self._long_calls)
+    # -- calls beside the steps ----------------------------------------------------------------------------------------
 
     async def check_service(self, served: bool, run: RunCall = in_pool) -> ServiceCheck:
         service, was_open = self._service, self._gate.is_open(self._volume)
@@ -304,30 +243,6 @@ class Executor:
         """Does not queue behind the volume's threads, which may be waiting for the disk."""
         return await in_pool(self._service.nfs.governor.load) if self._service else None
 
-    async def timed(self, name: str, call: Callable[[VolumeService], None]) -> None:
-        with self.timeline.time(name):
-            await self.on_service(call)
-
-    def _made(self) -> VolumeService:
-        """Made on a thread, when it is first needed: to find a partition may wait for a path."""
-        with self._making:
-            if self._service is None:
-                self._made_with = self._settings()
-                self._service = self._make_service()
-            return self._service
-
-    async def prepare(self) -> None:
-        """What a take needs that takes neither the disk nor the right to serve."""
-        await asyncio.get_running_loop().run_in_executor(self._service_thread, lambda: self._renewed().prepare())
-
-    def _renewed(self) -> VolumeService:
-        """A service with the newest settings. Only while nothing of the volume is mounted here."""
-        with self._making:
-            if self._service is not None and self._made_with != self._settings():
-                outdated, self._service = self._service, None
-                outdated.close()
-        return self._made()
-
     async def change_exports(self, newest: Callable[[], Label]) -> None:
         """Applies the exports of the label to the present service, which is replaced when the volume has left."""
 
@@ -342,17 +257,15 @@ class Executor:
         await self._gate.shut(self._volume)
         await in_pool(Units(self._volume).kill)
 
-    def _cut_off(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Does `silence` for another thread."""
-        try:
-            asyncio.run_coroutine_threadsafe(self.silence(), loop).result(2 * self._gate.wait_s)
-        except (HaError, FsError, NodeWatchUnreachable) as error:
-            raise OSError(f"its clients could not be cut off: {error}") from error
+    async def _announce(self) -> None:
+        self._keepalive()
 
-    def close(self) -> None:
-        """Close descriptors; what is served goes on being served."""
-        if self._service is not None:
-            self._service.close()
+    def _on_loop(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Lets another thread wait for work that involves node watch. Raises OSError if it fails."""
+        try:
+            asyncio.run_coroutine_threadsafe(work(), loop).result(2 * self._gate.wait_s)
+        except (HaError, FsError, NodeWatchUnreachable, TimeoutError) as error:
+            raise OSError(f"hactl-nodewatch could not be told in time: {error}") from error
 
     # -- steps ---------------------------------------------------------------------------------------------------------
 
@@ -475,24 +388,10 @@ class Executor:
             lambda service: self.within(MAKE_WITHIN_S, lambda: call(service.file_system.snapshots))
         )
 
-    def within(self, limit_s: float, call: Callable[[], T]) -> T:
-        self.begin_busy(limit_s)
-        try:
-            return call()
-        finally:
-            self.end_busy()
-
-    def begin_busy(self, limit_s: float) -> None:
-        """This time counts as progress of a planned move."""
-        self._busy_until_s = self._now_s() + limit_s
-
-    def end_busy(self) -> None:
-        """What hangs afterwards is no progress. The count never returns to a value that the leader has seen."""
-        self._busy_until_s = min(self._now_s(), self._busy_until_s)
-
     def _mount(self, loop: asyncio.AbstractEventLoop, _: VolumeService) -> None:
         start_s, service = self._now_s(), self._renewed()
-        service.cut_off = partial(self._cut_off, loop)
+        service.cut_off = partial(self._on_loop, loop, self.silence)
+        service.announce = partial(self._on_loop, loop, self._announce)
         service.ensure_prepared()
         prepared_s = self._now_s()
         if prepared_s - start_s > 0.001:

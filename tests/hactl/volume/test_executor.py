@@ -5,13 +5,16 @@ import math
 import threading
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
+
+import pytest
 
 from fs.errors import Busy
 from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.volume.state_machine import RunStep, StepDone, VolumeStep
 from hactl.volume.steps.executor import Executor
 from hactl.volume.timeline import HostClock, Timeline
+from nodewatch.ipc._client import NodeWatchUnreachable
 from tests.hactl.volume.fake_service import FakeService
 
 CLOCK = HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 0.0, pause_s=lambda seconds: None)
@@ -50,6 +53,32 @@ def test_a_take_uses_the_settings_that_the_label_has_then() -> None:
 
     asyncio.run(play())
     assert (made, closed) == (["old", "new"], ["old"])
+
+
+def test_other_threads_of_a_mounted_volume_can_close_its_gate_and_send_a_keepalive(monkeypatch):
+    monkeypatch.setattr("hactl.volume.steps.executor.Units", Mock())
+    service, gate = Mock(mount=lambda expect_clean: "clean"), Mock(wait_s=30, shut=AsyncMock())
+    keepalive = Mock(side_effect=[None, NodeWatchUnreachable("socket", "not connected")])
+    executor = Executor(
+        disk=Mock(volume="v1"),
+        make_service=lambda: service,
+        settings=lambda: None,
+        records_apart=lambda: True,
+        gate=gate,
+        keepalive=keepalive,
+        timeline=Timeline(node="n1", clock=CLOCK),
+    )
+
+    async def play():
+        assert isinstance(await executor.run(RunStep(step=VolumeStep.MOUNT)), StepDone)
+        await asyncio.to_thread(service.cut_off)
+        gate.shut.assert_awaited_once_with("v1")
+        await asyncio.to_thread(service.announce)
+        keepalive.assert_called_once()
+        with pytest.raises(OSError, match="not connected"):
+            await asyncio.to_thread(service.announce)
+
+    asyncio.run(play())
 
 
 def test_failed_writes_are_looked_for_on_request_when_the_disk_answers():

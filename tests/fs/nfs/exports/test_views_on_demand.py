@@ -126,6 +126,22 @@ def test_the_handle_of_a_view_waits_for_hactld_and_needs_only_that_view(unserved
     assert unserved.mounted() == {("e7", NAMES[3])}
 
 
+def test_the_first_view_is_mounted_only_after_it_was_announced(server):
+    seen = []
+
+    def announce():
+        seen.append((server.views.is_shown, server.mounted()))
+        if len(seen) == 1:
+            raise OSError("node watch is away")
+
+    server.views.announce = announce
+    assert not server.views.is_shown
+    for name in NAMES[:2]:
+        server.ask("/e7", name)
+        assert server.reply() == f"/e7/.snapshots/{name}"
+    assert seen == [(True, set())] * 2 and server.views.is_shown
+
+
 def test_a_start_mounts_a_shelf_only_when_a_client_enters_its_export(server):
     assert not server.shelves and server.views.prepare("/") is None
     server.views.prepare("/e7").result()
