@@ -294,7 +294,8 @@ def torn_write(folder: Path) -> dict[str, object]:
         write(rig.disks["a"], DATA_AT + at, block_for(at))
         rig.assemble()
         values = {read(rig.device.data, at)}
-        rig.assemble()  # A stop must keep the marks of a copy that is still held.
+        rig.device.disassemble()  # A stop must keep the marks of a copy that is still held.
+        rig.device.assemble(rig.disks, 2, rig.data_bytes, near={"a"})
         assert rig.action() == "frozen"
         rig.release_copy(1)
         rig.device.copier.tune(1, far)

@@ -42,7 +42,7 @@ from fs.mount.mirror._layers import remove_mapped
 from fs.mount.mirror._reader import LegReader
 from fs.mount.mirror._shield import Shield
 from fs.mount.mirror._watch import DeviceWatch, connection_states
-from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo
+from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo, leg_order
 from fs.mount.thin._owners import LayeredOwners
 from fs.stack import KINDS
 
@@ -81,9 +81,15 @@ class MirrorDevice:
     def assembled(self) -> bool:
         return os.path.exists(self.data)
 
-    def assemble(self, disks: Mapping[str, str], slots: int, data_bytes: int, suspect: str | None = None) -> None:
-        """From the complete legs, which the caller has fenced. Where they differ after a crash, md makes them equal to
-        the first one. A `suspect` leg therefore comes last, and is avoided from the first read on."""
+    def assemble(
+        self,
+        disks: Mapping[str, str],
+        slots: int,
+        data_bytes: int,
+        suspect: str | None = None,
+        near: Collection[str] = (),
+    ) -> None:
+        """From the complete legs, which the caller has fenced. A `suspect` leg is avoided from the first read on."""
         if self.assembled():
             return
         _udev.pause()
@@ -92,12 +98,11 @@ class MirrorDevice:
         array.number, array.room = array.number + 1, bitmap.room
         with array.changing:
             self._layers.make_void((array.data_offset + bitmap.size) >> 9)
-            wwids = sorted(disks, key=lambda wwid: (wwid == suspect, wwid))
-            legs = [self._layers.make(wwid, disks[wwid]) for wwid in wwids]
+            legs = {wwid: self._layers.make(wwid, disk) for wwid, disk in sorted(disks.items())}
             dirty = 0
-            for leg in legs:
+            for leg in legs.values():
                 dirty |= array.area.read(leg, bitmap)
-            for leg in legs:
+            for leg in legs.values():
                 array.area.write(leg, bitmap, dirty)
             Path("/sys/module/md_mod/parameters/new_array").write_text(os.path.basename(array.device))
             array.put("metadata_version", _METADATA)
@@ -106,8 +111,8 @@ class MirrorDevice:
             array.put("level", "raid1")
             array.put("raid_disks", slots)
             array.put("component_size", bitmap.size >> 10)
-            for slot, leg in enumerate(legs):
-                array.add(leg, slot, write_mostly=wwids[slot] == suspect)
+            for slot, wwid in enumerate(leg_order(legs, suspect=suspect, near=near, may_differ=bool(dirty))):
+                array.add(legs[wwid], slot, write_mostly=wwid == suspect)
             array.put("resync_start", "none")
             for _ in range(2):  # with the module's start_ro, the first one starts it read-only
                 array.put("array_state", "active")

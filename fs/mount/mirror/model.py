@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
@@ -78,6 +78,14 @@ class CopyProgress:
     def __str__(self) -> str:
         left = "" if self.left_s is None else f", {self.left_s} s left"
         return f"{self.percent} % copied, {self.bytes_per_s / 1e6:.1f} MB/s{left}"
+
+
+def leg_order(wwids: Iterable[str], *, suspect: str | None, near: Collection[str], may_differ: bool) -> list[str]:
+    """Returns the legs by their slots. md writes in this order, and a far leg that comes first works meanwhile.
+
+    If the legs may differ, md reads from the first one and makes the others equal to it. Every node must then choose
+    the same one, or a move would change what a client has read. A `suspect` leg comes last."""
+    return sorted(wwids, key=lambda wwid: (wwid == suspect, wwid in near and not may_differ, wwid))
 
 
 def may_start_copy(in_sync: Mapping[int, bool], *, resyncing: bool) -> bool:

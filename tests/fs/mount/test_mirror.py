@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from fs.mount.mirror import _array
-from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap, Marks, may_start_copy, progress, ranges
+from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap, Marks, leg_order, may_start_copy, progress, ranges
 
 
 @pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])
@@ -109,3 +109,12 @@ def test_the_first_write_waits_for_the_owner_if_a_leg_has_failed(
 ) -> None:
     assert admitted(tmp_path, monkeypatch, ("idle", "write-pending", "faulty,blocked")) == []
     assert (tmp_path / "array_state").read_text() == "write-pending\n"
+
+
+def test_the_far_leg_comes_first_unless_the_legs_may_differ():
+    def orders(**facts):
+        return ["".join(leg_order("ba", near={own}, **facts)) for own in "ab"]
+
+    assert orders(suspect=None, may_differ=False) == ["ba", "ab"]
+    assert orders(suspect=None, may_differ=True) == ["ab", "ab"]
+    assert orders(suspect="a", may_differ=False) == orders(suspect="a", may_differ=True) == ["ba", "ba"]

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from fs.mount.mirror._copier import Copier
-from fs.mount.mirror.model import LegCondition, LegIo
+from fs.mount.mirror.model import LegCondition, LegIo, leg_order
 
 from .disks import CHUNKS, bitmap_for
 from .legs import READ, Layers, failure
@@ -27,7 +27,7 @@ class Kernel:
     def assembled(self):
         return self.md.is_running and self.size > 0
 
-    def assemble(self, disks, slots, data_bytes, suspect):
+    def assemble(self, disks, slots, data_bytes, suspect, near):
         array, md, dirty = self.array, self.md, 0
         md.bitmap, md.slots = bitmap_for(data_bytes), slots
         with array.changing:
@@ -36,7 +36,7 @@ class Kernel:
                 dirty |= array.area.read(leg, md.bitmap)
             for leg in legs:
                 array.area.write(leg, md.bitmap, dirty)
-            for slot, wwid in enumerate(sorted(disks, key=lambda wwid: (wwid == suspect, wwid))):
+            for slot, wwid in enumerate(leg_order(disks, suspect=suspect, near=near, may_differ=bool(dirty))):
                 md.members[wwid] = Member(self.attached[wwid], slot, in_sync=True, write_mostly=wwid == suspect)
             md.is_running, md.bits = True, {chunk: 2 for chunk in CHUNKS if dirty >> chunk & 1}
             md.thread = self.world.start(self.node, self.node.in_kernel, md.run_copies)

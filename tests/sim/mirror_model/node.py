@@ -219,6 +219,7 @@ class Node:
             device=kernel,
             disk=str,
             proposing=Lock(world),
+            is_own=lambda wwid: world.hosts.get(wwid) is self,
             abort=kernel.abort,
             hold_reads=kernel.hold_reads,
             writes_ended=world.writes_ended,

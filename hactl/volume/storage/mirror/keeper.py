@@ -94,7 +94,8 @@ class MirrorKeeper:
         if label is not self.handle.label:
             label = self.update(lambda label: label)
         disks = {wwid: self.disk(wwid) for wwid in members.having(label, COMPLETE)}
-        self.device.assemble(disks, len(members.legs(label)), label.data_bytes, differences.suspect_of(label))
+        slots = len(members.legs(label))
+        self.device.assemble(disks, slots, label.data_bytes, differences.suspect_of(label), self.near(label))
 
     def guard(self, *, pulse: bool = False) -> None:
         """With `pulse`, it writes the label in any case. LostRace: the handle has ended, and `abandon` is due."""
