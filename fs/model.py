@@ -159,6 +159,7 @@ class Usage:
     mirror: tuple[int, int]
     replay_ms: float | None = None
     """How long the replay of the journal would take after a crash at this moment."""
+    used_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

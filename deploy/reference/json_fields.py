@@ -17,10 +17,12 @@ from fencing.preflight.promises import Finding, Verdict
 from hactl.cli.changes import JSON_HELP, ChangeResult
 from hactl.cli.disks.paths import StoragePathRow
 from hactl.cli.hosts.doctor import SharedDiskRow
+from hactl.cli.show.problems import StatusSummary
 from hactl.doctor.reach import FloatingIpRow
 from hactl.doctor.rules import HostFinding
-from hactl.protocol.history import HistoryEntry
+from hactl.protocol.history import HistoryEntry, TimedStep
 from hactl.protocol.placement import Succession
+from hactl.protocol.status import WatchedStatus
 from hactl.storage_checks.preflight import DeviceReport
 
 SCALARS = {str: "string", int: "integer", float: "number", bool: "boolean", NoneType: "null", object: "any"}
@@ -28,6 +30,8 @@ ADDED_FIELDS: Mapping[type, Mapping[str, Any]] = {
     Succession: {"last_takeover": HistoryEntry | None},
     ChangeResult: {"would_change": bool},
     Finding: {"says": str},
+    TimedStep: {"after_ms": int, "took_ms": int},
+    WatchedStatus: {"summary": StatusSummary},
 }
 """Fields that a command adds to the dataclass before it prints it."""
 

@@ -83,6 +83,7 @@ class MountPoint:
         return Usage(
             size_bytes=found.f_blocks * found.f_frsize,
             free_bytes=found.f_bavail * found.f_frsize,
+            used_bytes=(found.f_blocks - found.f_bfree) * found.f_frsize,
             files_free=found.f_favail,
             errors=self._errors.count(),
             mirror=_device.mirror((self.spec.stack or self.spec).device),

@@ -53,6 +53,8 @@ class PoolUsage:
     """Writes fail, because protected snapshots use the remaining space."""
     warning: str = ""
     """Says that the space will soon run out, and what to do."""
+    files_bytes: int | None = None
+    """What the files use while space is withheld for snapshots. XFS counts that space as used."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

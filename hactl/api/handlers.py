@@ -251,7 +251,8 @@ class Handlers:
 
     async def watch(self, request: WatchStatus) -> AsyncIterator[WatchedStatus]:
         while True:
-            yield convert(WatchedStatus, self.state(), events=self.recent_log.last())
+            digest = self.node.history.state().digest
+            yield convert(WatchedStatus, self.state(), events=self.recent_log.last(), history_digest=digest)
             await self.recent_log.changed(WATCH_S)
 
     async def nodes(self, request: GetNodes) -> list[NodeDetail]:

@@ -14,11 +14,13 @@ from typing import Any, NoReturn
 import click
 
 from hactl.cli import render
+from hactl.cli.client import harmless
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
 
 JSON_HELP = "Print the result as JSON, and all text on stderr."
+plan_option = click.option("--plan", "planning", is_flag=True, help="Only show what the command would do.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +81,17 @@ def unchanged(state: str) -> NoReturn:
     """Ends a command successfully, because what it asks for is already true."""
     click.echo(f"{state}; nothing was changed")
     raise _Unchanged
+
+
+def end_with_plan(*steps: str) -> NoReturn:
+    for step in steps:
+        click.echo(f"  {harmless(step)}")
+    raise click.exceptions.Exit
+
+
+def warn_in_plan(text: str) -> None:
+    """Prints to stderr. With `--json`, the warning is also a part of the result's `output`."""
+    click.echo(f"  {text}", err=not isinstance(sys.stdout, _Relayed))
 
 
 def in_history(*words: str) -> bool:

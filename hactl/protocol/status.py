@@ -158,6 +158,22 @@ class PoolStatus(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SpaceStatus(Payload):
+    size_bytes: int
+    files_bytes: int
+    snapshots_bytes: int
+    free_bytes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirrorDisk(Payload):
+    wwid: str
+    node: str | None
+    state: str
+    reachable: bool | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeStatus(Payload):
     name: str
     state: str
@@ -192,12 +208,14 @@ class VolumeStatus(Payload):
     protect_days: int | None = None
     label_format: int = 0
     snapshots: PoolStatus | None = None
+    space: SpaceStatus | None = None
     backups: Mapping[str, int] = field(default_factory=dict)
     replay_ms: int | None = None
     storage_pause_s: int | None = None
     nfs: NfsStatus | None = None
     mirror: Mapping[str, str] = field(default_factory=dict)
     hosts: Mapping[str, str] = field(default_factory=dict)
+    disks: tuple[MirrorDisk, ...] = ()
     data_on: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()
     copy: CopyStatus | None = None
@@ -341,6 +359,7 @@ class LogLine(Payload):
 class WatchedStatus(ClusterStatus):
     events: tuple[LogLine, ...]
     """The last lines of hactld's log."""
+    history_digest: str = ""
 
 
 def clones_problem(client: str) -> str:

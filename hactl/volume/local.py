@@ -33,7 +33,7 @@ from hactl.protocol.problems.catalogue import ProblemKind
 from hactl.volume import state_machine
 from hactl.volume.changes.interface import LunChanges
 from hactl.volume.health.monitor import HealthMonitor
-from hactl.volume.health.space import shortage
+from hactl.volume.health.space import shortage, space_of
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
@@ -263,6 +263,7 @@ class LocalVolume:
             label_format=label.format,
             protect_days=None if label.protect_days == UNPROTECTED else label.protect_days,
             pool=convert(PoolReport, self.pool) if self.pool and self.served else None,
+            space=space_of(self.usage, self.pool) if self.usage and self.served else None,
             backups=self.backups if self.backups and self.served else None,
             replay_ms=self.replay.expected_ms if machine.phase is VolumePhase.SERVING else None,
             claims=self.claims,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import re
+import shlex
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain
@@ -316,8 +317,8 @@ def without_address(name: str, present: str, address: str) -> str:
     return ",".join(left)
 
 
-def mount_command(address: str) -> str:
-    """The command that mounts a volume on a client. The quotes keep a shell from expanding the brackets."""
-    ip = interfaces(address)[0].ip
-    source = f"'[{ip}]:/'" if ip.version == 6 else f"{ip}:/"
-    return f"mount -t nfs4 -o vers=4.2,hard {source} /mnt"
+def mount_command(address: str, path: str = "/", versions: Collection[str] = DEFAULT_VERSIONS) -> str:
+    """Returns the command that mounts an export on a client, quoted for a shell."""
+    ip, version = interfaces(address)[0].ip, max(versions)
+    source = shlex.quote(f"[{ip}]:{path}" if ip.version == 6 else f"{ip}:{path}")
+    return f"mount -t {'nfs' if version == '3' else 'nfs4'} -o vers={version},hard {source} /mnt"

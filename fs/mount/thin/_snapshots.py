@@ -89,6 +89,7 @@ class ThinSnapshots(MountedSnapshots):
     def usage(self) -> PoolUsage | None:
         if not self.has_pool or (space := self._guard.look()) is None:
             return None
+        allowance = self._guard.allowance
         return PoolUsage(
             count=len(space.listed),
             used_bytes=space.held * space.layout.block_bytes if space.listed else 0,
@@ -99,6 +100,7 @@ class ThinSnapshots(MountedSnapshots):
             refuses_writes=self._guard.refusing,
             is_exhausted=self._advice().is_exhausted,
             warning=self._advice().warning(),
+            files_bytes=allowance.size - allowance.unused if allowance.withheld else None,
         )
 
     def _advice(self) -> Advice:

@@ -10,7 +10,7 @@ from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
 from fs.nfs.clients import printable
 from hactl.api.status.disks import disk_names, lun_change, pending_step
-from hactl.api.status.legs import name_legs, with_legs
+from hactl.api.status.legs import mirror_disks, name_legs, with_legs
 from hactl.api.status.problems import cluster, mirror, service
 from hactl.api.status.problems.summary import Summary
 from hactl.cluster import placement
@@ -18,7 +18,7 @@ from hactl.cluster.explain import count_votes
 from hactl.cluster.members import ClusterFacts, node_symptoms
 from hactl.cluster.messages import ClientCounts, VolumeReport
 from hactl.cluster.placement import PlacementPlan
-from hactl.cluster.placement.copies import copies_of
+from hactl.cluster.placement.copies import copies_of, newest_report
 from hactl.config.settings import Config
 from hactl.protocol.codec import convert
 from hactl.protocol.phases import VolumePhase
@@ -35,6 +35,7 @@ from hactl.protocol.status import (
     NfsStatus,
     NodeStanding,
     PoolStatus,
+    SpaceStatus,
     VolumeState,
     VolumeStatus,
     Wanted,
@@ -216,12 +217,14 @@ def volume_status(
         owner=label.owner or None,
         snapshot_age_s=_age_s(report, facts) if report is not None else None,
         snapshots=convert(PoolStatus, report.pool) if report and report.pool else None,
+        space=convert(SpaceStatus, report.space) if report and report.space else None,
         backups=dict(report.backups or {}) if report else {},
         replay_ms=report.replay_ms if report is not None else None,
         storage_pause_s=report.patience_s if report is not None else None,
         nfs=_clients(report.nfs) if report is not None and report.nfs is not None else None,
         mirror=dict(report.mirror) if report is not None else {},
         hosts=copies.hosts,
+        disks=mirror_disks(report.mirror if report else {}, newest_report(volume, facts).members, copies.hosts, facts),
         data_on=copies.complete,
         needs=copies.needed,
         copy=convert(CopyStatus, report.copy) if report is not None and report.copy is not None else None,

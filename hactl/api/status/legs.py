@@ -1,15 +1,16 @@
-"""The part of the status that describes sick legs, by their hosts and devices. Pure."""
+"""The part of the status that describes the disks of a mirror, by their hosts and devices. Pure."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import replace
 
 from hactl.api.status.disks import local_devices
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import MirrorReport
 from hactl.protocol.codec import convert
-from hactl.protocol.status import ComparisonStatus, LegAction, SickLeg, UnreadableBlock, VolumeStatus
+from hactl.protocol.status import ComparisonStatus, LegAction, MirrorDisk, SickLeg, UnreadableBlock, VolumeStatus
 
 
 def name_legs(text: str, volume: VolumeStatus, facts: ClusterFacts) -> str:
@@ -17,6 +18,18 @@ def name_legs(text: str, volume: VolumeStatus, facts: ClusterFacts) -> str:
     devices = local_devices(facts)
     names = {wwid: f"{node}:{devices[wwid]}" if wwid in devices else node for wwid, node in volume.hosts.items()}
     return re.sub(r"(?<=\bleg )[\w.]+", lambda found: names.get(found[0], found[0]), text)
+
+
+def mirror_disks(
+    served: Mapping[str, str], labelled: Mapping[str, str], hosts: Mapping[str, str], facts: ClusterFacts
+) -> tuple[MirrorDisk, ...]:
+    """`served` has the states that the primary reports. Without them, only a lost host shows that a disk is away."""
+    disks, down = [], {name for name, node in facts.nodes.items() if not node.alive}
+    for wwid, text in (served or labelled).items():
+        state, _, silence = text.partition(", ")
+        reachable = False if silence or hosts.get(wwid) in down else True if served else None
+        disks.append(MirrorDisk(wwid=wwid, node=hosts.get(wwid), state=state, reachable=reachable))
+    return tuple(disks)
 
 
 def with_legs(volume: VolumeStatus, legs: MirrorReport, facts: ClusterFacts) -> VolumeStatus:

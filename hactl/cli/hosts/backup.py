@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from hactl.cli import render
-from hactl.cli.changes import changing, unchanged
+from hactl.cli.changes import changing, end_with_plan, plan_option, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import VOLUME, json_option, secret_text, warn, whole_seconds
 from hactl.errors import HaError, RequestRefused
@@ -207,8 +207,9 @@ def _describe(volume: str, row: BackupRow) -> str:
 @backup.command("run")
 @click.argument("volume", type=VOLUME)
 @click.argument("kind", type=click.Choice(KINDS))
+@plan_option
 @changing
-def backup_run(volume: str, kind: str) -> None:
+def backup_run(volume: str, kind: str, planning: bool) -> None:
     """Run a backup now, and wait for its end.
 
     It continues on the primary if you interrupt this command.
@@ -216,6 +217,12 @@ def backup_run(volume: str, kind: str) -> None:
     if (server := _status(volume).server) is None or kind not in _settings(volume):
         why = f"has no {kind} destination; see `hactl volume backup set-{kind} --help`" if server else "is not served"
         fail(f"volume {volume} {why}. Nothing was changed", Exit.REFUSED)
+    if planning:
+        end_with_plan(
+            f"{server} copies a new snapshot of volume {volume} to {_settings(volume)[kind].destination(kind)}",
+            "old copies there expire, as they do after a scheduled run",
+            "clients keep working",
+        )
     show = ManageBackup(node=server, volume=volume, kind=kind)
 
     def wait(request: ManageBackup, done: Callable[[BackupRun], bool], step: str, timeout_s: float) -> BackupRun:

@@ -120,7 +120,8 @@ def _show(entries: Sequence[HistoryEntry], html: Path | None, json_wanted: bool,
     if html is not None:
         html.write_text(page(entries))
     text = "\n\n".join([table(entries), *(_steps(entry) for entry in entries if steps and entry.steps)])
-    render.show(entries, text if entries else "no entries found", json_wanted)
+    timed = [encode(entry) | ({"steps": _timed(entry)} if entry.steps else {}) for entry in entries]
+    render.show(timed, text if entries else "no entries found", json_wanted)
 
 
 def table(entries: Sequence[HistoryEntry]) -> str:
@@ -168,11 +169,15 @@ def joined(steps: Sequence[TimedStep]) -> Iterator[tuple[TimedStep, float, float
         yield step, start_ms, end_ms
 
 
-def _steps(takeover: HistoryEntry) -> str:
-    rows = [
-        encode(step) | {"step": step.name, "after_ms": round(start_ms), "took_ms": round(end_ms - start_ms)}
+def _timed(takeover: HistoryEntry) -> list[dict[str, object]]:
+    return [
+        encode(step) | {"after_ms": round(start_ms), "took_ms": round(end_ms - start_ms)}
         for step, start_ms, end_ms in joined(takeover.steps)
     ]
+
+
+def _steps(takeover: HistoryEntry) -> str:
+    rows = [row | {"step": row["name"]} for row in _timed(takeover)]
     fenced = f", {takeover.from_} fenced by: {takeover.fenced}" if takeover.fenced else ""
     head = f"epoch {takeover.epoch}, key {takeover.key}{fenced}"
     return f"{head}\n\n{render.table('step after_ms took_ms node detail', rows)}"

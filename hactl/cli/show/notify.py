@@ -9,7 +9,7 @@ import click
 
 from hactl.api.drivers.notifications.settings import IMPLICIT, PORTS, STARTTLS, NotifySettings
 from hactl.cli import render
-from hactl.cli.changes import changing, unchanged
+from hactl.cli.changes import changing, plan_option, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, harmless
 from hactl.cli.options import json_option, secret_text
 from hactl.protocol.client import call
@@ -83,12 +83,21 @@ def notify_show(json_wanted: bool) -> None:
 
 
 @notify.command("test")
+@plan_option
 @json_option
-def notify_test(json_wanted: bool) -> None:
+def notify_test(planning: bool, json_wanted: bool) -> None:
     """Send a test message from every node.
 
-    The command fails unless every node reaches every destination. Nodes that only vote send nothing.
+    The command fails unless every node reaches every destination. Nodes that only vote send nothing. With
+    --plan, the JSON is the result of a change.
     """
+    if planning:
+        steps = [f"  every node sends a test message to {row.destination}" for row in call(GetNotifications())]
+        if not steps:
+            fail("notifications are off; see `hactl notify set --help`", Exit.REFUSED)
+        text = "\n".join(steps)
+        render.show({"changed": False, "output": text.strip(), "would_change": True}, text, json_wanted)
+        return
     rows = call(SendTestMessages(), _TEST_S)
     lines = (f"{row.node}: {row.channel} {f'failed: {harmless(row.error)}' if row.error else 'sent'}" for row in rows)
     render.show(rows, "\n".join(lines), json_wanted)

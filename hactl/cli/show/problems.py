@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from enum import IntEnum
 
 from hactl.cli.client import harmless
 from hactl.protocol.problems import Problem, Severity
-from hactl.protocol.problems.catalogue import REPORTED
+from hactl.protocol.problems.catalogue import REPORTED, VOLUME_DOWN, VOLUME_UNKNOWN
 from hactl.protocol.status import ClusterStatus, VolumeState, VolumeStatus, maintenance_problem
 
 
@@ -18,6 +19,13 @@ class PluginState(IntEnum):
     WARNING = 1
     CRITICAL = 2
     UNKNOWN = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StatusSummary:
+    severity: str
+    text: str
+    problems: tuple[Problem, ...]
 
 
 def problems_of(state: ClusterStatus) -> Sequence[Problem]:
@@ -42,9 +50,35 @@ def line(problem: Problem) -> str:
     return harmless(f"{problem.sentence}; next: {problem.step}", keep="")
 
 
+def summary_of(state: ClusterStatus) -> StatusSummary:
+    found = tuple(sorted(problems_of(state), key=lambda problem: problem.severity != Severity.CRITICAL))
+    down = list(dict.fromkeys(each.volume for each in found if each.code == VOLUME_DOWN.code and each.volume))
+    count = f"{len(found)} problems need" if found[1:] else "1 problem needs"
+    if not found:
+        text = f"Nothing is wrong. {_served(state.volumes)}"
+    elif not state.quorum:
+        text = f"{state.me} has no quorum. It serves nothing, and does not know what the other nodes do."
+    elif down:
+        text = f"{len(down)} volumes are down." if down[1:] else f"Volume {down[0]} is down."
+    elif found[0].severity == Severity.CRITICAL:
+        text = f"Clients or their data are affected. {count} attention."
+    elif any(problem.code == VOLUME_UNKNOWN.code for problem in found):
+        text = f"{count} attention. The state of some volumes is not known."
+    else:
+        text = f"{count} attention. {_served(state.volumes)}"
+    return StatusSummary(severity=found[0].severity if found else "ok", text=text, problems=found)
+
+
+def _served(volumes: Sequence[VolumeStatus]) -> str:
+    served = sum(volume.is_served for volume in volumes)
+    if len(volumes) == 1:
+        return f"Volume {volumes[0].name} is {'served' if served else 'not served'}."
+    return f"{served} of {len(volumes)} volumes are served." if volumes else "There are no volumes."
+
+
 def plugin_result(state: ClusterStatus) -> tuple[PluginState, list[str]]:
     """The first line sums the others up."""
-    found = sorted(problems_of(state), key=lambda problem: problem.severity != Severity.CRITICAL)
+    found = summary_of(state).problems
     if not found:
         served = sum(volume.is_served for volume in state.volumes)
         return PluginState.OK, [f"nothing is wrong; {served} of {len(state.volumes)} volumes are served"]

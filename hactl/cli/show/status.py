@@ -13,6 +13,7 @@ from hactl.cli.options import json_option
 from hactl.cli.show import problems
 from hactl.errors import CommandFailed, HaError
 from hactl.protocol.client import call, stream
+from hactl.protocol.codec import encode
 from hactl.protocol.status import GetStatus, WatchStatus
 
 
@@ -55,10 +56,12 @@ def watch(json_wanted: bool) -> None:
     """Show the status continuously, until Ctrl-C."""
     with suppress(KeyboardInterrupt):
         for state in stream(WatchStatus()):
-            if not json_wanted:
+            if json_wanted:
+                render.show(encode(state) | {"summary": problems.summary_of(state)}, "", json_wanted)
+            else:
                 click.clear()
-            events = "\n".join(render.event(entry) for entry in state.events)
-            render.show(state, "" if json_wanted else f"{render.status(state)}\n\n{events}", json_wanted)
+                events = "\n".join(render.event(entry) for entry in state.events)
+                render.show(state, f"{render.status(state)}\n\n{events}", json_wanted)
 
 
 def _report_as_plugin(monitor: str) -> NoReturn:

@@ -24,7 +24,7 @@ from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
-from hactl.volume.settings import InvalidSetting, exports_digest
+from hactl.volume.settings import InvalidSetting, exports_digest, mount_command
 
 F = TypeVar("F", bound=Callable[..., None])
 FILE_BYTES_MAX = 1 << 20
@@ -49,6 +49,7 @@ class ExportRow:
     snapshots: str
     clients: tuple[ExportedTo, ...]
     line: str
+    mount_command: str
 
 
 class ChangeOptions(TypedDict):
@@ -118,15 +119,15 @@ def export_list(volume: str | None, json_wanted: bool) -> None:
     volumes = call(GetStatus()).volumes
     rows, lines = [], []
     for each in volumes if volume is None else [named("volume", volume, volumes)]:
-        found = [_row(each.name, one) for one in syntax.table_of(each.clients, each.exports).exports]
+        found = [_row(each, one) for one in syntax.table_of(each.clients, each.exports).exports]
         rows += found
         lines += [f"# volume {each.name} at {each.address}", *(row.line for row in found)]
     render.show(rows, "\n".join(lines), json_wanted)
 
 
-def _row(volume: str, one: Export) -> ExportRow:
+def _row(volume: VolumeStatus, one: Export) -> ExportRow:
     return ExportRow(
-        volume=volume,
+        volume=volume.name,
         path=one.path,
         directory=one.directory,
         fsid=one.fsid or None,
@@ -135,6 +136,7 @@ def _row(volume: str, one: Export) -> ExportRow:
         snapshots=one.snapshots,
         clients=tuple(ExportedTo(client=rule.client, options=rule.spelled_out) for rule in one.access),
         line=syntax.line_of(one),
+        mount_command=mount_command(volume.address, one.path, volume.nfs_versions) if volume.address else "",
     )
 
 

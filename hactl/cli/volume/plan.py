@@ -8,6 +8,8 @@ from dataclasses import dataclass
 
 import click
 
+from hactl.cli.changes import plan_option as plan_option
+from hactl.cli.changes import warn_in_plan
 from hactl.cli.client import Exit, fail
 from hactl.cli.disks.local import NodeDisk
 from hactl.cli.disks.orders import WantedChange
@@ -40,7 +42,7 @@ class Plan:
                 click.echo(f"  {line}")
             moved = self.volume if callable(self.stall) else None  # Only a move looks its pause up.
             if moved and moved.server and (warning := move_warning(moved.name, moved.server)):
-                click.echo(f"  {warning}", err=True)
+                warn_in_plan(warning)
         had_backup = self.volume is not None and self.volume.server is not None and bool(self.volume.ready)
         if self.volume and had_backup and self.backups is not None and not self.backups and not force:
             what = f"no other node could take volume {self.volume.name} over afterwards"
@@ -54,7 +56,6 @@ class Plan:
         return f"afterwards {' or '.join(self.backups) or 'NO other node'} can take it over"
 
 
-plan_option = click.option("--plan", "planning", is_flag=True, help="Only show what the command would do.")
 force_option = click.option("--force", is_flag=True, help="Skip availability checks; safety checks still apply.")
 
 

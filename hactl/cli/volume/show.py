@@ -9,7 +9,7 @@ from fs.rules.access import as_chosen
 from hactl.cli import render
 from hactl.cli.client import harmless
 from hactl.protocol.codec import encode
-from hactl.protocol.status import ComparisonStatus, CopyStatus, LunChangeStatus, NfsStatus, VolumeStatus
+from hactl.protocol.status import ComparisonStatus, CopyStatus, LunChangeStatus, NfsStatus, SpaceStatus, VolumeStatus
 
 
 def describe(volume: VolumeStatus) -> str:
@@ -20,6 +20,8 @@ def describe(volume: VolumeStatus) -> str:
         "nfs": [*_clients(volume.nfs)] if volume.nfs else [],
         "mirror": [f"{wwid}: {state}" for wwid, state in volume.mirror.items()],
         "hosts": [f"{wwid}: {node}" for wwid, node in volume.hosts.items()],
+        "disks": [f"{disk.node or disk.wwid}: {disk.state}" for disk in volume.disks],
+        "space": [_space(volume.space)] if volume.space else [],
         "copy": [_copy(volume.copy)] if volume.copy else [],
         "sick_legs": [f"{leg.node or leg.wwid}: {leg.reason} ({leg.action})" for leg in volume.sick_legs],
         "unreadable": [block.owner for block in volume.unreadable],
@@ -68,6 +70,12 @@ def _clients(nfs: NfsStatus) -> Iterator[str]:
         yield f"these NFSv3 hosts have not answered the request to reclaim: {', '.join(nfs.unnotified)}"
     for reason in nfs.delaying:
         yield f"a failover may take several seconds longer, because {reason}"
+
+
+def _space(space: SpaceStatus) -> str:
+    parts = {"files": space.files_bytes, "snapshots": space.snapshots_bytes, "free": space.free_bytes}
+    listed = ", ".join(f"{name} {amount / 2**30:.2f}" for name, amount in parts.items())
+    return f"{space.size_bytes / 2**30:.2f} GiB: {listed}"
 
 
 def _copy(copy: CopyStatus) -> str:

@@ -203,6 +203,16 @@ class PoolReport(PoolUsage, FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SpaceReport(FromAnyRelease):
+    """What fills a volume."""
+
+    size_bytes: int
+    files_bytes: int
+    snapshots_bytes: int
+    free_bytes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeReport(PlacementReport):
     """Adds what only the status and the commands use. On the wire, the three parts are one flat object."""
 
@@ -224,6 +234,7 @@ class VolumeReport(PlacementReport):
     label_format: int = 0
     """The format that a node must know to serve the volume. Releases before 0.5.0 do not report it."""
     pool: PoolReport | None = None
+    space: SpaceReport | None = None
     backups: dict[str, int] | None = None
     """When each backup job last succeeded."""
     replay_ms: int | None = None

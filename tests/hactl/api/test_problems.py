@@ -1,18 +1,19 @@
 """Each problem has a code, a subject, a time, a next step and a runbook."""
 
 import re
-from dataclasses import replace
+from dataclasses import astuple, replace
 from pathlib import Path
 
 import pytest
 
 from fs.model import Usage
+from fs.mount.snapshots import PoolUsage
 from hactl.api.status.problems.summary import Onsets
 from hactl.cluster.messages import PoolReport
 from hactl.config.directives import Directive, drain_of
 from hactl.config.orders import orders_in_force
 from hactl.protocol.problems.catalogue import CATALOGUE
-from hactl.volume.health.space import shortage
+from hactl.volume.health.space import shortage, space_of
 from tests.hactl.api.examples import typed_status
 from tests.hactl.cluster.examples import SERVED, gone, node, volume
 from tests.hactl.cluster.test_copies import DIRECTIVES, A, B, W
@@ -155,6 +156,16 @@ def test_old_backups_and_snapshots_are_warnings_that_leave_the_released_sentence
 def test_a_volume_is_full_of_data_or_of_inodes(free_bytes, files_free, codes):
     usage = Usage(size_bytes=10 << 30, free_bytes=free_bytes, files_free=files_free, errors=0, mirror=(0, 0))
     assert [kind.code for kind in shortage(usage)] == codes
+
+
+def test_the_space_of_snapshots_is_neither_free_nor_that_of_files():
+    usage = Usage(size_bytes=1000, used_bytes=300, free_bytes=680, files_free=1, errors=0, mirror=(0, 0))
+    pool = PoolUsage(count=1, used_bytes=200, free_bytes=0, evicted_unix_s=None)
+    assert astuple(space_of(usage, None)) == (1000, 300, 0, 680)
+    assert astuple(space_of(usage, pool)) == (1000, 300, 200, 500)
+    on_xfs = replace(usage, used_bytes=520, free_bytes=480)
+    assert astuple(space_of(on_xfs, replace(pool, files_bytes=300))) == (1000, 300, 200, 480)
+    assert space_of(replace(usage, used_bytes=(1 << 30) + 4096), None).files_bytes == 1 << 30
 
 
 def test_a_problem_keeps_its_time_while_its_text_changes_but_not_after_it_has_ended():

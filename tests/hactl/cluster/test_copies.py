@@ -55,6 +55,21 @@ def test_a_volume_needs_a_majority_of_its_hosts_and_a_complete_leg(seen, only, n
     assert tuple(name for name in seen.nodes if status(seen).reason_to_keep(name)) == needed
 
 
+@pytest.mark.parametrize(
+    ("seen", "reachable"),
+    [
+        (cluster(b="stale"), [True, True, True]),
+        (cluster(b="stale", silent=B), [True, False, True]),
+        (cluster(b="stale", n3=gone()), [True, True, False]),
+        (cluster(b="stale", served=False, n3=gone()), [None, None, False]),
+    ],
+)
+def test_the_status_has_the_host_and_the_state_of_each_disk(seen, reachable):
+    disks = status(seen).disks
+    assert [(disk.node, disk.state) for disk in disks] == [("n1", "complete"), ("n2", "stale"), ("n3", "witness")]
+    assert [disk.reachable for disk in disks] == reachable
+
+
 def test_the_status_names_a_sick_disk_by_its_host_and_device_with_the_next_step():
     members = {A: "complete", B: "stale", W: "witness"}
     trouble = LegTrouble(reason=f"20 times slower than leg {A}", action="excluded")

@@ -70,6 +70,12 @@ def test_an_address_is_dropped_however_it_was_spelled() -> None:
     assert settings.without_address("v1", "2001:db8::60/64,2001:DB8:0:0::50/64", "2001:db8::50") == "2001:db8::60/64"
 
 
+def test_the_mount_command_of_an_export_has_its_newest_version_and_a_quoted_path():
+    command = settings.mount_command("10.0.1.61/24", "/a $(b)", ["3"])
+    assert command == "mount -t nfs -o vers=3,hard '10.0.1.61:/a $(b)' /mnt"
+    assert "vers=4.1," in settings.mount_command("10.0.1.61/24", "/", ["4.1", "3", "4.0"])
+
+
 def test_an_ipv6_mount_command_has_brackets() -> None:
     assert settings.mount_command("2001:db8::50/64").endswith(" '[2001:db8::50]:/' /mnt")
     assert settings.mount_command("10.0.1.61/24").endswith(" 10.0.1.61:/ /mnt")

@@ -46,10 +46,11 @@ for command in (*layer.COMMANDS, *protection.COMMANDS):
     help="Number of snapshots to keep, not counting scheduled ones. Unless it is given, protected ones are kept too. "
     "Classic LVM snapshots share their space equally.",
 )
+@click.option("--keep-all", is_flag=True, help="Remove no other snapshot. The command fails if there is no room.")
 @yes_option
 @plan_option
 @changing
-def snapshot_create(volume: str, keep: int, yes: bool, planning: bool) -> None:
+def snapshot_create(volume: str, keep: int, keep_all: bool, yes: bool, planning: bool) -> None:
     """Create a snapshot while clients use the volume.
 
     Example: hactl volume snapshot create v1 --keep 2
@@ -57,6 +58,10 @@ def snapshot_create(volume: str, keep: int, yes: bool, planning: bool) -> None:
     if keep > CLASSIC_MAX and look(volume)[1].snapshot_schedule is None:
         fail(f"--keep cannot exceed {CLASSIC_MAX} for classic LVM snapshots", Exit.USAGE)
     spare = click.get_current_context().get_parameter_source("keep") is ParameterSource.DEFAULT
+    if keep_all:
+        keep = KEPT_MAX if spare and look(volume)[1].snapshot_schedule is not None else keep
+        if surplus := _surplus(ask(volume, "list").snapshots, keep, spare=spare):
+            fail(f"a new snapshot would replace {', '.join(surplus)}. Nothing was changed", Exit.REFUSED)
     if planning or asks(yes=yes):
         before, steps = look(volume)[1], removal("it", _surplus(ask(volume, "list").snapshots, keep, spare=spare))
         stall = "clients wait while the file system is frozen, usually for less than a second"

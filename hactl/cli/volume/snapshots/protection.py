@@ -9,7 +9,7 @@ import click
 from fencing.label import SINCE
 from fs.model import PROTECT_DAYS_MAX
 from fs.mount.thin.protection import DEFAULT_TAG, TAG
-from hactl.cli.changes import changing, unchanged
+from hactl.cli.changes import changing, end_with_plan, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import VOLUME, config_option
 from hactl.cli.volume.change import (
@@ -67,13 +67,14 @@ def snapshot_protect(volume: str, days: int, planning: bool, config: Path) -> No
 @click.argument("volume", type=VOLUME)
 @click.argument("name")
 @tag_option
+@plan_option
 @changing
-def snapshot_hold(volume: str, name: str, tag: str) -> None:
+def snapshot_hold(volume: str, name: str, tag: str, planning: bool) -> None:
     """Keep a snapshot until it is released.
 
     Neither its schedule nor a lack of space removes it.
     """
-    _change_hold(volume, name, tag, held=True)
+    _change_hold(volume, name, tag, held=True, planning=planning)
 
 
 @click.command("release")
@@ -86,7 +87,7 @@ def snapshot_release(volume: str, name: str, tag: str) -> None:
     _change_hold(volume, name, tag, held=False)
 
 
-def _change_hold(volume: str, name: str, tag: str, *, held: bool) -> None:
+def _change_hold(volume: str, name: str, tag: str, *, held: bool, planning: bool = False) -> None:
     if not TAG.fullmatch(tag):
         fail("a tag begins with a lowercase letter, and has up to 32 of those, digits and hyphens", Exit.USAGE)
     holds = {row.name: row.holds for row in ask(volume, "list").snapshots}
@@ -95,6 +96,11 @@ def _change_hold(volume: str, name: str, tag: str, *, held: bool) -> None:
     result = f"snapshot {name} of volume {volume} {'has the' if held else 'has no'} hold {tag}"
     if (tag in holds[name]) == held:
         unchanged(result)
+    if planning:
+        end_with_plan(
+            f"snapshot {name} is kept until `hactl volume snapshot release` ends its hold {tag}",
+            "if the volume runs out of space, writes fail instead of removing it",
+        )
     ask(volume, "hold" if held else "release", name, tag=tag)
     click.echo(result)
 
