@@ -1,6 +1,7 @@
 # One entry for every development task; CI uses the same. `make drill` and `make test` do all their set-up.
 SHELL := /bin/bash
 PY := $(shell deploy/scripts/setup --print-python)
+NODE_MODULES := $(shell deploy/scripts/setup --print-node-modules)
 DRILL ?= kill-primary
 SEEDS ?= 1000
 # `make test` runs the seeds below TEST_SEEDS, so `make test-more` begins there.
@@ -18,7 +19,7 @@ LABS ?= 1
 LAB_TESTS ?= lab and not long
 LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 
-.PHONY: help drill test test-more more-sim more-lab-tests test-all check reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak judge bench bench-fence setup setup-dev image down clean
+.PHONY: help drill test test-more more-sim more-lab-tests test-all check check-page screenshot reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak judge bench bench-fence setup setup-dev image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
@@ -29,6 +30,8 @@ help:
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
 	@echo "make lab-tests-resume   run the long lab tests that have not passed for this release yet, and record the results"
 	@echo "make check    run the linter, type and import checks, and unit tests; does not need root"
+	@echo "make check-page   lint the JavaScript of the Cockpit page, and check its types against the JSON of hactl"
+	@echo "make screenshot   regenerate docs/cockpit.png in the lab"
 	@echo "make reference   regenerate docs/reference/, hactl.toml(5) and the example from the code"
 	@echo "make deb      build the Debian package in build/deb/"
 	@echo "make sim [SEEDS=N]     simulate random faults with N seeds (default 1000)"
@@ -68,6 +71,15 @@ check: setup-dev
 	$(dir $(PY))lint-imports --no-cache
 	$(PY) -m pytest -m "not lab and not sim" --ignore tests/lab -n 4 --dist worksteal
 
+check-page:
+	@deploy/scripts/setup page
+	@mkdir -p build/cockpit
+	$(PY) -m deploy.reference.page_types >build/cockpit/hactl.d.ts
+	cd deploy/cockpit && NODE_PATH=$(NODE_MODULES) $(NODE_MODULES)/.bin/eslint hactl && $(NODE_MODULES)/.bin/tsc
+
+screenshot: setup
+	$(PY) -m tests.lab.screenshot docs/cockpit.png
+
 reference: setup-dev
 	$(PY) -m deploy.reference
 
@@ -100,7 +112,7 @@ judge: setup
 
 test: setup
 	@echo "make test, part 1 of 3: lint, types, layers, unit tests; the lab's disk image, if there is none."
-	@$(MAKE) --no-print-directory -j2 check image
+	@$(MAKE) --no-print-directory -j2 check check-page image
 	@echo "make test, part 2 of 3: a short simulation."
 	$(PY) -m tests.sim --seeds $(TEST_SEEDS)
 	@echo "make test, part 3 of 3: the main drills on a lab of real kernels."

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from hwlab.image.archive import Archive, host_suite
+from hwlab.image.archive import Archive
 from hwlab.machines.protocols import Host
 from hwlab.machines.ssh import in_parallel
 
@@ -12,8 +12,9 @@ _INSTALL = "DEBIAN_FRONTEND=noninteractive apt-get --yes --no-install-recommends
 
 
 def install_packages(hosts: Sequence[Host], packages: Sequence[str], work: Path) -> None:
-    """The packages are downloaded to `work` from this machine's archive."""
-    debs = Archive(host_suite(), work).missing(packages, hosts[0].sh("cat /var/lib/dpkg/status"))
+    """The packages are downloaded to `work` from this machine's archive. All hosts must have the same release."""
+    suite = hosts[0].sh(". /etc/os-release; echo $VERSION_CODENAME")
+    debs = Archive(suite, work).missing(packages, hosts[0].sh("cat /var/lib/dpkg/status"))
     files = {f"/root/debs/{deb.name}": deb.read_bytes() for deb in debs}
 
     def unpack(host: Host) -> None:

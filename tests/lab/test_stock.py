@@ -5,6 +5,7 @@ import pytest
 from hwlab.cluster.setup import wait_until
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
+from tests.lab.browser import cockpit_on
 from tests.lab.kernel_log import assert_kernels_stay_quiet
 from tests.lab.labs import WritingClient, assert_valid, served_lab, server
 from tests.lab.stock_hosts import assert_clean_status, unlisted_differences
@@ -26,7 +27,7 @@ def lab():
         yield made
 
 
-def test_a_volume_on_local_disks_is_quiet_and_fails_over_on_hosts_that_match_their_packages(tmp_path):
+def test_a_volume_on_local_disks_is_quiet_moves_in_cockpit_and_fails_over_on_stock_hosts(tmp_path):
     (tmp_path / "users.toml").write_text(LOCAL_DISKS)
     with served_lab("stockl", str(tmp_path / "users.toml")) as lab:
         primary = server(lab)
@@ -36,6 +37,9 @@ def test_a_volume_on_local_disks_is_quiet_and_fails_over_on_hosts_that_match_the
         assert_clean_status(lab)
         assert_kernels_stay_quiet(lab)
         assert "dm-name-hactl" not in primary.sh("ls /dev/disk/by-id"), "udev has probed the layers of the mirror"
+        with cockpit_on(lab, lab.hosts["n3"], tmp_path) as cockpit:
+            cockpit.move("v1", "n2" if primary.name == "n1" else "n1")
+            assert server(lab) is not primary
         assert_valid(lab, "local-kill-primary", to_end=False)
 
 

@@ -70,6 +70,15 @@ def test_the_status_has_the_host_and_the_state_of_each_disk(seen, reachable):
     assert [disk.reachable for disk in disks] == reachable
 
 
+@pytest.mark.parametrize(("lost", "n2", "shown"), [([B], gone(), False), ([B, W], gone(), True), ([B], None, True)])
+def test_a_lost_path_is_no_problem_of_its_own_if_the_host_of_the_disk_is_down(lost, n2, shown):
+    causes = {"path-lost": "; ".join(f"0 of 1 paths to {wwid} work" for wwid in lost)}
+    n1 = node(volume("serving", members={A: "complete", B: "stale", W: "witness"}, causes=causes))
+    seen = cluster(n1=n1, **({"n2": n2} if n2 else {}))
+    _, symptoms = volume_status("v1", seen, placement.begin(seen.term, seen))
+    assert [each.shown for each in symptoms if each.kind.code == "path-lost"] == [shown]
+
+
 def test_the_status_names_a_sick_disk_by_its_host_and_device_with_the_next_step():
     members = {A: "complete", B: "stale", W: "witness"}
     trouble = LegTrouble(reason=f"20 times slower than leg {A}", action="excluded")

@@ -90,7 +90,14 @@ def reported(volume: VolumeStatus, facts: ClusterFacts) -> Iterator[Symptom]:
         for code, text in (report.causes or {}).items():
             kind = CATALOGUE.get(code, kinds.REPORTED)
             is_of_node = kind in (kinds.PATH_LOST, kinds.SERVICE_IMPAIRED, kinds.REPORTED)
-            yield Symptom(kind, text, node=node if is_of_node else "", listed="")
+            is_explained = kind is kinds.PATH_LOST and _names_only_lost_hosts(text, volume, facts)
+            yield Symptom(kind, text, node=node if is_of_node else "", listed="", shown=not is_explained)
+
+
+def _names_only_lost_hosts(text: str, volume: VolumeStatus, facts: ClusterFacts) -> bool:
+    """No cable would bring back the local disk of a node that is down."""
+    hosts = [facts.nodes.get(disk.node or "") for disk in volume.disks if disk.wwid in text]
+    return bool(hosts) and all(host is not None and not host.alive for host in hosts)
 
 
 def _reason(volume: VolumeStatus, node: str, report: VolumeReport, *, halted: bool) -> Symptom:
