@@ -19,7 +19,7 @@ LABS ?= 1
 LAB_TESTS ?= lab and not long
 LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 
-.PHONY: help drill test test-more more-sim more-lab-tests test-all check check-page screenshot reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak judge bench bench-fence setup setup-dev image down clean
+.PHONY: help drill test test-more more-sim more-lab-tests test-all check check-page screenshot reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak judge bench bench-fence setup setup-dev setup-browser image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
@@ -47,6 +47,9 @@ setup-dev:
 
 setup:
 	@deploy/scripts/setup lab
+
+setup-browser: setup
+	@deploy/scripts/setup browser
 
 deb:
 	@deploy/scripts/setup deb
@@ -77,7 +80,7 @@ check-page:
 	$(PY) -m deploy.reference.page_types >build/cockpit/hactl.d.ts
 	cd deploy/cockpit && NODE_PATH=$(NODE_MODULES) $(NODE_MODULES)/.bin/eslint hactl && $(NODE_MODULES)/.bin/tsc
 
-screenshot: setup
+screenshot: setup-browser
 	$(PY) -m tests.lab.screenshot docs/cockpit.png
 
 reference: setup-dev
@@ -95,13 +98,13 @@ sim: setup-dev
 soak: setup-dev
 	$(PY) -m tests.sim --soak $(HOURS)
 
-lab-tests: setup
+lab-tests: setup-browser
 	$(PY) -m pytest $(LAB_FOLDERS) -m "$(LAB_TESTS)" -vv --durations=30 -n $(LABS) --dist loadfile
 
-lab-tests-long: setup
+lab-tests-long: setup-browser
 	$(PY) -m pytest -m "lab and long" -vv --durations=0 -n 1
 
-lab-tests-resume: setup
+lab-tests-resume: setup-browser
 	$(PY) -m pytest -m "lab and long" -vv -p tests.resume
 
 lab-soak: setup
@@ -110,7 +113,7 @@ lab-soak: setup
 judge: setup
 	@$(PY) -m hwlab --lab $(LAB) judge --minutes $(MINUTES) --seed $(SEED) --release $(RELEASE) $(if $(TOPOLOGY),--topology $(TOPOLOGY))
 
-test: setup
+test: setup-browser
 	@echo "make test, part 1 of 3: lint, types, layers, unit tests; the lab's disk image, if there is none."
 	@$(MAKE) --no-print-directory -j2 check check-page image
 	@echo "make test, part 2 of 3: a short simulation."
@@ -119,7 +122,7 @@ test: setup
 	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and main"
 
 # A lab leaves about a third of two cores idle. The simulation runs in virtual time, so it can wait for those gaps.
-test-more: setup
+test-more: setup-browser
 	@$(MAKE) --no-print-directory -j2 more-lab-tests more-sim
 
 more-sim:

@@ -39,8 +39,8 @@ TOOLS = {
 COMPILERS = ("bc", "bison", "flex", "gcc", "make")
 
 # What `make` installs besides, for tests: tests/contract/test_engine_port.py (a lab has a corosync of its own), and
-# tests/lab/test_rack.py, the tests of name lookups, disks that lose their cache, and the Cockpit page.
-MORE_PACKAGES = ("chromium", "corosync", "ipmitool", "libnfsidmap1", "nbdkit", "python3-venv")
+# tests/lab/test_rack.py, the tests of name lookups, and disks that lose their cache.
+MORE_PACKAGES = ("corosync", "ipmitool", "libnfsidmap1", "nbdkit", "python3-venv")
 
 # Image, its base tree and the disks of one lab, with room for a second image while it is built.
 DISK_NEEDED_MB = 3000

@@ -124,13 +124,13 @@ class CockpitPage:
         expect(self.dialog).to_be_visible()
         expect(self.dialog).not_to_contain_text("Asking hactl")
 
-    def confirm(self, outcome="Done."):
+    def confirm(self):
         """Runs the planned action, and returns the dialog's text."""
         expect(self.dialog.locator("button.primary")).to_be_enabled()
         self.dialog.locator("button.primary").press("Enter")
         expect(self.dialog.get_by_role("status")).to_contain_text(re.compile("Done|It failed|unknown"))
         text = self.dialog.inner_text()
-        assert outcome in text, text
+        assert "Done." in text, text
         self.window.keyboard.press("Escape")
         expect(self.dialog).to_be_hidden()
         return text

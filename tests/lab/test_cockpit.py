@@ -157,7 +157,10 @@ class TestOnStockHosts:
         server(site.lab).sh(script, timeout_s=300)
         page.frame.get_by_role("button", name="Read the lists again").click()
         page.plan("Run now…")
-        assert "repository" in page.confirm("It failed.")
+        page.dialog.get_by_role("button", name="Run").click()
+        page.dialog.get_by_role("button", name="Close").click()
+        expect(page.dialog).to_contain_text(re.compile("It failed.*repository", re.DOTALL))  # It has opened again.
+        page.window.keyboard.press("Escape")
         server(site.lab).sh("hactl volume backup restic v1 init", timeout_s=300)
         page.plan("Run now…")
         assert "the restic copy of volume v1 is complete" in page.confirm()
@@ -294,7 +297,7 @@ disk.flush()"""
 @pytest.mark.independent
 def test_sixteen_volumes_fit_the_page_and_cost_little(tmp_path):
     stock = (f'hosts.{node}.system = "debian13"' for node in ("n1", "n2", "n3"))
-    with fresh_lab("cockpit", write_topology(tmp_path, "manylocal", VIRTUAL, *stock)) as lab:
+    with fresh_lab("cockpit16", write_topology(tmp_path, "manylocal", VIRTUAL, *stock)) as lab:
         cluster = BenchCluster(lab, Measurement(lab_name=lab.name, out_dir=tmp_path, log=print, runs=1))
         add_mirrors(cluster)
         cluster.settled()

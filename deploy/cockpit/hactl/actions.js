@@ -37,7 +37,7 @@ export class ActionDialog {
     this.#element.showModal();
   }
 
-  /** @param {boolean} isConnected Whether the node's status is current. */
+  /** @param {boolean} isConnected Whether the node's hactld answers. */
   follow(isConnected) {
     if (isConnected === this.#isConnected) return;
     this.#isConnected = isConnected;
@@ -61,9 +61,12 @@ export class ActionDialog {
     this.#element.querySelector("button")?.focus();
     attempt.result = await run(attempt.words, false);
     this.#finished();
-    if (attempt.result.failure && !this.#element.open) { // A failure must not go unnoticed.
+    if (attempt.result.failure) { // It must not go unnoticed, even if the user has turned to another action.
+      while (this.#element.open && this.#attempt !== attempt) {
+        await new Promise((closed) => this.#element.addEventListener("close", closed, { once: true }));
+      }
       this.#attempt = attempt;
-      this.#element.showModal();
+      if (!this.#element.open) this.#element.showModal();
     }
     this.#render();
   }

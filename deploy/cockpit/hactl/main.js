@@ -38,7 +38,7 @@ function button(label, action, subject) {
 function render() {
   const { status } = feed;
   const [section = "", argument = ""] = cockpit.location.path;
-  dialog.follow(status !== null);
+  dialog.follow(feed.trouble === null);
   if (!status) listings.clear();
   const [severity, summary, ...explanation] = status ? [status.summary.severity, status.summary.text] : withoutStatus();
   /** @param {string} path @param {string} label */

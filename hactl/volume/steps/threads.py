@@ -108,7 +108,7 @@ class BlockingCalls:
         return self._made()
 
     def close(self) -> None:
-        """Close descriptors; what is served goes on being served."""
+        """Closes the descriptors, and leaves the volume in service."""
         if self._service is not None:
             self._service.close()
 
