@@ -1,7 +1,6 @@
-"""The part `headline`: all figures of the README, from the same hosts in one run."""
+"""The part `headline`: the client pauses of the README, from the same hosts in one run."""
 
 from hwlab.bench.figures import ratio, spread
-from hwlab.bench.local import drbd
 from hwlab.bench.local.builds import BUILDS, THIS, MirrorBuild, in_turns
 from hwlab.bench.local.outages import FAILOVER, LOCAL_MOVE, MOVE, PRIMARY_DIES, SHARED
 from hwlab.bench.measurement import BenchRecord, Measurement
@@ -23,7 +22,6 @@ def measure(measurement: Measurement) -> None:
             build.add_mirror(cluster)
         for build in in_turns(measurement.runs):
             measure_pauses(cluster, build, build.suffix)
-        drbd.measure_writes(measurement, cluster)
         cluster.install(THIS.release)
         cluster.hactl("config", "set", *VIRTUAL_TIMING)
         for _ in range(measurement.runs):
@@ -60,4 +58,4 @@ def table(record: BenchRecord) -> list[str]:
         for storage, rows in STORAGE.items():
             lines += line(f"hactl on {storage}{suffix}", rows, suffix)
     lines += line("Tuned Pacemaker on a shared LUN", (f"{peer.FAILOVER}: {TUNED}", f"{peer.MOVE}: {TUNED}"))
-    return [*lines, "", *drbd.writes_table(record)]
+    return lines

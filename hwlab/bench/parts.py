@@ -9,7 +9,7 @@ from datetime import date
 from pathlib import Path
 
 from hwlab.bench import headline, page, snapshots, takeover, throughput
-from hwlab.bench.local import fsync, outages
+from hwlab.bench.local import drbd, fsync, outages
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases, copies, many_exports, many_volumes, peer
 from hwlab.bench.site import cycles, results
@@ -26,6 +26,7 @@ class BenchPart:
 
 PARTS = {
     "headline": BenchPart(measure=headline.measure, table=headline.table),
+    "drbd": BenchPart(measure=drbd.measure, table=drbd.writes_table),
     "site": BenchPart(measure=cycles.measure, table=results.table),
     "pauses": BenchPart(measure=cases.measure_pauses, table=cases.table),
     "volumes": BenchPart(measure=many_volumes.measure_shared, table=many_volumes.table),

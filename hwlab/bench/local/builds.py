@@ -18,6 +18,7 @@ class MirrorBuild:
     disk: str
 
     def add_mirror(self, cluster: BenchCluster) -> None:
+        cluster.serve_only([])
         cluster.install(self.release)
         *servers, third = cluster.nodes
         legs = [f"{node.name}:{self.disk}" for node in servers]

@@ -1,4 +1,4 @@
-"""Compares the write rates of a mirror on local disks with those of a plain NFS server on DRBD."""
+"""The part `drbd`: compares the write rates of a mirror on local disks with those of a plain NFS server on DRBD."""
 
 import tempfile
 from collections.abc import Iterator
@@ -14,6 +14,7 @@ from hwlab.bench.pauses import events
 from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.cluster.client import degraded
 from hwlab.cluster.packages import install_packages
+from hwlab.cluster.setup import wait_until
 from hwlab.errors import LabError
 from hwlab.machines.protocols import Host
 from hwlab.machines.ssh import in_parallel
@@ -49,6 +50,7 @@ def mounted_drbd(cluster: BenchCluster) -> Iterator[str]:
 @contextmanager
 def mounted_mirror(cluster: BenchCluster, build: MirrorBuild) -> Iterator[str]:
     """Installs the build, and yields the client's mount point of its mirror."""
+    cluster.serve_only([])  # Otherwise a leg is away during the installation, and is then compared in the background.
     cluster.install(build.release)
     cluster.serve_only([build.mirror])
     cluster.gather([build.mirror], servers(cluster)[0])
@@ -58,6 +60,16 @@ def mounted_mirror(cluster: BenchCluster, build: MirrorBuild) -> Iterator[str]:
     after = next(volume for volume in cluster.volumes() if volume["name"] == build.mirror)
     if after["epoch"] != before["epoch"] or degraded(after):
         raise LabError(f"volume {build.mirror} failed over or lost a leg during the measurement")
+    if after["comparison"] != before["comparison"] or after["comparison"]["percent"] is not None:
+        raise LabError(f"the legs of {build.mirror} were compared during the measurement")
+
+
+def measure(measurement: Measurement) -> None:
+    with measurement.new_lab("localbench") as lab:
+        cluster = BenchCluster(lab, measurement)
+        for build in reversed(BUILDS):
+            build.add_mirror(cluster)
+        measure_writes(measurement, cluster)
 
 
 def measure_writes(measurement: Measurement, cluster: BenchCluster) -> None:
@@ -85,7 +97,7 @@ def start_drbd(primary: Host, secondary: Host) -> None:
 
     in_parallel(start, nodes)
     primary.sh(_PROMOTE_DRBD)
-    check_drbd(primary)
+    wait_until(lambda: _REPLICATING in primary.sh("cat /proc/drbd"), "DRBD to replicate")
 
 
 def check_drbd(primary: Host) -> None:
@@ -94,13 +106,7 @@ def check_drbd(primary: Host) -> None:
 
 
 def writes_table(record: BenchRecord) -> list[str]:
-    lines = [
-        "The next table shows what one client writes to a mirror on local disks, and to a plain NFS server on DRBD.",
-        "They take turns. The ratio is the median of those pairs of turns, with its 95 % confidence interval.",
-        "",
-        "| Load | hactl | DRBD | Ratio |",
-        "|---|---|---|---|",
-    ]
+    lines = ["| Load | hactl | DRBD | Ratio |", "|---|---|---|---|"]
     for build in BUILDS:
         for load, ours in record.values.get(f"{WRITES}{build.suffix}: {throughput.HACTL}", {}).items():
             drbd = record.of(f"{WRITES}{build.suffix}: {throughput.PLAIN}", load)
