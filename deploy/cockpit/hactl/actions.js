@@ -2,7 +2,7 @@
 
 import { EXIT, commandLine, run } from "./cli.js";
 import { h, show } from "./dom.js";
-import { marked, note, prose } from "./widgets.js";
+import { marked, note } from "./widgets.js";
 
 /** @import { Outcome } from "./cli.js" */
 
@@ -78,7 +78,7 @@ export class ActionDialog {
     /** @type {ChangeResult | null} */
     const planned = plan && !plan.failure ? JSON.parse(plan.output) : null;
     const mayRun = this.#isConnected && planned?.would_change;
-    const steps = planned?.output.split("\n").map((step) => h("li", {}, prose(step.trim())));
+    const steps = planned?.output.split("\n").map((step) => h("li", {}, step.trim()));
     show(
       this.#element,
       h("h2", { id: "action-title" }, action.title),
@@ -86,7 +86,7 @@ export class ActionDialog {
       h("h3", {}, "What will happen"),
       h("div", { "aria-live": "polite" },
         !plan && marked("busy", "Asking hactl for its plan…"),
-        plan?.failure && marked("critical", "This is not possible: ", prose(plan.failure.text)),
+        plan?.failure && marked("critical", "This is not possible: ", plan.failure.text),
         steps && h("ul.plan", {}, steps)),
       h("h3", {}, "Command"),
       h("pre", {}, commandLine(attempt.words)),
@@ -116,7 +116,8 @@ export class ActionDialog {
     const json = output.endsWith("\n") ? JSON.parse(output) : null;
     const details = json && h("pre", {}, action.describe ? action.describe(json) : json.output);
     if (!failure) return [marked("ok", "Done."), details];
-    const isUnknown = failure.exit === null || failure.exit === EXIT.unknown;
+    // hactld may have stopped after it had accepted the order, while the command was waiting for the result.
+    const isUnknown = [null, EXIT.unknown, EXIT.unreachable].includes(failure.exit);
     const verdict = isUnknown ? marked("unknown", "The outcome is unknown.") : marked("critical", "It failed.");
     return [verdict, details, h("pre", {}, failure.text)];
   }

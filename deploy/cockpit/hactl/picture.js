@@ -24,7 +24,7 @@ const STATES = {
 const LEG_STATES = { complete: "complete", copying: "copying", stale: "outdated", blank: "empty", witness: "" };
 
 /** @param {WatchedStatus} status @param {VolumeStatus} volume */
-export function volumeState(status, volume) {
+function volumeState(status, volume) {
   if (volume.awaits_reports || !status.quorum) return marked("unknown", "Unknown");
   if (volume.fault && volume.state === "serving") return marked("critical", "Unusable");
   const [severity, text] = STATES[volume.state] ?? ["unknown", capitalized(volume.state)];
