@@ -201,7 +201,7 @@ def volume_add(
     call(RescanDisks(volume=name, after="volume add"))
     click.echo(f"volume {name} is ready on {', '.join(names)}, epoch {label.epoch}; it will be served in a moment")
     if new.clients:
-        click.echo(f"on a client: {settings.mount_command(new.address)}")
+        click.echo(f"on a client: {settings.mount_command(new.address, versions=new.nfs_versions)}")
 
 
 def local_mirror(
