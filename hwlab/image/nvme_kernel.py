@@ -8,6 +8,8 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 from hwlab.errors import LabError, PreconditionError
@@ -18,6 +20,8 @@ from hwlab.paths import LogFunction, cache_dir
 
 OPTIONS = Path(__file__).with_name("nvme_kernel.config")
 _PACKAGE = "linux-source-"
+PROGRESS_S = 30.0
+USUAL_OBJECTS = 1700
 
 
 def nvme_kernel_dir(name: str) -> Path:
@@ -61,6 +65,16 @@ def _fetch(work: Path, log: LogFunction) -> Path:
     return work / (_PACKAGE + version)
 
 
+def run_with_progress(make: list[str], source: Path, log: LogFunction) -> None:
+    began_s = time.monotonic()
+    with ThreadPoolExecutor(1) as pool:
+        compiling = pool.submit(run, make, source)
+        while wait([compiling], PROGRESS_S).not_done:
+            count, minutes = sum(1 for _ in source.rglob("*.o")), (time.monotonic() - began_s) / 60
+            log(f"kernel: {count} of about {USUAL_OBJECTS} files are compiled after {minutes:.1f} min")
+        compiling.result()
+
+
 def _compile(source: Path, made: Path, log: LogFunction) -> None:
     log("kernel: compiling User-Mode Linux with NVMe, which takes several minutes the first time")
     wanted = options(OPTIONS.read_text())
@@ -69,6 +83,6 @@ def _compile(source: Path, made: Path, log: LogFunction) -> None:
     run([*make, "KCONFIG_ALLCONFIG=wanted", "alldefconfig"], source)
     if missing := refused(wanted, (source / ".config").read_text()):
         raise LabError(f"{source.name} does not accept these options of {OPTIONS}: {' '.join(missing)}")
-    run([*make, "all"], source)
+    run_with_progress([*make, "all"], source, log)
     run([*make, f"INSTALL_MOD_PATH={made}", "modules_install"], source)
     shutil.copy(source / "linux", made / "linux")

@@ -13,6 +13,7 @@ tells one guest's processes from another's.
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import subprocess
@@ -39,6 +40,8 @@ BOOT_TIMEOUT_S, SLOW_BOOT_TIMEOUT_S = 120, 580
 SLOW_HANDSHAKE_S = 30
 BOOT_NICENESS = 2
 """Every guest of a QEMU lab has it until the next `up`. A boot keeps a core busy, which the primary needs more."""
+KERNEL_LIST_VARIABLE = "HWLAB_KERNEL_LIST"
+"""If it names a file, each new lab appends the versions of its kernels."""
 
 # A User-Mode Linux guest that reboots runs its own argv[0] again, in the same process and with all its descriptors, so
 # that its own taps would be busy. argv[0] is therefore this script, which closes them.
@@ -96,11 +99,20 @@ class LocalLab(Lab):
             )
             lab_record.write(self.name, record)
             run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hwlab", "-f", str(key_file(self.name))])
+            self._name_kernels(kernel, log)
         elif existing.topology != self.topology:
             raise LabError(
                 f"lab {self.name} exists with another topology or kernel: run `hwlab --lab {self.name} down` first, "
                 "or choose another --lab"
             )
+
+    def _name_kernels(self, of_qemu: str, log: LogFunction) -> None:
+        guests = [Guest(lab=self.name, spec=spec, topology=self.topology) for spec in self.topology.hosts.values()]
+        versions = sorted({of_qemu if guest.spec.driver == QEMU else uml.kernel_version(guest) for guest in guests})
+        log(f"lab {self.name}: Linux {', '.join(versions)}")
+        if path := os.environ.get(KERNEL_LIST_VARIABLE):
+            with open(path, "a") as kernel_list:
+                print(*versions, file=kernel_list)
 
     def _wait_for(self, host: Host) -> None:
         try:

@@ -28,16 +28,24 @@ def command(guest: Guest) -> list[str]:
     image = image_below(guest)
     if guest.spec.loses_cache:
         _ensure_cache(guest)
-    if guest.topology.needs_nvme_kernel(guest.spec):
-        kernel = nvme_kernel_dir(recorded(guest.lab).nvme_kernel)
-    elif guest.spec.kernel:
-        kernel = uml_kernels_dir() / recorded(guest.lab).uml_kernels[guest.spec.kernel]
-    else:
+    if (kernel := _chosen_kernel(guest)) is None:
         return [str((image / "linux").resolve()), *kernel_arguments(guest, image)]
     if not kernel.exists():
         raise LabError(f"a kernel of lab {guest.lab} is gone: run `hwlab --lab {guest.lab} down`, then up")
     modules = (kernel / "lib/modules").resolve()
     return [str(kernel / "linux"), *kernel_arguments(guest, image), f"hwlab.modules={modules}"]
+
+
+def _chosen_kernel(guest: Guest) -> Path | None:
+    """The directory of the host's kernel, or None if it boots that of its image."""
+    if guest.topology.needs_nvme_kernel(guest.spec):
+        return nvme_kernel_dir(recorded(guest.lab).nvme_kernel)
+    return uml_kernels_dir() / recorded(guest.lab).uml_kernels[guest.spec.kernel] if guest.spec.kernel else None
+
+
+def kernel_version(guest: Guest) -> str:
+    kernel = _chosen_kernel(guest) or (image_below(guest) / "linux").resolve().parent
+    return next((kernel / "lib/modules").iterdir()).name
 
 
 def pin(guest: Guest, pid: int) -> None:
