@@ -19,7 +19,7 @@ LABS ?= 1
 LAB_TESTS ?= lab and not long
 LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 
-.PHONY: help drill test test-more more-sim more-lab-tests test-all check check-page screenshot reference deb sim soak lab-tests lab-tests-long lab-tests-resume lab-soak judge bench bench-fence setup setup-dev setup-browser image down clean
+.PHONY: help drill test test-more more-sim more-lab-tests test-all check check-page screenshot reference deb sim soak lab-tests lab-tests-long release lab-soak judge bench bench-fence setup setup-dev setup-browser image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
@@ -28,7 +28,7 @@ help:
 	@echo "make test-all    run everything, including the long lab tests; takes hours"
 	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
-	@echo "make lab-tests-resume   run the long lab tests that have not passed for this release yet, and record the results"
+	@echo "make release   run every test that the commit HEAD still lacks for a release, and record the results"
 	@echo "make check    run the linter, type and import checks, and unit tests; does not need root"
 	@echo "make check-page   lint the JavaScript of the Cockpit page, and check its types against the JSON of hactl"
 	@echo "make screenshot   regenerate docs/cockpit.png in the lab"
@@ -104,8 +104,8 @@ lab-tests: setup-browser
 lab-tests-long: setup-browser
 	$(PY) -m pytest -m "lab and long" -vv --durations=0 -n 1
 
-lab-tests-resume: setup-browser
-	$(PY) -m pytest -m "lab and long" -vv -p tests.resume
+release: setup-browser
+	@$(PY) -m tests.release run
 
 lab-soak: setup
 	@$(PY) -m hwlab --lab $(LAB) soak --hours $(HOURS) --seed $(SEED) $(if $(TOPOLOGY),--topology $(TOPOLOGY))

@@ -129,6 +129,10 @@ class Pulse:
         return f"... {passed_s / 60:.1f} min, {self._ended} of {count} tests{left}; now {running}"
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--all-combinations", action="store_true", help="Ignore the mark `only` of lab tests.")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("numprocesses", None):
         config.pluginmanager.register(Pulse())

@@ -1,4 +1,4 @@
-"""Orders the files that share a lab, and keeps the consoles of a lab fixture whose test has failed."""
+"""Selects and orders the lab tests, and keeps the consoles of a lab fixture whose test has failed."""
 
 import pytest
 
@@ -17,7 +17,15 @@ def pytest_configure(config):
     config.option.loadscopereorder = False  # xdist would sort the files by their number of tests.
 
 
-def pytest_collection_modifyitems(items):
+def _is_chosen(item):
+    mark = item.get_closest_marker("only")
+    return not mark or any(word in item.callspec.id for word in mark.args)
+
+
+def pytest_collection_modifyitems(config, items):
+    if not config.getoption("all_combinations"):
+        config.hook.pytest_deselected(items=[item for item in items if not _is_chosen(item)])
+        items[:] = filter(_is_chosen, items)
     places = {HERE / name: place for place, name in enumerate(SHARING)}
     items.sort(key=lambda item: places.get(item.path, -1))
 

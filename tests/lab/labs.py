@@ -33,6 +33,7 @@ from hwlab.paths import state_dir
 from hwlab.runner.drillfile import FaultStep, load_drill
 from hwlab.runner.series import DrillExit, run_drill
 from hwlab.runner.sleepers import drill as sleepers
+from tests.release.lanes import LANE_VARIABLE
 
 HERE = Path(__file__).parent
 GROWTH_BYTES = 256 << 20
@@ -51,6 +52,7 @@ def fresh_lab(name: str, topology: str = "default", kernels: Sequence[str] = ())
     except LabError as error:
         pytest.skip(str(error))
     _remove_handed_on()
+    name = (os.environ.get(LANE_VARIABLE, "") + name)[:16]
     remove_lab(name, print)
     lab = open_lab(name, topology, kernels)
     try:
