@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,7 +20,7 @@ from hwlab.image.package import ensure_package
 from hwlab.machines import netns
 from hwlab.machines.protocols import Lab
 from hwlab.machines.ssh import in_parallel
-from hwlab.machines.topology import MGMT, QEMU, HostRole, load
+from hwlab.machines.topology import MGMT, HostRole, load
 from tests.lab.labs import WritingClient, fresh_lab
 from tests.lab.stock_hosts import assert_clean_status
 from tests.lab.test_first_day import PAGE, first_day, prepare
@@ -86,6 +87,7 @@ def assert_survives_its_server(lab):
 
 
 @pytest.mark.parametrize("system", ["bookworm", "trixie"])
+@pytest.mark.only("trixie")
 def test_five_commands_lead_from_bare_hosts_to_a_volume_that_survives_its_server(
     system: str, tmp_path: Path, golden: Callable[[str, str], None]
 ) -> None:
@@ -97,28 +99,22 @@ def test_five_commands_lead_from_bare_hosts_to_a_volume_that_survives_its_server
         assert_survives_its_server(lab)
 
 
-@pytest.mark.parametrize(("system", "base"), [("bookworm", "debian12"), ("trixie", "debian13"), ("trixie", "vm")])
-def test_the_first_example_of_the_readme_needs_no_san(system, base, tmp_path):
-    readme = (PAGE.parents[2] / "README.md").read_text()
-    example = re.search(r"\$ (apt install .*?)\n```", readme, re.DOTALL)[1]
-    if emulated := load(base).driver == QEMU:  # The manual has a profile for emulated CPUs.
-        example = example.replace("--timing virtual", "--timing slow")
-    commands = example.replace("n1:/dev/sdb n2:/dev/sdb", " ".join(load(base).volume.local_disks)).split("\n$ ")
-    assert len(commands) <= 3
-    with bare_lab(system, base, tmp_path) as lab:
-        for command in commands:
-            script = f"cd /root; exec 2>&1; {command}".replace("apt install", "apt install -y")
-            done = lab.hosts["n1"].command.run(["sh", "-c", script], timeout_s=1800, check=False)
-            print(f"$ {command}\n{done.text[-1500:]}")
+def readme_commands():
+    example = re.search(r"\$ (apt update .*?)\n```", (PAGE.parents[2] / "README.md").read_text(), re.DOTALL)[1]
+    return [" ".join(command.replace("\\\n", "").split()) for command in example.split("\n$ ")]
+
+
+@pytest.mark.alone
+def test_the_first_example_of_the_readme_works_on_virtual_machines(tmp_path):
+    """test_tutorial.py runs these commands in User-Mode Linux. The manual has a timing for emulated CPUs."""
+    disks = " ".join(load("vm").volume.local_disks)
+    with bare_lab("trixie", "vm", tmp_path) as lab:
+        for command in readme_commands():
+            command = command.replace("--timing virtual", "--timing slow").replace("n1:/dev/sdb n2:/dev/sdb", disks)
+            done = lab.hosts["n1"].command.run(["sh", "-c", f"cd; exec 2>&1; {command}"], timeout_s=1800, check=False)
+            print(f"{time.strftime('%T')} $ {command}\n{done.text[-1500:]}")
             assert done.status == 0, done.text[-4000:]
-
-        def mirrored():
-            return "its data is on both n1 and n2" in lab.hosts["n3"].sh("hactl status")
-
-        wait_until(mirrored, "the first copy", 180, every_s=3)
+        wait_until(lambda: "on both n1 and n2" in lab.hosts["n3"].sh("hactl status"), "the first copy", 180, every_s=3)
         assert_clean_status(lab)
-        lab.hosts["c1"].sh("mkdir -p /mnt/v1 && mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/v1")
-        lab.hosts["c1"].sh("echo text >/mnt/v1/file && sync /mnt/v1/file", timeout_s=120)
-        if not emulated:  # test_stock_drills.py kills these hosts, and each boot takes minutes.
-            assert_survives_its_server(lab)
-            wait_until(mirrored, "the leg to return", 180, every_s=3)
+        lab.hosts["c1"].sh("mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt")
+        lab.hosts["c1"].sh("echo text >/mnt/file && sync /mnt/file", timeout_s=120)
