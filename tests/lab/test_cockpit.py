@@ -295,6 +295,7 @@ disk.flush()"""
 
 
 @pytest.mark.independent
+@pytest.mark.alone
 def test_sixteen_volumes_fit_the_page_and_cost_little(tmp_path):
     stock = (f'hosts.{node}.system = "debian13"' for node in ("n1", "n2", "n3"))
     with fresh_lab("cockpit16", write_topology(tmp_path, "manylocal", VIRTUAL, *stock)) as lab:

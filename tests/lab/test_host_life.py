@@ -56,6 +56,7 @@ def last_shutdown(host):
     return log
 
 
+@pytest.mark.only("debian13")
 def test_the_primary_shuts_down_without_a_backup_node(lab):
     with writing(lab) as (primary, backup):
         inject("kill", backup)
@@ -64,6 +65,7 @@ def test_the_primary_shuts_down_without_a_backup_node(lab):
     assert "releasing v1, which no other node can serve" in last_shutdown(primary)
 
 
+@pytest.mark.only("debian12")
 def test_packages_are_upgraded_on_a_primary_without_a_backup_node(lab):
     with writing(lab) as (primary, backup):
         inject("kill", backup)
@@ -86,6 +88,7 @@ def test_restarts_of_rtslib_and_open_iscsi_touch_only_the_hosts_own_targets(lab)
             assert node.sh(identities) == before
 
 
+@pytest.mark.only("debian13")
 def test_sessions_outlast_a_new_cluster_key_a_restart_of_iscsid_and_reboots(lab):
     secrets = "cat /sys/class/iscsi_session/*/password; true"
     with writing(lab, same_epoch=True) as (primary, backup):
@@ -100,6 +103,7 @@ def test_sessions_outlast_a_new_cluster_key_a_restart_of_iscsid_and_reboots(lab)
     wait_until(lambda: len(set(primary.sh(secrets).split()) - old) == 3, "the new secrets")
 
 
+@pytest.mark.only("debian12")
 def test_the_primary_shuts_down_with_held_writes_and_without_hactld(lab):
     with writing(lab) as (primary, backup):
         primary.sh("systemctl stop hactld")
@@ -110,6 +114,7 @@ def test_the_primary_shuts_down_with_held_writes_and_without_hactld(lab):
     last_shutdown(primary)
 
 
+@pytest.mark.only("debian12")
 def test_a_saved_target_with_another_device_is_replaced(lab):
     with writing(lab, same_epoch=True) as (_, backup):
         backup.sh(f"targetctl save && sed -i s,/dev/ubdb,/dev/ubdc, {SAVED} && grep -q ubdc {SAVED}")
@@ -119,6 +124,7 @@ def test_a_saved_target_with_another_device_is_replaced(lab):
 
 
 @pytest.mark.parametrize("moved", [False, True], ids=["primary", "backup"])
+@pytest.mark.only("debian12-primary", "debian13-backup")
 def test_the_host_with_the_only_complete_leg_shuts_down_during_a_copy(lab, moved):
     with writing(lab) as (primary, backup):
         primary.sh("hactl volume set-mirror v1 --copy-mb-s 1", timeout_s=90)
@@ -136,6 +142,7 @@ def test_the_host_with_the_only_complete_leg_shuts_down_during_a_copy(lab, moved
     assert "a host that it needs is shutting down" in log
 
 
+@pytest.mark.only("debian13")
 def test_the_primary_shuts_down_without_a_quorum(lab):
     with writing(lab) as (primary, backup):
         inject("kill", backup)

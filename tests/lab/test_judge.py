@@ -34,5 +34,6 @@ def test_a_few_rounds_violate_no_rule():
     [("judge", ["6.1"]), ("judgesnap", ["6.12"]), ("judgearrays", [])],
     ids=["local-6.1", "snapshots-6.12", "arrays-default"],
 )
+@pytest.mark.separate
 def test_an_hour_violates_no_rule(topology, kernels):
     assert judged(topology, topology, kernels, int(time.time()), minutes=60).copies >= COPIES_PER_HOUR

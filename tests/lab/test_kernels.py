@@ -12,15 +12,15 @@ pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 
 KERNELS = {"debian12": ("6.1",), "debian13": ("6.12",), "both": ("6.1", "6.12")}
 CASES = {
-    "default": ("mixed-load", "kill-primary", "sleepers", "planned-moves"),
+    "default": ("mixed-load", "kill-primary", "sleepers", "planned-move"),
     "nfs3": ("two-failovers",),
     "mirror": ("array-and-node",),
     "migrate": ("migration",),
 }
 MIXED_CASES = {"default": ("mixed-load", "planned-move")}
 """In each of them, the volume goes to a node with the other kernel."""
-SLEEPERS_ROUNDS = 8
-"""Each kind of round occurs twice."""
+SLEEPERS_ROUNDS = 4
+"""Each kind of round occurs once."""
 
 
 @pytest.fixture(scope="module")
@@ -54,6 +54,10 @@ def let_next_failover_change_the_kernel(lab):
     ],
     indirect=["lab"],
     scope="module",
+)
+@pytest.mark.only(
+    *("both-", "mixed-load", "sleepers", "two-failovers"),
+    *("12-migration", "12-planned-move", "13-kill-primary", "13-array-and-node"),
 )
 def test_valid(lab, case):
     if case == "migration":

@@ -14,14 +14,13 @@ from tests.lab.labs import WritingClient, assert_all_there, assert_valid, served
 pytestmark = pytest.mark.lab
 MIB = 1 << 20
 DRILLS = (
-    *("local-kill-primary", "local-kill-backup", "local-kill-witness"),
-    *("local-pause-primary", "local-pause-backup", "local-pause-witness"),
-    *("local-reboot-primary", "local-reboot-backup", "local-reboot-witness"),
+    *("local-kill-primary", "local-pause-primary", "local-pause-backup", "local-pause-witness"),
     *("local-cut-replication", "local-cut-partner", "local-kill-in-resync"),
     *("local-return-primary-backup", "local-return-primary-witness", "local-return-backup-primary"),
     *("local-return-backup-witness", "local-return-witness-primary", "local-return-witness-backup"),
     *("local-upgrade", "local-memory-pressure", "local-fail-disk"),
 )
+"""test_stock_drills.py kills and reboots the host of each role."""
 
 
 @pytest.fixture(scope="module")

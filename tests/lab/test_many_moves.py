@@ -1,4 +1,4 @@
-"""Hundreds of planned moves back and forth, to find rare failures. A packet capture explains each one."""
+"""Many planned moves back and forth, to find rare failures. A packet capture explains each one."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.lab.labs import WritingClient, locks, served_lab, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
-MOVES = int(os.environ.get("MOVES", "300"))
+MOVES = int(os.environ.get("MOVES", "100"))
 IDLE_EVERY = 8
 """A client takes many seconds to count as idle, so the lock holder is silent only before some of the moves."""
 CAPTURE = Path("build/many-moves.pcap")

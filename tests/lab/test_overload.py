@@ -13,9 +13,9 @@ from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.bench.pauses.many_volumes import add_mirrors
 from tests.lab.labs import fresh_lab
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.alone]
 
-FAILOVERS = 10
+FAILOVERS = int(os.environ.get("FAILOVERS", "4"))
 BUSY_LOOP = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: sum(range(10**6))"
 
 

@@ -13,6 +13,7 @@ from tests.lab.labs import served_lab, server
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 
 
+@pytest.mark.alone
 def test_of_a_frozen_machine_no_write_lands_and_no_packet_leaves_beyond_the_lease(tmp_path: Path) -> None:
     with served_lab("frozen", "qemu") as lab:
         assert scripted.play("frozen-vm", lab, print, tmp_path, runs=1)[0] is DrillExit.VALID

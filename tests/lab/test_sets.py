@@ -215,8 +215,9 @@ def test_a_replacement_is_cancelled_when_the_new_lun_has_failed(lab: Lab) -> Non
     assert_empty(lab, "v2")
 
 
+@pytest.mark.only("md")
 def test_a_replacement_goes_on_when_the_old_lun_of_a_mirror_fails(lab: Lab) -> None:
-    if lab.name != "setsmd":
+    if lab.topology.name != "md":
         pytest.skip("only md has a second copy of the data")
     serve(lab, print)
     client, old, new = lab.hosts["c1"], lab.disks["v1a"].wwid, lab.disks["v2"].wwid

@@ -90,6 +90,7 @@ def spoil(node, sector, *, heals):
 
 
 @pytest.mark.parametrize("name", ["local-slow-disk", "local-unplug-disk", "local-spoil-disk", "local-hang-disk"])
+@pytest.mark.only("6.1_-local-slow", "7.2_-local-unplug", "6.12_-local-spoil", "6.12_-local-hang")
 def test_a_drill_is_valid_and_leaves_equal_legs(lab, name):
     server(lab).sh("echo 0 | tee /sys/block/dm-*/queue/iostats")  # Tuning tools do this.
     assert_valid(lab, name)
@@ -97,6 +98,7 @@ def test_a_drill_is_valid_and_leaves_equal_legs(lab, name):
     assert_legs_equal(lab)
 
 
+@pytest.mark.only("6.1_")
 def test_a_leg_is_not_copied_while_an_aborted_write_can_still_land(lab):
     primary, backup = servers(lab)
     sector = write_marked_file(primary)
@@ -116,6 +118,7 @@ def test_a_leg_is_not_copied_while_an_aborted_write_can_still_land(lab):
 
 
 @pytest.mark.parametrize(("used", "heals"), [(False, False), (True, True)], ids=["free", "file"])
+@pytest.mark.only("file", "6.12_-free")
 def test_a_copy_gets_past_an_unreadable_sector(lab, used, heals):
     (primary, backup), epoch = servers(lab), volume(lab)["epoch"]
     inject("fail-disk", backup)
@@ -141,6 +144,7 @@ def test_a_copy_gets_past_an_unreadable_sector(lab, used, heals):
     assert_legs_equal(lab)
 
 
+@pytest.mark.only("7.2_")
 def test_a_slow_disk_is_fenced_while_this_node_reads_it(lab):
     """LIO deadlocks the session if a PREEMPT AND ABORT meets one of these reads. The script takes the place of hactld,
     which would add its own reads, and would take the script's key for that of a cloned node."""
@@ -156,6 +160,7 @@ def test_a_slow_disk_is_fenced_while_this_node_reads_it(lab):
     assert_legs_equal(lab)
 
 
+@pytest.mark.only("6.1_")
 def test_a_degraded_mirror_is_not_interrupted_while_the_third_host_restarts_hactl(lab):
     primary, third = server(lab), lab.hosts["n3"]
     inject("hang-disk", primary)
@@ -167,6 +172,7 @@ def test_a_degraded_mirror_is_not_interrupted_while_the_third_host_restarts_hact
     serve(lab, print)
 
 
+@pytest.mark.only("7.2_")
 def test_a_comparison_repairs_a_sector_from_the_other_leg(lab):
     primary, backup = servers(lab)
     spoil(backup, sector := write_marked_file(primary), heals=True)
@@ -174,6 +180,7 @@ def test_a_comparison_repairs_a_sector_from_the_other_leg(lab):
     assert backup.sh(f"dd if={local_disks.FALLIBLE} bs=4k skip={sector // 8} count=1 iflag=direct") == "x" * 4096
 
 
+@pytest.mark.only("6.12_")
 def test_a_leg_that_was_changed_while_it_was_away_is_named_avoided_and_overwritten(lab):
     (primary, backup), third = servers(lab), lab.hosts["n3"]
     sector = write_marked_chunk(primary)
@@ -200,6 +207,7 @@ def test_a_leg_that_was_changed_while_it_was_away_is_named_avoided_and_overwritt
     assert backup.sh(read_sector) == "x" * 4096
 
 
+@pytest.mark.only("6.1_", "7.2_")
 def test_a_client_reads_on_while_the_link_to_the_only_complete_leg_is_cut(lab):
     (primary, _), client = servers(lab), lab.hosts["c1"]
     write_marked_file(primary)
@@ -232,6 +240,8 @@ def test_the_lun_of_an_array_is_dropped_when_it_hangs_in_a_session_with_other_lu
 
 
 @pytest.mark.parametrize("kernel", ["6.1", DEFAULT_KERNEL])
+@pytest.mark.only("7.2")
+@pytest.mark.separate
 def test_no_leg_is_dropped_under_ten_minutes_of_saturating_writes_to_slow_disks(tmp_path, kernel):
     """The disks are on the network, where netem limits them to 20 MB/s and 20 ms."""
     sizes = [f"hosts.{node}.disks_mb = [1024]" for node in ("n1", "n2")]

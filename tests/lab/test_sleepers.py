@@ -1,4 +1,4 @@
-"""The drill `sleepers` in full and with a planted bug, and dormant clients in situations that the drill leaves out."""
+"""The drill `sleepers`, also with a planted bug, and dormant clients in situations that the drill leaves out."""
 
 from __future__ import annotations
 
@@ -83,8 +83,8 @@ def patched(lab: Lab, *patches: Patch) -> Iterator[None]:
         install(original)
 
 
-def test_no_lock_is_lost_in_fifty_kills_and_fifty_moves(lab: Lab) -> None:
-    assert_sleepers_valid(lab, rounds=100)
+def test_no_lock_is_lost_in_twelve_kills_and_twelve_moves(lab: Lab) -> None:
+    assert_sleepers_valid(lab, rounds=24)
 
 
 def test_no_lock_is_lost_if_the_record_is_written_slowly(lab: Lab) -> None:

@@ -83,6 +83,7 @@ def contents(lab):
     assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
 
 
+@pytest.mark.only("6.1_")
 def test_the_primary_is_killed_while_a_snapshot_is_taken_and_a_user_restores_a_file(lab, contents):
     client, primary = lab.hosts["c1"], server(lab)
     client.sh("cd /mnt/v1 && install -d -o 1000 own && echo mine >own/file && install -o 1001 -m 600 own/file private")
@@ -97,6 +98,7 @@ def test_the_primary_is_killed_while_a_snapshot_is_taken_and_a_user_restores_a_f
     assert "Permission denied" in client.sh(f"! {USER} cat {before}/private 2>&1")
 
 
+@pytest.mark.only("7.2_")
 def test_the_primary_is_killed_while_a_snapshot_is_deleted(lab, contents):
     primary, oldest = server(lab), next(iter(contents.known))
     stop_hactld_at(primary, "unlisted", volume(lab)["uuid"], f"snapshot remove v1 {oldest}")
@@ -105,6 +107,7 @@ def test_the_primary_is_killed_while_a_snapshot_is_deleted(lab, contents):
     contents.check([oldest])
 
 
+@pytest.mark.only("6.1_", "6.12_")
 def test_both_servers_lose_power_and_their_caches(lab, contents):
     for survivor, other in (("n1", "n2"), ("n2", "n1")):
         contents.add()
@@ -112,6 +115,7 @@ def test_both_servers_lose_power_and_their_caches(lab, contents):
         contents.check()
 
 
+@pytest.mark.only("7.2_")
 def test_without_protection_a_client_overwrites_the_whole_volume_three_times(lab):
     """Nothing reads the snapshots here, because that would protect them."""
     serve(lab, print)

@@ -117,6 +117,7 @@ def follow_the_status(lab):
     serve(lab, print)
 
 
+@pytest.mark.only("6.1_", "xfs")
 def test_a_client_overwrites_a_well_filled_volume_three_times_with_a_failover_in_between(lab):
     mib = size_mib(lab) * 8 // 100
     assert write(lab, "{0..9}", mib) == ""
@@ -142,6 +143,7 @@ def test_a_client_overwrites_a_well_filled_volume_three_times_with_a_failover_in
 
 
 @pytest.mark.parametrize("days", [7, 0])
+@pytest.mark.only("6.1_ext4-7", "xfs-7", "7.2_ext4-0")
 def test_copying_a_directory_back_does_not_remove_its_snapshot(lab, days):
     size = size_mib(lab)
     snapshot(lab, f"protect v1 --days {days}")
@@ -157,6 +159,7 @@ def test_copying_a_directory_back_does_not_remove_its_snapshot(lab, days):
     assert sums(lab) == before
 
 
+@pytest.mark.only("xfs", "7.2_")
 def test_a_volume_that_a_client_has_filled_can_be_emptied_also_after_a_failover(lab):
     size = size_mib(lab)
     assert write(lab, "old", size // 3) == ""
@@ -173,6 +176,7 @@ def test_a_volume_that_a_client_has_filled_can_be_emptied_also_after_a_failover(
     assert sums(lab, name) == before
 
 
+@pytest.mark.only("6.1_", "xfs")
 def test_a_pool_that_fills_up_despite_read_only_exports_keeps_its_snapshots_and_synced_writes(lab):
     """A program on the primary does not use the exports."""
     size = size_mib(lab)
@@ -217,6 +221,7 @@ def await_client(lab):
     return client(lab, "cat /run/unattended")
 
 
+@pytest.mark.only("7.2_")
 def test_a_pool_that_fills_up_without_any_hactld_keeps_its_snapshots_and_synced_writes(lab):
     mib = size_mib(lab) * 7 // 10
     assert write(lab, "large", mib) == ""
@@ -238,6 +243,7 @@ def test_a_pool_that_fills_up_without_any_hactld_keeps_its_snapshots_and_synced_
     assert sums(lab) == before
 
 
+@pytest.mark.only("6.1_")
 def test_copying_a_directory_back_without_any_hactld_does_not_remove_its_snapshot(lab):
     size = size_mib(lab)
     snapshot(lab, "protect v1 --days 0")
@@ -269,6 +275,7 @@ def notes(lab):
     return json.loads(server(lab).sh(script, volume(lab)["uuid"], '{"catalog_offset.*"damaged":[a-z]*}'))
 
 
+@pytest.mark.only("7.2_")
 def test_only_a_snapshot_that_frees_space_is_removed_and_the_list_says_how_much(lab):
     size = size_mib(lab)
     snapshot(lab, "protect v1 --days 0")
@@ -287,6 +294,7 @@ def test_only_a_snapshot_that_frees_space_is_removed_and_the_list_says_how_much(
     assert "snapshot protect v1 --days 7" in lab.hosts["n3"].sh("hactl doctor", check=False, timeout_s=180)
 
 
+@pytest.mark.only("6.1_")
 def test_held_and_young_snapshots_outlast_commands_and_restoring_the_newest_can_be_repeated(lab):
     made = [create(lab) for _ in range(4)]
     snapshot(lab, f"hold v1 {made[0]}")

@@ -21,6 +21,7 @@ BOOTS = (
 )
 ALL = (*BOOTS, "local-apt-upgrade", "local-key-rotation")
 DRILLS = {"debian12": ALL, "debian13": ALL, "vm": BOOTS}
+MARKS = {"vm": pytest.mark.alone}
 EMULATED = LoadSettings(record_pause_ms=60, stamp_pause_ms=80, names_pause_ms=400, warm_up_records=10)
 """The runner slows this down further. Ten commits a second would take half a core in each emulated server."""
 
@@ -46,12 +47,18 @@ def lab(request):
     ("lab", "case"),
     [
         # pytest would run equal cases together, and boot each lab again for each of them.
-        pytest.param(topology, f"{topology} {case}", id=f"{topology}-{case}")
+        pytest.param(topology, f"{topology} {case}", id=f"{topology}-{case}", marks=MARKS.get(topology, ()))
         for topology, drills in DRILLS.items()
         for case in ("healthy", *drills, "equal-legs")
     ],
     indirect=["lab"],
     scope="module",
+)
+@pytest.mark.only(
+    *("healthy", "equal-legs", "apt-upgrade", "vm-local-kill-primary"),
+    *("12-local-reboot-alone", "12-local-kill-primary", "12-local-reboot-backup", "12-local-kill-witness"),
+    *("13-local-shut-down-all", "13-local-reboot-primary", "13-local-kill-backup", "13-local-reboot-witness"),
+    "13-local-key-rotation",
 )
 def test_stock_hosts(lab, case):
     case = case.split()[1]
