@@ -89,7 +89,9 @@ def run(context: click.Context, labs: int, minutes: float, words: Sequence[str])
         raise click.ClickException("the release command is already running in this checkout")
     for number in (signal.SIGINT, signal.SIGTERM):  # A shell starts background jobs with SIGINT ignored.
         signal.signal(number, signal.default_int_handler)
-    options, began = ["--record", str(candidate.path), candidate.release, candidate.commit], round(time.time())
+    # Without the equals sign, pytest would take the record's checkout for its root directory.
+    options = [f"--record-to={candidate.path}", f"--release={candidate.release}", f"--commit={candidate.commit}"]
+    began = round(time.time())
     try:
         work_off(list(queue), lanes, options, time.monotonic() + minutes * 60, say)
     finally:

@@ -15,7 +15,9 @@ from tests.release import record
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--list-to", type=Path)
-    parser.addoption("--record", nargs=3, metavar=("FILE", "RELEASE", "COMMIT"))
+    parser.addoption("--record-to", type=Path)
+    parser.addoption("--release")
+    parser.addoption("--commit")
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -25,8 +27,9 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if given := config.getoption("record"):
-        config.pluginmanager.register(Recorder(Path(given[0]), *given[1:], config.rootpath / "build/kernels"))
+    if path := config.getoption("record_to"):
+        release, commit = config.getoption("release"), config.getoption("commit")
+        config.pluginmanager.register(Recorder(path, release, commit, config.rootpath / "build/kernels"))
 
 
 class Recorder:

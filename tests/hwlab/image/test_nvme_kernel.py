@@ -4,7 +4,7 @@ import pytest
 
 from fs.stack import KINDS
 from hwlab.errors import PreconditionError
-from hwlab.image.nvme_kernel import OPTIONS, ensure_nvme_kernel, options, refused
+from hwlab.image.nvme_kernel import OPTIONS, ensure_nvme_kernel, options, refused, run_with_progress
 
 
 def test_options_become_lines_of_a_kernel_configuration():
@@ -31,3 +31,14 @@ def test_the_kernel_has_the_modules_that_hactl_loads_for_a_stack():
     names = {"dm_mod": "BLK_DEV_DM", "raid1": "MD_RAID1"}
     needed = {f"CONFIG_{names.get(name, name.upper())}=m" for kind in KINDS.values() for name in kind.modules}
     assert needed <= set(options(OPTIONS.read_text()))
+
+
+def test_a_long_compilation_shows_its_progress(monkeypatch, tmp_path):
+    monkeypatch.setattr("hwlab.image.nvme_kernel.PROGRESS_S", 0.01)
+
+    def log(line):
+        if line.startswith("kernel: 2 of about"):
+            (tmp_path / "seen").touch()
+
+    run_with_progress(["timeout", "60", "sh", "-c", "touch a.o b.o; until [ -e seen ]; do :; done"], tmp_path, log)
+    assert (tmp_path / "seen").exists()
