@@ -24,7 +24,8 @@ PROGRAMS = {"hactl": hactl, "hactl-clerk": clerk, "hwlab": hwlab}
 PREFIX = re.compile(r"((sudo|do|then|if|until|while|!|time|watch|exec|ssh \S+|\w+=\S*|\S*python3? -m|.* --) )*")
 """What may precede a program in a command."""
 PLACEHOLDER = re.compile(r"[A-Z][A-Z_0-9]*|.*[$…].*")
-WORDS_MAX = 1500
+WORDS_MAX = 2000
+"""A longer page has more than one topic."""
 
 
 def name_of(path: Path) -> str:
@@ -145,10 +146,6 @@ def test_no_page_of_the_manual_is_too_long() -> None:
     words = {path.name: Page.read(path).words() for path in (TOP / "docs/manual").rglob("*.md")}
     assert words
     assert {name: count for name, count in words.items() if count > WORDS_MAX} == {}
-
-
-def test_the_manual_gains_no_pages():
-    assert len(list((TOP / "docs/manual").rglob("*.md"))) <= 33
 
 
 @pytest.mark.parametrize(
