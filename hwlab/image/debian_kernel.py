@@ -37,6 +37,7 @@ HOST_MODULES = (
     # a served volume
     "ipvlan", "macvlan", "nfsd", "xfs", "softdog",
     "dm-mod", "dm-multipath", "dm-service-time", "dm-delay", "dm-mirror", "dm-zero", "md-mod", "raid1",
+    "dm-thin-pool", "quota_v2", "loop",
     # gate and faults
     "ip_tables", "iptable_filter", "ip_set_hash_ip", "xt_set", "sch_netem", "sch_ingress", "sch_prio", "cls_u32",
     "cls_matchall", "cls_bpf", "tcp_diag", "cls_flower", "act_gact", "act_mirred",
@@ -46,7 +47,7 @@ HOST_MODULES = (
     "sd_mod", "sg", "iscsi_tcp", "target_core_mod", "target_core_iblock", "target_core_file", "iscsi_target_mod",
     "virtio_scsi",
     # the services of a stock host
-    "autofs4", "nf_tables", "ib_iser", "scsi_dh_alua", "scsi_dh_emc", "scsi_dh_rdac",
+    "autofs4", "binfmt_misc", "nf_tables", "ib_iser", "scsi_dh_alua", "scsi_dh_emc", "scsi_dh_rdac",
 )  # fmt: skip
 
 _RECIPE = 1
