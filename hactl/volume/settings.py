@@ -318,7 +318,7 @@ def without_address(name: str, present: str, address: str) -> str:
 
 
 def mount_command(address: str, path: str = "/", versions: Collection[str] = DEFAULT_VERSIONS) -> str:
-    """Returns the command that mounts an export on a client, quoted for a shell."""
-    ip, version = interfaces(address)[0].ip, max(versions)
+    """Returns the command that mounts an export on a client, quoted for a shell. Empty `versions` mean the default."""
+    ip, version = interfaces(address)[0].ip, max(versions or DEFAULT_VERSIONS)
     source = shlex.quote(f"[{ip}]:{path}" if ip.version == 6 else f"{ip}:{path}")
     return f"mount -t {'nfs' if version == '3' else 'nfs4'} -o vers={version},hard {source} /mnt"

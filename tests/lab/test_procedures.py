@@ -18,6 +18,7 @@ from tests.lab.test_sick_disks import write_topology
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 COMMAND = re.compile(r"^(\w+)# (.*?)\n(?=\w+# |\Z)", re.MULTILINE | re.DOTALL)
 IN_THE_LAB = {"nfs1": "n4", "/dev/sdb": "/dev/ubdb", "eth0": "lan"}
+PLAIN = 'volume.local_disks = ["n1:/dev/ubdb", "n2:/dev/ubdb"]'
 OLD_DATA = """set -e
 mkfs.ext4 -q /dev/ubdb; mkdir -p /srv/data; mount /dev/ubdb /srv/data; cd /srv/data
 install -d -o 1500 -g 1500 -m 700 home; mkdir archive; echo old >archive/file; cd home
@@ -41,7 +42,7 @@ ALICE = "setpriv --reuid 1500 --regid 1500 --clear-groups sh -ec"
 def lab(tmp_path_factory):
     """The cluster has no volume yet, and n4 is outside it."""
     disks = [f"hosts.{node}.disks_mb = [256]" for node in ("n1", "n2", "n4")]
-    topology = write_topology(tmp_path_factory.mktemp("lab"), "localspare", *disks, VIRTUAL, kernel="6.12")
+    topology = write_topology(tmp_path_factory.mktemp("lab"), "localspare", *disks, PLAIN, VIRTUAL, kernel="6.12")
     with fresh_lab("procedures", topology) as made:
         wait_for_leader(start_cluster(made, print))
         prepare(made)

@@ -74,6 +74,7 @@ def test_the_mount_command_of_an_export_has_its_newest_version_and_a_quoted_path
     command = settings.mount_command("10.0.1.61/24", "/a $(b)", ["3"])
     assert command == "mount -t nfs -o vers=3,hard '10.0.1.61:/a $(b)' /mnt"
     assert "vers=4.1," in settings.mount_command("10.0.1.61/24", "/", ["4.1", "3", "4.0"])
+    assert "vers=4.2," in settings.mount_command("10.0.1.61/24", "/", ())
 
 
 def test_an_ipv6_mount_command_has_brackets() -> None:
