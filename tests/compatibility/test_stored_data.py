@@ -20,6 +20,10 @@ from fs.mount.thin.protection import Notes
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of
+from hactl.api.drivers.backups import backup_of
+from hactl.api.drivers.notifications.driver import SETTINGS
+from hactl.api.drivers.notifications.ledger import merged
+from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
 from hactl.config import storage_orders
@@ -32,6 +36,7 @@ from hactl.storage_checks.results import PreflightResults
 from hactl.volume.record import Records
 from hactl.volume.storage.local_disks import plan
 from hactl.volume.storage.local_disks._backing import Backing
+from hactl.volume.upkeep.backup.settings import BackupSettings
 from nodewatch.config._identity import this_node
 from nodewatch.config.parser import parse_config
 from nodewatch.consensus import stable
@@ -84,6 +89,26 @@ def test_the_notes_of_a_snapshot_layer_open():
     notes = Notes.decode((STORED / "0.5.0/snapshot-notes.json").read_bytes())
     assert (notes.holds, notes.read_unix_s, notes.discarded) == ({5: ("admin", "offsite")}, {5: 1798761600}, (3,))
     assert (notes.catalog_offset, notes.ballast_blocks, notes.damaged) == (65536, 128, False)
+
+
+def test_the_settings_of_backups_and_notifications_and_what_was_reported_are_kept():
+    directives = Directives(STORED / "0.5.0/var-lib-hactl/directives.json", PromptFiles())
+    restic, offsite = (
+        BackupSettings.decode(directives[backup_of("vu", kind)].details) for kind in ("restic", "offsite")
+    )
+    assert (restic.destination("restic"), restic.forget) == ("sftp:backup@192.0.2.30:/v1", ["--keep-daily", "14"])
+    assert (restic.variables["RESTIC_PASSWORD"], restic.ssh_key, restic.known_hosts) == ("secret", "key", "host key")
+    assert (offsite.hosts[0].name, offsite.directory, offsite.target_keep) == ("192.0.2.31", "/var/backups/v1", 7)
+    assert (offsite.at_s, offsite.every_s, offsite.since_unix_s) == (12600, 21600, 1798761600)
+    settings = NotifySettings.decode(directives[SETTINGS].details)
+    assert settings.destinations() == {
+        "mail": "admin@example.org through mail.example.org port 587 (TLS: starttls, user hactl)",
+        "webhook": "https://example.org/...",
+    }
+    reported = {subject: each for subject, each in directives.known.items() if subject.endswith("mail 1")}
+    ledger = merged(reported, settings.since_unix_s["mail"])
+    assert [seen.problem.identity for seen in ledger.open.values()] == [("node-unreachable", None, ("n1",))]
+    assert (settings.password, ledger.failovers) == ("secret", {"vu 2": 1798761700})
 
 
 def test_the_exports_in_a_label_keep_their_meaning():
