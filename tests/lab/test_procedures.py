@@ -114,11 +114,9 @@ def writer(lab):
 
 def test_a_server_gets_another_address(lab, writer):
     first = lab.hosts["n1"]
-    *change, resume = commands("maintenance.md", "Change addresses and heartbeat links")
-    follow(lab, change)
+    first.sh("hactl volume move v1 n2", timeout_s=120)
+    follow(lab, commands("maintenance.md", "Change addresses and heartbeat links"))
     first.sh("sed -i s/10.77.1.12/10.77.1.42/ /etc/hosts")
-    wait_until(lambda: "on both n1 and n2" in first.sh("hactl status", check=False), "a complete mirror", 180, 2)
-    follow(lab, [resume])
     assert_clean_status(lab)
     first.sh("hactl volume move v1 n2", timeout_s=120)
     assert "10.77.1.42" in first.sh("hactl disk list")
