@@ -88,7 +88,7 @@ reference: setup-dev
 
 sim: setup-dev
 	$(PY) -m pytest -m sim -vv -n 2 --dist worksteal
-	$(PY) -m tests.sim --first $(FIRST_SEED) --seeds $$(($(SEEDS) - $(FIRST_SEED)))
+	$(PY) -m tests.sim --first $(FIRST_SEED) --seeds $$(($(SEEDS) - $(FIRST_SEED))) $(SIM_OPTIONS)
 	$(PY) -m tests.sim.mirror $(SEEDS)
 	$(PY) -m tests.sim.local_disks $(SEEDS)
 	$(PY) -m tests.sim.recovery $$(($(SEEDS) / 3))

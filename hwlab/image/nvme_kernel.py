@@ -21,7 +21,7 @@ from hwlab.paths import LogFunction, cache_dir
 OPTIONS = Path(__file__).with_name("nvme_kernel.config")
 _PACKAGE = "linux-source-"
 PROGRESS_S = 30.0
-USUAL_OBJECTS = 1700
+USUAL_OBJECTS = 1400
 
 
 def nvme_kernel_dir(name: str) -> Path:

@@ -20,6 +20,8 @@ from tests.release.standing import Job
 LANE_VARIABLE = "HWLAB_LANE"
 """The names of a lane's labs begin with its value."""
 PYTEST = (sys.executable, "-m", "pytest", "-p", "tests.release.plugin")
+RESULTS = "build/results"
+"""What a job that passes leaves here is kept in build/release/results."""
 HANG_S = 4 * 3600
 """No job needs half of this."""
 STOP_S = 120
@@ -84,9 +86,9 @@ class Lane:
         if self.job is None or self._process.poll() is None:
             return None
         name, self.job = self.job.name, None
-        if (made := self.clone / "build/figures.patch").exists():
-            shutil.copy(made, self.clone.parent)
         if self._process.returncode == 0 and " SKIPPED" not in self._output.read_text(errors="replace"):
+            if (made := self.clone / RESULTS).exists():
+                shutil.copytree(made, self.clone.parent / "results", dirs_exist_ok=True)
             return f"passed {name} in {seconds / 60:.1f} min"
         label = re.sub(r"\W+", "-", name.rpartition("/")[2])[:80]
         kept = self.clone.parent / "failures" / f"{time.strftime('%Y%m%dT%H%M%S')}-{self._letter}-{label}"

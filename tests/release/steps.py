@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.labs import fresh_lab
+from tests.release.lanes import RESULTS
 
 pytestmark = [pytest.mark.long, pytest.mark.independent, pytest.mark.separate]
 SOAKS = {
@@ -20,6 +21,7 @@ SOAKS = {
 
 
 def run(*argv):
+    Path(RESULTS).mkdir(parents=True, exist_ok=True)
     subprocess.run(argv, check=True, env={name: value for name, value in os.environ.items() if "PYTEST" not in name})
 
 
@@ -28,18 +30,17 @@ def test_soak(name, tmp_path):
     topology, hours = SOAKS[name]
     (path := tmp_path / "soak.toml").write_text(topology)
     with fresh_lab("soak", str(path)) as lab:
-        options = (f"--topology={path}", f"--hours={hours}", f"--seed={int(time.time())}")
+        options = (f"--topology={path}", f"--hours={hours}", f"--seed={int(time.time())}", f"--out={RESULTS}/{name}")
         run(sys.executable, "-m", "hwlab", "--lab", lab.name, "soak", *options)
 
 
 def test_a_thousand_seeds():
     """The simulation has virtual time, so it yields to the lab beside it."""
-    run("deploy/scripts/when-idle", "make", "sim", "SEEDS=1000")
+    run("deploy/scripts/when-idle", "make", "sim", "SEEDS=1000", f"SIM_OPTIONS=--json={RESULTS}/sim.json")
 
 
 @pytest.mark.alone
 def test_figures():
-    """The release command copies the patch to build/release."""
     try:
         for part in ("headline", "drbd"):
             run(sys.executable, "-m", "hwlab", "--lab", "figures", "bench", "--only", part, "--runs", "5")
@@ -48,7 +49,7 @@ def test_figures():
         run("make", "down", "LAB=figures")
     shutil.copy("build/drills/latest/takeover.svg", "docs/failover.svg")
     run("make", "screenshot")
-    Path("build/figures.patch").write_bytes(subprocess.check_output(["git", "diff", "--binary"]))
+    Path(RESULTS, "figures.patch").write_bytes(subprocess.check_output(["git", "diff", "--binary"]))
 
 
 @pytest.mark.alone
