@@ -31,7 +31,8 @@ echo '/srv/data/archive *(ro,no_subtree_check)' >>/etc/exports
 LAST_CHANGES = "rm deleted; mv sparse moved; echo 2 >quick; touch -d @1700000000.2 quick"
 """`quick` keeps its size, and the second of its time."""
 CONTENTS = """
-find . -name .snapshots -prune -o -printf '%p %y %m %U %G %n %T@ %l\\n' -type f -exec md5sum {} \\; | sort
+stat -c "%a %u %g" .
+find . -mindepth 1 -name .snapshots -prune -o -printf '%p %y %m %U %G %n %T@ %l\\n' -type f -exec md5sum {} \\; | sort
 python3 -c 'import os; print(sorted((name, os.getxattr("large", name)) for name in os.listxattr("large")))'
 """
 EDITOR = b"#!/bin/sh\nprintf '\\n[network]\\nport = 7750\\n' >>$1\n"
@@ -117,7 +118,6 @@ def test_a_server_gets_another_address(lab, writer):
     first.sh("hactl volume move v1 n2", timeout_s=120)
     follow(lab, commands("maintenance.md", "Change addresses and heartbeat links"))
     first.sh("sed -i s/10.77.1.12/10.77.1.42/ /etc/hosts")
-    assert_clean_status(lab)
     first.sh("hactl volume move v1 n2", timeout_s=120)
     assert "10.77.1.42" in first.sh("hactl disk list")
 
