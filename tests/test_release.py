@@ -87,6 +87,8 @@ def test_a_failure_keeps_its_logs_and_needs_a_pass_and_an_explanation(project, c
     assert project("run") == 1 and "failed: tests/lab/test_it.py::test_second" in project.output
     [kept] = project.root.glob("build/release/failures/*")
     assert (kept / "console.txt").read_text() == "oops" and "the reason" in (kept / "pytest.log").read_text()
+    [error] = (result.get("error", "") for result in project.results() if not result["passed"])
+    assert cause == "skip" or error.startswith("tests/lab/test_it.py:15 AssertionError: assert (not True)")
     (project.outside / cause).unlink()
     assert project("run") == 1 and "needs an explanation: tests/lab/test_it.py::test_second" in project.output
     assert project("explain", "--why", "The machine had a fault.", "test_second") == 0

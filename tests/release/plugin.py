@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from datetime import date
 from pathlib import Path
 
@@ -11,6 +12,8 @@ import pytest
 
 from hwlab.machines.local import KERNEL_LIST_VARIABLE
 from tests.release import record
+
+ERROR_CHARACTERS = 600
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -30,6 +33,13 @@ def pytest_configure(config: pytest.Config) -> None:
     if path := config.getoption("record_to"):
         release, commit = config.getoption("release"), config.getoption("commit")
         config.pluginmanager.register(Recorder(path, release, commit, config.rootpath / "build/kernels"))
+
+
+def summary(text: str, clone: Path) -> str:
+    """Shortens a traceback to its places in the project and its message, without paths of this machine."""
+    text = text.replace(f"{clone}/", "").replace(str(Path.home()), "~")
+    places = re.findall(r"^(\w[\w/]*\.py:\d+):", text, re.MULTILINE)
+    return " ".join([*places[:4], *re.findall(r"^E +(.*)", text, re.MULTILINE)])[:ERROR_CHARACTERS]
 
 
 class Recorder:
@@ -55,6 +65,7 @@ class Recorder:
             date=str(date.today()),
             seconds=round(sum(phase.duration for phase in self._reports)),
             kernels=self._kernels,
+            error=summary("\n".join(phase.longreprtext for phase in self._reports), Path.cwd()),
         )
         record.append(self._path, self._release, result)
         if report.failed or not result.passed:  # pytest prints this only at its end, which an interruption prevents.

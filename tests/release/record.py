@@ -19,6 +19,8 @@ class Result:
     date: str
     seconds: int
     kernels: list[str]
+    error: str = ""
+    """Where and why it failed. The full logs stay on the machine that ran it."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -62,5 +64,6 @@ def read(path: Path, release: str | None = None) -> list[Entry]:
 
 
 def append(path: Path, release: str, entry: Entry) -> None:
+    fields = {name: value for name, value in asdict(entry).items() if (name, value) != ("error", "")}
     with path.open("ab", buffering=0) as record:
-        record.write(json.dumps({"release": release, **asdict(entry)}).encode() + b"\n")
+        record.write(json.dumps({"release": release, **fields}).encode() + b"\n")
