@@ -137,6 +137,8 @@ def test_a_disk_refuses_the_other_server_after_the_mapping_of_its_holder_was_del
     last = int(other.sh(f"blockdev --getsize64 {disk}")) // 4096 - 1
     rewrite = f"dd if={disk} of={disk} bs=4096 count=1 skip={last} seek={last} iflag=direct oflag=direct 2>&1"
     writer = WritingClient(lab.hosts["c1"])
+    cursor = n3.sh("journalctl -n 0 --show-cursor").rpartition("cursor: ")[2]
+    news = f"journalctl -u hactld --after-cursor '{cursor}'"  # Earlier tests have caused the same messages.
     n3.sh("mount --bind /bin/false $(command -v modprobe)")
     try:
         print(n3.sh('python3 -c "$1" "$2" "$3"', UNLINK_AND_TIME, first, second, timeout_s=60))
@@ -145,8 +147,8 @@ def test_a_disk_refuses_the_other_server_after_the_mapping_of_its_holder_was_del
         assert "WRITE_PROTECTED" in n3.sh("dmesg") and n3.sh(saved) == file
     finally:
         n3.sh("umount --lazy $(realpath $(command -v modprobe))")
-    wait_until(lambda: "new backstore, because the mapped LUN" in n3.sh("journalctl -u hactld"), "the rebuild", 120)
-    assert "iqn" in n3.sh(holder) and "made it read-only" in n3.sh("journalctl -u hactld")
+    wait_until(lambda: "new backstore, because the mapped LUN" in n3.sh(news), "the rebuild", 120)
+    assert "iqn" in n3.sh(holder) and "made it read-only" in n3.sh(news)
     serve(lab, print)
     assert other.sh(f"blockdev --getro {disk}") == "0"
     assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
