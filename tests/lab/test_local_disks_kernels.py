@@ -3,7 +3,7 @@
 import pytest
 
 from hwlab.cluster.client import degraded
-from hwlab.cluster.setup import serve, wait_until
+from hwlab.cluster.setup import serve, status, wait_until
 from tests.lab.kernel_log import assert_kernels_stay_quiet
 from tests.lab.labs import served_lab, server
 from tests.lab.test_local_disks import volume
@@ -92,5 +92,6 @@ def test_the_end_of_a_copy_holds_no_write_while_hactld_is_away(lab):
         primary.sh(f"{OVERWRITE} count=1", timeout_s=30)
     finally:
         primary.sh("systemctl start hactld")
+    wait_until(lambda: status([primary]), "hactld to answer", 120)
     wait_until(lambda: volume(lab)["state"] == "serving", "the volume to be served", 120)
     primary.sh("hactl maintenance off", timeout_s=60)
