@@ -327,13 +327,17 @@ def wait_until_serving(volume: LabVolume, nodes: Sequence[Host], since_s: float 
 
 
 def status(nodes: Sequence[Host]) -> Mapping[str, Any]:
-    """`hactl status --json` of the first node that answers; empty if none does."""
+    """`hactl status --json` of the first node that answers; empty if none does. A node that has just booted lists
+    problems and no volume yet, so the others are asked too."""
+    first: Mapping[str, Any] = {}
     for host in nodes:
         result = query(host, ["status", "--json"], STATUS_TIMEOUT_S)
         if result.status == 0:
             answer: Mapping[str, Any] = json.loads(result.stdout)
-            return answer
-    return {}
+            if answer["volumes"] or not answer["problems"]:
+                return answer
+            first = first or answer
+    return first
 
 
 def start_statd(client: Host) -> None:
