@@ -135,10 +135,11 @@ def hactl(node: Host, words: str, *, refused: bool = False) -> str:
 
 
 def assert_empty(lab: Lab, name: str) -> None:
-    device = lab.disks[name].device
-    script = f"sg_persist -n -k {device}; dd if={device} bs=1M count=5 iflag=direct status=none | tr -d '\\0' | wc -c"
-    found = lab.hosts["n1"].sh(script)
-    assert "NO registered" in found and found.split()[-1] == "0", found
+    """After a release, the first commands may get a unit attention, and udev may be renewing the device's link."""
+    node, device = lab.hosts["n1"], lab.disks[name].device
+    node.sh(f"udevadm settle; until sg_turs {device}; do sleep 0.1; done", timeout_s=60)
+    assert "NO registered" in node.sh(f"sg_persist -n -k {device}")
+    node.sh(f"dd if={device} bs=1M count=5 iflag=direct status=none | cmp -n 5M - /dev/zero")
 
 
 def extra_lun(lab: Lab, sector_bytes: int, size_mb: int) -> str:
