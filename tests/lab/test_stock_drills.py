@@ -17,7 +17,8 @@ from tests.lab.test_local_disks import assert_legs_equal
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 BOOTS = (
     *("local-reboot-alone", "local-shut-down-all"),
-    *(f"local-{fault}-{role}" for fault in ("kill", "reboot") for role in ("primary", "backup", "witness")),
+    *("local-kill-primary", "local-kill-backup", "local-kill-witness"),
+    *("local-reboot-primary", "local-reboot-backup", "local-reboot-witness"),
 )
 ALL = (*BOOTS, "local-apt-upgrade", "local-key-rotation")
 DRILLS = {"debian12": ALL, "debian13": ALL, "vm": BOOTS}

@@ -67,7 +67,7 @@ def test_the_volume_is_made_as_the_topology_says_and_only_once(topology: str, pa
     lab = open_lab("unit-setup", topology)
     assert lab.topology.volume is not None
     calls: list[str] = []
-    leader = {"hactl status": (0, b'{"leader": "n2"}')}
+    leader = {"hactl status": (0, b'{"leader": "n2", "volumes": [], "problems": []}')}
     node = fake_host(calls, answers={"test -e": (1, b""), **leader})
     setup.add_volume(lab, lab.topology.volume, [node], quiet)
     [line] = [call for call in calls if "volume add v1" in call]
@@ -132,11 +132,11 @@ def test_a_voter_is_configured_as_one_and_runs_node_watch_alone() -> None:
     assert not any("hactld" in call for call in third) and "hactl-nodewatch" in third[-1]
 
 
-def test_the_status_is_taken_from_the_first_node_that_answers() -> None:
-    answer = json.dumps({"leader": "n2"}).encode()
-    nodes = [fake_host([], answers={"hactl": (4, b"")}), fake_host([], "n2", answers={"hactl": (0, answer)})]
-    assert setup.status(nodes) == {"leader": "n2"}
-    assert setup.status(nodes[:1]) == {}
+def test_the_status_is_taken_from_the_first_node_that_answers_and_is_not_booting() -> None:
+    booting, running = {"volumes": [], "problems": ["no leader"]}, {"volumes": [{"name": "v1"}], "problems": ["n2"]}
+    answers = [(4, b""), *((0, json.dumps(answer).encode()) for answer in (booting, running))]
+    nodes = [fake_host([], answers={"hactl": answer}) for answer in answers]
+    assert [setup.status(nodes[:count]) for count in (1, 2, 3)] == [{}, booting, running]
 
 
 def test_waiting_ends_at_its_deadline_and_says_for_what() -> None:
