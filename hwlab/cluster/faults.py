@@ -210,6 +210,9 @@ FAULTS = {
     "reboot": FaultKind("reboot cleanly", _reboot),
     "reboot-and-wait": FaultKind("as reboot, and wait until the host is back", _reboot_and_wait),
     "shut-down": FaultKind("shut down cleanly, and wait until the host is off", _shut_down, undo="power-on"),
+    "delay-rejoin": FaultKind(
+        f"node watch starts {host_faults.REJOIN_S} s late after the next boot", _script(host_faults.DELAY_REJOIN)
+    ),
     # The service network: heartbeats and clients.
     "cut": FaultKind("the host loses the service network", _cut_lan, undo="heal"),
     "cut-in": FaultKind("as cut, but incoming packets only", _script_for_lan(host_faults.cut_in), undo="heal"),

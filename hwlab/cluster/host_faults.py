@@ -167,6 +167,13 @@ while :; do for wait_s in 3 1 4 2; do
     [ $pid -gt 0 ] && kill -STOP $pid; sleep $wait_s; [ $pid -gt 0 ] && kill -CONT $pid; sleep 0.1
 done; done'
 """
+REJOIN_S = 20
+DELAY_REJOIN = f"""set -e
+file=/etc/systemd/system/hactl-nodewatch.service.d/hwlab-delay.conf
+mkdir -p "$(dirname $file)"
+printf '%s\\n' '[Service]' "ExecStartPre=sh -c '! rm $file || sleep {REJOIN_S}'" >$file
+sync -f $file
+"""
 FEED_CONTROLLER = """if [ -e /run/systemd/transient/hwlab-starve.service ]; then
     systemctl stop hwlab-starve; systemctl kill --kill-who=main --signal=CONT hactld; true
 fi

@@ -45,7 +45,7 @@ ONLY_ON_PRIMARY = (
     *("stop-nfsd", "delete-link", "link-down", "remove-address", "remove-routes"),
     *("kill-recorder", "freeze-fs"),
 )
-NOT_DRAWN = ("saturate", "lag", "reinstall", "upgrade-hactl", "reboot-and-wait")
+NOT_DRAWN = ("saturate", "lag", "reinstall", "upgrade-hactl", "reboot-and-wait", "delay-rejoin")
 """The first two are faults of the client, and other kinds cover the rest."""
 OF_DISK = ("fail-disk", "hang-disk", "slow-disk", "spoil-disk", "unplug-disk")
 DISK_EVERY = 4
