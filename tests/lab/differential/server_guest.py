@@ -1,11 +1,14 @@
 """Runs on both servers. It builds the tree of a seed, and reports what the clients have left in it."""
 
 import ctypes
+import errno
 import os
 import re
+import shutil
 import subprocess
 
 MS_BIND = 4096
+ETAB = "/var/lib/nfs/etab"
 libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -36,6 +39,21 @@ def exportfs(text, mounts):
             raise OSError(ctypes.get_errno(), "mount", path)
     write("/etc/exports", text)
     subprocess.run(["exportfs", "-r"], check=True)
+    # Directories outside all exports normally get UUIDs of their own. They get that of the file system if a request
+    # makes mountd read the new table while exportfs's test domain exists. So mountd must read it again afterwards.
+    while has_test_domain():
+        subprocess.run(["exportfs", "-f"], check=True)
+    os.replace(shutil.copy(ETAB, f"{ETAB}.copy"), ETAB)
+    subprocess.run(["exportfs", "-f"], check=True)
+
+
+def has_test_domain():
+    """The kernel looks the domain up before it finds that the line is incomplete."""
+    try:
+        write("/proc/net/rpc/nfsd.export/channel", "-test-client-\n")
+    except OSError as error:
+        return {errno.EINVAL: True, errno.ENOENT: False}[error.errno]
+    raise AssertionError("the kernel has accepted an export without a path")
 
 
 def created(top, home):
