@@ -66,4 +66,5 @@ def test_the_history_of_all_nodes_is_identical_after_ten_failovers() -> None:
         lost = [entry["node"] for entry in found if entry["kind"] == "node" and entry["state"] == "lost"]
         assert {*lost} == {*down}
         nodes[0].sh("systemctl restart hactld")
+        wait_until(lambda: status([nodes[0]]), "hactld to answer")
         wait_until(lambda: history(nodes[0]) == history(nodes[1]), "the same after a restart")
