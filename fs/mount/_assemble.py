@@ -12,7 +12,7 @@ from fs.errors import Busy, FsError, NotConfirmed, NotPossible
 from fs.kernel._device import busy, device_number, ensure_partition, is_free, kernel_name, mapped, mirror
 from fs.kernel._io_stats import io_done
 from fs.kernel._tools import installed, load_modules, run
-from fs.mount import snapshots
+from fs.mount import _udev, snapshots
 from fs.mount.lvm._activate import activate
 from fs.mount.lvm.metadata import without_move
 from fs.mount.snapshots import Group
@@ -20,6 +20,7 @@ from fs.stack import KINDS, Stack
 
 _MDADM_CONF = ("/etc/mdadm.conf", "/etc/mdadm/mdadm.conf", "/etc/mdadm.conf.d/*.conf", "/etc/mdadm/mdadm.conf.d/*.conf")
 _BUSY_WITHIN_S = 1.0
+_LINKED_WITHIN_S = 2 * _udev.PAUSE_MAX_S
 _POLL_S = 0.05
 
 
@@ -65,6 +66,7 @@ class Assembly:
         """On blank members that the caller owns. Returns the device that joins them."""
         for command in self.stack.create(self._kept_percent):
             run(self.stack.volume, *command)
+        self._await_link()
         return self.stack.device
 
     def assemble(self) -> str:
@@ -119,6 +121,13 @@ class Assembly:
             )
         for command in self.stack.assemble():
             run(volume, *command, next_action=next_action, progress=lambda: io_done(self.stack.members))
+        self._await_link()
+
+    def _await_link(self) -> None:
+        """LVM waits for udev, but mdadm gives up after about 4 s. The start of another volume can pause udev longer."""
+        deadline = time.monotonic() + _LINKED_WITHIN_S
+        while self.stack.kind == "md" and not self.assembled() and time.monotonic() < deadline:
+            time.sleep(_POLL_S)
 
     def rename_group(self) -> bool:
         """False if the volume group has the volume's name already."""
@@ -263,6 +272,7 @@ class Assembly:
             else:
                 for command in stack.assemble(insist=True):
                     run(volume, *command)
+                self._await_link()
                 _rewrite_first_block(stack.device)
         finally:
             self.disassemble()

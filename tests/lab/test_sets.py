@@ -68,6 +68,18 @@ def test_only_the_node_that_serves_has_it_assembled(lab: Lab) -> None:
         assert ("hactl_v1" in joined) is (node.name == server)
 
 
+@pytest.mark.only("md")
+def test_it_starts_although_udev_is_paused_for_longer_than_mdadm_waits(lab):
+    serve(lab, print)
+    nodes = lab.with_role(HostRole.NODE)
+    before = status(nodes)["volumes"][0]
+    target = next(node for node in nodes if node.name != before["server"])
+    resume = "systemd-run --on-active=9 --timer-property=AccuracySec=100ms udevadm control --start-exec-queue"
+    target.sh(f"udevadm control --stop-exec-queue && {resume} && hactl volume move v1 {target.name}", timeout_s=120)
+    after = status([target])["volumes"][0]
+    assert (after["server"], after["epoch"]) == (target.name, before["epoch"] + 1)
+
+
 def test_a_node_that_lacks_one_lun_is_not_ready_and_says_which(lab: Lab) -> None:
     nodes = lab.with_role(HostRole.NODE)
     server = lab.hosts[status(nodes)["volumes"][0]["server"]]

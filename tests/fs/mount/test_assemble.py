@@ -77,6 +77,15 @@ def test_a_link_that_outlived_its_logical_volume_is_not_trusted(monkeypatch, tmp
     assert (link.is_symlink(), tools.there) == (False, step is Assembly.assemble)
 
 
+@pytest.mark.parametrize("step", [Assembly.create, Assembly.assemble])
+def test_an_array_is_awaited_if_mdadm_has_given_up_on_udev(monkeypatch, step):
+    tools, assembly, polls = Tools(monkeypatch), Assembly(stack("md")), []
+    monkeypatch.setattr(_assemble.time, "sleep", polls.append)
+    monkeypatch.setattr(_assemble, "device_number", lambda device: "9:127" if len(polls) >= 3 else None)
+    step(assembly)
+    assert assembly.assembled() and tools.ran[0] in ("mdadm --create", "mdadm --assemble")
+
+
 def test_members_that_somebody_else_uses_are_not_assembled(monkeypatch: pytest.MonkeyPatch) -> None:
     tools, assembly = Tools(monkeypatch, used="/dev/sdc2"), Assembly(stack("md"))
     with pytest.raises(FsError, match="/dev/sdc2 is in use"):
