@@ -149,13 +149,13 @@ def test_an_owner_that_nfsd_expires_behind_the_blocked_floating_ip_reclaims_its_
     make_files(primary, "expired")
     with client(lab, 4) as owner, client(lab, 5) as rival:
         assert (owner("write expired"), rival("write expired")) == ("granted", "refused")
-        primary.sh("hactl maintenance on && systemctl stop hactld")
+        primary.sh("hactl maintenance on && systemctl stop hactld && systemctl kill --signal=STOP hactl-nodewatch")
         try:
             lab.hosts["c1"].sh(f"while ping -c 3 -W 1 {address}; do :; done", timeout_s=60)
             primary.sh("echo expire > $(dirname $(grep -l locking4 /run/hactl/nfs/v1/nfsd/clients/*/info))/ctl")
             assert locks(primary) == 0
         finally:
-            primary.sh("systemctl start hactld")
+            primary.sh("systemctl kill --signal=CONT hactl-nodewatch; systemctl start hactld")
         wait_until(lambda: locks(primary) == 1, "the owner to reclaim its lock", 60)
         assert rival("write expired") == "refused"
     primary.sh("hactl maintenance off")
