@@ -172,12 +172,12 @@ def test_a_volume_is_taken_from_a_node_that_cannot_unmount_it(lab: Lab) -> None:
     add(lab, "busy", "y", "--node n1 --node n2")
     holder = lab.hosts[volume(n1, "busy")["server"]]
     other = n2 if holder is n1 else n1
-    holder.sh("systemd-run --unit busy --working-directory /srv/busy/export sleep 600")
+    loop = holder.sh("cd /srv/busy/export && truncate --size 1M image && losetup --find --show image")
     assert "hactl volume stop busy --force" in hactl(other, "volume stop busy --timeout 8", 3)
     assert "has not released" in hactl(other, "volume check busy", 1)
     hactl(other, "volume stop busy --force")
     hactl(other, "volume check busy --repair")
-    holder.sh("systemctl stop busy")
+    holder.sh(f"losetup --detach {loop}")
     wait_for(other, "busy", "stopped")
     hactl(other, "volume remove busy --yes")
 
