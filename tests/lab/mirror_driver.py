@@ -495,11 +495,15 @@ def kept_marks(folder):
 def dirty_pages(folder):
     """The file system has 16 MiB in its cache. Returns how many of them are written when a copy begins and ends."""
     rig, point = Rig(folder, 64 * MIB, 64 * MIB), folder / "mounted"
+    usual = output("sysctl", "--values", "vm.dirty_background_ratio", "vm.dirty_ratio").split()
     try:
+        # With the usual limits, a guest this small begins to write its cache back at about that size.
+        output("sysctl", "vm.dirty_background_ratio=60", "vm.dirty_ratio=90")
         rig.assemble("a")
         output("mkfs.ext4", "-q", "-E", "lazy_itable_init=0", rig.device.data)
         output("mount", "--mkdir", rig.device.data, str(point))
         try:
+            os.sync()
             before = rig.written_sectors("a")
             (point / "file").write_bytes(bytes(16 * MIB))
             rig.device.shield.insert()
@@ -508,6 +512,7 @@ def dirty_pages(folder):
         finally:
             output("umount", str(point))
     finally:
+        output("sysctl", f"vm.dirty_background_ratio={usual[0]}", f"vm.dirty_ratio={usual[1]}")
         rig.close()
 
 

@@ -225,6 +225,7 @@ def test_a_mirror_that_outgrows_its_bitmap_still_knows_what_a_leg_missed(lab: La
 
 
 @long
+@pytest.mark.independent
 def test_a_copy_does_not_make_clients_wait_for_the_page_cache(lab):
     assert drive(lab, "dirty_pages") == {"written_mib": 0}
 
@@ -302,17 +303,22 @@ def test_a_mirror_grows_while_a_client_writes_and_the_next_node_has_all_of_it(la
 
 
 @long
+@pytest.mark.independent
 def test_reads_go_to_the_leg_of_the_servers_site(lab: Lab) -> None:
+    def avoided():
+        return re.findall(r"(\S+)\(W\)", node.sh("cat /proc/mdstat"))
+
     node = server(lab)
     for each in lab.with_role(HostRole.NODE):
         each.sh(f"""sed -i '/^name = "{node.name}"/a domain = "here"' {CONFIG}; sync""")
     node.sh("systemctl restart hactld")
     serve(lab, print)
+    node.sh("hactl volume compare v1", timeout_s=120)  # One that is due after a leg's return would read both legs.
     for near, far in ("ab", "ba"):
         sites = f"--site {lab.disks[near].wwid} here --site {lab.disks[far].wwid} there"
-        shown = node.sh("grep raid1.dm /proc/mdstat")
+        shown = avoided()
         node.sh(f"hactl volume set-mirror v1 {sites}")
-        wait_until(lambda shown=shown: node.sh("grep raid1.dm /proc/mdstat") != shown, "md to know it")
+        wait_until(lambda shown=shown: len(now := avoided()) == 1 and now != shown, "md to avoid the other leg")
         before = read_mib(lab, node, far)
         read = "dd if=$(ls /dev/hactl/*-data) of=/dev/null bs=1M skip=${n}0 count=9 iflag=direct"
         node.sh(f"for n in 0 1 2 3; do {read} & done; wait")
