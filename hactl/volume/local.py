@@ -230,6 +230,8 @@ class LocalVolume:
     def report(self, unfit: str) -> VolumeReport:
         """`unfit`: why this node can take no volume at all."""
         machine, label, handle = self.runtime.machine, self.label, self.storage.disk.handle
+        if handle and handle.label and handle.label.epoch > label.epoch:
+            label = handle.label  # The leader obeys the report with the newest epoch, so its settings must be as new.
         idle = machine.phase is VolumePhase.STANDBY
         unready = why = self.gone or self.unready()
         if machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED) or (not why and machine.failed != ORDER_NONE):

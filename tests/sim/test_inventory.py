@@ -13,6 +13,7 @@ from fencing.model import Key
 from fencing.testing.fake import own, seed_label
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings, to_json
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.placement import StartVolume, StopVolume
 from hactl.protocol.volumes import RescanDisks, SetVolume
 from hactl.volume import wiring
@@ -23,6 +24,8 @@ from .kernel import SimVolumeService
 from .loop import pause
 from .outages import status_on
 from .scenario import SCAN_MS, scenario
+from .test_hangs import server
+from .test_storage import run, running
 
 OPEN_MS = 5
 
@@ -307,3 +310,24 @@ def test_an_order_never_goes_to_another_volume_of_the_same_name():
         cluster.run(1000)
         with pytest.raises(HaError, match="2 volumes have this name"):
             cluster.call(primary, StartVolume(volume="v1"))
+
+
+def test_a_node_that_last_read_the_label_of_an_unfinished_volume_does_not_stop_it():
+    """`volume add` first writes labels that say "stopped". The node that gets the volume may have read no later one."""
+
+    def acquiring():
+        found = (host.daemon.node.volumes.seen["v1"] for host in backups)
+        return next((volume for volume in found if volume.runtime.machine.phase is VolumePhase.ACQUIRING), None)
+
+    with running() as cluster:
+        old = server(cluster)
+        backups = [host for host in cluster.hosts.values() if host is not old]
+        old.crash()
+        for _ in range(5000):
+            if volume := acquiring():
+                break
+            run(cluster, 1)
+        volume.label = replace(volume.label, wanted="stopped", seq=volume.label.seq - 1)
+        epoch = volume.label.epoch
+        run(cluster, 10_000)
+        assert (volume.served, volume.epoch) == (True, epoch + 1)
