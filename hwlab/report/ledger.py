@@ -83,7 +83,8 @@ def with_sums(page: str, entries: Sequence[Table]) -> str:
 def sums(entries: Sequence[Table]) -> str:
     rows = ["| | lines | runs | hours | faults | failures |", "|---|---|---|---|---|---|"]
     for what in (SIMULATION, FUZZING, DRILL, SOAK):
-        mine = [entry for entry in entries if entry["what"] == what]
+        if not (mine := [entry for entry in entries if entry["what"] == what]):
+            continue
         faults = sum(number for entry in mine for number in entry["faults"].values())
         runs, failures = sum(entry["runs"] for entry in mine), sum(entry["failures"] for entry in mine)
         rows.append(f"| {what} | {len(mine)} | {runs} | {sum(e['hours'] for e in mine):.1f} | {faults} | {failures} |")
