@@ -98,8 +98,10 @@ class SgPort(DeviceFile):
     def confirm(self, key: int) -> bool:
         """A new nexus answers its first command with a UNIT ATTENTION, which the kernel counts for any sender."""
         now_s = time.monotonic()
+        # Any target can be given a WWID like LIO's, but one that lacks READ FULL STATUS is not LIO.
+        keeps_nexus = self._keeps_nexus and not self._lists_keys_only
         if key == self._key and (
-            self._keeps_nexus or self._errors == self._error_count() or now_s < self._asked_s + CONFIRM_EVERY_S
+            keeps_nexus or self._errors == self._error_count() or now_s < self._asked_s + CONFIRM_EVERY_S
         ):
             return True
         # LIO hangs if a PREEMPT meets a successful REGISTER of its victim, so it gets one that a registrant is refused.

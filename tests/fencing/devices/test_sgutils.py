@@ -145,6 +145,19 @@ def test_lio_confirms_a_registration_without_changing_it(port, monkeypatch, answ
     assert library_of(made).parameters == scsi.out_parameters(0, 0, aptpl=True)
 
 
+def test_a_new_login_to_tgt_is_noticed_although_the_wwid_looks_like_one_of_lio(monkeypatch) -> None:
+    kernel = {"device/wwid": "naa.6001405abc", "device/ioerr_cnt": "0x1"}
+    monkeypatch.setattr("fencing.devices._sgutils.attribute", lambda name, path: kernel[path])
+    monkeypatch.setattr("fencing.devices._sgutils._is_iscsi", lambda name: True)
+    monkeypatch.setattr(SgPort, "on_standby", lambda self: False)
+    made = SgPort("/dev/null", Library(0, 9, listed(struct.pack(">Q", 0x11)), listed(), 0), only_path=True)
+    made.register(0, 0x11)
+    assert made.read().keys == (0x11,) and made.confirm(0x11)
+    kernel["device/ioerr_cnt"] = "0x2"
+    assert not made.confirm(0x11)
+    made.close()
+
+
 def test_each_call_has_its_service_action(port) -> None:
     made = port(*[0] * 8)
     made.register(1, 2)
