@@ -10,6 +10,7 @@ import pytest
 
 from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import status, wait_until
+from hwlab.cluster.stock_hosts import log_in_to_targets
 from hwlab.machines.open import remove_lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
@@ -50,13 +51,15 @@ def test_an_installed_hwlab_plays_a_drill(wheels, tmp_path, source):
         remove_lab("wheel", print)
 
 
+@pytest.mark.independent
 def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheels, tmp_path):
     (tmp_path / "bare.toml").write_text(TOPOLOGY.format("bookworm", "default"))
     with fresh_lab("pipx", str(tmp_path / "bare.toml")) as lab:
         lab.up(print)
         nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
         prepare(lab)
-        install_packages(nodes, ["pipx"], tmp_path / "pipx")
+        install_packages(nodes, ["pipx", "open-iscsi"], tmp_path / "pipx")
+        log_in_to_targets(lab)
         files = {f"/root/wheels/{wheel.name}": wheel.read_bytes() for wheel in wheels.iterdir()}
         in_parallel(lambda node: (node.command.put(files), node.sh(PIPX, timeout_s=500)), nodes)
         advice = nodes[0].sh("hactl doctor --local", check=False, timeout_s=60)
