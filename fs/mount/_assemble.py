@@ -59,6 +59,8 @@ class Assembly:
                 "mdadm.conf on this node lets udev assemble any mirror that it sees, even one that another node uses",
                 "add the line `AUTO -all` to it, and an ARRAY line for each array of this node",
             )
+        if self.stack.kind == "md":  # mdadm waits for udev, and the leader would take that for a hung start.
+            _udev.needed.set()
         load_modules(volume, kind.modules)
         self._ready = True
 
@@ -124,7 +126,7 @@ class Assembly:
         self._await_link()
 
     def _await_link(self) -> None:
-        """LVM waits for udev, but mdadm gives up after about 4 s. The start of another volume can pause udev longer."""
+        """LVM waits for udev, but mdadm gives up after about 4 s. A pause from before `prepare` can last longer."""
         deadline = time.monotonic() + _LINKED_WITHIN_S
         while self.stack.kind == "md" and not self.assembled() and time.monotonic() < deadline:
             time.sleep(_POLL_S)

@@ -28,6 +28,8 @@ _START_QUEUE = ("udevadm", "control", "--timeout=1", "--start-exec-queue")
 _paused = threading.Lock()
 _forbidden = threading.Event()
 _forbidden.set()
+needed = threading.Event()
+"""Set for good on a node with a volume that cannot start without udev."""
 _asked_s = 0.0
 
 
@@ -47,7 +49,7 @@ def pause() -> None:
     """Makes udev queue its events for `PAUSE_S`. It never fails."""
     global _asked_s
     _asked_s = time.monotonic()
-    if (os.cpu_count() or 1) > CPUS_MAX or not _paused.acquire(blocking=False):
+    if (os.cpu_count() or 1) > CPUS_MAX or needed.is_set() or not _paused.acquire(blocking=False):
         return
     with contextlib.ExitStack() as undo, contextlib.suppress(OSError, RuntimeError):
         undo.callback(_paused.release)

@@ -69,15 +69,17 @@ def test_only_the_node_that_serves_has_it_assembled(lab: Lab) -> None:
 
 
 @pytest.mark.only("md")
-def test_it_starts_although_udev_is_paused_for_longer_than_mdadm_waits(lab):
+def test_a_node_whose_udev_stalls_loses_the_volume_and_leaves_no_array_behind(lab):
     serve(lab, print)
     nodes = lab.with_role(HostRole.NODE)
-    before = status(nodes)["volumes"][0]
-    target = next(node for node in nodes if node.name != before["server"])
-    resume = "systemd-run --on-active=9 --timer-property=AccuracySec=100ms udevadm control --start-exec-queue"
-    target.sh(f"udevadm control --stop-exec-queue && {resume} && hactl volume move v1 {target.name}", timeout_s=120)
-    after = status([target])["volumes"][0]
-    assert (after["server"], after["epoch"]) == (target.name, before["epoch"] + 1)
+    target = next(node for node in nodes if node.name != status(nodes)["volumes"][0]["server"])
+    resume = "systemd-run --on-active=12 --timer-property=AccuracySec=100ms udevadm control --start-exec-queue"
+    target.sh(f"udevadm control --stop-exec-queue && {resume}")
+    assert "not done" in target.sh(f"hactl volume move --timeout 15 v1 {target.name} 2>&1", check=False)
+    wait_until(lambda: all(each["ready"] for each in status(nodes)["nodes"]), "all nodes to be ready again")
+    assembled = [node.name for node in nodes if " : active" in node.sh("cat /proc/mdstat")]
+    assert assembled == [status(nodes)["volumes"][0]["server"]] != [target.name]
+    target.sh(f"hactl volume move v1 {target.name}")
 
 
 def test_a_node_that_lacks_one_lun_is_not_ready_and_says_which(lab: Lab) -> None:

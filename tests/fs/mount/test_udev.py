@@ -1,11 +1,15 @@
 """udev's queue always runs again. A script stands in for udevadm."""
 
 import os
+import select
 import socket
+import threading
 
 import pytest
 
 from fs.mount import _udev
+from fs.mount._assemble import Assembly
+from tests.fs.mount.test_assemble import Tools, stack
 
 
 @pytest.fixture
@@ -26,6 +30,7 @@ def control(monkeypatch):
         listener.listen()
         monkeypatch.setattr(_udev, "CONTROL", listener.getsockname())
         monkeypatch.setattr(os, "cpu_count", lambda: 1)
+        monkeypatch.setattr(_udev, "needed", threading.Event())
         yield listener
 
 
@@ -54,3 +59,12 @@ def test_a_command_and_a_node_with_many_cpus_leave_udev_alone(calls, control, mo
         _udev.pause()
     with pytest.raises(BlockingIOError):
         control.accept()
+
+
+@pytest.mark.parametrize("kind", ["md", "lvm"])
+def test_udev_is_not_paused_on_a_node_whose_mdadm_would_wait_for_it(calls, control, monkeypatch, kind):
+    Tools(monkeypatch)
+    Assembly(stack(kind)).prepare()
+    with _udev.udev_pauses():
+        _udev.pause()
+    assert bool(select.select([control], [], [], 0)[0]) is (kind == "lvm")
