@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 
 MS_BIND = 4096
 ETAB = "/var/lib/nfs/etab"
@@ -41,8 +42,10 @@ def exportfs(text, mounts):
     subprocess.run(["exportfs", "-r"], check=True)
     # Directories outside all exports normally get UUIDs of their own. They get that of the file system if a request
     # makes mountd read the new table while exportfs's test domain exists. So mountd must read it again afterwards.
+    # A flush does not remove the domain in time: each one within the same second delays the kernel's clean-up further.
+    write("/proc/net/rpc/auth.unix.ip/channel", "nfsd 0.0.0.0 3\n")
     while has_test_domain():
-        subprocess.run(["exportfs", "-f"], check=True)
+        time.sleep(0.01)
     os.replace(shutil.copy(ETAB, f"{ETAB}.copy"), ETAB)
     subprocess.run(["exportfs", "-f"], check=True)
 
