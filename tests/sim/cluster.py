@@ -41,7 +41,7 @@ from .config import UUID, WITNESS_WWID, cluster_config, parsed, toml
 from .disk import Path, SimLabels, Unit, open_lun
 from .host import FOREIGN_DEVICE, WITNESS_DEVICE, Host
 from .kernel import Kernel, SimVolumeService
-from .locks import GRACE_S, LEASE_S, ContendedLock
+from .locks import DEAD_OWNER, GRACE_S, LEASE_S, ContendedLock
 from .loop import WorkerLock
 from .network import Network
 from .observers import Observers
@@ -250,9 +250,10 @@ class Cluster:
             return f"registered by late commands and not removed: {late}"
         clients = [client for client in self.clients.all if client.volume not in excused]
         waiting = [client.name for client in clients if client.answered_at <= since]
-        for volume, lock in self.locks.items():
-            if volume not in excused and lock.undecided(since):
-                waiting.append(f"the lock of {volume}")
+        locks = [lock for volume, lock in self.locks.items() if volume not in excused and lock.undecided(since)]
+        if locks and not waiting and all(lock.awaits_a_dead_owner() for lock in locks):
+            return DEAD_OWNER
+        waiting += [f"the lock of {lock.volume}" for lock in locks]
         return f"not served: {waiting}" if waiting else None
 
     def bury(self) -> None:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 LEASE_S = GRACE_S = 10
 LEASE_MS = LEASE_S * 1000
+DEAD_OWNER = "a grace period awaits the dead owner of a lock"
 POLL_MS = 200
 IDLE_MS = 3000
 DEAF_MS = 2000
@@ -66,6 +67,7 @@ class Nfsd:
         self._started_ms = host.clock_ms()
         self._may_reclaim = frozenset(lock.recorded)
         self._in_grace = bool(self._may_reclaim)
+        self.awaits_the_dead_until = host.world.now + (GRACE_S + 1) * 1000 * bool(lock.recorded - set(lock.clients))
         self._renewed_ms: dict[LockClient, int] = {}
         self._owner: LockClient | None = None
         self._stalled: LockClient | None = None
@@ -194,6 +196,10 @@ class ContendedLock:
         """Returns True until the server has answered the contender after that time, outside a grace period. Only then
         is it known that the owner has kept the lock."""
         return self._decided_at <= since
+
+    def awaits_a_dead_owner(self) -> bool:
+        """Such a grace period takes all of `grace_s`, however quickly the volume was recovered."""
+        return self._newest is not None and self._world.now < self._newest.awaits_the_dead_until
 
     def kill_owner(self) -> None:
         """Its host is switched off, and another client begins to poll. The server is not told."""

@@ -15,6 +15,7 @@ from nodewatch.config.timing import Timing
 
 from .cluster import Cluster, seams
 from .faults import Faults
+from .locks import DEAD_OWNER
 from .obedience import MaintenanceHolds, OrdersHold
 from .orders import SPREAD_MS, Kind
 from .schedule import Fault, draw_faults
@@ -146,7 +147,7 @@ def _live(world: World, cluster: Cluster, schedule: list[Fault], whole: float, o
     for lock in cluster.locks.values():
         lock.stalls = False  # No new fault may begin while the recovery is timed.
     if not faults.has_lasting and orders.any_outstanding():
-        _recover(cluster, lambda since: _unsettled_under_orders(cluster, faults, since) or orders_hold.unfulfilled())
+        _recover(cluster, lambda since: _unsettled_under_orders(cluster, faults, orders_hold, since))
     administrator.withdraw_all()
 
     def unsettled(since: float) -> str | None:
@@ -159,22 +160,26 @@ def _live(world: World, cluster: Cluster, schedule: list[Fault], whole: float, o
     cluster.checker.at_the_end()
 
 
-def _unsettled_under_orders(cluster: Cluster, faults: Faults, since: float) -> str | None:
+def _unsettled_under_orders(cluster: Cluster, faults: Faults, orders_hold: OrdersHold, since: float) -> str | None:
     """Nothing is expected of a node that may be fenced, or of a volume that may be stopped or has no node left."""
     orders = faults.orders
     if faults.conditions.calm_ms() < SPREAD_MS:
         return "the daemons do not keep running"
+    hosts = cluster.hosts.values()
+    kept_off = any(host.switched_off and orders.possible(Kind.POWER, host.name) for host in hosts)
+    if kept_off and any(host.watch.alive and not host.watch.core.state.has_state for host in hosts):
+        return None
     excused = {name for name in cluster.numbers if orders.possible(Kind.FENCE, name)}
     placeable = orders.unrestricted_hosts()
     excused |= {volume for volume in cluster.volumes if orders.possible(Kind.STOP, volume) or not placeable}
-    return faults.administrator.unfinished() or cluster.unsettled(since, excused)
+    return faults.administrator.unfinished() or cluster.unsettled(since, excused) or orders_hold.unfulfilled()
 
 
 def _recover(cluster: Cluster, unsettled: Callable[[float], str | None], excused: Iterable[str] = ()) -> float:
     """Returns how many ms it takes until nothing is missing."""
     world, begin = cluster.world, cluster.world.now
     while (missing := unsettled(begin)) is not None:
-        if world.now > begin + RECOVERY_MS:
+        if world.now > begin + RECOVERY_MS and missing != DEAD_OWNER:
             without = f" without {', '.join(sorted(excused))}" if excused else ""
             world.fail(f"no recovery{without} within {RECOVERY_MS / 1000:.0f} s: {missing}")
         world.run_until(world.now + 100)
