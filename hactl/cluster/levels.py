@@ -74,6 +74,8 @@ class Proof:
     """The agent's last result, as text."""
     reset_in_ms: int | None = None
     """When its watchdog must have reset it; None = the watchdog is no level."""
+    booting: bool = False
+    """It was switched off, and has been heard again only recently."""
 
     @property
     def stopped_by(self) -> Level | None:

@@ -27,6 +27,8 @@ RETRY_MS = 10_000
 """After which an agent that failed is run again."""
 GONE_MS = 5000
 """A node that is still heard so long after its agent reported "off" was not switched off."""
+BOOT_MS = 30_000
+"""How long after its node watch a node's hactld may start. Another power-off before that would recur at every boot."""
 
 
 @dataclass(slots=True)
@@ -43,6 +45,7 @@ class RevokedNode:
     """The newest life of the node that was heard."""
     generation_off: int = 0
     """The life that the agent was run against."""
+    boots_until_ms: int = 0
     task: asyncio.Task[None] | None = None
 
 
@@ -69,7 +72,7 @@ class Fencer:
                 lost.lease_over_ms = min(lost.lease_over_ms, over_ms)
                 lost.generation = max(lost.generation, node.generation)
                 if lost.power is Power.OFF and lost.generation > lost.generation_off:
-                    lost.power, lost.text = Power.UNTRIED, ""
+                    lost.power, lost.text, lost.boots_until_ms = Power.UNTRIED, "", seen_ms + BOOT_MS
                     _log.info("fencing: %s has power again", name)
 
     def _forget(self, name: str) -> None:
@@ -149,7 +152,8 @@ class Fencer:
             text = "its agent reports off, but it still sends heartbeats; the agent may control another host"
         after_ms = self.reset_after_ms
         reset_in_ms = None if after_ms is None else max(0, lost.lease_over_ms + after_ms - now_ms)
-        return Proof(power=power, tries=tries, text=text, reset_in_ms=reset_in_ms)
+        booting = alive and now_ms < lost.boots_until_ms
+        return Proof(power=power, tries=tries, text=text, reset_in_ms=reset_in_ms, booting=booting)
 
     def add_proofs(self, facts: ClusterFacts) -> ClusterFacts:
         """The facts, with what is configured and proved."""

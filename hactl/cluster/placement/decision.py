@@ -199,6 +199,9 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
     choice = choice or next(iter(holders), "")
     uncleared = [n for n in sorted(facts.nodes) if n != choice and not cleared(plan, n, volume, facts)]
     if uncleared:
+        # A node may still be leaving on the order of an earlier leader. Without an order, P6 would never revoke it.
+        if choice and before is None and (holder := next((n for n in uncleared if facts.holds(n, volume)), "")):
+            plan = enact(Release(cause, volume, holder, {"cause": f"{holder} is leaving it"}), plan, facts) or plan
         return plan, f"waiting for confirmation that {', '.join(uncleared)} cannot serve it"
     verdicts = fencing_verdicts(plan, volume, choice, facts)
     for name in [name for name, verdict in verdicts.items() if verdict.power]:

@@ -51,9 +51,9 @@ def fencing_verdicts(plan: PlacementPlan, volume: str, choice: str, facts: Clust
             may_switch = permitted(SwitchOff(Cause.FAULT, name), plan, facts) or not knows_all_orders(plan, facts)
             verdict = levels.judge(facts.levels, node.proof, reserves=holds, refused=refused, may_switch=may_switch)
             # A new leader may have inherited the revocation from an outage that has ended.
-            is_back = works and not node.deaf and name not in facts.orders.fenced and node.proof.power is Power.UNTRIED
-            is_spared = verdict.power and is_back and facts.now_ms - plan.begun_ms < SPARE_MS
-            verdicts[name] = SPARED if is_spared else verdict
+            is_back = facts.now_ms - plan.begun_ms < SPARE_MS if works else node.proof.booting
+            may_wait = not node.deaf and name not in facts.orders.fenced and node.proof.power is Power.UNTRIED
+            verdicts[name] = SPARED if verdict.power and is_back and may_wait else verdict
     return verdicts
 
 

@@ -163,3 +163,19 @@ def test_a_new_leader_lets_a_healthy_revoked_primary_release_the_volume_before_i
     assert (plan.power, plan.table["v1"].node) == (frozenset(), "")
     assert placement.decide(plan, replace(seen, now_ms=seen.now_ms + SPARE_MS)).power == {"n1"}
     assert placement.decide(plan, lost(order=(P, R), distrust="")).power == {"n1"}, "it has fallen silent"
+
+
+@pytest.mark.parametrize("booting", [True, False])
+def test_a_node_that_was_switched_on_is_not_switched_off_again_before_its_hactld_can_start(booting):
+    n1 = replace(node(), report=None, daemon="absent", revoked=True, confirmed=True, proof=Proof(booting=booting))
+    plan = decided(lost(n1=n1, order=(P, R)))
+    assert plan.power == (set() if booting else {"n1"}) and "may still be written by n1" in plan.blocked["v1"]
+
+
+def test_a_new_leader_revokes_a_node_that_does_not_finish_leaving_storage_without_reservations():
+    seen = lost(n1=node(volume("stuck")))
+    plan = placement.decide(PlacementPlan(), seen)
+    for waited_ms in (1000, 1000 + placement.PROGRESS_MS):
+        assert not plan.revokes and not plan.table["v1"].node
+        plan = placement.decide(plan, replace(seen, now_ms=seen.now_ms + waited_ms))
+    assert set(plan.revokes) == {"n1"}

@@ -12,7 +12,7 @@ from hactl.background import Background
 from hactl.cluster import _fence_agent
 from hactl.cluster.levels import Level, Power
 from hactl.cluster.members import MemberFacts
-from hactl.cluster.node_fencing import GONE_MS, RETRY_MS, Fencer
+from hactl.cluster.node_fencing import BOOT_MS, GONE_MS, RETRY_MS, Fencer
 from hactl.config.directives import Directive, power_off_of
 from hactl.errors import RequestRefused
 from nodewatch.config.options import Agent, Fencing
@@ -91,6 +91,15 @@ def test_a_node_counts_as_off_until_it_is_restored_or_heard_in_a_new_life(rig: R
     assert rig.runs == ["n1", "n1"] and rig.power() is Power.OFF
     rig.see(lost(revoked=False))
     assert rig.power() is Power.UNTRIED
+
+
+def test_a_node_that_has_power_again_counts_as_booting_for_a_limited_time(rig):
+    rig.see(lost())
+    assert not rig.fencer.proof("n1", alive=True).booting
+    rig.see(lost(generation=6), demand=False)
+    assert [rig.fencer.proof("n1", alive=alive).booting for alive in (True, False)] == [True, False]
+    rig.now_ms += BOOT_MS
+    assert not rig.fencer.proof("n1", alive=True).booting
 
 
 def test_a_node_that_is_still_heard_was_not_switched_off(rig: Rig) -> None:

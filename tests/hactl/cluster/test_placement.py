@@ -482,7 +482,8 @@ def test_a_new_leader_does_not_give_the_volume_back_to_a_node_that_hangs_with_it
     assert decide(facts(term=4, n1=hung, n2=node(volume("mounting")), n3=node())).table["v1"].node == "n2"
     assert decide(facts(term=4, n1=hung, n2=node(), n3=node())).table["v1"].node == "n2"
     restarted = node(volume("leaving"))  # and may still have the address, as far as its new hactld knows
-    assert "v1" not in decide(facts(term=4, n1=restarted, n2=node(), n3=node())).table
+    waiting = decide(facts(term=4, n1=restarted, n2=node(), n3=node())).table["v1"]
+    assert (waiting.node, waiting.source) == ("", "n1")
 
 
 def test_a_volume_whose_last_owner_was_removed_from_the_cluster_can_be_started() -> None:
