@@ -373,6 +373,7 @@ class MirrorHandle(Handle):
                 self.diverged.pop(lun.wwid, None)
         except Exception as error:
             self.unfenced[lun.wwid] = str(error)
+            self._end_if_lost({lun.wwid: error})
             raise
         self.unfenced.pop(lun.wwid, None)
 

@@ -147,6 +147,9 @@ class World(disk_orders.World):
                 case "zero-unreadable", "v1":
                     self.checker.given_up.update(offsets := [block.offset for block in volume.unreadable])
                     self.owner().keeper.rescue.give_up(offsets)
+                case "move", "v1":
+                    self.stop()
+                    self.take(self.named[volume.change.next[0]])
                 case "cancel-change", "v1":
                     self.cancel()
                 case _:

@@ -83,6 +83,10 @@ def test_the_status_leads_out_of_a_leg_that_was_changed_while_it_was_away(leg):
     assert not any(FOREIGN in world.arrays[wwid].chunks[chunk] for wwid in (A, B) for chunk in CHUNKS)
 
 
+def test_the_status_leads_out_of_a_removal_of_a_leg_that_a_restore_has_brought_back():
+    assert run_seed(295)["suggested move"] == 1
+
+
 def test_a_missing_remedy_is_caught(monkeypatch):
     monkeypatch.setattr(mirror, "_missing_disks", lambda *_: ())
     with pytest.raises(AssertionError, match="no way out"):

@@ -11,7 +11,7 @@ from fencing.mirror.quorum import Restored, read_majority
 from fs.mount.mirror.model import CLEAR_S
 from hactl.volume.storage.mirror import retries
 from hactl.volume.storage.mirror.copy_turns import TURN_S
-from hactl.volume.storage.mirror.keeper import PULSE_S
+from hactl.volume.storage.mirror.keeper import PULSE_S, MirrorKeeper
 
 from .mirror import World
 from .mirror_model.cluster import simulated
@@ -230,6 +230,30 @@ def test_a_read_waits_while_the_last_leg_is_briefly_disconnected(world):
     miss_a_write(world, 3)
     world.down[None, "a"] = world.now_s + 3
     assert read(world, 3) >= world.checker.acknowledged[3]
+
+
+def take_without(world, wwid):
+    world.stop()
+    world.down[None, wwid] = world.now_s + 5
+    world.nodes[0].take()
+    world.run(5)
+    return world.owner()
+
+
+def test_a_read_waits_for_the_last_leg_before_the_first_guard_of_a_new_owner(world, monkeypatch):
+    world.writing = False
+    monkeypatch.setattr(MirrorKeeper, "guard", lambda keeper: None)
+    take_without(world, "b")
+    world.down[None, "a"] = world.now_s + 3
+    assert complete(world) == {"a"} and read(world, 3) is not None
+
+
+def test_a_slow_leg_returns_although_the_loser_of_a_race_has_reserved_it(world):
+    epoch, loser, array = take_without(world, "b").recorded.epoch, world.nodes[1], world.arrays["b"]
+    array.unit.registrations, array.unit.holder = {loser.nexus: loser.ports.identity.key(epoch).value}, loser.nexus
+    array.latency_s = 1
+    world.heal()
+    assert complete(world) == {"a", "b"}
 
 
 @pytest.mark.xfail(strict=True, reason="reads wait for a connection only while a single good leg is left")

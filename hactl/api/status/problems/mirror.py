@@ -134,6 +134,8 @@ def remedies(volume: VolumeStatus, facts: ClusterFacts, step: ChangeStep | None)
         if len(states) == 1 and not volume.change:
             add = f"to mirror it, run `hactl volume add-leg {name} NODE:DEVICE --witness NODE`"
             yield Symptom(kinds.SINGLE_COPY, "", add)
+        elif len(states) == 1 and step is None and volume.change and volume.change.next:  # Its disk was restored.
+            yield Symptom(kinds.SINGLE_COPY, "", f"to finish the change of its disks, run `hactl volume move {name}`")
 
 
 def _missing_disks(volume: VolumeStatus, states: Mapping[str, str], facts: ClusterFacts) -> Iterator[Symptom]:

@@ -72,6 +72,7 @@ class MirrorKeeper:
     _held_since_s: float | None = None
 
     def __post_init__(self) -> None:
+        self._hold_last_leg(members.having(self.handle.proposed, COMPLETE))  # Clients may read before the first guard.
         self.rescue = Rescue(self.device.bad_blocks)
         self._returns = LegReturns(
             handle=self.handle,

@@ -90,7 +90,7 @@ def test_a_member_that_is_still_writing_the_label_causes_no_polling():
     late, *others = label.wwids
     handle = MirrorHandle(key=Mock(), ports=Mock(), proposed=label, answering=frozenset(label.wwids))
     handle._results = dict.fromkeys(others, label)
-    unused = dict.fromkeys(("disk", "proposing", "abort", "hold_reads", "writes_ended"))
+    unused = dict.fromkeys(("disk", "proposing", "abort", "hold_reads", "writes_ended"), Mock())
     keeper = MirrorKeeper(handle=handle, device=Mock(), _guarded=label, **unused)
     assert not keeper.is_calm and not keeper.awaits_a_label
     handle._writing.add(late)
