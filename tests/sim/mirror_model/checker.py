@@ -27,6 +27,7 @@ class Checker:
         """The leg that a comparison must suspect: it was changed, and no other leg has been away since."""
         self.stops = []
         """The time of each planned stop, and the legs that md had then."""
+        self._redundant_proposals = 0
         self._majorities = lru_cache(1)(self._find_majorities)
         self.forgive()
 
@@ -126,6 +127,7 @@ class Checker:
         self.needs_comparison |= not is_out
 
     def proposed(self, label):
+        self._redundant_proposals += len(members.having(label, COMPLETE)) > 1
         if members.legs(label) - members.having(label, COMPLETE) - {self.culprit}:
             self.culprit = None
         if label.annex.differing_bytes:
@@ -145,6 +147,7 @@ class Checker:
         Node leases keep clients from a former owner, so its reads count only until a later owner has written."""
         world, began_s, expected = self.world, self.world.now_s, set(self.acknowledged[chunk])
         is_current, before = node.recorded.epoch >= self._epoch, node.keeper.handle.label
+        earlier_proposals = self._redundant_proposals - (len(members.having(node.recorded, COMPLETE)) > 1)
 
         def can_deliver(wwid):
             leg = node.kernel.attached.get(wwid)
@@ -160,7 +163,8 @@ class Checker:
                 assert expected & self.acknowledged[chunk] <= content, f"a client has read old data from {source}"
                 assert FOREIGN not in content or self.may_differ, f"a client has read foreign data from {source}"
             elif any(map(can_deliver, complete)):
-                assert len(complete) > 1, f"a client has got an error, although {min(complete)} has the block"
+                had_two_legs = len(complete) > 1 or self._redundant_proposals > earlier_proposals
+                assert had_two_legs, f"a client has got an error, although {min(complete)} has the block"
                 world.counts["reads that failed on two legs"] += 1
 
         return judge

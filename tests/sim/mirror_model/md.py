@@ -40,6 +40,8 @@ class Md:
         """A write, a request of a copy and a suspension exclude each other."""
         self.bits = {}
         """The marked chunks, each with the rounds of clearing that it has yet to survive."""
+        self.must_write_all = False
+        """The start of a copy has the bitmap written to all legs before the next write (`md_bitmap_write_all`)."""
         self.needed = set()
         self.in_progress = set()
         """The chunk whose mark the running copy is about to consume."""
@@ -93,6 +95,7 @@ class Md:
         for member in self.members.values():
             if member.slot is None and not (member.faulty or member.rejected) and self.free_slots():
                 member.slot = self.free_slots()[0]
+        self.must_write_all |= bool(self.targets())
         self.world.wake(self.thread)
 
     def stop(self):
@@ -118,10 +121,11 @@ class Md:
     def _set_bits(self, chunks):
         is_new = not self.bits.keys() >= set(chunks)
         self.bits |= dict.fromkeys(chunks, self.world.random.choice((2, 3)))
-        if is_new:
+        if is_new or self.must_write_all:
             self._write_bitmap()
 
     def _write_bitmap(self):
+        self.must_write_all = False
         stored = self.bitmap, sum(1 << chunk for chunk in self.bits)
         self._write(self.active(), lambda array: array.write_bitmap(stored))
 
