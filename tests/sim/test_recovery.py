@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from fencing.mirror import members
+from fencing.testing.fake import seed_label
 from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
 from hactl.api.status.problems import mirror
@@ -84,7 +85,17 @@ def test_the_status_leads_out_of_a_leg_that_was_changed_while_it_was_away(leg):
 
 
 def test_the_status_leads_out_of_a_removal_of_a_leg_that_a_restore_has_brought_back():
-    assert run_seed(295)["suggested move"] == 1
+    world, proposals = World(0), []
+    world.unanswered, world.checker.proposed = 0, proposals.append
+    world.follow_the_status()
+    world.order(leaves=B)
+    finish(world)
+    world.stop()
+    seed_label(world.arrays[A].unit, next(label for label in proposals if label.wwids == (A,) and label.stack).on(A))
+    world.take(world.servers[1])
+    world.run(5)
+    assert members.is_whole(world.follow_the_status()) and world.counts["suggested move"] == 1
+    world.stop()
 
 
 def test_a_missing_remedy_is_caught(monkeypatch):
