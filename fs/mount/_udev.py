@@ -29,7 +29,7 @@ _paused = threading.Lock()
 _forbidden = threading.Event()
 _forbidden.set()
 needed = threading.Event()
-"""Set for good on a node with a volume that cannot start without udev."""
+"""Set permanently on a node with a volume that cannot start without udev."""
 _asked_s = 0.0
 
 
