@@ -75,7 +75,7 @@ class Proof:
     reset_in_ms: int | None = None
     """When its watchdog must have reset it; None = the watchdog is no level."""
     booting: bool = False
-    """It was switched off, and has been heard again only recently."""
+    """It was switched off, and became reachable again only recently."""
 
     @property
     def stopped_by(self) -> Level | None:
