@@ -214,6 +214,8 @@ class MirrorHandle(Handle):
     """The writes that have succeeded since the last proposal."""
     _writing: set[str] = field(default_factory=set)
     _restored: set[str] = field(default_factory=set)
+    _went_back: dict[str, Label] = field(default_factory=dict)
+    """The older label that was found on a member, until that member takes a new one."""
     _trusted: frozenset[str] = frozenset()
     """The legs that Q10 applies to. The survivors of a takeover have only just answered, so it has none."""
 
@@ -222,6 +224,12 @@ class MirrorHandle(Handle):
         """The members that have taken the last proposal, or have since taken one that differs only by its pulse."""
         label, results = self.proposed, self._results.copy()
         return frozenset(wwid for wwid, own in results.items() if own is label or members.is_pulse(own, label))
+
+    @property
+    def outdated(self) -> set[str]:
+        """The members that were restored, until a committed label says so. They count for no majority."""
+        label = self.label or self.proposed
+        return {wwid for wwid, own in self._went_back.copy().items() if members.went_back(label, wwid, own)}
 
     @classmethod
     def acquire(cls, known: Label, ports: MirrorPorts, *, floor: int, intent: Intent, settle: Settle) -> MirrorHandle:
@@ -261,12 +269,13 @@ class MirrorHandle(Handle):
 
     def verify(self) -> None:
         """LostRace, or NoMajority while too few answer. Members that have returned or join are fenced."""
-        label, ask = self.proposed, self.ports.ask
+        label, ask, outdated = self.proposed, self.ports.ask, self.outdated
         fenced = {wwid for wwid in label.wwids if wwid in self._fenced}
-        good, errors = ask(Lane.KEYS, fenced, self._look, lambda some: not members.missing(label, some))
+        good, errors = ask(Lane.KEYS, fenced, self._look, lambda some: not members.missing(label, {*some} - outdated))
         self.answering, self.failing = frozenset(good), frozenset(errors)
         self._end_if_lost(errors)
-        _require(label, good, errors)
+        causes = {wwid: Restored("it was restored from a backup or snapshot", device=wwid) for wwid in outdated}
+        _require(label, good.keys() - outdated, errors | causes)
         self._end_if_lost(ask(Lane.KEYS, set(label.wwids) - fenced, self._fence_late, lambda _: True)[1])
 
     def commit(self, label: Label) -> Label:
@@ -422,7 +431,9 @@ class MirrorHandle(Handle):
             if own and any(members.went_back(each, wwid, own) for each in (label, self.label or label)):
                 self.taken.pop(wwid, None)
                 self._restored.add(wwid)
+                self._went_back[wwid] = own
                 return False
+            self._went_back.pop(wwid, None)
             for slot in range(COPIES):
                 handles.write_copy(lun, label, slot)
             self.taken[wwid], self._results[wwid] = Taken(label, began_s), label

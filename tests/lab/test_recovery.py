@@ -129,6 +129,23 @@ def test_three_hosts_are_restored_from_backups_of_different_times(lab, tmp_path)
     assert_legs_equal(lab)
 
 
+def test_the_mirror_witness_is_restored_under_a_primary_with_one_leg(lab):
+    """That primary can commit no label, so it must not keep the volume."""
+    writer, n3, image = WritingClient(lab.hosts["c1"]), lab.hosts["n3"], "/var/lib/hactl/disks/*.img"
+    primary = server(lab)
+    n3.sh(f"cp {image} /run/older")
+    lab.hosts["n2" if primary.name == "n1" else "n1"].power.off()
+    await_writes(lab)
+    epoch = status([primary])["volumes"][0]["epoch"]
+    for _ in range(2):  # A label records what the mirror witness had taken before it.
+        n3.sh(f"cp {image} /run/last; while cmp -s {image} /run/last; do sleep 1; done", timeout_s=60)
+    n3.sh(f"dd if=/run/older of=$(echo {image}) bs=1M conv=notrunc,fsync")
+    wait_until(lambda: status([primary])["volumes"][0]["epoch"] > epoch, "a new epoch", 180, every_s=2)
+    await_writes(lab)
+    lab.up(print)
+    assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
+
+
 def test_the_host_with_the_only_complete_leg_loses_its_system_disk(lab):
     before = volume(lab)["hosts"]
     lab.hosts["n1"].power.off()

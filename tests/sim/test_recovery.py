@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from fencing.mirror import members
+from fencing.mirror.quorum import NoMajority
 from fencing.testing.fake import seed_label
 from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
@@ -95,6 +96,27 @@ def test_the_status_leads_out_of_a_removal_of_a_leg_that_a_restore_has_brought_b
     world.take(world.servers[1])
     world.run(5)
     assert members.is_whole(world.follow_the_status()) and world.counts["suggested move"] == 1
+    world.stop()
+
+
+@pytest.mark.parametrize("loses_a_leg", [False, True])
+def test_a_restored_mirror_witness_does_not_keep_a_primary_that_can_commit_nothing(loses_a_leg):
+    world = World(0)
+    world.unanswered = 0
+    world.follow_the_status()
+    older = world.arrays[W].label
+    world.run(3 * PULSE_S)
+    world.absent |= {B} if loses_a_leg else set()
+    world.run(3 * PULSE_S)
+    seed_label(world.arrays[W].unit, older)
+    world.run(3 * PULSE_S)
+    if loses_a_leg:
+        world.start(node := world.owner(), node.daemon, node.keeper.handle.verify)
+        with pytest.raises(NoMajority, match=f"{W}: it was restored"):
+            world.run(5)
+    label = world.follow_the_status()
+    assert (label.epoch > older.epoch, B not in label.wwids) == (loses_a_leg, loses_a_leg)
+    assert all(world.arrays[leg].has(world.checker.acknowledged) for leg in members.legs(label))
     world.stop()
 
 
