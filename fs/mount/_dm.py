@@ -108,6 +108,10 @@ def first_target(name: str) -> tuple[int, str]:
     return _HEADER.unpack_from(answer)[5], _first_words(answer)
 
 
+def has_target(name: str, kind: str) -> bool:
+    return kind.encode() + b"\0" in _call(_STATUS, name, _NO_FLUSH | _TABLE)[_HEADER.size :]
+
+
 def status(name: str, *, flush: bool = False) -> tuple[str, int, str] | None:
     """(path, sectors, its target's kind and status; "" while it is suspended or has none). None: no such device."""
     try:

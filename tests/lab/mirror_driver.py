@@ -21,6 +21,7 @@ from random import Random
 sys.path.insert(0, "/usr/lib/hactl")
 
 from fs.mount import _dm
+from fs.mount.mirror._bitmaps import read_direct
 from fs.mount.mirror._device import MirrorDevice
 from fs.mount.mirror.model import CLEAR_S, Bitmap, BlockState, LegCondition
 from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy
@@ -457,6 +458,55 @@ def third_leg(folder):
         rig.close()
 
 
+def lost_on_both(folder):
+    """A client reads a block that both complete legs have lost, and that md has skipped on the third.
+
+    md skips a block only while other I/O is pending, so the scenario restores the old contents behind a copy."""
+    rig, at, far, seen = Rig(folder, 64 * MIB, 64 * MIB, "abc"), 8 * MIB, 60 * MIB, {}
+    device, offset = rig.device, DATA_AT - RECORDS_AT + at
+
+    def client_reads(at):
+        try:
+            return "right" if read_direct(device.data, at, BLOCK) == block_for(at) else "wrong"
+        except OSError:
+            return "error"
+
+    def begin():
+        rig.wait(device.copier.may_start)
+        device.copier.mark_all()
+        copy = rig.attach("c")
+        rig.step(copy, window=2 * MIB)
+        return copy
+
+    try:
+        for leg in "ab":
+            rig.spoil(leg)
+        device.assemble({leg: rig.disks[leg] for leg in "ab"}, 3, rig.data_bytes)
+        for each in (at, far):
+            write(device.data, each, block_for(each))
+        copy = begin()
+        device.copier.tune(200, {"a": True})  # The target lies between b and the leg that md repairs it from.
+        rig.spoil("b", DATA_AT + far, heals=True)
+        seen["repaired"] = client_reads(far), device.errors("c")
+        rig.finish(copy, "a")
+        device.copier.tune(200, {"b": True, "c": False})
+        seen["complete"] = client_reads(rig.data_bytes - BLOCK) != "error", device.errors("c")
+        rig.lose("c")
+        device.copier.allow(end := begin()._announced)
+        rig.wait(lambda: device.copier.position() >= end)
+        with device._array.frozen():  # md records how far the leg has been copied.
+            write(rig.disks["c"], DATA_AT + at, block_for(0))
+        seen["recheck"] = device.reader.recheck("ab", "c", [offset], repair_source=False)[offset].name
+        rig.restart()
+        rig.device.continue_io()
+        for leg in "ab":
+            rig.spoil(leg, DATA_AT + at, heals=True)
+        seen["read"] = client_reads(at)
+        return seen | {"intact": [read(rig.fallible[leg], DATA_AT + at) == block_for(at) for leg in "ab"]}
+    finally:
+        rig.close()
+
+
 def half_attached(folder):
     """md calls a leg `in_sync` before it has a slot."""
     rig = Rig(folder, 8 * MIB, 8 * MIB)
@@ -572,7 +622,7 @@ def announced(folder):
 
 SCENARIOS = (
     announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, skipped_range, wrong_copy,
-    bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first, dirty_pages,
+    bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first, dirty_pages, lost_on_both,
 )  # fmt: skip
 
 if __name__ == "__main__":

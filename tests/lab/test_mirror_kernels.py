@@ -67,6 +67,11 @@ def test_a_third_leg_waits_for_the_resynchronization_after_a_crash(drive):
     assert drive("third_leg") == {"missing": 0}
 
 
+def test_a_block_that_both_legs_have_lost_is_not_replaced_by_the_old_contents_of_a_third(drive):
+    undisturbed = {"repaired": ["right", None], "complete": [True, None], "recheck": "DIFFERENT"}
+    assert drive("lost_on_both") == undisturbed | {"read": "error", "intact": [True, True]}
+
+
 def test_a_leg_without_a_slot_is_not_confirmed(drive):
     seen = drive("half_attached")
     assert "in_sync" in seen["state"] and seen["leg"] == "working"

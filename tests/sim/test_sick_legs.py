@@ -207,6 +207,17 @@ def test_a_lost_block_is_not_replaced_by_the_old_data_of_a_target(world):
     assert read(world, 3) is None
 
 
+def test_a_block_that_both_legs_have_lost_is_not_replaced_by_the_old_data_of_a_third(world):
+    write(world, 3)
+    world.writing = world.reading = False
+    world.run(1)
+    world.pending_share, world.arrays["a"].decaying, world.arrays["b"].unreadable = 1, {3}, {3}
+    world.owner().order(partial(world._replace, world.owner(), "b"))
+    assert world.run(15, until=["skip"]) and world.counts["blocks skipped"] == 1
+    assert read(world, 3) is None
+    assert all(world.arrays[leg].has(world.checker.acknowledged) for leg in "ab")
+
+
 @pytest.mark.xfail(strict=True, reason="md drops a leg at each read, and a comparison never reaches the block")
 def test_a_block_that_both_legs_have_lost_is_named_while_a_client_keeps_reading_it(world):
     world.writing = False

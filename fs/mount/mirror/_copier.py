@@ -94,6 +94,17 @@ class Copier:
             array.add(leg, min(slot for slot in range(len(taken) + 1) if str(slot) not in taken), write_mostly=True)
         return Marks(bitmap, missed)
 
+    def hide(self, wwid: str, disk: str, unverified: Extent) -> None:
+        """Keeps md from reading what it may have skipped on this target.
+
+        md tries a target only if a read fails while two legs are in sync, and then writes the result to them. It also
+        fails a target that it cannot read while it repairs another leg, so no more than necessary is hidden."""
+        (start, end), array = unverified, self._array
+        if len(self._sources()) > 1:
+            array.layers.hide(wwid, disk, (array.data_offset + start) >> 9, (end - start) >> 9)
+        else:
+            array.layers.reveal(wwid)
+
     def allow(self, offset: int | None) -> None:
         """Raises the limit of the copy, or lifts it. md lifts it automatically at the end."""
         sectors = self._array.get("sync_max")
@@ -117,6 +128,7 @@ class Copier:
         """Makes a leg SYNCED. The caller has verified its copy."""
         if not self.is_in_sync(wwid):
             raise OSError(errno.EIO, "md has not finished the copy", wwid)
+        self._array.layers.reveal(wwid)
         flush(self._array.layers.leg(wwid))
         self.synced.add(wwid)
 

@@ -27,6 +27,8 @@ class LegLayers:
         self._name, self._start = name, start
         self._cutting = threading.Lock()
         """Keeps `reload` from replacing a guard that is being cut."""
+        self._hiding: dict[str, list[tuple[int, str]]] = {}
+        """The tables of the legs that have a hidden range."""
 
     def leg(self, wwid: str) -> str:
         """Returns the device, or "" if there is none."""
@@ -64,23 +66,43 @@ class LegLayers:
 
     def mask(self, wwid: str, disk: str, sector: int, sectors: int) -> None:
         """These sectors of the disk read as zeros until `unmask`. No client may use the mirror meanwhile."""
-        guard, total, _ = self.guard(wwid) or ("", 0, "")
-        first, end = sector - self._start(), sector - self._start() + sectors
-        before, behind = (f"delay {disk} {self._start() + at} 0 {guard} {at} 0" for at in (0, end))
-        targets = (first, before), (sectors, "zero"), (total - end, behind)
-        _dm.load(self._named("leg", wwid), *(target for target in targets if target[0]))
+        _dm.load(self._named("leg", wwid), *self._around(wwid, disk, sector - self._start(), sectors, "zero"))
+
+    def hide(self, wwid: str, disk: str, sector: int, sectors: int) -> None:
+        """Reads of these sectors of the leg fail, in place of those that were hidden before. Writes still arrive."""
+        name, error = self._named("leg", wwid), (_dm.status(f"{self._name}-error") or ("",))[0]
+        unreadable = f"delay {error} 0 0 {(self.guard(wwid) or ('',))[0]} {sector} 0"
+        self._hiding[name] = self._around(wwid, disk, sector, sectors, unreadable)
+        _dm.load(name, *self._hiding[name])
+
+    def reveal(self, wwid: str, *, until_unmask: bool = False) -> None:
+        """Makes the hidden range readable. With `until_unmask`, no client may use the mirror meanwhile."""
+        if (name := self._named("leg", wwid)) in self._hiding:
+            _, table = (self._hiding[name] if until_unmask else self._hiding.pop(name))[0]
+            _dm.load(name, (self._void()[1], table))
 
     def unmask(self) -> None:
+        """Also hides a range again after `reveal` or `reload`. What an earlier process has hidden stays so, because a
+        new table would wait for the writes that a guard holds."""
         for name in _dm.names(f"{self._name}-leg"):
             count, table = _dm.first_target(name)
-            if count > 1:
+            if count > 1 and _dm.has_target(name, "zero"):
                 _dm.load(name, (self._void()[1], table))
+            elif count == 1 and name in self._hiding:
+                _dm.load(name, *self._hiding[name])
+
+    def _around(self, wwid: str, disk: str, first: int, sectors: int, table: str) -> list[tuple[int, str]]:
+        """Returns the targets of a leg that has another table for some of its sectors."""
+        (guard, total, _), end = self.guard(wwid) or ("", 0, ""), first + sectors
+        before, behind = (f"delay {disk} {self._start() + at} 0 {guard} {at} 0" for at in (0, end))
+        return [target for target in ((first, before), (sectors, table), (total - end, behind)) if target[0]]
 
     def make_void(self, sectors: int) -> None:
         error, zero = (_dm.create(f"{self._name}-{kind}", (sectors, kind)) for kind in ("error", "zero"))
         _dm.create(f"{self._name}-void", (sectors, f"delay {error} 0 0 {zero} 0 0"))
 
     def make(self, wwid: str, disk: str) -> str:
+        self._hiding.pop(self._named("leg", wwid), None)
         return self._cover_guard(wwid, disk, self._make_guard(wwid, disk, _dm.create), _dm.create)
 
     def reload(self, wwid: str, disk: str) -> str:

@@ -183,6 +183,7 @@ class LegReader:
             # The suspension may have waited for a leg to be dropped. That one can still be read, but has missed writes.
             if not all(" AA " in (array.layers.guard(each) or ("", 0, ""))[2] for each in (*sources, wwid)):
                 raise OSError(errno.EIO, "a leg has been dropped")
+            array.layers.reveal(wwid, until_unmask=True)
             until_s = time.monotonic() + _PAUSE_S
             for offset in offsets:
                 source, own = scanner.block(legs, offset), scanner.block([leg], offset)

@@ -134,13 +134,6 @@ class Checker:
             assert self.may_differ, "the legs differ"
             assert self.culprit in (None, label.annex.suspect[0]), "the wrong leg is suspect"
 
-    def repairing_from_a_target(self, sources, chunk, content):
-        """The product has a known gap here: old data can replace a block that two complete legs have just lost."""
-        is_lost = all(chunk in self.world.arrays[wwid].unreadable for wwid in sources)
-        if is_lost and len(sources) > 1 and not self.acknowledged[chunk] <= content:
-            self.acknowledged[chunk] &= content
-            self.world.counts["lost blocks replaced by old data"] += 1
-
     def begin_read(self, node, chunk):
         """Returns the function that judges the result.
 

@@ -24,6 +24,8 @@ class Leg:
     is_cut: bool = False
     is_gone: bool = False
     """Its disk is being restored, which takes longer than the owner needs to give the leg up."""
+    hidden: range = range(0)
+    """The bytes of the device that md cannot read."""
     in_flight: list = field(default_factory=lambda: [0, 0])
     waited_ms: list = field(default_factory=lambda: [0, 0])
     requests: int = 0
@@ -48,6 +50,18 @@ class Layers:
     def remove(self, wwid):
         pause()
         self.legs.pop(wwid, None)
+
+    def hide(self, wwid, disk, sector, sectors):
+        """A new table waits for the requests in flight, and for the writes that the guard holds."""
+        leg = self.legs[wwid]
+        pause()
+        while any(leg.in_flight) or (leg.has_failed and not leg.is_cut):
+            self.world.sleep(0.05)
+        leg.hidden = range(sector << 9, (sector + sectors) << 9)
+
+    def reveal(self, wwid):
+        if self.legs[wwid].hidden:
+            self.hide(wwid, "", 0, 0)
 
     def count_io(self, wwid):
         """The model's counters are always on."""

@@ -7,12 +7,15 @@ writes its bitmap over that of a target, and reads from a target as far as the c
 import math
 from dataclasses import dataclass
 
-from fs.mount.mirror.model import NEVER_S
+from fs.mount.mirror._bitmaps import BITMAP_AT
+from fs.mount.mirror.model import BITMAP_BYTES, NEVER_S
 
 from .disks import CHUNK_BYTES, CHUNKS, FOREIGN, bitmap_for
 from .legs import Leg
 from .shield import Shield
 from .threads import Lock
+
+DATA_OFFSET = BITMAP_AT + BITMAP_BYTES
 
 
 @dataclass(eq=False)
@@ -181,7 +184,7 @@ class Md:
         passed on without a retry (`raid1_end_read_request`)."""
         tried = []
         while member := self._choose(chunk, tried):
-            if (content := self.layers.read(member.leg, chunk)) is not None:
+            if (content := self._read(member, chunk)) is not None:
                 return content, member.leg.wwid
             if self.sources() == [member]:
                 break
@@ -201,27 +204,38 @@ class Md:
             return preferred[0] if is_unsynced else self.world.random.choice(preferred)
         return members[0] if members else None
 
+    def _read(self, member, chunk):
+        return None if self._is_hidden(member, chunk) else self.layers.read(member.leg, chunk)
+
+    def _is_hidden(self, member, chunk):
+        return DATA_OFFSET + chunk * CHUNK_BYTES in member.leg.hidden
+
     def _fix_read_error(self, member, chunk):
-        """md rewrites the block from any other leg, and fails the member if that does not help."""
+        """md rewrites the block from the next leg that has it, and fails the member if that does not help. It also
+        fails a leg between the two that it cannot read afterwards."""
+
+        def distance(other):
+            return (other.slot - member.slot) % self.slots
+
         with self.busy:
-            if not self.is_running or member.faulty or self.layers.read(member.leg, chunk) is not None:
+            if not self.is_running or member.faulty or self._read(member, chunk) is not None:
                 return
-            others = [other for other in self._readable(chunk) if other is not member]
+            others = sorted((other for other in self._readable(chunk) if other is not member), key=distance)
             content, source = self._read_any(others, chunk)
             if content is not None:
-                if not source.in_sync:
-                    self.world.checker.repairing_from_a_target(
-                        [each.leg.wwid for each in self.sources()], chunk, content
-                    )
+                between = [other for other in self.targets() if 0 < distance(other) < distance(source)]
                 self._write([member], lambda array: array.write(chunk, content))
-            if content is None or self.layers.read(member.leg, chunk) is None:
+                for other in between:
+                    if self._is_hidden(other, chunk):
+                        self.fail(other)
+            if content is None or self._read(member, chunk) is None:
                 self.fail(member)
 
     def _read_any(self, members, chunk):
         for member in members:
             if chunk in self.masked:
                 return self.world.arrays[member.leg.wwid].chunks[chunk], member
-            if (content := self.layers.read(member.leg, chunk)) is not None:
+            if (content := self._read(member, chunk)) is not None:
                 return content, member
         return None, None
 

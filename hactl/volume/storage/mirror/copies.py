@@ -170,5 +170,8 @@ class VerifiedCopy:
 
     def _announce(self, start: int, window: int) -> None:
         end = self.marks.end_of(start, _ANNOUNCED_WINDOWS * window, _EXTENTS_MAX)
-        self.announce(tuple(self.marks.extents(self._windows[0].start if self._windows else start, end)))
+        unverified = self._windows[0].start if self._windows else start, end
+        self.announce(tuple(self.marks.extents(*unverified)))
+        for wwid, disk in self.targets.items():
+            self.device.copier.hide(wwid, disk, unverified)
         self._announced = end
