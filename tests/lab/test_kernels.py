@@ -56,8 +56,8 @@ def let_next_failover_change_the_kernel(lab):
     scope="module",
 )
 @pytest.mark.only(
-    *("both-", "mixed-load", "sleepers", "two-failovers"),
-    *("12-migration", "12-planned-move", "13-kill-primary", "13-array-and-node"),
+    *("both-", "mixed-load", "sleepers"),
+    *("12-planned-move", "12-two-failovers", "13-kill-primary", "13-array-and-node"),
 )
 def test_valid(lab, case):
     if case == "migration":

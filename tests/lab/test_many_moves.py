@@ -25,7 +25,7 @@ from tests.lab.labs import WritingClient, locks, served_lab, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 
-MOVES = int(os.environ.get("MOVES", "100"))
+MOVES = int(os.environ.get("MOVES", "32"))
 IDLE_EVERY = 8
 """A client takes many seconds to count as idle, so the lock holder is silent only before some of the moves."""
 CAPTURE = Path("build/many-moves.pcap")

@@ -1,4 +1,6 @@
-"""The drill `sleepers`, also with a planted bug, and dormant clients in situations that the drill leaves out."""
+"""The drill `sleepers` with a slow record and with a planted bug, and dormant clients in situations that it leaves out.
+
+test_kernels.py plays the plain drill."""
 
 from __future__ import annotations
 
@@ -81,10 +83,6 @@ def patched(lab: Lab, *patches: Patch) -> Iterator[None]:
     finally:
         serve(lab, print)
         install(original)
-
-
-def test_no_lock_is_lost_in_twelve_kills_and_twelve_moves(lab: Lab) -> None:
-    assert_sleepers_valid(lab, rounds=24)
 
 
 def test_no_lock_is_lost_if_the_record_is_written_slowly(lab: Lab) -> None:

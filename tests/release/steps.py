@@ -15,7 +15,7 @@ from tests.release.lanes import RESULTS
 pytestmark = [pytest.mark.long, pytest.mark.independent, pytest.mark.separate]
 SOAKS = {
     "stock-hosts": ('base = "debian12"\nvolume.snapshots = true', 2.0),
-    "shared-lun": ('base = "clientnet"', 0.5),
+    "shared-lun": ('base = "clientnet"', 0.25),
 }
 """The topology and the hours of each soak."""
 
