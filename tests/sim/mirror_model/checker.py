@@ -109,7 +109,12 @@ class Checker:
                 assert len(contents) < 2, "the legs differ after a resynchronization"
 
     def stopping(self, kernel):
+        """A disk is away while it is restored, so it does not matter whether the stop precedes the restore."""
         self.stops.append((self.world.now_s, set(kernel.md.members)))
+        for wwid, member in kernel.md.members.items():
+            array = self.world.arrays[wwid]
+            if member.leg.is_gone and array.restored and array.restored[1] == array.label:
+                self.restored(wwid, array.restored[0])
 
     def restored(self, wwid, snapshot_s):
         is_cleared = any(at_s >= snapshot_s and wwid in legs for at_s, legs in self.stops)
