@@ -18,6 +18,7 @@ Rules:
       the vote of the member that it replaces, so that the loss of one host or array never costs half of the votes.
   Q6. Each proposal is made from the one before, and recorded for this boot first: a restarted hactld goes on from it.
   Q7. The handle is lost as soon as any member shows a newer owner, or has forgotten the key.
+      It is also lost if its majority needs a member that was restored.
   Q8. A copy to a leg begins only when its storage has ended all writes that an owner has given up (`writes_ended`).
   Q9. Each label names the history that led to it, and the last known commit. A new owner and a dropped leg begin a new
       branch. A leg with a commit that the owner's history lacks is neither fenced nor written without an order.
@@ -225,12 +226,6 @@ class MirrorHandle(Handle):
         label, results = self.proposed, self._results.copy()
         return frozenset(wwid for wwid, own in results.items() if own is label or members.is_pulse(own, label))
 
-    @property
-    def outdated(self) -> set[str]:
-        """The members that were restored, until a committed label says so. They count for no majority."""
-        label = self.label or self.proposed
-        return {wwid for wwid, own in self._went_back.copy().items() if members.went_back(label, wwid, own)}
-
     @classmethod
     def acquire(cls, known: Label, ports: MirrorPorts, *, floor: int, intent: Intent, settle: Settle) -> MirrorHandle:
         """Q1 and Q2. `known`: a recent label. The other arguments are those of `acquisition.acquire`."""
@@ -269,13 +264,14 @@ class MirrorHandle(Handle):
 
     def verify(self) -> None:
         """LostRace, or NoMajority while too few answer. Members that have returned or join are fenced."""
-        label, ask, outdated = self.proposed, self.ports.ask, self.outdated
+        label, ask, outdated = self.proposed, self.ports.ask, self._outdated()
         fenced = {wwid for wwid in label.wwids if wwid in self._fenced}
         good, errors = ask(Lane.KEYS, fenced, self._look, lambda some: not members.missing(label, {*some} - outdated))
         self.answering, self.failing = frozenset(good), frozenset(errors)
         self._end_if_lost(errors)
-        causes = {wwid: Restored("it was restored from a backup or snapshot", device=wwid) for wwid in outdated}
-        _require(label, good.keys() - outdated, errors | causes)
+        _require(label, good, errors)
+        if members.missing(label, good.keys() - outdated):  # Only a new owner could commit a label.
+            self._end_if_lost({wwid: LostRace("it was restored to an earlier state", device=wwid) for wwid in outdated})
         self._end_if_lost(ask(Lane.KEYS, set(label.wwids) - fenced, self._fence_late, lambda _: True)[1])
 
     def commit(self, label: Label) -> Label:
@@ -359,6 +355,16 @@ class MirrorHandle(Handle):
         """Returns whether Q10 applies to this label."""
         complete = members.having(label, COMPLETE)
         return bool(complete and self._trusted - complete)
+
+    def _outdated(self) -> set[str]:
+        """Returns the restored members whose restore is not committed, but on a disk for the next owner to find."""
+        label, taken = self.label or self.proposed, self.taken.copy().values()
+        return {
+            wwid
+            for wwid, own in self._went_back.copy().items()
+            if members.went_back(label, wwid, own)
+            and any(each.label.seq > label.seq and not members.went_back(each.label, wwid, own) for each in taken)
+        }
 
     def _usable(self) -> set[str]:
         now_s = self.ports.clock()

@@ -70,7 +70,7 @@ class World(local_disks.World):
         self.plain, owner = None, self.owner()
         # hactld gives a volume up unless a majority of the disks that it has fenced answers.
         fenced = self.labels(owner).keys() & owner.keeper.handle._fenced.keys() if owner else ()
-        has_quorum = owner and not members.missing(owner.keeper.handle.label, fenced - owner.keeper.handle.outdated)
+        has_quorum = owner and not members.missing(owner.keeper.handle.label, fenced)
         return (owner, owner.keeper.handle.label) if has_quorum else (None, None)
 
     def take(self, server):

@@ -5,7 +5,6 @@ import itertools
 import pytest
 
 from fencing.mirror import members
-from fencing.mirror.quorum import NoMajority
 from fencing.testing.fake import seed_label
 from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
@@ -110,10 +109,6 @@ def test_a_restored_mirror_witness_does_not_keep_a_primary_that_can_commit_nothi
     world.run(3 * PULSE_S)
     seed_label(world.arrays[W].unit, older)
     world.run(3 * PULSE_S)
-    if loses_a_leg:
-        world.start(node := world.owner(), node.daemon, node.keeper.handle.verify)
-        with pytest.raises(NoMajority, match=f"{W}: it was restored"):
-            world.run(5)
     label = world.follow_the_status()
     assert (label.epoch > older.epoch, B not in label.wwids) == (loses_a_leg, loses_a_leg)
     assert all(world.arrays[leg].has(world.checker.acknowledged) for leg in members.legs(label))
