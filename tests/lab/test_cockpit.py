@@ -20,7 +20,8 @@ from tests.lab.labs import fresh_lab, history, server
 from tests.lab.test_recovery import VIRTUAL
 from tests.lab.test_sick_disks import write_topology
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.alone]
+"""The browser needs the place of a second lab."""
 
 FOLLOWS_S, CPU_PERCENT = 3, 5
 """The page must show a change within this time of the status, and may cost this share of a core."""
@@ -295,7 +296,6 @@ disk.flush()"""
 
 
 @pytest.mark.independent
-@pytest.mark.alone
 def test_sixteen_volumes_fit_the_page_and_cost_little(tmp_path):
     stock = (f'hosts.{node}.system = "debian13"' for node in ("n1", "n2", "n3"))
     with fresh_lab("cockpit16", write_topology(tmp_path, "manylocal", VIRTUAL, *stock)) as lab:
