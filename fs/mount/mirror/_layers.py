@@ -78,8 +78,10 @@ class LegLayers:
     def reveal(self, wwid: str, *, until_unmask: bool = False) -> None:
         """Makes the hidden range readable. With `until_unmask`, no client may use the mirror meanwhile."""
         if (name := self._named("leg", wwid)) in self._hiding:
-            _, table = (self._hiding[name] if until_unmask else self._hiding.pop(name))[0]
+            _, table = self._hiding[name][0]
             _dm.load(name, (self._void()[1], table))
+            if not until_unmask:
+                del self._hiding[name]
 
     def unmask(self) -> None:
         """Also hides a range again after `reveal` or `reload`. What an earlier process has hidden stays so, because a
