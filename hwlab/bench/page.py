@@ -13,8 +13,8 @@ RECORD = PROJECT_DIR / "records" / "bench.jsonl"
 PAGE = PROJECT_DIR / "docs" / "measurements.md"
 README = PROJECT_DIR / "README.md"
 """It repeats the tables for which it has markers."""
-UNLISTED = ("release", "service-faults")
-"""These parts look for regressions against earlier builds, so only the record keeps their results."""
+UNLISTED = ("release", "service-faults", "witness", "peer")
+"""These parts look for regressions or vary the headline figures, so only the record keeps their results."""
 END = "<!-- end of what `make bench` writes -->\n"
 
 TableFunction = Callable[[BenchRecord], list[str]]

@@ -118,10 +118,12 @@ def status(candidate: Candidate) -> None:
         print(f"{'passed after a failure that needs an explanation' if passed else 'failed'}: {name}")
     passes = [result for result in current.values() if result.passed]
     alone = {case.name for case in candidate.cases if "alone" in case.marks}
-    hours = sum(result.seconds / (1 if result.test in alone else 2) for result in passes) / 3600
+    hours = {result.test: result.seconds / 3600 / (1 if result.test in alone else 2) for result in passes}
+    steps = sum(value for name, value in hours.items() if name.startswith(STEPS))
     spent = wall_hours(record.read(candidate.path, candidate.release))
     print(f"kernels: {', '.join(sorted({kernel for result in passes for kernel in result.kernels}))}")
-    print(f"{len(passes)} of {len(candidate.cases)} tests have passed. They need {hours:.1f} hours in two labs.")
+    print(f"{len(passes)} of {len(candidate.cases)} tests have passed.")
+    print(f"In two labs, the long tests need {sum(hours.values()) - steps:.1f} hours, and the other steps {steps:.1f}.")
     print(f"With all repetitions, the command has run for {spent:.1f} hours.")
     refused = bool(lacking or unexplained)
     print(f"Commit {candidate.commit} {'must not' if refused else 'may'} be released as {candidate.release}.")
