@@ -1,12 +1,14 @@
 """Hosts with local disks are restored from snapshots, or die while a disk is replaced."""
 
 import hashlib
+import os
 import re
 import subprocess
 import time
 
 import pytest
 
+from fencing.devices._disk import LABEL_OFFSETS
 from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.machines.guests import host_dir
 from tests.lab.labs import WritingClient, fresh_lab, server
@@ -16,6 +18,7 @@ from tests.lab.test_sick_disks import write_topology
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 NODES = ("n1", "n2", "n3")
 EIGHT_TIB_MB = 8 << 20
+RELEASE_FOR_SHUTDOWN = "python3 -P -m hactl.cli.hosts.shutdown --timeout 60 --final"
 
 
 @pytest.fixture(scope="module")
@@ -88,6 +91,35 @@ def test_two_restored_hosts_are_recognized_and_never_overwrite_the_newer_leg(lab
     assert "--overwrite erases them" in n3.sh("! hactl volume retry-leg v1 n1 2>&1")
     assert hashlib.sha256(disk_file(lab, "n1").read_bytes()).digest() == newer
     n3.sh("hactl volume retry-leg v1 n1 --overwrite --yes", timeout_s=90)
+    assert_legs_equal(lab)
+
+
+@pytest.mark.parametrize("end", ["stop", "shutdown"])
+def test_a_leg_that_is_restored_to_just_before_a_stop_gets_the_last_writes(lab, tmp_path, end):
+    serve(lab, print)
+    client, primary, backup = lab.hosts["c1"], server(lab), lab.hosts[volume(lab)["next"]]
+    leg, command = disk_file(lab, backup.name), "hactl volume stop v1" if end == "stop" else RELEASE_FOR_SHUTDOWN
+    primary.sh(f"hactl node drain {backup.name}", timeout_s=60)  # Otherwise the shutdown would be a planned move.
+
+    def label():
+        with leg.open("rb") as disk:
+            return [os.pread(disk.fileno(), 4096, offset) for offset in LABEL_OFFSETS]
+
+    before = label()  # The snapshot must have the last label that is written while the volume is served.
+    wait_until(lambda: all(map(bytes.__ne__, before, label())), "a new label", every_s=0.02)
+    subprocess.run(["cp", "--sparse=always", leg, tmp_path / "snapshot"], check=True)
+    written = client.sh(f"head -c 8M /dev/urandom | tee /mnt/v1/{end} | sha256sum && umount /mnt/v1", timeout_s=60)
+    primary.sh(command, timeout_s=90)
+    for name in NODES:
+        lab.hosts[name].sh("sync")
+    restore(lab, tmp_path, ())
+    subprocess.run(["cp", "--sparse=always", tmp_path / "snapshot", leg], check=True)
+    lab.up(print)
+    wait_until(lambda: all(node["reachable"] for node in status([primary])["nodes"]), "the cluster", 120, every_s=1)
+    primary.sh(f"hactl node resume {backup.name}; hactl volume start v1", timeout_s=120, check=False)
+    serve(lab, print)
+    primary.sh(f"hactl volume move v1 {backup.name}", timeout_s=90)
+    assert client.sh(f"sha256sum </mnt/v1/{end} && rm /mnt/v1/{end}", timeout_s=60) == written
     assert_legs_equal(lab)
 
 

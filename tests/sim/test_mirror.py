@@ -208,6 +208,33 @@ def test_kept_marks_cover_a_young_snapshot_of_a_leg_whose_marks_are_not_pinned(w
     assert leg.has(world.checker.acknowledged) == are_kept
 
 
+@pytest.mark.parametrize("labels", [1, 2])
+def test_a_snapshot_from_just_before_a_stop_is_exposed_by_two_more_labels(world, labels):
+    world.heal()
+    world.run(3 * CLEAR_S)
+    owner, leg = world.owner(), world.arrays["b"]
+    one_label = partial(owner.keeper.update, lambda label: label)
+
+    def stop():
+        owner.serving = False
+        owner.kernel.stop()
+        owner.keeper.outdate_snapshots() if labels == 2 else one_label()
+        owner.keeper.close()
+
+    owner.order(partial(owner.keeper.guard, pulse=True))
+    world.run(0.5)
+    snapshot = leg.snapshot(world.now_s)
+    world.start(owner, owner.in_kernel, partial(owner.write, 3))
+    world.run(0.5)
+    owner.order(stop)
+    world.run(1)
+    leg.restore(snapshot)
+    assert not leg.has(world.checker.acknowledged)
+    with nullcontext() if labels == 2 else pytest.raises(AssertionError, match=f"{LACKS}|old data|the legs differ"):
+        world.heal()
+    assert (leg.chunks == world.arrays["a"].chunks) == (labels == 2)
+
+
 def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced(world):
     """With a lower `seq` than that, every member would look as if it had been restored from a snapshot."""
     old, new, _ = world.nodes

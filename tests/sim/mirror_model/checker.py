@@ -7,7 +7,7 @@ and forgives the lost writes if a node really starts from it. It demands every w
 every leg that becomes complete by a copy.
 
 The legs must end up equal in any case. The administrator has to ask for a comparison only where the manual says so:
-after a planned stop that followed such a snapshot, and after a change to a leg that was never dropped.
+after a planned move that followed such a snapshot, and after a change to a leg that was never dropped.
 """
 
 from functools import lru_cache

@@ -270,11 +270,17 @@ class MirroredDisk(FencedDisk):
         """md writes its bitmap until it is stopped, and that requires an unmount."""
         file_system.deactivate(force=file_system.damaged())
         self.device.stop()
+        if not self.has_successor and self._keeper:  # A successor's first two labels do this within a second.
+            self._keeper.outdate_snapshots()
         self._close_keeper()
         return True
 
     def disassemble(self) -> None:
         self.device.disassemble()
+
+    def release(self) -> None:
+        self.keeper.outdate_snapshots()
+        super().release()
 
     def forget(self, *, drained: bool = False) -> None:
         self._close_keeper()

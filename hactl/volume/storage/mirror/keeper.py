@@ -7,12 +7,12 @@ back; `tend` brings legs back, and may. Both go by what they observe, so a resta
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from itertools import filterfalse
 
 from fencing.acquisition.ownership import Lost
-from fencing.errors import LostRace
+from fencing.errors import FencingError, LostRace
 from fencing.label import Label
 from fencing.mirror import members
 from fencing.mirror.members import COMPLETE, COPYING, STALE
@@ -249,6 +249,14 @@ class MirrorKeeper:
                     self.abort(wwid, self.handle.proposed.leg_deadline_s)
                 self.device.shield.cut()
                 self._release(legs, set(legs))
+
+    def outdate_snapshots(self) -> None:
+        """md has stopped and cleared its bitmap, so only the labels can expose a leg that is restored to an earlier
+        moment. The first label reaches the legs, and the second one records that."""
+        if members.is_majority(self.handle.proposed, self.handle.answering):
+            with suppress(FencingError):
+                for _ in range(2):
+                    self.update(lambda label: label)
 
     def close(self) -> None:
         """From now on it touches neither labels nor legs: the next keeper may have them."""

@@ -69,6 +69,23 @@ def test_a_mirror_that_cannot_be_unmounted_stays_guarded(disk):
     assert disk.keeper.writers == {"file system", "array", "keeper"}
 
 
+@pytest.mark.parametrize("has_successor", [True, False])
+def test_only_a_departure_without_a_successor_waits_to_outdate_snapshots(disk, has_successor):
+    calls = Mock()
+    disk._keeper, disk.device, disk.records, disk.has_successor = calls.keeper, calls.device, Mock(), has_successor
+    disk.seal(Mock())
+    outdating = [] if has_successor else ["keeper.outdate_snapshots"]
+    assert [call[0] for call in calls.method_calls] == ["device.stop", *outdating, "keeper.close"]
+    disk.forget()
+    assert disk.has_successor
+
+
+def test_a_stop_outdates_snapshots_before_it_is_recorded(disk):
+    keeper = disk._keeper = Mock()
+    disk.release()
+    assert [call[0] for call in keeper.method_calls] == ["outdate_snapshots", "update"]
+
+
 def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
     disk.keeper.handle = SimpleNamespace(proposed=SimpleNamespace(wwids=()))
     disk.assemble()
