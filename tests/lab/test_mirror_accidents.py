@@ -18,7 +18,7 @@ from tests.lab.test_sick_disks import write_topology
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 NODES = ("n1", "n2", "n3")
 EIGHT_TIB_MB = 8 << 20
-RELEASE_FOR_SHUTDOWN = "python3 -P -m hactl.cli.hosts.shutdown --timeout 60 --final"
+RELEASE_FOR_SHUTDOWN = "PYTHONPATH=/usr/lib/hactl python3 -P -m hactl.cli.hosts.shutdown --timeout 60 --final"
 
 
 @pytest.fixture(scope="module")
