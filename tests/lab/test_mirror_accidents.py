@@ -115,8 +115,8 @@ def test_a_leg_that_is_restored_to_just_before_a_stop_gets_the_last_writes(lab, 
     restore(lab, tmp_path, ())
     subprocess.run(["cp", "--sparse=always", tmp_path / "snapshot", leg], check=True)
     lab.up(print)
-    wait_until(lambda: all(node["reachable"] for node in status([primary])["nodes"]), "the cluster", 120, every_s=1)
-    primary.sh(f"hactl node resume {backup.name}; hactl volume start v1", timeout_s=120, check=False)
+    resume = ["hactl", "node", "resume", backup.name]
+    wait_until(lambda: primary.command.run(resume, timeout_s=90, check=False).status == 0, "a leader", 180, every_s=1)
     serve(lab, print)
     primary.sh(f"hactl volume move v1 {backup.name}", timeout_s=90)
     assert client.sh(f"sha256sum </mnt/v1/{end} && rm /mnt/v1/{end}", timeout_s=60) == written
