@@ -235,6 +235,14 @@ def test_a_snapshot_from_just_before_a_stop_is_exposed_by_two_more_labels(world,
     assert (leg.chunks == world.arrays["a"].chunks) == (labels == 2)
 
 
+def test_the_successor_in_a_planned_move_outdates_snapshots_without_waiting_for_a_pulse(world):
+    world.heal()
+    owner, before = world.owner(), world.arrays["b"].label
+    owner.hand_over(successor := world.other_than(owner))
+    world.run(1)
+    assert successor.owns and members.went_back(world.arrays["a"].label, "b", before)
+
+
 def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced(world):
     """With a lower `seq` than that, every member would look as if it had been restored from a snapshot."""
     old, new, _ = world.nodes

@@ -6,8 +6,9 @@ back; `tend` brings legs back, and may. Both go by what they observe, so a resta
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from itertools import filterfalse
 
@@ -27,6 +28,9 @@ from hactl.volume.storage.mirror.deadline import LegDeadlines
 from hactl.volume.storage.mirror.rescue import Rescue
 from hactl.volume.storage.mirror.returns import LegReturns
 
+_log = logging.getLogger(__name__)
+
+COMPARE = "if you restore a leg before the next start, run `hactl volume compare` afterwards"
 WORKING, SYNCED, FAILED, CUT = LegCondition
 PULSE_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
@@ -253,10 +257,14 @@ class MirrorKeeper:
     def outdate_snapshots(self) -> None:
         """md has stopped and cleared its bitmap, so only the labels can expose a leg that is restored to an earlier
         moment. The first label reaches the legs, and the second one records that."""
-        if members.is_majority(self.handle.proposed, self.handle.answering):
-            with suppress(FencingError):
-                for _ in range(2):
-                    self.update(lambda label: label)
+        label = self.handle.proposed
+        try:
+            if not members.is_majority(label, self.handle.answering):
+                raise NoMajority("too few of its disks answer", device=label.volume)
+            for _ in range(2):
+                self.update(lambda label: label)
+        except FencingError as error:
+            _log.warning("volume=%s mirror: the last labels are unconfirmed: %s; %s", label.volume, error.what, COMPARE)
 
     def close(self) -> None:
         """From now on it touches neither labels nor legs: the next keeper may have them."""

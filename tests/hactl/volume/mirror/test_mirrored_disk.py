@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fencing.mirror.quorum import MirrorHandle
+from fencing.mirror.quorum import MirrorHandle, NoMajority
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
@@ -84,6 +84,17 @@ def test_a_stop_outdates_snapshots_before_it_is_recorded(disk):
     keeper = disk._keeper = Mock()
     disk.release()
     assert [call[0] for call in keeper.method_calls] == ["outdate_snapshots", "update"]
+
+
+@pytest.mark.parametrize(("answering", "commits", "why"), [(1, 0, "too few of its disks answer"), (3, 1, "no answer")])
+def test_snapshots_that_were_not_outdated_are_logged(caplog, answering, commits, why):
+    label = replace(MIRROR, states=("complete", "complete", "witness"))
+    handle = Mock(proposed=label, answering=label.wwids[:answering], refusing=frozenset())
+    handle.commit.side_effect = NoMajority("no answer", device=label.volume)
+    unused = dict.fromkeys(("device", "disk", "abort", "hold_reads", "writes_ended"), Mock())
+    MirrorKeeper(handle=handle, proposing=threading.Lock(), **unused).outdate_snapshots()
+    assert handle.commit.call_count == commits
+    assert f"volume={label.volume} mirror: the last labels are unconfirmed: {why}; if you restore" in caplog.text
 
 
 def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
