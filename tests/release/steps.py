@@ -42,8 +42,7 @@ def test_a_thousand_seeds():
 @pytest.mark.alone
 def test_figures():
     try:
-        for part in ("headline", "drbd"):
-            run(sys.executable, "-m", "hwlab", "--lab", "figures", "bench", "--only", part, "--runs", "5")
+        run(sys.executable, "-m", "hwlab", "--lab", "figures", "bench", "--only=headline", "--only=drbd", "--runs=5")
         run("make", "drill", "LAB=figures")
     finally:
         run("make", "down", "LAB=figures")
