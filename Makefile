@@ -1,6 +1,7 @@
 # One entry for every development task; CI uses the same. `make drill` and `make test` do all their set-up.
 SHELL := /bin/bash
-PY := $(shell deploy/scripts/setup --print-python)
+# Before GNU make 4.4, $(shell) does not see the variables of the command line.
+PY := $(shell PYTHON='$(PYTHON)' deploy/scripts/setup --print-python)
 NODE_MODULES := $(shell deploy/scripts/setup --print-node-modules)
 DRILL ?= kill-primary
 SEEDS ?= 1000
@@ -17,14 +18,15 @@ RELEASE ?= this
 # Labs at a time in lab-tests. Two take two cores whole: hosts that wait for a turn are taken for dead, and drills fail.
 LABS ?= 1
 LAB_TESTS ?= lab and not long
+UNIT_TESTS = $(PY) -m pytest -m "not lab and not sim" --ignore tests/lab -n 4 --dist worksteal
 LAB_FOLDERS := tests/lab tests/hwlab tests/contract
 
-.PHONY: help drill test test-more more-sim more-lab-tests test-all check check-page screenshot reference deb sim soak lab-tests lab-tests-long release lab-soak judge bench bench-fence setup setup-dev setup-browser image down clean
+.PHONY: help drill test test-more more-sim more-lab-tests test-all check unit-tests check-page screenshot reference deb sim soak lab-tests lab-tests-long release lab-soak judge bench bench-fence setup setup-dev setup-browser image down clean
 
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
 	@echo "make test     run make check, a short simulation and the main drills on real kernels"
-	@echo "make test-more   run what CI runs after make test: the rest of 300 seeds and the other lab tests"
+	@echo "make test-more   run what CI runs after make test: the rest of 300 seeds, the other lab tests, and the unit tests on Debian's Python"
 	@echo "make test-all    run everything, including the long lab tests; takes hours"
 	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
@@ -48,7 +50,7 @@ setup-dev:
 setup:
 	@deploy/scripts/setup lab
 
-setup-browser: setup
+setup-browser:
 	@deploy/scripts/setup browser
 
 deb:
@@ -72,9 +74,12 @@ check: setup-dev
 	$(PY) -m mypy
 	$(PY) -m mypy -p deploy.reference
 	$(dir $(PY))lint-imports --no-cache
-	$(PY) -m pytest -m "not lab and not sim" --ignore tests/lab -n 4 --dist worksteal
+	$(UNIT_TESTS)
 
-check-page:
+unit-tests: setup-dev
+	$(UNIT_TESTS)
+
+check-page: setup-dev
 	@deploy/scripts/setup page
 	@mkdir -p build/cockpit
 	$(PY) -m deploy.reference.page_types >build/cockpit/hactl.d.ts
@@ -124,6 +129,7 @@ test: setup-browser
 # A lab leaves about a third of two cores idle. The simulation runs in virtual time, so it can wait for those gaps.
 test-more: setup-browser
 	@$(MAKE) --no-print-directory -j2 more-lab-tests more-sim
+	@$(MAKE) --no-print-directory unit-tests PYTHON=/usr/bin/python3
 
 more-sim:
 	@deploy/scripts/when-idle $(MAKE) --no-print-directory sim SEEDS=300 FIRST_SEED=$(TEST_SEEDS)

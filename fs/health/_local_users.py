@@ -13,10 +13,9 @@ import signal
 import time
 from collections.abc import Collection
 from contextlib import suppress
-from io import FileIO
 from pathlib import Path
 
-from fs.kernel import _device
+from fs.kernel import _device, _libc
 
 _log = logging.getLogger(__name__)
 
@@ -36,14 +35,14 @@ def end_local_users(volume: str, path: Path, within_s: float) -> None:
         is_late, users = time.monotonic() >= kill_s, set[int]()
         for pid in {int(name) for name in os.listdir(PROC) if name.isdecimal()} - {1, os.getpid()}:
             # The descriptor keeps the signal from reaching another process that has got the number meanwhile.
-            with suppress(OSError), FileIO(os.pidfd_open(pid)) as process:
+            with suppress(OSError), _libc.pidfd_open(pid) as process:
                 if used := _used_path(PROC / str(pid), str(path), devices, foreign):
                     users.add(pid)
                     if pid not in warned:
                         name = (PROC / str(pid) / "comm").read_text(errors="replace").strip()
                         _log.warning("volume=%s ending process %d (%r), which uses %r", volume, pid, name, used)
                     if is_late or pid not in warned:
-                        signal.pidfd_send_signal(process.fileno(), signal.SIGKILL if is_late else signal.SIGTERM)
+                        _libc.pidfd_send_signal(process, signal.SIGKILL if is_late else signal.SIGTERM)
         if is_late or not users:
             return
         warned |= users

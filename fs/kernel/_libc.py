@@ -1,4 +1,7 @@
-"""System calls that Python 3.11 lacks, or wraps in many others. Failure raises OSError."""
+"""System calls that Python 3.11 lacks, or wraps in many others. Failure raises OSError.
+
+Python defines some calls, such as `os.pidfd_open`, only if its build host had them. Those are here too.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +22,9 @@ _GET_ATTRIBUTES, _SET_ATTRIBUTES, _ATTRIBUTES = 0x801C581F, 0x401C5820, struct.S
 """These are from ioctl_xfs_fsgetxattr(2), which ext4 has too."""
 _GET_VERSION = 0x80007601 | struct.calcsize("l") << 16
 _WAIT_BEFORE_WRITE_WAIT_AFTER = 7
-_FSOPEN, _FSCONFIG, _PIDFD_GETFD = 430, 431, 438  # These system calls have the same numbers on all architectures.
-_FSOPEN_CLOEXEC = 1
+_PIDFD_SEND_SIGNAL, _FSOPEN, _FSCONFIG, _PIDFD_OPEN, _PIDFD_GETFD = 424, 430, 431, 434, 438
+"""These system calls have the same numbers on all architectures."""
+_FSOPEN_CLOEXEC = _MFD_CLOEXEC = 1
 _SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
 _SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s390x": 206, "i686": 206, "armv7l": 206}
 _READ_BYTES = 16 << 10
@@ -42,6 +46,12 @@ def _check(result: int, path: str | None = None) -> None:
     if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number), path)
+
+
+def _syscall(*arguments: int | bytes | None) -> int:
+    result = int(_libc.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
+    _check(min(result, 0))
+    return result
 
 
 def mount(source: str, target: str, fstype: str, flags: int = 0, data: str = "") -> None:
@@ -99,17 +109,11 @@ def signal_at_parents_end(number: int) -> None:
 
 def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:
     """Mounts and unmounts without a mount point (fsopen(2)), so nothing stays mounted if the process is killed."""
-
-    def call(*arguments: int | bytes | None) -> int:
-        result = int(_libc.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
-        _check(min(result, 0))
-        return result
-
-    with Descriptor(call(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)) as context:
-        call(_FSCONFIG, context, _SET_STRING, b"source", os.fsencode(source), 0)
+    with Descriptor(_syscall(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)) as context:
+        _syscall(_FSCONFIG, context, _SET_STRING, b"source", os.fsencode(source), 0)
         for flag in flags:
-            call(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
-        call(_FSCONFIG, context, _CREATE, None, None, 0)
+            _syscall(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
+        _syscall(_FSCONFIG, context, _CREATE, None, None, 0)
 
 
 def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
@@ -130,11 +134,23 @@ def inotify_add_watch(fd: int, path: str, mask: int) -> int:
     return watch
 
 
-def pidfd_getfd(pidfd: int, fd: int) -> int:
+def pidfd_open(pid: int) -> FileIO:
+    return FileIO(_syscall(_PIDFD_OPEN, pid, 0))
+
+
+def pidfd_send_signal(process: FileIO, number: int) -> None:
+    _syscall(_PIDFD_SEND_SIGNAL, process.fileno(), number, None, 0)
+
+
+def pidfd_getfd(process: FileIO, fd: int) -> int:
     """Returns a duplicate of another process's descriptor."""
-    copy: int = _libc.syscall(_PIDFD_GETFD, pidfd, fd, 0)
-    _check(min(copy, 0))
-    return copy
+    return _syscall(_PIDFD_GETFD, process.fileno(), fd, 0)
+
+
+def memfd_create(name: str, *, inheritable: bool = False) -> int:
+    fd = int(_libc.memfd_create(name.encode(), 0 if inheritable else _MFD_CLOEXEC))
+    _check(min(fd, 0))
+    return fd
 
 
 def disconnect(connection: socket.socket) -> None:

@@ -8,8 +8,6 @@ import signal
 import subprocess
 import sys
 import time
-from io import FileIO
-from os import pidfd_open
 from pathlib import Path
 
 from fs.errors import NotConfirmed
@@ -80,8 +78,8 @@ def terminate(volume: str, name: str, pid: int, first: signal.Signals = signal.S
 
 def _end(pid: int, number: signal.Signals, within_s: float) -> bool:
     """Sends the signal and waits by pidfd for the end: the process may be the child of an earlier hactld."""
-    with contextlib.suppress(ProcessLookupError), FileIO(pidfd_open(pid)) as process:
-        signal.pidfd_send_signal(process.fileno(), number)
+    with contextlib.suppress(ProcessLookupError), _libc.pidfd_open(pid) as process:
+        _libc.pidfd_send_signal(process, number)
         poll = select.poll()
         poll.register(process, select.POLLIN)
         return bool(poll.poll(within_s * 1000))

@@ -36,6 +36,14 @@ ONLY_NFS42 = ("deallocate", "allocate", "clone")
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
+def copy_file_range(source: int, target: int, length: int, source_offset: int, target_offset: int) -> int:
+    start, offset = (ctypes.byref(ctypes.c_int64(value)) for value in (source_offset, target_offset))
+    copied: int = LIBC.copy_file_range(source, start, target, offset, ctypes.c_size_t(length), 0)
+    if copied < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return copied
+
+
 def fallocate(fd: int, mode: int, offset: int, length: int) -> None:
     if LIBC.fallocate(fd, mode, ctypes.c_long(offset), ctypes.c_long(length)) != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -95,7 +103,7 @@ class ModelledFile:
 
     def copy(self, offset: int, length: int) -> None:
         start = self._rng.randrange(FILE_BYTES - length + 1)
-        copied = os.copy_file_range(self._source.fd, self.fd, length, start, offset)
+        copied = copy_file_range(self._source.fd, self.fd, length, start, offset)
         self._store(offset, self._source.model[start : start + copied])
 
     def clone(self, offset: int, length: int) -> None:

@@ -38,11 +38,13 @@ def test_writes_to_a_disk_that_hangs_wait_in_order_and_only_so_many(monkeypatch:
 
 
 def test_a_write_that_fails_is_logged_and_the_next_one_is_done(caplog) -> None:
+    def fail() -> None:
+        raise ValueError("the disk is full")
 
     async def go() -> int:
         files = FileThread()
-        files.write("a line", lambda: 1 // 0)
+        files.write("a line", fail)
         return await files.result(lambda: 5)
 
     assert asyncio.run(go()) == 5
-    assert caplog.messages == ["a line not written: integer division or modulo by zero"]
+    assert caplog.messages == ["a line not written: the disk is full"]

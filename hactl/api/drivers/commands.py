@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from fs.kernel._libc import memfd_create
 from hactl.api.errands import HACTL
 from hactl.cluster.messages import CommandQuery
 from hactl.errors import RequestRefused
@@ -72,7 +73,7 @@ class RelayedCommands:
             os.close(job.stderr)
         normal_priority = ("nice", f"--adjustment={max(0, -os.nice(0))}")
         argv = [*normal_priority, *self.hactl, "volume", query.words[0], f"--config={self.config}", *query.words[1:]]
-        stdout, stderr = os.memfd_create("stdout"), os.memfd_create("stderr")
+        stdout, stderr = memfd_create("stdout"), memfd_create("stderr")
         variables = os.environ | {"SUDO_USER": query.by, RELAYED: "1"}
         process = await asyncio.create_subprocess_exec(
             *argv, stdin=DEVNULL, stdout=stdout, stderr=stderr, env=variables, start_new_session=True

@@ -8,7 +8,6 @@ import click
 
 from hactl.cli import render
 from hactl.cli.options import DISK, config_option, json_option
-from hactl.config.settings import load
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus
 from hactl.protocol.volumes import GetKeys
@@ -30,7 +29,7 @@ def keys(what: str | None, config: Path, json_wanted: bool) -> None:
     Example: hactl keys v1
     """
     if what and not _is_volume(what):
-        each = keys_of_device(DISK.convert(what, None, None), load(config))
+        each = keys_of_device(DISK.convert(what, None, None), config)
     else:
         each = call(GetKeys(volume=what or ""))
     render.show(each, render.table("volume device key holder meaning", each), json_wanted)

@@ -25,9 +25,9 @@ DROP_S = 30.0
 """How long a restore waits for the label to give up the failed disk."""
 _RESET = """
 import contextlib, ctypes, os, socket, subprocess, sys
-PIDFD_GETFD = 438
+PIDFD_OPEN, PIDFD_GETFD = 434, 438
 for pid in subprocess.run(["pidof", "iscsid"], capture_output=True).stdout.split():
-    process = os.pidfd_open(int(pid))
+    process = ctypes.CDLL(None).syscall(PIDFD_OPEN, int(pid), 0)
     for name in os.listdir(f"/proc/{int(pid)}/fd"):
         with contextlib.suppress(OSError, ValueError):
             connection = socket.socket(fileno=ctypes.CDLL(None).syscall(PIDFD_GETFD, process, int(name), 0))

@@ -325,6 +325,6 @@ def a_busy_parent_is_named(kind: str) -> None:
 )
 @pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
 def test_links(tmp_path: Path, story: Callable[[str], None], kind: str) -> None:
-    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as child:
         if obstacle := child.submit(_as_host, story, tmp_path, kind).result():
             pytest.skip(obstacle)

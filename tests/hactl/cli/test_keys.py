@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,7 +16,6 @@ from fencing.errors import NotDelivered
 from fencing.model import Identity, Key, cluster_tag
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, own, seed_label
 from fencing.testing.faulty import Fault, faulty_lun
-from hactl.cli.disks import keys as keyscmd
 from hactl.cli.main import main
 from hactl.storage_checks import _device_keys
 from tests.fencing.conftest import CLUSTER, label_for
@@ -30,7 +28,8 @@ THEIRS = "11111111-0000-4000-8000-000000000009"
 def unit(monkeypatch: pytest.MonkeyPatch) -> FakeLogicalUnit:
     made = FakeLogicalUnit(name="naa.1")
     config = SimpleNamespace(identity=OURS, numbers={"n1": 1, "n2": 2})
-    monkeypatch.setattr(keyscmd, "load", lambda path: config)
+    monkeypatch.setattr(_device_keys, "load", lambda path: config)
+    monkeypatch.setattr(_device_keys, "_ask_child", _device_keys._answer)
     monkeypatch.setattr(_device_keys, "open_lun", lambda device: fake_lun(made, b"reader"))
     monkeypatch.setattr(_discover, "disks", lambda: [SimpleNamespace(wwid="naa.1", device="/dev/sdq")])
     return made
@@ -91,13 +90,28 @@ def test_a_device_that_does_not_answer_is_an_error(unit: FakeLogicalUnit, monkey
     assert done.exit_code == 1 and "lost on the way" in done.output
 
 
-def test_a_silent_device_is_waited_for_only_so_long(unit: FakeLogicalUnit, monkeypatch: pytest.MonkeyPatch) -> None:
+def child_opens_with(monkeypatch, tmp_path, body):
+    """The real child process reads no configuration, and opens its device with this function."""
+    (tmp_path / "sitecustomize.py").write_text(
+        "import signal, fencing.devices._disk as disk, hactl.config.settings as settings\n"
+        f"settings.load = str\ndef open_lun(device): {body}\ndisk.open_lun = open_lun"
+    )
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{Path(__file__).parents[3]}")
+    monkeypatch.setattr(_device_keys, "load", str)
+
+
+def test_the_answer_comes_from_a_child_process(monkeypatch, tmp_path):
+    child_opens_with(monkeypatch, tmp_path, "raise OSError(6, 'Gone in the child')")
+    monkeypatch.setattr(_device_keys, "ANSWER_S", 120)
+    done = CliRunner().invoke(main, ["keys", "/dev/sdq"])
+    assert done.exit_code == 2 and "/dev/sdq: Gone in the child" in done.output
+
+
+def test_a_silent_device_is_waited_for_only_so_long(monkeypatch, tmp_path):
     """What was sent to it cannot be cancelled: the command waited for ever."""
-    over, ending = os.pipe()
-    monkeypatch.setattr(_device_keys, "open_lun", lambda device: os.read(over, 1))
+    child_opens_with(monkeypatch, tmp_path, "signal.pause()")
     monkeypatch.setattr(_device_keys, "ANSWER_S", 0.05)
     done = CliRunner().invoke(main, ["keys", "/dev/sdq"])
-    os.write(ending, b".")
     assert done.exit_code == 1 and "/dev/sdq did not answer within 0.05 s" in done.output
 
 

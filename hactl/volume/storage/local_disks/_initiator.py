@@ -15,7 +15,7 @@ from pathlib import Path
 
 from fencing.devices._partitions import missing_tool, run_tool
 from fs.kernel._atomic_file import write_atomic
-from fs.kernel._libc import disconnect, pidfd_getfd, read_text, try_read_text
+from fs.kernel._libc import disconnect, pidfd_getfd, pidfd_open, read_text, try_read_text
 from hactl.config.local_disks import PORT
 from hactl.errors import HaError
 from hactl.volume.storage.local_disks import plan
@@ -180,10 +180,10 @@ def _reset(is_chosen: Callable[[socket.socket], bool]) -> None:
 
 def _sockets_of_iscsid() -> Iterator[socket.socket]:
     for pid in _iscsid_pids():
-        with suppress(FileNotFoundError, ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as process:
+        with suppress(FileNotFoundError, ProcessLookupError), pidfd_open(pid) as process:
             for name in os.listdir(f"/proc/{pid}/fd"):
                 try:
-                    copy = pidfd_getfd(process.fileno(), int(name))
+                    copy = pidfd_getfd(process, int(name))
                 except OSError as error:
                     if error.errno == errno.EBADF:
                         continue

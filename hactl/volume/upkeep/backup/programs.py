@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from fs.kernel._libc import memfd_create
 from hactl.errors import HaError
 from hactl.volume.upkeep.backup.settings import BackupSettings, SshHost
 
@@ -65,7 +66,7 @@ class BackupPrograms(NamedTuple):
     ) -> bytes:
         """Logs the program's messages, and kills it at one that is `fatal`. Returns its output if that is to be
         captured. Raises HaError. However it ends, the program and its children have been killed."""
-        with open(os.memfd_create("in"), "w+b") as stdin, open(os.memfd_create("out"), "w+b") as stdout:
+        with open(memfd_create("in"), "w+b") as stdin, open(memfd_create("out"), "w+b") as stdout:
             stdin.write(given)
             stdin.seek(0)
             reading, writing = os.pipe()
@@ -113,7 +114,7 @@ def _kill(process: subprocess.Popen[bytes]) -> None:
 
 def _in_memory(text: str) -> str:
     """Returns the path of a file that lasts as long as this process, also across an exec."""
-    descriptor = os.memfd_create("ssh", 0)
+    descriptor = memfd_create("ssh", inheritable=True)
     os.fchmod(descriptor, 0o600)
     os.write(descriptor, text.encode())
     return f"/proc/{os.getpid()}/fd/{descriptor}"

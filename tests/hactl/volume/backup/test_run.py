@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from fs.kernel._libc import pidfd_open
 from fs.mount.snapshots import made_unix_s
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.backups import BackupRun
@@ -47,7 +48,7 @@ def test_hactld_can_end_a_run_with_all_its_processes(tmp_path, monkeypatch):
     record = RunRecord("v1", "restic")
     assert record.read() == BackupRun()
     with subprocess.Popen([sys.executable, "-c", JOB, tmp_path], stderr=subprocess.PIPE) as job:
-        grandchild = os.pidfd_open(int(job.stderr.readline()))
+        grandchild = pidfd_open(int(job.stderr.readline()))
         assert record.read().running
         record.end()
         assert job.wait(30) == 1 and select.select([grandchild], [], [], 30)[0]
