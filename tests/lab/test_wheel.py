@@ -42,7 +42,7 @@ def pip(*words):
 def wheels(tmp_path_factory):
     """Of the last commit, with its dependencies. Lab hosts reach no index."""
     folder = tmp_path_factory.mktemp("wheels")
-    pip("wheel", f"--wheel-dir={folder}", f"git+file://{TOP}", "pip", "setuptools", "wheel")
+    pip("wheel", f"--wheel-dir={folder}", f"hactl[local-disks] @ git+file://{TOP}", "pip", "setuptools", "wheel")
     return folder
 
 
@@ -60,7 +60,7 @@ def copy_interpreter(nodes):
 def test_an_installed_wheel_imports_every_module_without_a_warning(wheels, tmp_path):
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "env"], check=True)
     python = tmp_path / "env/bin/python"
-    pip(f"--python={python}", "install", "--no-index", f"--find-links={wheels}", "hactl")
+    pip(f"--python={python}", "install", "--no-index", f"--find-links={wheels}", "hactl[local-disks]")
     done = subprocess.run([python, "-Wdefault", "-c", IMPORT_ALL], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0 and int(done.stdout) > 700, done.stderr
     assert not re.search(r"site-packages/(fencing|fs|hactl|hwlab|nodewatch)/", done.stderr)
@@ -85,6 +85,7 @@ def test_an_installed_hwlab_plays_a_drill(wheels, tmp_path, source):
 def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheels, tmp_path, monkeypatch):
     (tmp_path / "bare.toml").write_text(TOPOLOGY.format("bookworm", "default").replace('without = ["volume"]', ""))
     monkeypatch.setitem(RELEASES, "this", lambda log: SimpleNamespace(install=lambda host, log: None))
+    monkeypatch.setattr("hwlab.cluster.setup.configure", lambda *_: None)  # The drills find what `hactl init` left.
     with fresh_lab("pipx", str(tmp_path / "bare.toml")) as lab:
         lab.up(print)
         nodes, client = lab.with_role(HostRole.NODE), lab.hosts["c1"]
@@ -108,6 +109,7 @@ def test_three_bare_hosts_serve_a_volume_and_survive_a_kill_and_an_upgrade(wheel
             print(nodes[0].sh(command, timeout_s=200))
         again = nodes[0].sh("hactl init demo --ssh n1 n2 n3 --json", timeout_s=100)
         assert json.loads(again)["changed"] is False
+        nodes[1].sh("rm /root/.bashrc && sync")
         nodes[0].sh(f"mkdir -p {MARKER_DIR} && touch {MARKER_DIR}/v1 && sync")
         assert_valid(lab, "kill-primary")
         assert_valid(lab, "planned-move")
